@@ -71,7 +71,7 @@ def _wait(harness: str, box: Box | None, log: HookLog) -> int:
 
     try:
         call = HookCall.read(harness, 0, os.environ, log)
-        return wait(open_client(box, environ=call.environ), log)
+        return wait(open_client(box, environ=call.environ), log) if call.is_interactive else 0
     except KeyboardInterrupt:
         return 0
     except Exception as error:

@@ -84,6 +84,14 @@ class HookCall:
         return value if isinstance(value, str) else ""
 
     @property
+    def is_interactive(self) -> bool:
+        """False for ``claude -p`` and the Agent SDK, which wait for their background hooks before they exit."""
+        if self.harness != "claude":  # other harnesses may have inherited these variables
+            return True
+        entry_point = self.environ.get("CLAUDE_CODE_ENTRYPOINT", "")
+        return self.environ.get("CLAUDE_CODE_SESSION_ATTENDED") != "0" and not entry_point.startswith("sdk-")
+
+    @property
     def folder(self) -> str:
         """The folder that the session began in, ``""`` where nothing says it. A tool call may work in another one."""
         named = self.environ.get(PROJECT_VARIABLE) if self.harness == "claude" else ""  # others may have inherited it

@@ -129,6 +129,13 @@ def test_a_node_that_restarts_wakes_nobody_twice(bench: Bench, one: Parent, two:
     assert bench.node.events("woken") == []
 
 
+@pytest.mark.parametrize("environ", [{"CLAUDE_CODE_SESSION_ATTENDED": "0"}, {"CLAUDE_CODE_ENTRYPOINT": "sdk-cli"}])
+def test_a_non_interactive_run_has_no_watcher(bench: Bench, two: Parent, environ: dict[str, str]) -> None:
+    assert two.hook("wait", "claude", {"session_id": V}, **environ) == ""
+    bench.node.end()
+    assert two.hook("wait", "claude", {"session_id": V}, **environ) == ""
+
+
 CODEX = """\
 #!/bin/sh
 echo "$@" >>"$0.log"
