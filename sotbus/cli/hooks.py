@@ -15,6 +15,7 @@ from sotbus.cli.watchdog import watchdog
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.hook import plugin_folder
 from sotbus.hook.program import PROGRAMS, reviewed_hooks
+from sotbus.hook.table import hooks_of
 from sotbus.hook.tick import last_event
 from sotbus.plugin.harnesses import harness_named
 
@@ -56,7 +57,7 @@ def _install(program: Program, *, sure: bool) -> int:
     """*Errors*: SotbusError."""
     _check_there(program)
     harness = harness_named(program.name)
-    hooks = plugin_folder.hooks_of(harness, has_background=program.has_background)
+    hooks = hooks_of(harness, has_background=program.has_background)
     if not program.takes_plugins():
         output.err(f"{program.title} {program.version()} has no plugins. Put this into {program.hooks_file} yourself:")
         output.out(json.dumps(hooks, indent=2))

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 from world import ENTRY, World
 
-from sotbus.hook.plugin_folder import GATE
 from sotbus.hook.presence import Presence
+from sotbus.hook.table import GATE
 
 PROGRAM = """\
 #!{python}
