@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import argparse
 import os
 
 from sotbus.cli import options, output
 from sotbus.errors import EX_FAILED, SotbusError
+from sotbus.node.log.sink import Sink
+from sotbus.node.sd_notify import Notifier
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -36,6 +39,7 @@ def run_serve(words: list[str], box: Box | None) -> int:
     made.add_argument(
         "--log-level", choices=("debug", "info", "warning", "error"), default="info", help="the least that is logged"
     )
+    made.add_argument("--detached", metavar="LOG", help=argparse.SUPPRESS)  # how sotbus.comm.autostart runs it
     given = options.parse(made, words)
     if given.check:
         return _check()
@@ -45,10 +49,20 @@ def run_serve(words: list[str], box: Box | None) -> int:
     setup = read(os.environ, None, warnings)
     for warning in warnings:
         output.report(warning, "warning: ")
-    return _serve(setup, given.log, given.log_level)
+    if given.detached is None:
+        return _serve(setup, Sink(given.log) if given.log else None, given.log_level, Notifier(os.environ))
+    from sotbus.setup.detached import RotatingLog, StartLock
+
+    lock, status = StartLock(), EX_FAILED
+    try:
+        status = _serve(setup, RotatingLog(given.detached), given.log_level, lock)
+    finally:
+        if status:
+            lock.note_failure()
+    return status
 
 
-def _serve(setup: Setup, path: str | None, level: str) -> int:
+def _serve(setup: Setup, sink: Sink | None, level: str, notifier: Notifier) -> int:
     import gc
 
     import trio
@@ -56,13 +70,11 @@ def _serve(setup: Setup, path: str | None, level: str) -> int:
     from sotbus.node.log.library_log import library_events
     from sotbus.node.log.log import EventLog
     from sotbus.node.log.repeats import Repeats
-    from sotbus.node.log.sink import Sink
     from sotbus.node.node import Node
-    from sotbus.node.sd_notify import Notifier
 
     _allow_open_files()
-    with EventLog(Sink(path) if path else None, level=level, repeats=Repeats()) as log, library_events(log, level):
-        node = Node(setup, log, Notifier(os.environ))
+    with EventLog(sink, level=level, repeats=Repeats()) as log, library_events(log, level):
+        node = Node(setup, log, notifier)
         gc.freeze()  # the program itself is never garbage
         gc.set_threshold(GC_OBJECTS)
         try:

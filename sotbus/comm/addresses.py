@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
 def agent_client(client: Client) -> AgentClient:
     """Asks this box's node about addresses."""
+    from sotbus.comm.autostart import ensure_node, start_hint
     from sotbus.wire.agent_client import AgentClient
 
     settings = client.settings
@@ -30,6 +31,8 @@ def agent_client(client: Client) -> AgentClient:
         configured=settings.agent_socket,
         node_socket=settings.node_socket,
         conversation=next(filter(None, named), ""),
+        start=lambda wait_s: ensure_node(client, wait_s),
+        start_hint=lambda: start_hint(settings.setup_record),
     )
 
 

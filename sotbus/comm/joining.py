@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from sotbus.comm import addresses, own_daemon
+from sotbus.comm import addresses, autostart, own_daemon
 from sotbus.comm.session import membership
 
 TYPE_CHECKING = False
@@ -13,6 +13,9 @@ if TYPE_CHECKING:
 
     from sotbus.comm.client import Client
 
+NODE_WAIT_S = 8.0
+"""How long a join waits for a node that it starts, in seconds; well within the deadline of the start hook."""
+
 
 def join(client: Client, **wanted: Any) -> membership.Joined:
     """Take a handle as :func:`membership.join` does, whose parameters and *Errors* these are.
@@ -20,6 +23,7 @@ def join(client: Client, **wanted: Any) -> membership.Joined:
     Where a node runs, it watches the session's process, is asked whether a row holds the handle, and gives the session
     its address. A node that does not answer is a warning.
     """
+    autostart.ensure_node(client, NODE_WAIT_S)
     joined = membership.join(
         client, watch=partial(own_daemon.watch, client), ask=partial(own_daemon.held_by_row, client), **wanted
     )

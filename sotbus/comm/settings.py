@@ -35,6 +35,8 @@ WAIT_VARIABLES = {
 class Settings:
     """Waits are in seconds, ``max_text_bytes`` in bytes of UTF-8. ``node_socket``, ``agent_socket`` and
     ``node_state`` are the configured paths, or None; ``terminal`` is the program that a new session runs in.
+    ``setup_record`` is the file that ``sotbus setup`` writes; ``autostart_config`` is the config file, if it enables
+    autostart.
     """
 
     def __init__(
@@ -50,6 +52,8 @@ class Settings:
         node_state: str | None = None,
         max_text_bytes: int = MAX_TEXT_BYTES,
         terminal: str | None = None,
+        setup_record: str | None = None,
+        autostart_config: str | None = None,
     ) -> None:
         self.lock_wait_s = lock_wait_s
         self.touch_wait_s = touch_wait_s
@@ -61,6 +65,8 @@ class Settings:
         self.node_state = node_state
         self.max_text_bytes = max_text_bytes
         self.terminal = terminal
+        self.setup_record = setup_record
+        self.autostart_config = autostart_config
 
     @classmethod
     def of(cls, environ: Mapping[str, str], **configured: Any) -> Settings:

@@ -123,6 +123,9 @@ class Config:
     remember_days = setting(
         "node.remember_days", key.number, 90, "for how many days a session is remembered after it was last seen"
     )
+    node_autostart = setting(
+        "node.autostart", key.flag, False, "whether hooks and commands start the node that `sotbus setup` recorded"
+    )
     node_agent_socket = setting(
         "node.agent_socket", key.absolute_path, None, "the socket where the node takes what is sent to addresses"
     )
@@ -183,6 +186,11 @@ def is_there(path: str) -> bool:
 def host_file(environ: Mapping[str, str], declared_host: str) -> str:
     """The file that is one box's alone, also where several boxes mount one home."""
     return f"{config_folder(environ)}/{declared_host.replace('/', '_')}.toml"
+
+
+def setup_record(environ: Mapping[str, str], declared_host: str) -> str:
+    """The file in which ``sotbus setup`` records what it did on this box, and how the node is started."""
+    return host_file(environ, declared_host).removesuffix(".toml") + ".setup.json"
 
 
 def candidates(

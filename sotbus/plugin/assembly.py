@@ -50,6 +50,8 @@ def assemble(
         agent_socket=config.node_agent_socket,
         node_state=config.node_state,
         terminal=config.spawn_terminal,
+        setup_record=configuration.setup_record(environ, box.declared_host),
+        autostart_config=config.path if config.node_autostart else None,
     )
     folder = Folder.of(environ, config.comm_home, config.trust_owner)
     topology = Topology.of(environ, config.hub, config.own_folder)

@@ -9,7 +9,7 @@ from sotbus.errors import Busy, NeedsNode, Refused
 from sotbus.wire.client import RESPONSE_WAIT_S, DaemonClient, NoDaemonError
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
 AGENT_SOCKET = "agent.sock"
 
@@ -26,6 +26,8 @@ class AgentClient:
     :param node_socket: ``[node] socket`` of the config.
     :param comm_home: the comm folder that the node serves.
     :param conversation: as of :class:`DaemonClient`.
+    :param start: called with a timeout in seconds when no node runs; returns whether one runs now.
+    :param start_hint: returns the hint for a node that is still missing.
     """
 
     def __init__(
@@ -37,7 +39,11 @@ class AgentClient:
         configured: str | None = None,
         node_socket: str | None = None,
         conversation: str = "",
+        start: Callable[[float], bool] = lambda _: False,
+        start_hint: Callable[[], str] = lambda: "start it: sotbus serve",
     ) -> None:
+        self._start = start
+        self._start_hint = start_hint
         if configured:
             self._daemon = DaemonClient(configured, host, conversation=conversation)
         else:
@@ -48,6 +54,10 @@ class AgentClient:
     def __repr__(self) -> str:
         return f"<AgentClient at {self._daemon.endpoint}>"
 
+    def probe(self) -> None:
+        """Connect and disconnect, without starting a node. *Errors*: :class:`NeedsNode`."""
+        self._daemon.connect(0).close()
+
     def ask(self, op: str, payload: Mapping[str, Any], timeout_s: float = RESPONSE_WAIT_S) -> Mapping[str, Any]:
         """What the node answers to a request.
 
@@ -55,10 +65,15 @@ class AgentClient:
         ``outcome_unknown`` where none came in time.
         """
         try:
-            response = self._daemon.ask(op, payload, timeout_s)
+            try:
+                response = self._daemon.ask(op, payload, timeout_s)
+            except NoDaemonError:  # nothing was sent, so a second attempt is safe
+                if not self._start(timeout_s):
+                    raise
+                response = self._daemon.ask(op, payload, timeout_s)
         except NoDaemonError as missing:
             raise NeedsNode(
-                "an address needs this box's node, and none runs; nothing was sent", hint="start it: sotbus serve"
+                "an address needs this box's node, and none runs; nothing was sent", hint=self._start_hint()
             ) from missing
         if response.error is not None:
             code, unknown = response.code or "internal", response.outcome_unknown

@@ -686,6 +686,7 @@ def test_show_says_default_and_machine_for_the_rest(world: World) -> None:
         "http.socket": False,
         "wake.hook": True,
         "node.remember_days": 90,
+        "node.autostart": False,
         "message.max_bytes": 262144,
         "node.state": f"{world.base}/.local/state/sotbus",
         "node.socket": f"{world.base}/tmp/sotbus-{os.geteuid()}/sotbus.sock",

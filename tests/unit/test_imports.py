@@ -55,6 +55,7 @@ LAYERS = (
     ("plugin",),
     ("bus", "api", "hook"),
     ("node",),
+    ("setup",),
     ("doctor", "testing"),
     ("cli", "__main__", "__init__"),
 )

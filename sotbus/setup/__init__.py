@@ -1,0 +1,1 @@
+"""What ``sotbus setup`` installs, and the control of the node that it starts (docs/setup.md)."""

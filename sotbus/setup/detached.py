@@ -1,0 +1,51 @@
+"""The node's side of :mod:`sotbus.comm.autostart`: it holds the start lock, and bounds its log."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Callable
+from contextlib import suppress
+
+from sotbus.comm.autostart import LOG_BYTES, open_log
+from sotbus.node.log.sink import STDERR, Sink
+from sotbus.node.sd_notify import Notifier
+
+
+class StartLock(Notifier):
+    """Takes the start lock from standard input, where child processes would inherit it, and reports through it."""
+
+    def __init__(self) -> None:
+        super().__init__({})
+        self._lock = os.dup(0)
+        with open(os.devnull, "rb") as null:
+            os.dup2(null.fileno(), 0)
+        signal.pthread_sigmask(signal.SIG_SETMASK, ())  # the mask is inherited from whoever started the node
+
+    async def tell(self, state: Callable[..., bool], *_words: str) -> None:
+        if state == self.ready:
+            with suppress(OSError):
+                os.ftruncate(self._lock, 0)
+
+    def note_failure(self) -> None:
+        """Delay the next start, even if this node was ready before it failed."""
+        with suppress(OSError):
+            os.ftruncate(self._lock, max(1, os.fstat(self._lock).st_size))
+
+
+class RotatingLog(Sink):
+    """Standard error, which is the file at ``path``."""
+
+    def __init__(self, path: str) -> None:
+        super().__init__()
+        self._file = path
+
+    def write(self, data: bytes) -> None:
+        if os.fstat(STDERR).st_size >= LOG_BYTES:
+            self.reopen()
+        super().write(data)
+
+    def reopen(self) -> None:
+        fd = open_log(self._file)
+        os.dup2(fd, STDERR)
+        os.close(fd)
