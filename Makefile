@@ -9,7 +9,7 @@ WORKERS ?= $(shell echo $$((3 * $$(nproc))))
 
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo test faults lab harness bench spec-map versions lint types clean
+.PHONY: demo test compat faults lab harness bench spec-map versions lint types clean
 
 demo: $(VENV)/.run        ## show the main job: two sessions write to each other on this box
 	@$(BIN)/python demo/demo.py
@@ -18,6 +18,9 @@ test: $(VENV)/.dev        ## the whole suite but for what is marked lab and slow
 	@# pytest rewrites a test file once and keeps it; else each worker would do so for itself, at the same time.
 	@ls tests/*/test_*.py | xargs -P $$(nproc) -n 70 $(PYTEST) --collect-only --quiet >/dev/null || true
 	$(PYTEST) -m "not lab and not slow" -n $(WORKERS) --dist worksteal --durations 15
+
+compat: $(VENV)/.dev      ## check the working tree against each release, installed from git history
+	$(PYTEST) -q -n 3 --dist loadfile tests/compat
 
 faults: $(VENV)/.dev      ## SIGKILL between each pair of system calls; prints points x operations
 	$(PYTEST) -m "faults and not lab" -q -s tests

@@ -1,0 +1,154 @@
+"""A scratch machine whose ``sotbus`` command can be upgraded while its sessions and its node keep running."""
+
+import json
+import os
+import shlex
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+
+from compat.releases import WORKING_TREE
+from world import WAIT_S, World
+
+LAUNCHER = """\
+#!{python}
+import sys
+sys.path.insert(0, {packages!r})
+import sotbus
+assert sotbus.__file__.startswith({packages!r})
+exec(open({entry!r}).read())
+"""
+
+SHELL = """\
+import json, subprocess, sys
+for line in sys.stdin:
+    done = subprocess.run(**json.loads(line), shell=True, capture_output=True, text=True)
+    print(json.dumps([done.returncode, done.stdout, done.stderr]), flush=True)
+"""
+
+CONVERSATION_VARIABLES = {"claude": "CLAUDE_CODE_SESSION_ID", "codex": "CODEX_THREAD_ID"}
+
+NODES = ["no node", "old node", "new node"]
+"""What can be running after an upgrade."""
+
+
+class Machine(ExitStack):
+    """Leaving the context ends every process that was started on the machine."""
+
+    def __init__(self, base, version, host="vm"):
+        super().__init__()
+        self.base, self.node = base, None
+        self.runtime = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="sc-")))  # socket paths are short
+        self.bin = self.runtime / "bin"
+        self.bin.mkdir()
+        # A virtual environment of its own, because installed hooks call the sotbus next to sys.executable.
+        (self.bin / "python").symlink_to(sys.executable)
+        for name in ("pyvenv.cfg", "lib"):
+            (self.runtime / name).symlink_to(Path(sys.prefix, name))
+        self.config = base / ".config" / "sotbus" / "config.toml"
+        self.config.parent.mkdir(parents=True)
+        own = {"XDG_RUNTIME_DIR": str(self.runtime), "SOT_SELF_HOST": host, "PATH": f"{self.bin}:{os.defpath}"}
+        self.environ = World(base).environ(own)
+        self.install(version)
+
+    def registry(self):
+        return json.loads((self.base / "comm" / "registry.json").read_text())["agents"]
+
+    def add_program(self, name, text):
+        (self.bin / name).write_text(text)
+        (self.bin / name).chmod(0o755)
+
+    def install(self, version):
+        self.version = version
+        entry = str(version.source / "tests" / "sotbus_command.py")
+        self.add_program(
+            "sotbus", LAUNCHER.format(python=self.bin / "python", packages=str(version.packages), entry=entry)
+        )
+
+    def upgrade(self, node):
+        """Install the working tree. :param node: one of ``NODES``."""
+        self.install(WORKING_TREE)
+        if node != "old node" and self.node:
+            self.node.terminate()
+            assert self.node.wait(WAIT_S) == 0
+            self.node = None
+        if node == "new node":
+            self.serve()
+
+    def start(self, words, env=None, **options):
+        """Start a session leader, as a terminal does."""
+        env = self.environ | (env or {})
+        process = subprocess.Popen(words, env=env, cwd=self.base, start_new_session=True, text=True, **options)
+        self.enter_context(process)
+        self.callback(kill, process)
+        return process
+
+    def serve(self):
+        path = self.runtime / "notify"
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify:
+            notify.bind(str(path))
+            notify.settimeout(WAIT_S)
+            self.node = self.start(["sotbus", "serve"], {"NOTIFY_SOCKET": str(path)})
+            while b"READY=1" not in notify.recv(4096):
+                pass
+        path.unlink()
+
+
+def kill(process):
+    if process.poll() is None:
+        os.killpg(process.pid, signal.SIGKILL)
+        process.wait()
+
+
+class Session:
+    """A process named ``program`` that runs commands, as a shell or a coding agent does.
+
+    :param inside: another session whose process this one shares, as the conversations of Codex do.
+    """
+
+    def __init__(self, machine, folder, program="terminal", conversation="", inside=None, **env):
+        self.machine, self.program, self.conversation = machine, program, conversation
+        self.folder = machine.base / folder
+        self.folder.mkdir(exist_ok=True)
+        self.env = machine.environ | env | ({CONVERSATION_VARIABLES[program]: conversation} if conversation else {})
+        link, script = machine.runtime / program, machine.runtime / "shell.py"
+        if not script.exists():
+            script.write_text(SHELL)
+        if not link.exists():
+            link.symlink_to(sys.executable)
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        self.process = inside.process if inside else machine.start([link, script], **pipes)
+
+    def begin(self, line, stdin="", env=None):
+        """Start a shell command; :meth:`result` waits for it."""
+        request = {"args": line, "input": stdin, "cwd": str(self.folder), "env": env or self.env, "timeout": WAIT_S}
+        print(json.dumps(request), file=self.process.stdin, flush=True)
+
+    def result(self):
+        """The exit status, standard output and standard error."""
+        return json.loads(self.process.stdout.readline())
+
+    def output(self):
+        status, out, errors = self.result()
+        assert status == 0, out + errors
+        return out
+
+    def __call__(self, *words):
+        """The output of a sotbus command, which must succeed."""
+        self.begin(shlex.join(["sotbus", *words]))
+        return self.output()
+
+    def json(self, command, *words):
+        return [json.loads(line) for line in self(command, "--json", *words).splitlines()]
+
+    def begin_hook(self, line, **fields):
+        given = {"session_id": self.conversation, "cwd": str(self.folder), **fields}
+        self.begin(line, json.dumps(given), self.machine.environ if self.program == "codex" else None)
+
+    def hook(self, event, **fields):
+        self.begin_hook(f"sotbus hook {event} --harness {self.program}", **fields)
+        return self.output()

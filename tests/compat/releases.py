@@ -1,0 +1,34 @@
+"""The releases that the working tree must stay compatible with, installed from git history."""
+
+import compileall
+import subprocess
+from dataclasses import dataclass
+from pathlib import Path
+
+from installed import install
+
+RELEASES = ["3c96f41"]
+"""Released commits. Every test in this folder runs once for each."""
+
+ROOT = Path(__file__).parents[2]
+
+
+@dataclass(frozen=True)
+class Version:
+    source: Path
+    packages: Path
+
+
+WORKING_TREE = Version(ROOT, ROOT)
+
+
+def install_release(commit, folder):
+    """Build and install a commit without a network. It uses the dependencies of this environment."""
+    release = Version(folder / "source", folder / "packages")
+    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=False)
+    assert archive.returncode == 0, f"{archive.stderr.decode()}Release {commit} is missing: run 'git fetch --unshallow'"
+    release.source.mkdir()
+    subprocess.run(["tar", "-x"], input=archive.stdout, cwd=release.source, check=True)
+    install(release.source, release.packages)
+    compileall.compile_dir(release.packages, quiet=1)
+    return release

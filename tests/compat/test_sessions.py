@@ -1,0 +1,140 @@
+"""Sessions that joined under a release keep their handle, ID and unread mail after an upgrade."""
+
+import re
+from types import SimpleNamespace
+
+import pytest
+from compat.machine import NODES, Machine, Session, kill
+
+CLAUDE, CODEX, CODEX_2, REGISTERED, PARKED, PARENT = (f"3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a9{n}" for n in range(6))
+JOINED = ["terminal", "script", "claude", "fork", "codex", "codex-2"]
+
+
+def texts(session, command="poll", *words):
+    return sorted(message["msg"] for message in session.json(command, *words))
+
+
+def join(session):
+    if session.conversation:
+        session.hook("start", source="startup")
+    else:
+        session("join")
+    session.handle, session.id = identity(session)
+    return session
+
+
+def identity(session):
+    """The handle, and the ID that the registry lists for it."""
+    handle = session.json("whoami")[0]["handle"]
+    return handle, session.machine.registry()[handle].get("instance")
+
+
+def join_each_kind(machine):
+    codex = Session(machine, "codex", "codex", CODEX)
+    sessions = {
+        "terminal": Session(machine, "terminal"),
+        "script": Session(machine, "script", SOT_COMM_SELF_FILE=str(machine.base / "pin.txt")),
+        "claude": Session(machine, "claude", "claude", CLAUDE),
+        "fork": Session(machine, "claude", "claude", CLAUDE),
+        "codex": codex,
+        "codex-2": Session(machine, "codex", "codex", CODEX_2, inside=codex),
+    }
+    return {name: join(session) for name, session in sessions.items()}
+
+
+@pytest.fixture(scope="module", params=NODES)
+def upgraded(request, release, tmp_path_factory):
+    """A machine with every kind of session, just upgraded. Each test uses another session."""
+    with Machine(tmp_path_factory.mktemp("sessions"), release) as machine:
+        machine.serve()
+        sender = join(Session(machine, "sender"))
+        joined = join_each_kind(machine)
+        assert [joined[name].id for name in JOINED[2:]] == [CLAUDE, f"{CLAUDE}~2", CODEX, CODEX_2]
+        sender("send", *(one for s in joined.values() for one in (s.id, s.handle)), "--", "already read")
+        for name, session in joined.items():
+            session("poll")
+            sender("send", f"@{session.handle}", f"{name} by handle")
+            sender("send", session.id, f"{name} by ID")
+        registered = Session(machine, "registered", "claude", REGISTERED)
+        registered("register", "--label", "design")
+        holder = join(Session(machine, "holder"))
+        holder("service", "register", "guard")
+        parked = join(Session(machine, "parked", "claude", PARKED))
+        parked.hook("end", reason="prompt_input_exit")
+        kill(parked.process)
+        parent = join(Session(machine, "parent", "claude", PARENT))
+        parent.hook("subagent-start", agent_id="a1", agent_type="reviewer")
+        for address in (REGISTERED, "guard", PARKED, f"{PARENT}/reviewer"):
+            sender("send", address, f"for {address}")
+        machine.upgrade(request.param)
+        others = {"sender": sender, "registered": registered, "holder": holder, "parent": parent}
+        yield SimpleNamespace(machine=machine, node=machine.node, joined=joined, **others)
+
+
+def assert_sends_as(session, address, reader):
+    session("send", reader.id, "hello")
+    assert re.search(rf" · {address}@\S+\] hello", reader("poll"))
+
+
+@pytest.mark.parametrize("name", JOINED)
+def test_joined_session(upgraded, name):
+    session = upgraded.joined[name]
+    upgraded.sender("send", session.id if upgraded.node else f"@{session.handle}", "after the upgrade")
+    assert identity(session) == (session.handle, session.id)
+    assert texts(session) == ["after the upgrade", f"{name} by ID", f"{name} by handle"]
+    if session.conversation:
+        assert session.hook("turn-end") == ""
+        assert identity(session) == (session.handle, session.id)
+    if upgraded.node:
+        assert_sends_as(session, session.id, upgraded.sender)
+
+
+def test_registered_session_without_a_handle(upgraded):
+    assert texts(upgraded.registered) == [f"for {REGISTERED}"]
+    if upgraded.node:
+        assert upgraded.sender("send", "design", "by label").startswith(f"delivered -> {REGISTERED}@")
+        assert_sends_as(upgraded.registered, REGISTERED, upgraded.sender)
+
+
+def test_service_holder(upgraded):
+    assert texts(upgraded.holder) == ["for guard"]
+    if upgraded.node:
+        upgraded.sender("send", "guard", "after the upgrade")
+        assert texts(upgraded.holder) == ["after the upgrade"]
+
+
+def test_parked_conversation(upgraded):
+    resumed = Session(upgraded.machine, "parked", "claude", PARKED)
+    resumed.hook("start", source="resume")
+    assert identity(resumed) == ("parked-vm", PARKED)
+    assert texts(resumed) == [f"for {PARKED}"]
+
+
+def test_subagent_in_a_turn(upgraded):
+    parent, address = upgraded.parent, f"{PARENT}/reviewer"
+    assert texts(parent) == []
+    if not upgraded.node:
+        upgraded.machine.serve()  # only a node knows the subagents
+    try:
+        assert texts(parent, "inbox", "--for", "reviewer") == [f"for {address}"]
+        upgraded.sender("send", address, "left unread")
+        parent.hook("subagent-end", agent_id="a1", agent_type="reviewer")
+        assert "left unread" in parent("poll", "--wait", "20")
+    finally:
+        if not upgraded.node:
+            upgraded.machine.upgrade("no node")
+
+
+def test_sessions_that_joined_before_any_node_ran(machine):
+    joined = join_each_kind(machine)
+    sender = join(Session(machine, "sender"))
+    for name, session in joined.items():
+        sender("send", f"@{session.handle}", name)
+    machine.upgrade("no node")
+    for name, session in joined.items():
+        assert identity(session) == (session.handle, session.id)
+        assert texts(session) == [name]
+    machine.serve()
+    for name, session in joined.items():
+        sender("send", session.id, name)
+        assert texts(session) == [name]
