@@ -46,7 +46,8 @@ OPTIONS = {
     "prune": "--all --message --rows --older --yes --json --help",
     "doctor": "--json --probe --peer --wait --help",
     "serve": "--check --log --log-level --help",
-    "node": "--json --help",
+    "setup": "--yes --remove --permissions --no-permissions --systemd --no-systemd --state --help",
+    "node": "stop restart --json --help",
     "bridge": "--endpoint --host --print socket relay --help",
     "hook": "--harness --help",
     "hooks": "install status remove claude codex --yes --help",
@@ -73,7 +74,7 @@ _sotbus() {{
     COMPREPLY=()
     if [[ "$word" == = ]]; then word=""; elif [[ "$before" == = ]]; then before="${{COMP_WORDS[COMP_CWORD-2]}}"; fi
     case "$before" in
-    --config|--log) _sotbus_files "$word"; return ;;
+    --config|--log|--state) _sotbus_files "$word"; return ;;
     esac
     while (( at < COMP_CWORD )); do
         case "${{COMP_WORDS[at]}}" in

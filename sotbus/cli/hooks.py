@@ -4,35 +4,29 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import sys
 from importlib.util import find_spec
 
 from sotbus.cli import options, output
 from sotbus.cli.main import open_client
-from sotbus.cli.mcp.command import snippet
 from sotbus.cli.watchdog import watchdog
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
-from sotbus.hook import plugin_folder
-from sotbus.hook.program import PROGRAMS, reviewed_hooks
-from sotbus.hook.table import hooks_of
+from sotbus.hook.program import CODEX_REVIEW, PROGRAMS, reviewed_hooks
 from sotbus.hook.tick import last_event
-from sotbus.plugin.harnesses import harness_named
+from sotbus.setup.agent_plugin import AgentPlugin
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.hook.program import Program
     from sotbus.machine.box import Box
 
-NAMES = {"codex": "It asks you to review the new hooks when you start it next, and runs none of them before that."}
-"""What a person has to do after an installation."""
-
 
 def run_hooks(words: list[str], box: Box | None) -> int:
     made = options.parser(
         "hooks",
         "Let each session of Claude Code or Codex join by itself, hold its turn while mail waits, and leave. The "
-        "program's own plugin commands install the hooks; no file of it is edited.",
+        "program's own plugin commands install the hooks; no file of it is edited. 'sotbus setup' does this too, and "
+        "also starts the node, without which no idle session is woken.",
         "  sotbus hooks install claude\n"
         "  sotbus hooks status\n"
         "  sotbus hooks remove claude\n\n"
@@ -56,31 +50,26 @@ def run_hooks(words: list[str], box: Box | None) -> int:
 def _install(program: Program, *, sure: bool) -> int:
     """*Errors*: SotbusError."""
     _check_there(program)
-    harness = harness_named(program.name)
-    hooks = hooks_of(harness, has_background=program.has_background)
+    plugin = AgentPlugin(program, os.environ)
     if not program.takes_plugins():
         output.err(f"{program.title} {program.version()} has no plugins. Put this into {program.hooks_file} yourself:")
-        output.out(json.dumps(hooks, indent=2))
+        output.out(json.dumps(plugin.hooks, indent=2))
         return EX_FAILED
-    folder = plugin_folder.folder_of(program.name, os.environ)
     output.out(f"{program.title} will run these commands, and have a skill that says how to write to others:")
-    for own, several in hooks["hooks"].items():
+    for own, several in plugin.hooks["hooks"].items():
         for one in several:
             output.out(f"  {own:<18}  {one['hooks'][0]['command']}")
-    files = plugin_folder.files_of(hooks)
     if find_spec("mcp") is not None:
-        files[f"{plugin_folder.NAME}/.mcp.json"] = snippet("claude") + "\n"
         output.out("It will also start 'sotbus mcp', so that its agent has tools for mail.")
-    output.out(f"The plugin is in {output.shown(folder)}.")
+    output.out(f"The plugin is in {output.shown(plugin.folder)}.")
     output.flush()
     if not sure and not _agrees():
         output.out("Nothing was installed.")
         return EX_FAILED
-    plugin_folder.write(folder, files)
-    program.install(folder)
+    plugin.install()
     output.out(f"Installed. Each session of {program.title} that starts from now on joins by itself.")
-    if program.name in NAMES:
-        output.out(NAMES[program.name])
+    if program.name == "codex":
+        output.out(CODEX_REVIEW)
     return 0
 
 
@@ -96,13 +85,9 @@ def _agrees() -> bool:
 
 def _remove(program: Program) -> int:
     """*Errors*: SotbusError."""
-    folder = plugin_folder.folder_of(program.name, os.environ)
-    if program.is_there() and program.installed() is not None:
-        program.uninstall()
-    elif not os.path.isdir(folder):
+    if not AgentPlugin(program, os.environ).remove():
         output.out(f"The hooks are not installed in {program.title}.")
         return 0
-    shutil.rmtree(folder, ignore_errors=True)
     output.out(f"Removed from {program.title}. Sessions that run now keep their hooks until they end.")
     return 0
 

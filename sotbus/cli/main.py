@@ -18,54 +18,68 @@ if TYPE_CHECKING:
     from sotbus.errors import NotJoined
     from sotbus.machine.box import Box
 
-COMMANDS = {
-    "join": ("membership", "take a handle, so that mail can reach this session"),
-    "leave": ("membership", "give the handle back"),
-    "send": ("send", "file a message in another session's mailbox"),
-    "poll": ("poll", "show new messages and move the cursor past them"),
-    "unread": ("poll", "count messages without reading them"),
-    "inbox": ("inbox", "show the mail of a subagent of this session"),
-    "list": ("listing", "who is there, live or not, and what they do"),
-    "whoami": ("listing", "which handle this session has, and where its files are"),
-    "init": ("init", "write a config file, the wrappers in bin/, and a machine id where there is none"),
-    "register": ("addresses", "give this session an address, without a handle"),
-    "release": ("addresses", "end this session for good, so that nothing waits for it"),
-    "service": ("addresses", "list the services, or register one: a name that mail can be sent to"),
-    "reply": ("conversations", "write to whoever has sent you a message, by the message's ID"),
-    "ask": ("conversations", "send a text to an address, and wait for the reply"),
-    "ack": ("conversations", "say that you have seen to a message"),
-    "message": ("conversations", "what became of a message: filed, shown, acked, replied"),
-    "thread": ("conversations", "show a message with all replies"),
-    "mute": ("mutes", "take no mail from a sender"),
-    "unmute": ("mutes", "take its mail again"),
-    "mutes": ("mutes", "list from whom you take no mail"),
-    "spawn": ("spawn", "start another session, with a handle and its first message"),
-    "despawn": ("spawn", "end a session that was started so"),
-    "recipients": ("addresses", "whom you can write to at this node, with an address that works"),
-    "resolve": ("addresses", "which recipient an address names, and why; nothing is sent"),
-    "status": ("status", "say what this session is doing: working, blocked, idle or done"),
-    "log": ("log", "show past messages; the cursor stays"),
-    "export": ("export", "write your messages, or a thread, into a file"),
-    "watch": ("watch", "show messages as they are filed; the cursor stays"),
-    "prune": ("prune", "make room in mailboxes: a dry run first"),
-    "doctor": ("doctor", "say whether this box can do its job, and for each fault the remedy"),
-    "serve": ("serve", "run this box's node: links to other boxes, and mail for sessions that may not file it"),
-    "node": ("node", "what this box's node does: links, filings, queues"),
-    "hooks": ("hooks", "let the sessions of Claude Code or Codex join by themselves"),
-    "hook": ("hook", "what a coding agent's hooks call"),
-    "bridge": ("bridge", "this box's node on standard input and output, for clients that dial by a command"),
-    "mcp": ("mcp.command", "your mail as tools for agents that speak the Model Context Protocol"),
-    "keys": ("keys", "this box's key, and the nodes that it trusts"),
-    "plugins": ("plugins", "which plugins are loaded, from where, with which hooks"),
-    "config": ("config", "check the config file, or show every setting and where it comes from"),
-    "completion": ("completion", "print a completion script for bash, zsh or fish"),
+GROUPS = {
+    "everyday commands": {
+        "setup": ("setup", "connect your coding agents and start the node"),
+        "list": ("listing", "list sessions and what they are doing"),
+        "send": ("send", "send a message"),
+        "ask": ("conversations", "send a message and wait for the reply"),
+        "reply": ("conversations", "reply to a message by its ID"),
+        "poll": ("poll", "read new messages"),
+        "doctor": ("doctor", "check the installation and suggest fixes"),
+    },
+    "messages": {
+        "unread": ("poll", "count unread messages"),
+        "inbox": ("inbox", "read a subagent's messages"),
+        "log": ("log", "show past messages"),
+        "watch": ("watch", "follow messages without marking them read"),
+        "thread": ("conversations", "show a message and its replies"),
+        "message": ("conversations", "show a message's delivery status"),
+        "ack": ("conversations", "acknowledge a message"),
+        "export": ("export", "write messages to a file"),
+        "mute": ("mutes", "refuse messages from a sender"),
+        "unmute": ("mutes", "accept messages from a sender again"),
+        "mutes": ("mutes", "list muted senders"),
+    },
+    "sessions and addresses": {
+        "join": ("membership", "take a handle for this session"),
+        "leave": ("membership", "give up the handle"),
+        "whoami": ("listing", "show this session's handle, address and files"),
+        "status": ("status", "set this session's work state"),
+        "spawn": ("spawn", "start a session with a name and a task"),
+        "despawn": ("spawn", "stop a spawned session"),
+        "recipients": ("addresses", "list the addresses you can send to"),
+        "resolve": ("addresses", "show which recipient an address names"),
+        "register": ("addresses", "give this session an address without a handle"),
+        "release": ("addresses", "retire this session's address"),
+        "service": ("addresses", "list, register or run named services"),
+    },
+    "administration": {
+        "node": ("node", "show, stop or restart the node"),
+        "serve": ("serve", "run the node in the foreground"),
+        "init": ("init", "create the config file and the comm folder"),
+        "config": ("config", "check or show the configuration"),
+        "hooks": ("hooks", "install, inspect or remove an agent's hooks"),
+        "keys": ("keys", "manage this node's key and its trusted peers"),
+        "plugins": ("plugins", "list the loaded plugins"),
+        "prune": ("prune", "delete read messages to free space"),
+        "completion": ("completion", "print a completion script for bash, zsh or fish"),
+    },
+    "called by other programs": {
+        "hook": ("hook", "handle an event of a coding agent"),
+        "mcp": ("mcp.command", "serve the mail tools over MCP"),
+        "bridge": ("bridge", "connect standard input and output to the node"),
+    },
 }
+"""The commands under the headings of ``sotbus --help``."""
+
+COMMANDS = {name: command for group in GROUPS.values() for name, command in group.items()}
 """Command: the module in this package that has ``run_<command>``, and one line of help."""
 
 COMM_COMMANDS = ("join", "leave", "send", "poll", "unread", "list", "whoami", "init", "status", "log", "watch", "prune")
 """Commands that ``sotbus comm`` has too, the same ones."""
 
-COMM_HELP = "the sot-comm commands under their own name"
+COMM_HELP = "run a sot-comm command"
 
 SCRIPT_WORDS = (
     "These commands, and the wrappers comm-*.sh, take their words as the scripts of sot-comm do:",
@@ -97,13 +111,14 @@ def is_script() -> bool:
 
 def usage(program: str = "sotbus", commands: Sequence[str] = tuple(COMMANDS)) -> str:
     """The text of ``sotbus --help``, and of ``sotbus comm --help``."""
+    listing = []
+    for heading, names in (GROUPS if program == "sotbus" else {"commands": commands}).items():
+        listing += ["", f"{heading}:", *(f"  {name:<11} {COMMANDS[name][1]}" for name in names)]
     lines = [
         f"usage: {program} [--config FILE] COMMAND [ARGUMENT ...]",
         "",
-        "A durable message bus for the sessions on this machine: 'filed' means that the message is on disk.",
-        "",
-        "commands:",
-        *(f"  {name:<11} {COMMANDS[name][1]}" for name in commands),
+        "Durable messages between coding agents, terminals and scripts.",
+        *listing,
         *((f"  comm        {COMM_HELP}: sotbus comm send ...",) if program == "sotbus" else ()),
         "",
         "options:",

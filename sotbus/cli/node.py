@@ -1,4 +1,4 @@
-"""``sotbus node``: the state of this box's node, on one screen."""
+"""``sotbus node``: show the state of this box's node, stop it, or restart it."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import json
 import os
 
 from sotbus.cli import options, output
-from sotbus.errors import EX_FAILED
+from sotbus.errors import EX_FAILED, SotbusError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 def run_node(words: list[str], box: Box | None) -> int:
     """Print the node's state. Exit 1 where no node responds."""
     from sotbus.cli.bridge import own_node
+    from sotbus.comm.autostart import start_hint
+    from sotbus.config.loader import setup_record
     from sotbus.machine.box import Box as ThisBox
     from sotbus.wire.client import NoDaemonError
     from sotbus.wire.operations import STATUS
@@ -25,16 +27,24 @@ def run_node(words: list[str], box: Box | None) -> int:
     made = options.parser(
         "node",
         "Show this box's node: its links, up or why not, round trips, rates, filings by outcome, queue depths.",
-        "  sotbus node             one screen\n  sotbus node --json      all of it, for programs",
+        "  sotbus node             one screen\n  sotbus node --json      all of it, for programs\n"
+        "  sotbus node stop        stop it until the next restart, setup or reboot\n"
+        "  sotbus node restart     start it as 'sotbus setup' did, after stopping it if it runs",
     )
+    made.add_argument("action", nargs="?", choices=("stop", "restart"), help="stop or restart the node")
     made.add_argument("--json", action="store_true", help="print one JSON object")
     given = options.parse(made, words)
-    daemon = own_node(box or ThisBox.here(os.environ))
+    box = box or ThisBox.here(os.environ)
+    if given.action:
+        if given.json:
+            made.error(f"--json cannot be combined with {given.action}")
+        return _control(given.action, box)
+    daemon = own_node(box)
     try:
         response = daemon.ask(STATUS, {})
     except NoDaemonError as error:
         output.err(f"no node answers on this box: {output.shown(str(error))}")
-        output.err("hint: sotbus serve")
+        output.err(f"hint: {start_hint(setup_record(os.environ, box.declared_host))}")
         return EX_FAILED
     response.check()
     status = response.payload.get("status")
@@ -46,6 +56,27 @@ def run_node(words: list[str], box: Box | None) -> int:
     else:
         for line in lines_of(status):
             output.out(line)
+    return 0
+
+
+def _control(action: str, box: Box) -> int:
+    from sotbus.cli.watchdog import watchdog
+    from sotbus.setup.control import NodeControl
+
+    node = NodeControl(box)
+    watchdog.stop()  # stopping and starting have their own deadlines
+    if action == "restart" and not node.is_recorded:
+        raise SotbusError(
+            "no node is set up for this config and comm folder; nothing was stopped",
+            hint="run 'sotbus setup'; or 'sotbus node stop', then 'sotbus serve'",
+        )
+    pid = node.stop()
+    output.out(f"Stopped the node (pid {pid})." if pid else "No node was running.")
+    if action == "restart":
+        node.start()
+        output.out(f"Started the node (pid {node.pid()}).")
+    elif node.is_recorded:
+        output.out("No idle agent is woken until you run: sotbus node restart")
     return 0
 
 

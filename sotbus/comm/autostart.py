@@ -137,7 +137,7 @@ def start(launch: Mapping[str, Any], client: Client, wait_s: float, *, force: bo
     began, started = time.monotonic(), False
     make_folders(launch["state"])
     while True:
-        lock = open_regular(f"{launch['state']}/start.lock", os.O_RDWR | os.O_CREAT, 0o600)
+        lock = open_regular(lock_path(launch), os.O_RDWR | os.O_CREAT, 0o600)
         try:
             is_free = _try_lock(lock)
             last = os.fstat(lock)
@@ -187,6 +187,10 @@ def _spawn(launch: Mapping[str, Any], lock: int) -> None:
         )
     finally:
         os.close(log)
+
+
+def lock_path(launch: Mapping[str, Any]) -> str:
+    return f"{launch['state']}/start.lock"
 
 
 def log_path(launch: Mapping[str, Any]) -> str:

@@ -9,12 +9,13 @@ from __future__ import annotations
 import json
 import os
 import shlex
-import shutil
-import sys
 from importlib import resources
+from importlib.util import find_spec
+from pathlib import Path
 
 import sotbus
-from sotbus.comm.folder import make_folders, replace_file
+from sotbus.comm.folder import make_folders, remove_quietly, replace_file
+from sotbus.machine import installation
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -28,6 +29,14 @@ NAME = "sotbus"
 PROGRAMS = f"{NAME}/bin/"
 """The folder whose programs the shell of Claude Code finds: what tells it of new mail names ``comm-poll.sh``."""
 
+MCP_FILE = f"{NAME}/.mcp.json"
+
+MCP_VARIABLES = (
+    *("SOTBUS_CONFIG", "SOT_COMM_HOME", "SOT_SELF_HOST", "SOT_SOCKET"),
+    *("XDG_CACHE_HOME", "XDG_CONFIG_HOME", "XDG_RUNTIME_DIR", "XDG_STATE_HOME"),
+)
+"""What locates the config, the mail and the node. Codex passes an MCP server only the variables that it asks for."""
+
 DESCRIPTION = "Messages between the sessions on this machine and the machines linked to it"
 
 
@@ -39,21 +48,31 @@ def folder_of(harness: str, environ: Mapping[str, str]) -> str:
 
 def command() -> str:
     """The ``sotbus`` command of this installation, as a shell takes it."""
-    beside = os.path.join(os.path.dirname(sys.executable), "sotbus")
-    found = beside if os.access(beside, os.X_OK) else shutil.which("sotbus")
-    return shlex.quote(found) if found else f"{shlex.quote(sys.executable)} -m sotbus"
+    return shlex.join(installation.command())
 
 
-def files_of(hooks: Mapping[str, Any]) -> dict[str, str]:
+def mcp_server(harness: str, *options: str) -> dict[str, Any]:
+    """The settings with which a harness starts ``sotbus mcp``."""
+    program, *arguments = installation.command()
+    server = {"command": program, "args": [*arguments, "mcp", *options]}
+    if harness == "codex":
+        return {**server, "env_vars": MCP_VARIABLES}
+    return {"type": "stdio", **server} if harness == "claude" else server
+
+
+def files_of(hooks: Mapping[str, Any], harness: str) -> dict[str, str]:
     """Each file's path in the folder, and its text."""
     about = {"name": NAME, "description": DESCRIPTION}
     owner = {"name": "sotbus"}
     market = {**about, "owner": owner, "plugins": [{**about, "source": f"./{NAME}"}]}
     plugin = {**about, "version": sotbus.__version__, "author": owner}
+    tools = {MCP_FILE: _json({"mcpServers": {NAME: mcp_server(harness)}})} if find_spec("mcp") else {}
     return {
+        **tools,
         ".claude-plugin/marketplace.json": _json(market),
         f"{NAME}/.claude-plugin/plugin.json": _json(plugin),
         f"{NAME}/hooks/hooks.json": _json(hooks),
+        f"{PROGRAMS}sotbus": f'#!/bin/sh\nexec {command()} "$@"\n',
         f"{PROGRAMS}comm-poll.sh": f'#!/bin/sh\nexec {command()} poll "$@"\n',
         f"{NAME}/skills/{NAME}/SKILL.md": resources.files("sotbus.hook").joinpath("SKILL.md").read_text("utf-8"),
     }
@@ -67,6 +86,18 @@ def write(folder: str, files: Mapping[str, str]) -> None:
         replace_file(path, text.encode())
         if name.startswith(PROGRAMS):
             os.chmod(path, 0o755)
+    if MCP_FILE not in files:
+        remove_quietly(os.path.join(folder, MCP_FILE))
+
+
+def matches(folder: str, files: Mapping[str, str], prefix: str = "") -> bool:
+    """Whether a folder has these files. :param prefix: the subfolder that ``folder`` is a copy of."""
+    for name in {*files, MCP_FILE}:
+        path = Path(folder, name.removeprefix(prefix))
+        found = path.read_text("utf-8", "replace") if path.is_file() else None
+        if name.startswith(prefix) and found != files.get(name):
+            return False
+    return True
 
 
 def _json(value: object) -> str:

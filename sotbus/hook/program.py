@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import subprocess
 from dataclasses import dataclass
@@ -18,6 +19,8 @@ if TYPE_CHECKING:
 PLUGIN = f"{NAME}@{NAME}"
 """The plugin in its marketplace."""
 
+CODEX_REVIEW = "Codex runs new or changed hooks only after you review them: start codex, and trust the sotbus hooks."
+
 WAIT_S = 120.0
 """How long one command of such a program may take, in seconds."""
 
@@ -31,6 +34,7 @@ class Program:
     :param add, remove: its words for a plugin.
     :param has_background: whether a hook may run beside the turn.
     :param hooks_file: where a person puts the hooks of a version without plugins.
+    :param home_variable: the environment variable that moves its settings folder.
     """
 
     name: str
@@ -39,6 +43,17 @@ class Program:
     remove: str
     has_background: bool
     hooks_file: str
+    home_variable: str
+
+    def home(self, environ: Mapping[str, str]) -> str:
+        """Its settings folder."""
+        default = os.path.join(environ.get("HOME") or os.path.expanduser("~"), f".{self.name}")
+        return os.path.abspath(environ.get(self.home_variable) or default)
+
+    def loaded_from(self, listed: Mapping[str, Any], environ: Mapping[str, str]) -> str | None:
+        """The folder that it loads the plugin from, often a cached copy; None if unknown."""
+        cached = f"{self.home(environ)}/plugins/cache/{NAME}/{NAME}/{listed.get('version')}"
+        return listed.get("readFromFolder") or listed.get("installPath") or (cached if os.path.isdir(cached) else None)
 
     def is_there(self) -> bool:
         """Whether it is installed."""
@@ -53,8 +68,14 @@ class Program:
         """Whether it has the commands that an installation calls."""
         return self._run(["plugin", "marketplace", "add", "--help"]).returncode == 0
 
-    def install(self, folder: str) -> None:
-        """Install the plugin from its folder. *Errors*: SotbusError with the program's own words."""
+    def install(self, folder: str, *, replace: bool) -> None:
+        """Install the plugin from its folder. *Errors*: SotbusError with the program's own words.
+
+        :param replace: it is installed already, perhaps under the same version number.
+        """
+        if replace and self.name == "claude":  # Codex refreshes its copy, and would forget the user's tool settings
+            self._must(["plugin", self.remove, PLUGIN])
+        self._run(["plugin", "marketplace", "remove", NAME])  # it may point to another folder
         self._must(["plugin", "marketplace", "add", folder])
         self._must(["plugin", self.add, PLUGIN])
 
@@ -99,19 +120,19 @@ class Program:
 
 
 PROGRAMS = {
-    "claude": Program("claude", "Claude Code", "install", "uninstall", True, "~/.claude/settings.json"),
-    "codex": Program("codex", "Codex", "add", "remove", False, "~/.codex/hooks.json"),
+    "claude": Program(
+        "claude", "Claude Code", "install", "uninstall", True, "~/.claude/settings.json", "CLAUDE_CONFIG_DIR"
+    ),
+    "codex": Program("codex", "Codex", "add", "remove", False, "~/.codex/hooks.json", "CODEX_HOME"),
 }
 """The harnesses that take the plugin."""
 
 
 def reviewed_hooks(environ: Mapping[str, str]) -> int:
     """How many of the plugin's hooks the person has reviewed in Codex, which keeps a hash of each in its config."""
-    import os
-
     import tomli
 
-    home = environ.get("CODEX_HOME") or os.path.join(environ.get("HOME", ""), ".codex")
+    home = PROGRAMS["codex"].home(environ)
     try:
         with open(os.path.join(home, "config.toml"), "rb") as file:
             state = tomli.load(file)["hooks"]["state"]

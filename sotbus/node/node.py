@@ -20,6 +20,7 @@ import trio
 import sotbus
 from sotbus.comm.lock.gate import WriterGate
 from sotbus.errors import ConfigError, FilingFailed, NoThread, SotbusError
+from sotbus.machine.installation import install_hint
 from sotbus.node import conditions
 from sotbus.node import setup as setups
 from sotbus.node.background import keep_running
@@ -332,9 +333,7 @@ def _http_server(node: Node) -> HttpServer:
     except ModuleNotFoundError as missing:
         if missing.name is None or missing.name.startswith("sotbus"):
             raise
-        raise ConfigError(
-            f"the config has [http], which needs {missing.name}", hint="pip install 'sotbus[http]'"
-        ) from missing
+        raise ConfigError(f"the config has [http], which needs {missing.name}", hint=install_hint("http")) from missing
     return HttpServer(node)
 
 

@@ -9,7 +9,7 @@ A suite is a class of pytest tests; subclass it under a name that pytest collect
         def manager(self):
             return MyLockManager()
 
-Suites need pytest and, but for lock managers and harnesses, pytest-trio (``pip install sotbus[test]``). Fakes need
+Suites need pytest and, but for lock managers and harnesses, pytest-trio (the extra ``test``). Fakes need
 neither: a name is imported when it is first used. ``docs/write-a-plugin.md`` walks from an empty folder to a passing
 suite. ``__all__`` is public; the modules below are private.
 """

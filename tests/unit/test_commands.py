@@ -628,7 +628,7 @@ def test_an_unknown_command_is_exit_2_and_names_the_nearest(world: World) -> Non
 
 def listed(help_text: str) -> list[str]:
     """The commands that a help text lists."""
-    block = help_text.partition("commands:\n")[2].partition("\n\n")[0]
+    block = "\n".join(re.findall(r"(?m)^  .*", help_text.partition("options:")[0]))
     return [line.split()[0] for line in block.splitlines()]
 
 

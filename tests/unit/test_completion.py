@@ -123,7 +123,7 @@ def test_each_place_is_offered_what_may_be_there(complete: Complete, request: py
     equals = ["--config", "=", "F"] if "bash" in request.node.name else ["--config=F"]  # as each shell splits the line
     cases: list[tuple[list[str], Iterable[str]]] = [
         ([""], TOP),
-        (["se"], ["send", "serve", "service"]),
+        (["se"], ["send", "serve", "service", "setup"]),
         (["--"], completion.LEADING.split()),
         (["join", "--e"], ["--expertise"]),
         (["comm", ""], COMM_COMMANDS),

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import gc
 import json
-import os
-import shutil
 import signal
-import sys
 from typing import TYPE_CHECKING
 
 from sotbus.cli import options, output
 from sotbus.errors import SotbusError
+from sotbus.machine.installation import install_hint
 
 if TYPE_CHECKING:
     from sotbus.machine.box import Box
@@ -41,7 +39,7 @@ def run_mcp(words: list[str], _: Box | None) -> int:
     except ModuleNotFoundError as missing:
         if missing.name is None or missing.name.startswith("sotbus"):
             raise
-        raise SotbusError(f"sotbus mcp needs {missing.name}", hint="pip install 'sotbus[mcp]'") from missing
+        raise SotbusError(f"sotbus mcp needs {missing.name}", hint=install_hint("mcp")) from missing
     gc.freeze()
     gc.enable()
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # the thread that reads standard input could not be interrupted
@@ -51,11 +49,11 @@ def run_mcp(words: list[str], _: Box | None) -> int:
 
 def snippet(program: str, *, reply_only: bool = False) -> str:
     """The settings that make an agent's program start this server."""
-    beside = os.path.join(os.path.dirname(sys.executable), "sotbus")
-    command = beside if os.access(beside, os.X_OK) else shutil.which("sotbus") or "sotbus"
-    words = ["mcp", *(["--reply-only"] if reply_only else [])]
+    from sotbus.hook.plugin_folder import mcp_server
+
+    server = mcp_server(program, *(["--reply-only"] if reply_only else []))
     if program == "codex":
-        return f"[mcp_servers.sotbus]\ncommand = {json.dumps(command)}\nargs = {json.dumps(words)}"
-    server = {"command": command, "args": words}
-    typed = {"type": "stdio", **server} if program == "claude" else server
-    return json.dumps({"mcpServers": {"sotbus": typed}}, indent=2)
+        import tomlkit
+
+        return tomlkit.dumps({"mcp_servers": {"sotbus": server}}).strip()
+    return json.dumps({"mcpServers": {"sotbus": server}}, indent=2)

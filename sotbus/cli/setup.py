@@ -1,0 +1,110 @@
+"""``sotbus setup``: show the plan, ask once, and apply it (docs/setup.md)."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+
+from sotbus.cli import options, output
+from sotbus.cli.init import run_init
+from sotbus.cli.watchdog import watchdog
+from sotbus.comm.autostart import stop_marker
+from sotbus.comm.folder import remove_quietly
+from sotbus.errors import EX_FAILED, SotbusError, UsageError
+from sotbus.machine.box import Box
+from sotbus.setup import agent_steps, node_steps
+from sotbus.setup.control import NodeControl
+from sotbus.setup.plan import Plan
+from sotbus.setup.record import Record
+
+
+def run_setup(words: list[str], box: Box | None) -> int:
+    given = _parse(words)
+    node, plan = NodeControl(box or Box.here(os.environ)), Plan()
+    record = node.record
+    node.client.folder.check_owner()
+    watchdog.stop()  # the agents' programs and the user take their own time
+    if given.remove:
+        node_steps.remove(plan, node)
+        agent_steps.remove(plan, record)
+    else:
+        record.permissions = record.permissions if given.permissions is None else given.permissions
+        record.systemd = record.systemd if given.systemd is None else given.systemd
+        programs = agent_steps.find_programs(plan)
+        what = f"create the config file and the comm folder {node.client.folder.root}, if missing ('sotbus init')"
+        plan.add("init", what, lambda: _init(box))
+        node_steps.install(plan, node, [program.name for program in programs], given.state)
+        agent_steps.install(plan, record, programs)
+    if not plan.steps:
+        output.out("Nothing to remove.")
+        return 0
+    _show(plan)
+    if not given.yes and not _confirm(record, has_rules=not given.remove and record.permissions and bool(programs)):
+        output.out("Nothing was changed.")
+        return EX_FAILED
+    for step in plan.steps:
+        _line(step.topic, step.apply())
+    if given.remove:
+        remove_quietly(record.path)
+        remove_quietly(stop_marker(record.path))
+    output.out("\nRemoved." if given.remove else "\nDone. Check it at any time with 'sotbus doctor'.")
+    for note in plan.notes:
+        output.out(f"- {output.shown(note)}")
+    return 0
+
+
+def _parse(words: list[str]) -> argparse.Namespace:
+    made = options.parser(
+        "setup",
+        "Connect Claude Code and Codex to sotbus, and keep the node running. Shows its plan and asks before it changes "
+        "anything. Run it again after you upgrade or move sotbus, or install another agent.",
+        "  sotbus setup\n  sotbus setup --yes --no-permissions\n  sotbus setup --remove\n\n"
+        "exit status: 0 done, 1 declined or failed, 2 usage",
+    )
+    either = argparse.BooleanOptionalAction
+    made.add_argument("--yes", action="store_true", help="do not ask")
+    made.add_argument("--remove", action="store_true", help="undo the setup; all mail is kept")
+    made.add_argument("--permissions", action=either, help="let agents use mail without a dialog; remembered")
+    made.add_argument("--systemd", action=either, help="use a systemd user unit where possible; remembered")
+    made.add_argument("--state", metavar="DIR", help="keep the node's state in this folder, on a local disk")
+    given = options.parse(made, words)
+    if given.remove and (given.permissions, given.systemd, given.state) != (None, None, None):
+        made.error("--remove can only be combined with --yes")
+    return given
+
+
+def _init(box: Box | None) -> str:
+    if run_init([], box):
+        raise SotbusError("setup stopped, because 'sotbus init' failed", hint="run: sotbus doctor")
+    return "done"
+
+
+def _show(plan: Plan) -> None:
+    output.out("Plan:")
+    for step in plan.steps:
+        _line(f"  {step.topic:<8}", step.description)
+        for detail in step.details:
+            _line(" " * 12, detail)
+    output.out("")
+    output.flush()
+
+
+def _line(topic: str, text: str) -> None:
+    output.out(f"{topic:<8} {output.shown(text)}")
+    output.flush()
+
+
+def _confirm(record: Record, *, has_rules: bool) -> bool:
+    """*Errors*: UsageError without a terminal."""
+    if sys.stdin is None or not sys.stdin.isatty():
+        raise UsageError("sotbus setup: no terminal to ask on; nothing was changed", hint="run it with --yes")
+    choices = "[y]es, yes but [w]ithout the permission rules, [N]o:" if has_rules else "[y/N]"
+    try:
+        answer = input(f"Continue? {choices} ").strip().lower()
+    except EOFError:
+        return False
+    if has_rules and answer in ("w", "without"):
+        record.permissions = False
+        return True
+    return answer in ("y", "yes")

@@ -1,0 +1,56 @@
+"""This installation of sotbus: how to run it, and how to install it again with an extra."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import sys
+
+
+def command() -> list[str]:
+    """The arguments that run this installation, whatever ``PATH`` and the working directory are."""
+    script = os.path.join(os.path.dirname(sys.executable), "sotbus")
+    return [script] if os.access(script, os.X_OK) else [sys.executable, "-P", "-m", "sotbus"]
+
+
+def install_hint(extra: str) -> str:
+    """A shell command that adds an extra. It names the path or URL of the source, because sotbus is not on PyPI."""
+    source, editable = _source()
+    if os.path.exists(f"{sys.prefix}/uv-receipt.toml"):
+        words, extra = ["uv", "tool", "install", "--reinstall"], "all"  # these two drop the extras not named
+    elif os.path.exists(f"{sys.prefix}/pipx_metadata.json"):
+        words, extra = ["pipx", "install", "--force"], "all"
+    elif _metadata("INSTALLER").strip() == "uv":
+        words = ["uv", "pip", "install", "--python", sys.executable]
+    else:
+        words = [sys.executable, "-m", "pip", "install"]
+    wanted = f"sotbus[{extra}] @ {source}" if "://" in source else f"{source or '.'}[{extra}]"
+    line = shlex.join([*words, *(["-e"] if editable else []), wanted])
+    return line if source else f"in a checkout of sotbus: {line}"
+
+
+def _source() -> tuple[str, bool]:
+    """The path or URL that this was installed from (PEP 610), ``""`` if unknown or gone; and whether it is editable."""
+    import json
+    from urllib.parse import unquote, urlsplit
+
+    try:
+        origin = json.loads(_metadata("direct_url.json"))
+        url = origin["url"]
+        if vcs := origin.get("vcs_info"):
+            return f"{vcs['vcs']}+{url}@{vcs['commit_id']}", False
+        if not url.startswith("file:"):
+            return url, False
+    except (ValueError, KeyError):
+        return "", False
+    path = unquote(urlsplit(url).path)
+    return path if os.path.exists(path) else "", bool(origin.get("dir_info", {}).get("editable"))
+
+
+def _metadata(name: str) -> str:
+    from importlib.metadata import PackageNotFoundError, distribution
+
+    try:
+        return distribution("sotbus").read_text(name) or ""
+    except PackageNotFoundError:
+        return ""

@@ -1,0 +1,134 @@
+"""Stop and start this box's node."""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from collections.abc import Callable
+from contextlib import closing, suppress
+from pathlib import Path
+
+from sotbus.comm import autostart
+from sotbus.comm.client import Client
+from sotbus.comm.folder import remove_quietly
+from sotbus.config import loader
+from sotbus.errors import SotbusError
+from sotbus.machine.box import Box
+from sotbus.machine.runtime_folder import peer_of
+from sotbus.node.sockets.node_lock import is_locked, lock_path, read_running
+from sotbus.plugin.assembly import assemble
+from sotbus.setup import systemd
+from sotbus.setup.record import Record
+from sotbus.wire.client import DaemonClient, NoDaemonError
+
+STOP_S = 15.0
+"""How long a node may take to finish its requests before it is killed, as in the systemd unit."""
+
+START_S = 60.0
+
+
+class NodeControl:
+    """The node of this process's config and environment. Never touches the comm folder, whose mount may hang.
+
+    *Errors* of all methods: SotbusError, OSError.
+    """
+
+    def __init__(self, box: Box) -> None:
+        self.box = box
+        self.record = Record.load(loader.setup_record(os.environ, box.declared_host))
+        self.reload()
+
+    def reload(self) -> None:
+        """Read the config again."""
+        path = loader.find(os.environ, self.box.declared_host)
+        self.config = loader.load(path if path and os.path.lexists(path) else None, loader.cache_folder(os.environ))
+        self.client = assemble(self.box, os.environ, self.config, lambda _: None, Client)
+
+    @property
+    def is_recorded(self) -> bool:
+        """Whether this is the node that setup recorded."""
+        return bool(self.record.node) and autostart.serves(self.record.node, self.client, self.config.path or "")
+
+    def pid(self, *, recorded: bool = False) -> int | None:
+        """The node's process, even if it hangs. A daemon of another comm folder or product is an error.
+
+        :param recorded: look where setup last started it, if it did.
+        """
+        environ = self.record.node["environ"] if recorded and self.record.node else os.environ
+        home = environ.get("SOT_COMM_HOME") or self.client.folder.root
+        daemon = DaemonClient.own(environ, self.box.declared_host, configured=self.config.node_socket, comm_home=home)
+        try:
+            with closing(daemon.connect()) as connection:
+                pid = peer_of(connection).pid
+        except NoDaemonError:
+            return None
+        node = read_running(lock_path(daemon.path))
+        if not pid or node is None or node.comm_home not in map(os.path.realpath, (home, self.client.folder.root)):
+            raise SotbusError(
+                f"the daemon at {daemon.path} is not this box's node for {home} ({node or f'pid {pid}'})",
+                hint="stop it yourself, or set node.socket in the config to another path",
+            )
+        return pid
+
+    def stop(self, *, recorded: bool = False) -> int | None:
+        """Stop the node and suspend autostart; return its pid, or None if none ran.
+
+        :param recorded: stop the node of the last setup, even if that used other folders.
+        """
+        record = self.record
+        home = record.node.get("environ", {}).get("SOT_COMM_HOME")
+        managed = bool(home) and (recorded or os.path.realpath(home) == os.path.realpath(self.client.folder.root))
+
+        def find() -> int | None:
+            return self.pid(recorded=managed) or self.pid()
+
+        if managed:
+            Path(autostart.stop_marker(record.path)).touch()
+            _wait(lambda: find() or not is_locked(autostart.lock_path(record.node)))  # it may be starting
+        pid = find()
+        if managed and record.unit:
+            with suppress(SotbusError):  # without a manager the signal does it
+                systemd.systemctl("stop", os.path.basename(record.unit))
+        if running := find():
+            _terminate(running)
+        return pid
+
+    def start(self) -> None:
+        """Start the recorded node, resume autostart, and wait until the node accepts connections."""
+        record = self.record
+        remove_quietly(autostart.stop_marker(record.path))
+        if autostart.is_up(self.client):
+            return
+        if record.unit:
+            systemd.systemctl("restart", os.path.basename(record.unit))
+            if not _wait(lambda: autostart.is_up(self.client)):
+                raise SotbusError(f"{record.unit} does not start this node", hint="delete it, then run: sotbus setup")
+            return
+        log = Path(autostart.log_path(record.node))
+        before = log.read_text(errors="replace") if log.exists() else ""
+        if not autostart.start(record.node, self.client, START_S, force=True):
+            lines = log.read_text(errors="replace").removeprefix(before).splitlines()
+            raise SotbusError(
+                f"the node did not start: {'; '.join(lines[-2:]) or 'it logged nothing'}",
+                hint=f"see {log} and 'sotbus serve --check', then run: sotbus setup",
+            )
+
+
+def _terminate(pid: int) -> None:
+    for number in (signal.SIGTERM, signal.SIGKILL):
+        with suppress(ProcessLookupError):
+            os.kill(pid, number)
+            os.kill(pid, signal.SIGCONT)
+        if _wait(lambda: not os.path.exists(f"/proc/{pid}/root")):  # a zombie has none, and has closed its files
+            return
+    raise SotbusError(f"the node (pid {pid}) does not exit", hint="look for a hung mount: sotbus doctor")
+
+
+def _wait(condition: Callable[[], object]) -> bool:
+    deadline = time.monotonic() + STOP_S
+    while not condition():
+        if time.monotonic() > deadline:
+            return False
+        time.sleep(autostart.POLL_S)
+    return True

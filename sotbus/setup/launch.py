@@ -1,0 +1,56 @@
+"""The command and the environment that the node is started with."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+from collections.abc import Mapping
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any
+
+from sotbus.machine import installation
+from sotbus.plugin.entry_points import entry_points
+
+INHERITED = (
+    *("HOME", "USER", "LOGNAME", "LANG", "LC_ALL", "PYTHONPATH", "CLAUDE_CONFIG_DIR", "CODEX_HOME"),
+    *("XDG_CONFIG_HOME", "XDG_CACHE_HOME", "XDG_DATA_HOME", "XDG_STATE_HOME", "XDG_RUNTIME_DIR"),
+    *("SOT_SELF_HOST", "SOT_COMM_TEST_HOST", "SOT_RELAY_ENDPOINT"),
+)
+"""The variables that the node gets from setup: those that describe the user and the box, none of a session."""
+
+FINGERPRINT = "SOTBUS_FINGERPRINT"
+"""A hash of code, config and environment. Setup restarts a node that was started with another one."""
+
+
+def describe(environ: Mapping[str, str], config: str, comm_home: str, state: str) -> dict[str, Any]:
+    """How to start the node, as :mod:`sotbus.comm.autostart` reads it. *Errors*: OSError."""
+    folders = f"{environ.get('PATH', '')}:{os.defpath}".split(":")
+    own = {name: environ[name] for name in INHERITED if environ.get(name)} | {
+        "PATH": ":".join(dict.fromkeys(filter(os.path.isabs, folders))),
+        "SOTBUS_CONFIG": os.path.abspath(config),
+        "SOT_COMM_HOME": comm_home,
+    }
+    launch = {"command": installation.command(), "environ": own, "state": state}
+    digest = hashlib.sha256(json.dumps(launch).encode())
+    for path in (Path(config), *_source_files()):
+        digest.update(path.read_bytes())
+    own[FINGERPRINT] = digest.hexdigest()[:16]
+    return launch
+
+
+def _source_files() -> list[Path]:
+    """The code of sotbus and of the installed plugins."""
+    packages = {"sotbus", *(point.module.partition(".")[0] for point in entry_points())}
+    folders = [folder for spec in map(find_spec, packages) if spec for folder in spec.submodule_search_locations or ()]
+    return sorted(path for folder in folders for path in Path(folder).rglob("*.py"))
+
+
+def environ_of(pid: int) -> dict[str, str]:
+    """The environment that a process was started with; empty if it is gone."""
+    try:
+        entries = os.fsdecode(Path(f"/proc/{pid}/environ").read_bytes()).split("\0")
+    except OSError:
+        return {}
+    return dict(entry.split("=", 1) for entry in entries if "=" in entry)

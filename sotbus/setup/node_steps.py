@@ -1,0 +1,156 @@
+"""The steps of setup that concern the node: its config, and keeping it running."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from sotbus.comm.state_mail import state_path
+from sotbus.config import loader
+from sotbus.config.node_name import own_user
+from sotbus.errors import ConfigError
+from sotbus.node.setup import DATABASE
+from sotbus.node.store.database import check_folder, make_folder, network_mount
+from sotbus.setup import documents, launch, state_folder, systemd
+from sotbus.setup.control import NodeControl
+from sotbus.setup.plan import Plan
+
+
+def install(plan: Plan, node: NodeControl, harnesses: Sequence[str], state: str | None) -> None:
+    """:param state: the state folder that the user asked for. *Errors*: SotbusError."""
+    if os.environ.get("SOT_SOCKET"):
+        raise ConfigError("SOT_SOCKET names another daemon", hint="unset it; for the node's socket set node.socket")
+    shared = network_mount(loader.config_folder(os.environ), node.box.mountinfo()) is not None
+    unit = systemd.unit_path(os.environ, shared_home=shared) if node.record.systemd else ""
+    environ = _node_environ(node)
+    keys: dict[str, object] = {}
+    if node.config.node_autostart == bool(unit):
+        keys["autostart"] = not unit
+    if state := _new_state(plan, node, environ, state):
+        keys["state"] = state
+    plugins = [name for name in harnesses if name not in node.config.plugins]
+    if keys or plugins:
+        details = [f"node.{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in keys.items()]
+        details += [f'add "{name}" to plugins' for name in plugins]
+        path = _config_path(node, shared)
+        copy = f", a new copy of {node.config.path} for this host" if node.config.path not in (None, path) else ""
+        plan.add("config", f"in {path}{copy}:", partial(_configure, node, shared, keys, plugins), details)
+    if not unit:
+        how = "in the background; hooks and commands start it again when needed"
+    else:
+        how = f"with {'your own' if systemd.is_foreign(unit) else 'the'} systemd user unit {unit}"
+        if unit != node.record.unit:
+            plan.notes.append("To keep the node running while you are logged out: loginctl enable-linger")
+    plan.add("node", f"run it {how}", partial(_run, node, environ, unit))
+    plan.notes += [
+        f"Agents use this node only if they are started with {name}={os.environ[name]}"
+        for name in ("SOTBUS_CONFIG", "SOT_COMM_HOME")
+        if os.environ.get(name)
+    ]
+
+
+def remove(plan: Plan, node: NodeControl) -> None:
+    record = node.record
+    if not record.node:
+        return
+    config = record.node["environ"]["SOTBUS_CONFIG"]
+
+    def stop() -> str:
+        node.stop(recorded=True)
+        if record.unit:
+            systemd.remove(record.unit)
+        return "stopped"
+
+    def restore(document: Any) -> str:
+        if "autostart" in document.get("node", {}):
+            del document["node"]["autostart"]
+        for name in record.plugins:
+            if name in document.get("plugins", ()) and name not in document.get("plugin", ()):
+                document["plugins"].remove(name)
+        return "restored"
+
+    deletes = record.unit and not systemd.is_foreign(record.unit)
+    plan.add("node", f"stop it, and delete {record.unit}" if deletes else "stop it", stop)
+    plan.add("config", f"remove autostart and added plugins from {config}", partial(documents.edit, config, restore))
+    plan.notes.append(f"Your mail stays in {record.node['environ']['SOT_COMM_HOME']} and {record.node['state']}.")
+
+
+def _node_environ(node: NodeControl) -> dict[str, str]:
+    """This environment, with the ``XDG_STATE_HOME`` that the node has used so far, since its mail is there."""
+    pid = node.pid(recorded=True)
+    before = node.record.node.get("environ") or (launch.environ_of(pid) if pid else None) or os.environ
+    return {**os.environ, "XDG_STATE_HOME": before.get("XDG_STATE_HOME", "")}
+
+
+def _new_state(plan: Plan, node: NodeControl, environ: Mapping[str, str], wanted: str | None) -> str | None:
+    """The value to give ``node.state``; None to leave it."""
+    mounts, current = node.box.mountinfo(), state_path(environ, node.config.node_state)
+    if wanted:
+        wanted = state_path(environ, wanted)
+        if not state_folder.is_durable(wanted, mounts):
+            raise ConfigError(f"{wanted} is on a network mount or in memory", hint="name a folder on a local disk")
+        if os.path.exists(f"{current}/{DATABASE}") and not os.path.exists(f"{wanted}/{DATABASE}"):
+            raise ConfigError(
+                f"the node has mail in {current}", hint=f"run 'sotbus node stop', move that to {wanted}, and try again"
+            )
+    elif not node.config.node_state and network_mount(current, mounts):
+        wanted = state_folder.propose(own_user(node.config, node.box.declared_host), mounts)
+        if os.path.dirname(wanted) == state_folder.FALLBACK:
+            plan.notes.append(
+                f"Your home is on a network mount, so the node keeps its mail in {wanted}. If this system deletes old "
+                f"files in {state_folder.FALLBACK}, choose another folder: sotbus setup --state DIR"
+            )
+    if wanted and os.path.lexists(wanted):
+        check_folder(wanted)
+    return wanted
+
+
+def _config_path(node: NodeControl, shared: bool) -> str:
+    """The file to edit: never one that the other boxes of a shared home read."""
+    own = loader.host_file(os.environ, node.box.declared_host)
+    way, path = loader.found(os.environ, node.box.declared_host) or (loader.HOST_FILE, own)
+    return own if shared and way == loader.COMMON_FILE else path
+
+
+def _configure(node: NodeControl, shared: bool, keys: Mapping[str, object], plugins: Sequence[str]) -> str:
+    def change(document: Any) -> None:
+        for key, value in keys.items():
+            if not documents.put(document, ("node", key), value):
+                document["node"][key] = value
+        for name in plugins:
+            document["plugins"].append(name)
+
+    if "state" in keys:
+        make_folder(str(keys["state"]))
+    path = _config_path(node, shared)
+    if node.config.path and not os.path.lexists(path):
+        documents.write(path, documents.read(node.config.path))
+    node.record.plugins = sorted({*node.record.plugins, *plugins})
+    node.record.save()
+    documents.edit(path, change)
+    return "updated"
+
+
+def _run(node: NodeControl, environ: Mapping[str, str], unit: str) -> str:
+    with suppress(OSError):  # without this folder every command would parse the config
+        os.makedirs(loader.cache_folder(os.environ), 0o700, exist_ok=True)
+    node.reload()
+    record, state = node.record, state_path(environ, node.config.node_state)
+    wanted = launch.describe(environ, node.config.path or "", node.client.folder.root, state)
+    pid = node.pid(recorded=True)
+    running = launch.environ_of(pid).get(launch.FINGERPRINT) if pid else None
+    is_current = running == wanted["environ"][launch.FINGERPRINT] and unit == record.unit
+    if not is_current:
+        node.stop(recorded=True)
+    if record.unit not in ("", unit):
+        systemd.remove(record.unit)
+    record.node, record.unit = wanted, unit
+    record.save()
+    if unit:
+        systemd.install(unit, wanted)
+    node.start()
+    return f"{'up to date' if is_current else 'restarted' if pid else 'started'} (pid {node.pid()})"

@@ -1,0 +1,57 @@
+"""What setup has done on this box: autostart reads it, and ``setup --remove`` undoes it."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, dataclass, field
+from typing import Any
+
+from sotbus.comm.autostart import read_record
+from sotbus.errors import ConfigError
+from sotbus.setup import documents
+
+
+@dataclass
+class Record:
+    """A change is saved here before it is made, so that an interrupted setup can be undone.
+
+    :param node: how the node is started (:func:`sotbus.setup.launch.describe`).
+    :param unit: the path of its systemd unit.
+    :param link: the target of the link that it made in ``~/.local/bin``.
+    :param plugins: the plugins added to the config.
+    :param rules: the permission rules added, by harness and settings file.
+    :param permissions, systemd: False if the user declined the rules, or the unit.
+    """
+
+    path: str
+    node: dict[str, Any] = field(default_factory=dict)
+    unit: str = ""
+    link: str = ""
+    plugins: list[str] = field(default_factory=list)
+    rules: dict[str, dict[str, list[str]]] = field(default_factory=dict)
+    permissions: bool = True
+    systemd: bool = True
+
+    @classmethod
+    def load(cls, path: str) -> Record:
+        """An empty record if setup has not run. *Errors*: ConfigError."""
+        record = cls(path)
+        try:
+            saved = read_record(path)
+            for name, default in record._values().items():
+                value = saved.get(name, default)
+                if not isinstance(value, type(default)):
+                    raise ValueError(f"invalid '{name}'")
+                setattr(record, name, value)
+            if record.node and not record.node.keys() >= {"command", "environ", "state"}:
+                raise ValueError("invalid 'node'")
+        except (OSError, ValueError) as error:
+            raise ConfigError(f"{path} cannot be used: {error}", hint="delete it, then run: sotbus setup") from error
+        return record
+
+    def save(self) -> None:
+        """*Errors*: OSError."""
+        documents.write(self.path, json.dumps(self._values(), indent=2) + "\n")
+
+    def _values(self) -> dict[str, Any]:
+        return {name: value for name, value in asdict(self).items() if name != "path"}

@@ -1,0 +1,122 @@
+"""The node as a systemd user unit."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import subprocess
+from collections.abc import Mapping
+from typing import Any
+
+from sotbus.config.loader import config_folder
+from sotbus.errors import SotbusError
+from sotbus.setup import documents
+
+MARK = "# Written by sotbus setup, which overwrites it. Add your own settings with: systemctl --user edit"
+
+UNIT = """\
+{mark} {name}
+[Unit]
+Description=sotbus node
+StartLimitIntervalSec=0
+{condition}
+[Service]
+Type=notify
+ExecStart=/bin/sh -c 'exec "$$@"' sh {command} serve
+ExecReload=/bin/sh -c 'kill -HUP $$MAINPID'
+SyslogIdentifier=sotbus
+{environment}
+Restart=on-failure
+RestartSec=2
+RestartSteps=5
+RestartMaxDelaySec=60
+WatchdogSec=60
+TimeoutStopSec=15
+UMask=0077
+NoNewPrivileges=yes
+
+[Install]
+WantedBy=default.target
+"""
+"""The command is an argument of the shell because systemd rejects quotes in the path of an executable."""
+
+NAME = "sotbus.service"
+
+WAIT_S = 100
+"""A little longer than systemd waits for a unit to start."""
+
+
+def unit_path(environ: Mapping[str, str], *, shared_home: bool) -> str:
+    """Where the unit goes; ``""`` unless a user manager runs and reads the units of this home folder."""
+    folder = os.path.join(os.path.dirname(config_folder(environ)), "systemd/user")
+    try:
+        searched = shlex.split(systemctl("show", "--property=UnitPath", "--value").replace("\\$", "$"))
+    except (SotbusError, ValueError):
+        return ""
+    if os.path.realpath(folder) not in map(os.path.realpath, searched):
+        return ""
+    if shared_home and not is_foreign(f"{folder}/{NAME}"):
+        return f"{folder}/sotbus-{re.sub(r'[^A-Za-z0-9.-]', '_', os.uname().nodename)}.service"
+    return f"{folder}/{NAME}"
+
+
+def is_foreign(path: str) -> bool:
+    """Whether the user wrote this unit. Setup uses such a unit, and neither changes nor removes it."""
+    return os.path.lexists(path) and not documents.read(path).startswith(MARK)
+
+
+def unit_text(name: str, launch: Mapping[str, Any]) -> str:
+    return UNIT.format(
+        mark=MARK,
+        name=name,
+        condition="" if name == NAME else f"ConditionHost={os.uname().nodename}\n",
+        command=" ".join(_quoted(word.replace("$", "$$")) for word in launch["command"]),
+        environment="\n".join("Environment=" + _quoted(f"{key}={value}") for key, value in launch["environ"].items()),
+    )
+
+
+def _quoted(text: str) -> str:
+    """One literal word of a unit file (systemd.syntax(7), Quoting)."""
+    escaped = re.sub(rb'[^ -~]|["\\]', lambda found: b"\\x%02x" % found[0][0], os.fsencode(text))
+    return '"' + escaped.decode().replace("%", "%%") + '"'
+
+
+def install(path: str, launch: Mapping[str, Any]) -> None:
+    """Write and enable the unit. *Errors*: SotbusError, OSError."""
+    name = os.path.basename(path)
+    if not is_foreign(path):
+        documents.write(path, unit_text(name, launch))
+    systemctl("daemon-reload")
+    systemctl("enable", name)
+
+
+def remove(path: str) -> None:
+    """Disable and delete the unit, also if no manager runs now. *Errors*: OSError."""
+    if is_foreign(path):
+        return
+    folder, name = os.path.split(path)
+    for file in (f"{folder}/default.target.wants/{name}", path):
+        if os.path.lexists(file):
+            os.unlink(file)
+    try:
+        systemctl("daemon-reload")
+    except SotbusError:
+        return
+
+
+def systemctl(*words: str) -> str:
+    """Run ``systemctl --user`` and return its output. *Errors*: SotbusError."""
+    command = ["systemctl", "--user", *words]
+    try:
+        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=WAIT_S, check=False)
+    except (OSError, subprocess.TimeoutExpired) as error:
+        reason = str(error)
+    else:
+        if done.returncode == 0:
+            return os.fsdecode(done.stdout)
+        reason = " ".join(done.stderr.decode(errors="replace").split())
+    raise SotbusError(
+        f"'{shlex.join(command)}' failed: {reason}",
+        hint="run 'sotbus serve --check'; to do without systemd: sotbus setup --no-systemd",
+    )
