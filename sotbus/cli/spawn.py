@@ -3,24 +3,36 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
+from importlib import import_module
 
 from sotbus.cli import options, output
 from sotbus.cli.main import open_client
 from sotbus.cli.watchdog import watchdog
-from sotbus.comm.sending import Outbox
+from sotbus.comm import own_daemon
 from sotbus.comm.session.project import project_of
-from sotbus.comm.spawning import OWN, Spawn, Spawned
+from sotbus.comm.spawning import IDENTITY_VARIABLES, Spawn, Spawned
 from sotbus.errors import SotbusError, UsageError
 from sotbus.machine import terminals
+from sotbus.plugin.harnesses import IN_TREE
+from sotbus.wire.operations import STATUS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
+    from sotbus.comm.client import Client
     from sotbus.machine.box import Box
 
-GIVEN = ("SOT_", "SOTBUS_")
-"""How the variables begin that a new session shares with this one: the comm folder, the config, the host's name."""
+AGENTS = {name: import_module(f"{package}.spawn") for name, package in IN_TREE.items()}
+"""By program name, the plugin module that has the agent's ``IDENTITY_VARIABLES`` and ``arguments``."""
+
+START_S = 1.0
+"""A program that exits within this many seconds has failed to start."""
+
+AGENT_START_S = 10.0
+"""The same for a coding agent that has not joined yet, since agents load slowly."""
+
+OUTPUT_LINES = 40
+"""How many lines of a failed program's output are shown."""
 
 
 def run_spawn(words: list[str], box: Box | None) -> int:
@@ -33,50 +45,94 @@ def run_spawn(words: list[str], box: Box | None) -> int:
         "exit status: 0 started, 1 FAILED: nothing was started, 2 usage, 3 the handle is another session's",
     )
     made.add_argument("folder", help="the folder to start it in")
-    made.add_argument("--name", help="its handle, word for word; else it is named after the project")
-    made.add_argument("--task", metavar="TEXT", help="its first message, from this session")
+    made.add_argument("--name", help="its handle (default: derived from the project)")
+    made.add_argument("--task", metavar="TEXT", help="its first message")
     made.add_argument("command", nargs="+", help="the program and its arguments, after --")
     given = options.parse(made, words)
+    if "--" in words:
+        command = words[words.index("--") + 1 :]
+        if [word for word in command if word != "--"] == [word for word in given.command if word != "--"]:
+            given.command = command  # some versions of argparse also drop a "--" inside the command
     folder = os.path.abspath(given.folder)
     if not os.path.isdir(folder):
         raise UsageError(f"sotbus spawn: there is no folder {given.folder}")
     client = open_client(box)
-    terminal = client.settings.terminal
-    if not client.environ.get("TMUX") and terminal is None:
+    if not client.environ.get("TMUX") and client.settings.terminal is None:
         raise SotbusError(
             "FAILED: there is no terminal for a new session; nothing was started",
             hint="run this in tmux, or name a terminal program in the config: [spawn] terminal",
         )
-    if given.task is not None:
-        Outbox(client)  # who has no handle cannot give a task, and hears so before anything is written
+    program = terminals.find_program(given.command[0], folder, client.environ)
     spawn = Spawn(client, project_of(folder))
-    start = terminals.Start(given.command, folder, _environ(client.environ, spawn.self_file))
     try:
-        handle = spawn.announce(given.name)
+        spawn.announce(given.name)
         if given.task is not None:
-            Outbox(client).send(handle, given.task)
-        pid = start.in_tmux(handle) if client.environ.get("TMUX") else start.in_terminal(terminal or "")
+            spawn.give_task(given.task)
+        _start(client, spawn, program, given.command, folder, has_task=given.task is not None)
     except BaseException:
         spawn.undo()
         raise
-    try:
-        spawn.record(pid)
-    except OSError as error:
-        client.notify(f"note: 'sotbus despawn' will not find it: {output.reason_of(error)}")
-    output.answer(f"Started @{handle} in {output.shown(folder)}.")
+    output.answer(f"Started @{spawn.handle} in {output.shown(folder)}.")
     return 0
 
 
-def _environ(ours: Mapping[str, str], self_file: str) -> dict[str, str | None]:
-    """What the new session has in its environment beside the terminal's own (decisions, sot-comm 21)."""
-    shared = {name: value for name, value in ours.items() if name.startswith(GIVEN) or name == "PATH"}
-    return {**shared, **dict.fromkeys(OWN), "SOT_COMM_SELF_FILE": self_file}
+def _start(client: Client, spawn: Spawn, program: str, command: list[str], folder: str, *, has_task: bool) -> None:
+    """Run the command in a new terminal. *Errors*: SotbusError, OSError; the program is not running then."""
+    agent = AGENTS.get(os.path.basename(command[0]))
+    if agent:
+        command = [command[0], *agent.arguments(command[1:], has_task=has_task, has_node=_has_node(client))]
+    identity = set(IDENTITY_VARIABLES).union(*(one.IDENTITY_VARIABLES for one in AGENTS.values()))
+    environ = {name: value for name, value in client.environ.items() if name not in identity}
+    environ |= {"SOT_COMM_SELF_FILE": spawn.self_file, "PWD": folder}
+    terminal: terminals.Terminal
+    if environ.get("TMUX"):
+        terminal = terminals.TmuxWindow(spawn.handle)
+    else:
+        terminal = terminals.TerminalProgram(client.settings.terminal or "", folder, environ)
+    with terminal:
+        try:
+            terminal.open()
+            spawn.record(terminal.pid, terminal.start)
+            terminal.run(program, command, folder, environ)
+            if agent:
+                terminals.wait_until(lambda: terminal.has_exited() or spawn.has_joined(), AGENT_START_S - START_S)
+            if terminals.wait_until(terminal.has_exited, START_S):
+                _check_exit(terminal, spawn, command[0])
+            elif agent and not spawn.has_joined():
+                client.notify(
+                    f"note: @{spawn.handle} has not joined yet; see whether its window waits for input, "
+                    "and run 'sotbus setup' if its hooks are not installed"
+                )
+        except BaseException:
+            terminals.end(terminal.pid, terminal.start)
+            raise
+
+
+def _check_exit(terminal: terminals.Terminal, spawn: Spawn, name: str) -> None:
+    """Report an early exit, unless it is of a short script that joined and succeeded. *Errors*: SotbusError."""
+    terminals.wait_until(lambda: terminal.status() is not None, terminals.REPORT_S)
+    status = terminal.status()
+    if not status and spawn.has_joined():
+        return
+    for line in terminal.output().splitlines()[-OUTPUT_LINES:]:
+        output.err(f"  | {output.shown(line)}")
+    raise SotbusError(
+        f"FAILED: {name} exited at once{f' with status {status}' if status else ''}; @{spawn.handle} was not started",
+        hint="check that the command runs in that folder, then spawn it again",
+    )
+
+
+def _has_node(client: Client) -> bool:
+    with suppress(SotbusError):
+        node = own_daemon.own_daemon(client)
+        return node is not None and node.ask(STATUS, {}, own_daemon.WAIT_S).ok
+    return False
 
 
 def run_despawn(words: list[str], box: Box | None) -> int:
     made = options.parser(
         "despawn",
-        "End a session that 'sotbus spawn' has started on this box, and give its handle back. Its mailbox stays.",
+        "Stop a session that was spawned on this machine, and release its handle. Its mailbox stays.",
         "  sotbus despawn reviewer\n\nexit status: 0 ended, 1 it was not started here",
     )
     made.add_argument("name", help="its handle")

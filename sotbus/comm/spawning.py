@@ -8,6 +8,7 @@ import json
 import os
 from contextlib import suppress
 
+from sotbus.comm import spawn_task
 from sotbus.comm.folder import make_folder, remove_quietly, replace_file
 from sotbus.comm.registry import entry_of, text_of
 from sotbus.comm.session import handles, self_file
@@ -15,34 +16,29 @@ from sotbus.comm.session.claim import forget_unborn
 from sotbus.comm.session.self_file import SelfFile
 from sotbus.comm.session.session import SPAWNING
 from sotbus.errors import NotHere, SlotTaken, SotbusError
-from sotbus.machine.processes import start_ticks
+from sotbus.machine.processes import is_alive
 from sotbus.wire.message import stamp
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Mapping
     from typing import Any
 
     from sotbus.comm.client import Client
     from sotbus.comm.session.project import Project
 
-OWN = (
-    "SOT_WORKSPACE_ID",
-    "SOT_COMM_NAME",
-    "SOT_COMM_EXPERTISE",
-    "SOTBUS_SERVICE",
-    "CLAUDE_CODE_SESSION_ID",
-    "CODEX_THREAD_ID",
-)
-"""Variables that tell a session who it is, and must not come from the one that starts it."""
+IDENTITY_VARIABLES = ("SOT_WORKSPACE_ID", "SOT_COMM_NAME", "SOT_COMM_EXPERTISE", "SOTBUS_SERVICE")
+"""Variables that identify the caller's session. A spawned session must not inherit them."""
 
 
 class Spawn:
-    """A session to be started in a project. Until its program runs, :meth:`undo` takes back what was written for it."""
+    """A session to be started in a project. If its program fails, :meth:`undo` reverts what was written for it."""
 
     def __init__(self, client: Client, project: Project) -> None:
         self.handle = ""
         self._client = client
         self._project = project
+        self._task = ""
         self._nonce = f"{os.getpid()}-{os.urandom(4).hex()}-{os.urandom(4).hex()}"
         self.self_file = f"{client.folder.selves}/spawn-{self._nonce}.txt"
 
@@ -67,6 +63,8 @@ class Spawn:
             agents: dict[str, Any] = document["agents"]
             now = client.clock()
             forget_unborn(agents, now)
+            for handle in [one for one in agents if _exited_before_joining(client, one, entry_of(agents, one))]:
+                del agents[handle]
             if name is not None and name in agents:
                 raise SlotTaken(
                     f"@{name} is the handle of another session; nothing was started",
@@ -90,8 +88,20 @@ class Spawn:
             return True
 
         client.registry.update(put, client.settings.lock_wait_s)
+        _drop_record(client, self.handle)  # of an earlier spawn, whose task is not for this session
         self_file.write(self.self_file, SelfFile(self.handle, project.repo, project.root))
         return self.handle
+
+    def give_task(self, text: str) -> None:
+        """File the session's first message. *Errors*: as of :meth:`Outbox.send`; GateRefused, OSError."""
+        outbox = spawn_task.TaskOutbox(self._client)
+        self._task = spawn_task.digest(outbox.sender.handle, text)
+        self.record(0, "")  # first, so that the task can be withdrawn even if this process is killed
+        outbox.send(self.handle, text)
+
+    def has_joined(self) -> bool:
+        """Whether the session has replaced its provisional entry. *Errors*: RegistryUnreadable."""
+        return text_of(self._client.registry.entry(self.handle), "nonce") != self._nonce
 
     @property
     def _slot(self) -> str:
@@ -99,27 +109,16 @@ class Spawn:
         return f"{os.path.basename(self.self_file)}-{os.stat(self._client.folder.selves).st_ino}"
 
     def undo(self) -> None:
-        """Take the entry back, unless its session has joined. A registry that cannot be written is a warning."""
-
-        def drop(document: dict[str, Any]) -> bool:
-            agents: dict[str, Any] = document["agents"]
-            entry = entry_of(agents, self.handle)
-            if text_of(entry, "status") != SPAWNING or text_of(entry, "nonce") != self._nonce:
-                return False
-            del agents[self.handle]
-            remove_quietly(self.self_file)  # a session that has joined keeps it, since it names its handle
-            return True
-
+        """Release the handle and withdraw the task, once the program no longer runs. A failure is a warning."""
         if self.handle:
             try:
-                self._client.registry.update(drop, self._client.settings.lock_wait_s)
-            except SotbusError as error:
-                self._client.notify(f"note: @{self.handle} stays in the registry for ten minutes: {error}")
+                _release(self._client, self.handle, self._slot, self.self_file)
+            except (SotbusError, OSError) as error:
+                self._client.notify(f"note: @{self.handle} may stay in the registry for ten minutes: {error}")
 
-    def record(self, pid: int) -> None:
-        """Remember the process, so that :class:`Spawned` finds it. *Errors*: OSError."""
-        box = self._client.box
-        found = {"pid": pid, "start": start_ticks(pid, box.proc), "host": box.declared_host}
+    def record(self, pid: int, start: str) -> None:
+        """Store the process and its start tick for :class:`Spawned`. *Errors*: OSError."""
+        found = {"pid": pid, "start": start, "host": self._client.box.declared_host, "task": self._task}
         path = _record_of(self._client, self.handle)
         make_folder(os.path.dirname(path))
         replace_file(path, json.dumps({**found, "slot": self._slot, "self_file": self.self_file}).encode())
@@ -134,9 +133,7 @@ class Spawned:
     def __init__(self, client: Client, handle: str) -> None:
         self.handle = handles.check(handle)
         self._client = client
-        found: dict[str, Any] = {}
-        with suppress(OSError, ValueError), open(_record_of(client, handle), encoding="utf-8") as file:
-            found = json.load(file)
+        found = _read_record(client, handle)
         if found.get("host") != client.box.declared_host:
             raise NotHere(f"@{handle} was not started by 'sotbus spawn' on this box; nothing was ended")
         self.pid = int(found["pid"])
@@ -145,21 +142,49 @@ class Spawned:
         self._self_file = str(found["self_file"])
 
     def forget(self) -> None:
-        """Remove its entry, unless another session has the handle by now. Its mailbox stays.
+        """Release the handle and withdraw an unread task. The mailbox stays. *Errors*: the registry's."""
+        _release(self._client, self.handle, self._slot, self._self_file)
 
-        *Errors*: the registry's.
-        """
 
-        def drop(document: dict[str, Any]) -> bool:
-            agents: dict[str, Any] = document["agents"]
-            if text_of(entry_of(agents, self.handle), "slot") != self._slot:
-                return False
-            del agents[self.handle]
-            return True
+def _release(client: Client, handle: str, slot: str, own_file: str) -> None:
+    """Remove what one spawn wrote. The entry and the record of a later holder of the handle are left alone."""
 
-        self._client.registry.update(drop, self._client.settings.lock_wait_s)
-        remove_quietly(self._self_file)
-        remove_quietly(_record_of(self._client, self.handle))
+    def drop(document: dict[str, Any]) -> bool:
+        agents: dict[str, Any] = document["agents"]
+        if text_of(entry_of(agents, handle), "slot") != slot:
+            return False
+        del agents[handle]
+        return True
+
+    if _read_record(client, handle).get("slot") == slot:
+        _drop_record(client, handle)
+    client.registry.update(drop, client.settings.lock_wait_s)
+    remove_quietly(own_file)
+
+
+def _drop_record(client: Client, handle: str) -> None:
+    if task := _read_record(client, handle).get("task"):
+        try:
+            spawn_task.withdraw(client, handle, task)
+        except (SotbusError, OSError) as error:
+            client.notify(f"warning: an old task may still be unread ({error}); see 'sotbus log @{handle}'")
+            return
+    remove_quietly(_record_of(client, handle))
+
+
+def _exited_before_joining(client: Client, handle: str, entry: Mapping[str, Any] | None) -> bool:
+    if text_of(entry, "status") != SPAWNING or text_of(entry, "host") != client.box.declared_host:
+        return False
+    record = _read_record(client, handle)
+    if record.get("slot") != text_of(entry, "slot") or not record.get("pid"):
+        return False
+    return not is_alive(record["pid"], record.get("start"), client.box.proc)
+
+
+def _read_record(client: Client, handle: str) -> dict[str, Any]:
+    with suppress(OSError, ValueError, TypeError), open(_record_of(client, handle), encoding="utf-8") as file:
+        return dict(json.load(file))
+    return {}
 
 
 def _record_of(client: Client, handle: str) -> str:

@@ -1,67 +1,177 @@
-"""Programs in a terminal of their own: a new tmux window, or a terminal program; and how they are ended."""
+"""Start a program in a new tmux window or terminal program, and stop it."""
 
 from __future__ import annotations
 
+import marshal
 import os
 import select
 import shutil
 import signal
+import socket
 import subprocess
-from typing import TYPE_CHECKING
+import sys
+import tempfile
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack, suppress
+from pathlib import Path
 
 from sotbus.errors import SotbusError
-from sotbus.machine.processes import is_alive
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+from sotbus.machine import launcher
+from sotbus.machine.processes import is_alive, start_ticks
 
 END_S = 3.0
-"""How long a program may take to end after its terminal has hung up, in seconds. Then it is killed."""
+"""How long a program may take to exit after SIGHUP before it is killed, in seconds."""
 
-IN_BACKGROUND = 'setsid "$@" </dev/null >/dev/null 2>&1 & echo $!'
-"""Starts a program that is no longer below the caller once the shell has ended, and prints its pid.
+OPEN_S = 20.0
+"""How long a terminal may take to open, in seconds."""
 
-Here setsid(1) does not fork: a job of a shell that is not interactive leads no process group."""
+REPORT_S = 1.0
+"""How long a terminal may take to report the exit of its program, in seconds."""
+
+POLL_S = 0.05
+"""The pause between two checks of a condition, in seconds."""
+
+IN_BACKGROUND = '(setsid "$@"; echo $? >"$0/status") </dev/null >"$0/output" 2>&1 &'
+"""Runs a command so that the caller is not its ancestor: otherwise it would count as part of the caller's session."""
 
 
-class Start:
-    """What is to be started.
+def find_program(name: str, folder: str, environ: Mapping[str, str]) -> str:
+    """The file that a shell in ``folder`` would run. *Errors*: SotbusError."""
+    path = os.pathsep.join(os.path.join(folder, entry) for entry in os.get_exec_path(environ))
+    found = shutil.which(os.path.join(folder, name) if "/" in name else name, path=path)
+    if found is None:
+        raise SotbusError(f"there is no program {name}; nothing was started", hint="check PATH, or give the full path")
+    return found
 
-    :param folder: its working directory.
-    :param title: of the window.
-    :param environ: what it has in its environment besides the terminal's own; None removes a variable.
 
-    *Errors*: SotbusError where its program cannot be run.
-    """
+def wait_until(condition: Callable[[], object], wait_s: float) -> bool:
+    """Whether a condition became true within ``wait_s`` seconds."""
+    deadline = time.monotonic() + wait_s
+    while not condition():
+        if time.monotonic() >= deadline:
+            return False
+        time.sleep(POLL_S)
+    return True
 
-    def __init__(self, command: Sequence[str], folder: str, environ: Mapping[str, str | None]) -> None:
-        self.folder = folder
-        unset = [word for name, value in environ.items() if value is None for word in ("-u", name)]
-        given = [f"{name}={value}" for name, value in environ.items() if value is not None]
-        self.words = ["env", *unset, *given, *command]
-        program = os.path.join(folder, command[0]) if "/" in command[0] else command[0]
-        if shutil.which(program, path=environ.get("PATH")) is None:
-            raise SotbusError(f"there is no program {command[0]}; nothing was started")
 
-    def in_tmux(self, title: str) -> int:
-        """Open a window of the tmux that this process runs in; returns the program's pid. *Errors*: SotbusError."""
-        window = ["tmux", "new-window", "-d", "-P", "-F", "#{pane_pid}", "-c", self.folder, "-n", title, "--"]
-        return self._pid_of(window + self.words, "tmux")
+class Terminal(ExitStack, ABC):
+    """A new terminal. Inside the context its output stays readable; the program keeps running after it."""
 
-    def in_terminal(self, terminal: str) -> int:
-        """Run ``terminal -e COMMAND``; returns the terminal program's pid. *Errors*: SotbusError."""
-        if not os.access(terminal, os.X_OK):
-            raise SotbusError(f"the terminal program {terminal} cannot be run; nothing was started")
-        return self._pid_of(["sh", "-c", IN_BACKGROUND, "sh", terminal, "-e", *self.words], terminal)
+    pid = 0
+    start = ""
+    """The program's process and its start tick, once :meth:`open` has returned."""
 
-    def _pid_of(self, words: list[str], program: str) -> int:
-        try:
-            done = subprocess.run(words, cwd=self.folder, capture_output=True, text=True, check=False)
-        except OSError as error:
-            raise SotbusError(f"{program} cannot be run: {error.strerror}; nothing was started") from error
-        if done.returncode != 0:
-            raise SotbusError(f"{program} has started nothing: {done.stderr.strip()}")
-        return int(done.stdout)
+    def open(self) -> None:
+        """Open the terminal. Its process waits for :meth:`run`. *Errors*: SotbusError, OSError."""
+        # TMPDIR may be too long for the path of a socket.
+        self._scratch = Path(
+            self.enter_context(
+                tempfile.TemporaryDirectory(prefix="sotbus-spawn-", dir="/tmp", ignore_cleanup_errors=True)
+            )
+        )
+        listener = self.enter_context(socket.socket(socket.AF_UNIX))
+        listener.bind(str(self._scratch / "socket"))
+        listener.listen()
+        self._open([sys.executable, "-I", "-S", launcher.__file__, listener.getsockname()])
+
+        def has_connected() -> bool:
+            return bool(select.select([listener], [], [], 0)[0])
+
+        wait_until(lambda: has_connected() or self.status(), OPEN_S)
+        if not has_connected():
+            raise SotbusError(
+                f"the terminal did not open; nothing was started: {self.output() or 'it gave no reason'}",
+                hint="run this in tmux, or check [spawn] terminal in the config",
+            )
+        self._launcher = self.enter_context(listener.accept()[0])
+        self.pid = int(self._launcher.recv(32) or 0)
+        self.start = start_ticks(self.pid) or ""
+
+    def run(self, program: str, command: Sequence[str], folder: str, environ: Mapping[str, str]) -> None:
+        """Replace the terminal's process with a program. *Errors*: OSError."""
+        raw = os.fsencode
+        variables = {raw(name): raw(value) for name, value in environ.items()}
+        self._launcher.sendall(marshal.dumps((raw(folder), raw(program), list(map(raw, command)), variables)))
+
+    def has_exited(self) -> bool:
+        """Whether the program has exited."""
+        return not is_alive(self.pid, self.start)
+
+    @abstractmethod
+    def status(self) -> int | None:
+        """The exit status that the terminal has reported, if any."""
+
+    @abstractmethod
+    def output(self) -> str:
+        """The output so far."""
+
+    @abstractmethod
+    def _open(self, command: list[str]) -> None: ...
+
+
+class TmuxWindow(Terminal):
+    """A window of the tmux server that this process runs in."""
+
+    def __init__(self, title: str) -> None:
+        super().__init__()
+        self._title = title
+
+    def _open(self, command: list[str]) -> None:
+        self._pane = _tmux("new-window", "-d", "-P", "-F", "#{pane_id}", "-n", self._title, "--", *command)
+        self._ask("set-option", "-w", "remain-on-exit", "on")
+        self.callback(self._release)
+
+    def _release(self) -> None:
+        self._ask("set-option", "-wu", "remain-on-exit")
+        if self.has_exited():
+            self._ask("kill-pane")
+
+    def status(self) -> int | None:
+        status, _, number = self._ask("list-panes", "-F", "#{pane_dead_status},#{pane_dead_signal}").partition(",")
+        if number.isdigit():
+            return 128 + int(number)
+        return int(status) if status.isdigit() else None
+
+    def output(self) -> str:
+        return self._ask("capture-pane", "-p", "-J", "-S", "-").rsplit("Pane is dead", 1)[0].strip()
+
+    def _ask(self, command: str, *words: str) -> str:
+        with suppress(SotbusError):  # the user may have closed the window
+            return _tmux(command, "-t", self._pane, *words)
+        return ""
+
+
+def _tmux(*words: str) -> str:
+    try:
+        done = subprocess.run(["tmux", *words], capture_output=True, errors="replace", timeout=OPEN_S, check=False)
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise SotbusError(f"tmux cannot be run: {error}; nothing was started") from error
+    if done.returncode != 0:
+        raise SotbusError(f"tmux has started nothing: {done.stderr.strip()}", hint="check that $TMUX is current")
+    return done.stdout.strip()
+
+
+class TerminalProgram(Terminal):
+    """A program that accepts ``-e COMMAND``. Its window cannot be read, so status and output are its own."""
+
+    def __init__(self, path: str, folder: str, environ: Mapping[str, str]) -> None:
+        super().__init__()
+        self._path, self._folder, self._environ = path, folder, environ
+
+    def _open(self, command: list[str]) -> None:
+        (self._scratch / "status").touch()
+        (self._scratch / "output").touch()
+        words = ["/bin/sh", "-c", IN_BACKGROUND, str(self._scratch), self._path, "-e", *command]
+        subprocess.run(words, cwd=self._folder, env=self._environ, check=False)
+
+    def status(self) -> int | None:
+        text = (self._scratch / "status").read_text()
+        return int(text) if text else None
+
+    def output(self) -> str:
+        return (self._scratch / "output").read_text(errors="replace").strip()
 
 
 def end(pid: int, start: str) -> None:
@@ -69,12 +179,14 @@ def end(pid: int, start: str) -> None:
 
     A process that has the pid by now, and did not start at that tick, is left alone. *Errors*: OSError.
     """
+    if not is_alive(pid, start):
+        return
     try:
         process = os.pidfd_open(pid)
     except ProcessLookupError:
         return
     try:
-        if not is_alive(pid, start):
+        if not is_alive(pid, start):  # the pid may have been reused before it was opened
             return
         ended = select.poll()
         ended.register(process, select.POLLIN)  # readable once the process has ended (pidfd_open(2))

@@ -13,7 +13,7 @@ from faults.killpoints import KillPoint, answer
 from faults.test_kill_filing import survive
 from world import World, entries
 
-from sotbus.comm.sending import Outbox
+from sotbus.comm import reading
 from sotbus.comm.session import membership
 from sotbus.comm.session.liveness import LIVE_S
 from sotbus.comm.session.project import project_of
@@ -31,9 +31,9 @@ def test_a_killed_spawner_leaves_a_handle_that_is_free_after_ten_minutes(world: 
         by_another_process(lambda: membership.join(world.client("boss"), name="boss").handle)
 
     def spawner() -> None:
-        client = world.client("boss")
-        Spawn(client, project).announce("helper")
-        Outbox(client).send("helper", "the task")
+        spawn = Spawn(world.client("boss"), project)
+        spawn.announce("helper")
+        spawn.give_task("the task")
         answer("started")
 
     def check(point: KillPoint) -> None:
@@ -49,6 +49,7 @@ def test_a_killed_spawner_leaves_a_handle_that_is_free_after_ten_minutes(world: 
                     Spawn(world.client("boss"), project).announce("helper")
             later = world.client("boss", now=time.time() + LIVE_S + 1)
             assert Spawn(later, project).announce("helper") == "helper"
+            assert reading.unread_of(later, "helper") == 0
             return "done"
 
         assert by_another_process(next_spawner) == "done"

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import json
+import os
 import shlex
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -13,11 +16,15 @@ import pytest
 from tools import require_tool
 from world import ENTRY, World, entries, files, until
 
+from sotbus.cli.spawn import AGENTS
+from sotbus.comm import reading
+from sotbus.comm.sending import Outbox
 from sotbus.comm.session import membership
 from sotbus.comm.session.project import project_of
-from sotbus.comm.spawning import Spawn
+from sotbus.comm.spawning import Spawn, Spawned
 from sotbus.errors import RegistryLockFailed, SlotTaken
 from sotbus.machine import terminals
+from sotbus.machine.launcher import TERMINAL_VARIABLES
 from sotbus.machine.processes import is_alive, start_ticks
 
 SOTBUS = shlex.join([sys.executable, str(ENTRY)])
@@ -106,7 +113,8 @@ def test_of_two_spawners_that_want_one_name_one_has_it(boss: Spawner) -> None:
         (["--", "no-such-program"], {}, "there is no program no-such-program"),
         (["--", "sleep", "1"], {"TMUX": "/nowhere/tmux,1,0"}, "tmux has started nothing"),
         (["--", "sleep", "1"], {"TMUX": ""}, "there is no terminal"),
-        (["--task", "x", "--", "sleep", "1"], {"SOT_COMM_SELF_FILE": "/nowhere/self.txt"}, "oined"),
+        (["--task", "x", "--", "sh", "-c", "echo bad flag >&2; exit 7"], {}, "| bad flag\nFAILED: sh exited at once"),
+        (["--task", "x", "--", "true"], {}, "true exited at once"),
         (["--task", "", "--", "sleep", "1"], {}, "empty"),
         (["--name", "a b", "--", "sleep", "1"], {}, "a b"),
     ],
@@ -120,6 +128,111 @@ def test_where_nothing_starts_nothing_is_left(
     assert list(entries(boss.world)) == ["boss"]
     assert not list((boss.world.home / "self").glob("spawn-*"))
     assert len(boss.tmux("list-windows").splitlines()) == 1
+    assert unread(boss.world, "api-vm") == []
+
+
+def unread(world, handle):
+    return [json.loads(line)["msg"] for line in reading.look_at(world.client("boss"), handle, print).lines]
+
+
+def test_folder_arguments_and_environment_arrive_unchanged(boss):
+    folder = boss.world.project("x#(touch ran) #{pid};")
+    arguments = ["a;", "new-window", ";", "\\;", "#{pid}", "", "--", "$HOME ~", "a\nb", "\udcff", "x" * 50_000]
+    command = ["sh", "-c", "echo $$ >pid; read line", *arguments]
+    own = {"SECRET": "a b;\n\udcff", "odd.name": "", "LC_ALL": "C.UTF-8", "CLAUDE_CONFIG_DIR": "/config"}
+    identity = {"CLAUDECODE": "1", "CODEX_SESSION_ID": "boss", "TMUX_PANE": "%0"}
+    boss.tmux("set-environment", "-g", "ONLY_IN_TMUX", "1")
+    done = boss("spawn", str(folder), "--name", "helper", "--", *command, **own, **identity)
+    assert done.returncode == 0, done.stderr
+    process = Path("/proc", until(lambda: (folder / "pid").exists() and (folder / "pid").read_text().strip()))
+    assert os.fsdecode((process / "cmdline").read_bytes()).split("\0")[:-1] == command
+    environ = dict(one.split("=", 1) for one in os.fsdecode((process / "environ").read_bytes()).split("\0")[:-1])
+    different = {name for name, _ in environ.items() ^ boss.world.environ(own).items()}
+    assert {name for name in different if not TERMINAL_VARIABLES.fullmatch(name.encode())} == {
+        "PWD",
+        "SOT_COMM_SELF_FILE",
+    }
+    assert environ["TMUX_PANE"] == "%1"
+    assert not int((process / "status").read_text().split("SigIgn:")[1].split()[0], 16) & 1 << signal.SIGPIPE - 1
+    assert "SECRET" not in boss.tmux("list-panes", "-a", "-F", "#{pane_start_command}")
+    assert not list(boss.world.base.rglob("ran"))
+
+
+def test_a_terminal_that_has_not_joined_can_give_a_task(boss):
+    boss("leave")
+    assert boss("spawn", str(boss.api), "--task", "review it", "--", *CHILD).returncode == 0
+    until((boss.api / "ready").exists)
+    assert "[sotbus-spawn:boss] review it" in (boss.api / "polled").read_text()
+    assert list(entries(boss.world)) == ["api-vm"]
+
+
+@pytest.mark.parametrize(("status", "expected"), [(0, (0, True)), (3, (1, False))])
+def test_an_exit_right_after_the_join_is_judged_by_its_status(boss, status, expected):
+    agent = boss.api / "claude"  # spawn waits for an agent's join, however slow the machine is
+    agent.write_text(f"{SOTBUS} join; exit {status}\n")
+    agent.chmod(0o755)
+    done = boss("spawn", str(boss.api), "--", "./claude")
+    assert (done.returncode, "api-vm" in entries(boss.world)) == expected
+
+
+def test_a_program_that_exits_later_without_joining_leaves_no_task_for_the_next_spawn(boss):
+    words = ("spawn", str(boss.api), "--name", "helper", "--task")
+    assert boss(*words, "old", "--", "sleep", "600").returncode == 0
+    first = Spawned(boss.world.client("boss"), "helper")
+    terminals.end(first.pid, first.start)
+    assert boss(*words, "new", "--", "sleep", "600").returncode == 0
+    assert unread(boss.world, "helper") == ["new"]
+    boss("despawn", "helper")
+    assert unread(boss.world, "helper") == []
+
+
+@pytest.mark.parametrize("earlier", [[], ["first", "second"]])
+def test_withdrawing_a_task_keeps_other_mail_unread(world, earlier):
+    client = world.client("boss")
+    membership.join(client)
+    spawn = Spawn(client, project_of(str(world.project("api"))))
+    spawn.announce("helper")
+    for text in earlier:
+        Outbox(client).send("helper", text)
+    spawn.give_task("the task")
+    Outbox(client).send("helper", "later")
+    spawn.undo()
+    assert unread(world, "helper") == [*earlier, "later"]
+
+
+@pytest.mark.parametrize(
+    ("agent", "given", "has_node", "expected"),
+    [
+        ("codex", "", True, "--no-daemon -- PROMPT"),
+        ("codex", "-m exec --no-daemon", True, "-m exec --no-daemon -- PROMPT"),
+        ("codex", "--search hello", True, "--no-daemon --search hello"),
+        ("codex", "resume ID", True, "--no-daemon resume ID -- PROMPT"),
+        ("codex", "resume --last", True, "--no-daemon resume --last -- PROMPT"),
+        ("codex", "resume", True, "--no-daemon resume"),
+        ("codex", "exec hello", True, "exec hello"),
+        ("claude", "--add-dir a", True, "--add-dir a"),
+        ("claude", "--add-dir a", False, "--add-dir a -- PROMPT"),
+        ("claude", "hello", False, "hello"),
+    ],
+)
+def test_an_agent_gets_a_prompt_only_if_its_task_needs_one(agent, given, has_node, expected):
+    plugin = AGENTS[agent]
+    words = plugin.arguments(given.split(), has_task=True, has_node=has_node)
+    assert " ".join(words).replace(plugin.PROMPT, "PROMPT") == expected
+    assert plugin.PROMPT not in plugin.arguments(given.split(), has_task=False, has_node=has_node)
+
+
+@pytest.mark.parametrize(
+    ("script", "reason"), [("echo no display >&2; exit 1", "no display"), ('shift; exec "$@"', "| bad flag")]
+)
+def test_a_failure_in_a_terminal_program_is_reported(world, script, reason):
+    terminal, config = world.base / "terminal", world.base / "config.toml"
+    terminal.write_text(f"#!/bin/sh\n{script}\n")
+    terminal.chmod(0o755)
+    config.write_text(f'[spawn]\nterminal = "{terminal}"\n')
+    done = world.sotbus("boss", "spawn", ".", "--", "echo", "bad flag", env={"SOTBUS_CONFIG": str(config)})
+    assert (done.returncode, entries(world)) == (1, {})
+    assert reason in done.stderr
 
 
 def test_a_terminal_program_of_the_config_runs_it_where_there_is_no_tmux(world: World) -> None:
@@ -167,21 +280,17 @@ def test_a_spawn_that_cannot_take_the_registry_lock_writes_nothing(world: World)
     assert files(world.home) == before
 
 
-def test_undo_leaves_a_session_that_has_joined_and_another_spawners_entry(world: World) -> None:
+def test_undo_leaves_the_entry_and_the_task_of_a_later_spawn(world: World) -> None:
     client = world.client("boss")
     project = project_of(str(world.project("api")))
-    joined, other = Spawn(client, project), Spawn(client, project)
-    joined.announce("a")
-    child = world.client("api")
-    child.environ = {"SOT_COMM_SELF_FILE": joined.self_file}
-    membership.join(child)
-    joined.undo()
-    assert entries(world)["a"]["status"] == "idle"
-    assert Path(joined.self_file).exists()
-    other.announce("b")
-    other.undo()
-    assert list(entries(world)) == ["a"]
-    assert not Path(other.self_file).exists()
+    first, later = Spawn(client, project), Spawn(client, project)
+    first.announce("a")
+    membership.leave(client, "a")
+    later.announce("a")
+    later.give_task("the task")
+    first.undo()
+    assert (list(entries(world)), unread(world, "a")) == (["a"], ["the task"])
+    assert not Path(first.self_file).exists()
 
 
 def test_a_program_that_ignores_the_hangup_is_killed_and_another_with_its_pid_is_not(
