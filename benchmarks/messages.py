@@ -11,7 +11,7 @@ from pathlib import Path
 
 from benchmarks.harness import at_most, ms, ratio, timed
 from benchmarks.node_place import NodePlace, ask
-from sotbus.comm.state_mail import StateMail
+from sotbus.comm.state_mail import FOLDERS, StateMail
 from sotbus.machine.processes import start_ticks
 from sotbus.node.messages.index import MessageIndex
 from sotbus.node.messages.messages import Messages, Party
@@ -57,10 +57,11 @@ def receipts(base: Path) -> bool:
     """What became of one of a million messages."""
     state = str(base / "state")
     store = Store(f"{state}/node.db")
-    folder = StateMail(state, "instance")
-    folder.ensure()
+    folders = {kind: StateMail(state, kind) for kind in FOLDERS}
+    for folder in folders.values():
+        folder.ensure()
     place = NodePlace(base, "vm")
-    index = MessageIndex(state, {"instance": place.client("reader").with_folder(folder)})
+    index = MessageIndex(state, {kind: place.client("reader").with_folder(folder) for kind, folder in folders.items()})
     index.update()
     named = ((number, _id(number), _id(number - 1)) for number in range(1, RECORDS + 1))
     rows = ((own, "instance", "u", number, 0, own, re, "v", "n", "", "2026", "") for number, own, re in named)
