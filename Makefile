@@ -11,7 +11,7 @@ export PYTHONDONTWRITEBYTECODE :=
 
 .PHONY: demo test compat faults lab harness bench spec-map versions lint types clean
 
-demo: $(VENV)/.run        ## show the main job: two sessions write to each other on this box
+demo: $(VENV)/.run        ## two sessions ask, wake and reply through a node
 	@$(BIN)/python demo/demo.py
 
 test: $(VENV)/.dev        ## the whole suite but for what is marked lab and slow

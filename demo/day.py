@@ -82,7 +82,7 @@ class Day:
         self.base = base
         (base / "config" / "sotbus").mkdir(parents=True)
         (base / "config" / "sotbus" / "config.toml").write_text(config)
-        self.environ = environment(base) | {"XDG_RUNTIME_DIR": str(base), "XDG_STATE_HOME": str(base / "state")}
+        self.environ = environment(base)
         self.script = base / "harness.py"
         self.script.write_text(HARNESS)
         self.sessions: list[Session] = []

@@ -1,22 +1,31 @@
-"""The main job in half a minute: two sessions on this box write to each other, and two accidents are survived.
+"""``make demo``: two sessions ask, wake and reply through a node; then mail survives two crashes.
 
-Run by ``make demo``. Everything happens in a temporary folder, which is removed at the end; each command shown is the
-real ``sotbus`` command, run in one of two shells that are sessions of their own.
+The commands, the hooks and the node are real. Two shells stand in for Claude Code, so no agent or account is needed.
+Everything happens in a temporary folder.
 """
 
 from __future__ import annotations
 
+import json
 import os
+import re
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
+import uuid
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from sotbus.comm.lock.identity import fresh_read_doubt
 from sotbus.machine.box import Box
 
 END = "__demo_end__"
+
+TIMEOUT_S = 120
+"""The demo fails instead of hanging if a step never finishes."""
 
 HOLD = """\
 import os, sys, time
@@ -29,47 +38,67 @@ with RegistryLock(Folder.of(os.environ), Box.here(os.environ)).hold(5):
 """
 
 
-class Shell:
-    """A shell that stays open, as a terminal's does: the leader of a session of its own."""
+class Shell(ExitStack):
+    """A shell whose process is named ``claude``, so that sotbus treats it as a Claude Code session."""
 
-    def __init__(self, name: str, folder: Path, environ: dict[str, str]) -> None:
+    def __init__(self, name: str, base: Path) -> None:
+        super().__init__()
         self.name = name
-        folder.mkdir(parents=True)
+        (base / name).mkdir()
+        conversation = str(uuid.uuid4())
+        self._hook_input = json.dumps({"session_id": conversation})
         self._process = subprocess.Popen(
-            ["/bin/sh"],
-            cwd=folder,
-            env=environ,
+            ["claude"],
+            executable="/bin/sh",
+            cwd=base / name,
+            env=environment(base) | {"CLAUDE_CODE_SESSION_ID": conversation},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
             start_new_session=True,
         )
+        self.enter_context(self._process)
+        self.callback(os.killpg, self._process.pid, signal.SIGKILL)
+
+    def begin(self, command: str) -> None:
+        """Show a command and start it."""
+        print(f"  {self.name} $ {command}", flush=True)
+        print(f"echo '{self._hook_input}' | {command}; echo {END}$?", file=self._process.stdin, flush=True)
+
+    def finish(self, status: int = 0) -> str:
+        """Wait for the command, then show and return its output. An unexpected exit status ends the demo."""
+        output = ""
+        for line in self._process.stdout:
+            if line == f"{END}{status}\n":
+                return output
+            if line.startswith(END):
+                break
+            output += line
+            print(f"  {self.name} | {line}", end="", flush=True)
+        sys.exit(f"the last command of {self.name} failed")
 
     def run(self, command: str) -> str:
-        """Run one command, show it and its output, and answer the output. A failing command ends the demo."""
-        print(f"  {self.name} $ {command}", flush=True)
-        assert self._process.stdin is not None
-        assert self._process.stdout is not None
-        self._process.stdin.write(f'{command} 2>&1 </dev/null; echo "{END}$?"\n')
-        self._process.stdin.flush()
-        lines: list[str] = []
-        for line in self._process.stdout:
-            if line.startswith(END):
-                status = int(line[len(END) :])
-                break
-            lines.append(line)
-            print(f"  | {line}", end="", flush=True)
-        else:
-            sys.exit(f"the shell of {self.name} ended early")
-        if status != 0:
-            sys.exit(f"the command above ended with status {status}")
-        return "".join(lines)
+        self.begin(command)
+        return self.finish()
 
-    def close(self) -> None:
-        if self._process.stdin is not None:
-            self._process.stdin.close()
-        self._process.wait(timeout=30)
+
+@contextmanager
+def node(base: Path) -> Iterator[None]:
+    """Run ``sotbus serve``, and wait until it reports that it is ready."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify, (base / "node.log").open("w") as log:
+        notify.bind(str(base / "notify"))
+        notify.settimeout(30)
+        environ = environment(base) | {"NOTIFY_SOCKET": notify.getsockname()}
+        with subprocess.Popen(["sotbus", "serve"], env=environ, stdout=log, stderr=log) as process:
+            try:
+                while b"READY=1" not in notify.recv(4096):
+                    pass
+                yield
+            except TimeoutError:
+                sys.exit(f"the node did not start:\n{(base / 'node.log').read_text()}")
+            finally:
+                process.terminate()
 
 
 def say(text: str) -> None:
@@ -77,47 +106,62 @@ def say(text: str) -> None:
 
 
 def expect(output: str, *words: str) -> None:
-    """The demo shows what happens; it must not praise what did not."""
+    """End the demo unless the output contains each of these texts."""
     for word in words:
         if word not in output:
-            sys.exit(f"this should have said {word!r}")
+            sys.exit(f"expected {word!r} in the output")
 
 
 def environment(base: Path) -> dict[str, str]:
-    """The user's environment less what would lead elsewhere, with the demo's own folders and ``sotbus`` on the path."""
+    """An environment that keeps the demo away from the user's own mail, node and agents."""
     kept = {key: value for key, value in os.environ.items() if not key.startswith(("SOT", "XDG_", "TMUX", "CLAUDE"))}
     return kept | {
         "SOT_COMM_HOME": str(base / "comm"),
+        "HOME": str(base),
         "XDG_CONFIG_HOME": str(base / "config"),
+        "XDG_RUNTIME_DIR": str(base),
+        "XDG_STATE_HOME": str(base / "state"),
         "PATH": os.path.dirname(sys.executable) + os.pathsep + os.environ.get("PATH", os.defpath),
         "NO_COLOR": "1",
     }
 
 
 def proving_folder() -> str | None:
-    """A folder for temporary files on a file system whose reads are proved fresh, None for the usual one."""
+    """A temporary folder that supports lock recovery and is short enough for socket paths; None for the default."""
     box = Box.here(os.environ)
     for folder in (None, "/dev/shm", "/var/tmp"):
         path = folder or tempfile.gettempdir()
-        if os.access(path, os.W_OK) and fresh_read_doubt(path, box) is None:
+        if len(path) < 50 and os.access(path, os.W_OK) and fresh_read_doubt(path, box) is None:
             return folder
     return None
 
 
+def ask_wake_reply(api: Shell, web: Shell) -> None:
+    say("1. A node is running. Two agent sessions start, and their hooks join the bus. (Shells play the agents.)")
+    for session in (api, web):
+        session.run("sotbus hook start --harness claude >/dev/null")
+    address = re.search(r"api-\S+@\S+", web.run("sotbus recipients"))[0]
+    say("2. api is idle, with a hook waiting in the background. web asks a question, and the node wakes api.")
+    api.begin("sotbus hook wait --harness claude")
+    web.begin(f"sotbus ask {address} 'which port does the service listen on?'")
+    expect(api.finish(status=2), "you have mail")
+    say("3. api reads the question and replies. web's 'ask' returns with the answer.")
+    question = re.search(r", id (\w+)", api.run("sotbus poll"))[1]
+    expect(api.run(f"sotbus reply {question} '8080; see docs/ports.md'"), "delivered")
+    expect(web.finish(), "8080")
+
+
 def torn_inbox(api: Shell, web: Shell, base: Path) -> None:
-    say("3. A writer dies in the middle of a line. Here is half a message at the end of web's mailbox:")
-    inbox = next((base / "comm" / "inbox").glob("web-*.jsonl"))
+    say("4. The node is stopped, and a crashed writer has left half a line in api's mailbox. Mail still arrives:")
+    inbox = next((base / "comm" / "inbox").glob("api-*.jsonl"))
     with inbox.open("ab") as file:
-        file.write(b'{"from":"api","to":"we')
-    web.run(f"tail -c 60 {inbox}; echo")
-    say("   Nobody is shown half a message. The next writer cuts the rest off, under the mailbox's lock:")
-    expect(api.run(f"sotbus send @{inbox.stem} 'are the docs up to date?'"), "note: cut 22 bytes", "filed")
-    say("   The reader sees whole messages only:")
-    expect(web.run("sotbus poll"), "are the docs up to date?")
+        file.write(b'{"from":"web","to":"ap')
+    expect(web.run(f"sotbus send @{inbox.stem} 'are the docs up to date?'"), "note: cut 22 bytes", "filed")
+    expect(api.run("sotbus poll"), "are the docs up to date?")
 
 
 def dead_holder(web: Shell, base: Path, environ: dict[str, str]) -> None:
-    say("4. A process takes the registry's lock and is killed with kill -9. Its lock file stays:")
+    say("5. A process takes the registry's lock and is killed with kill -9. Its lock file stays:")
     holder = subprocess.Popen([sys.executable, "-c", HOLD], env=environ, stdout=subprocess.PIPE, text=True)
     try:
         assert holder.stdout is not None
@@ -131,44 +175,23 @@ def dead_holder(web: Shell, base: Path, environ: dict[str, str]) -> None:
         print(f"   Here nothing can prove its holder dead ({doubt}), so sotbus would wait for a person.")
         os.unlink(base / "comm" / ".registry.lock")
         return
-    say(
-        "   No time-out frees it. The next command proves that this very process is dead, settles a second, takes over:"
-    )
+    say("   The next command verifies that the holder is dead, then reclaims the lock:")
     expect(web.run("sotbus join --expertise frontend"), "Joined")
 
 
-def story(base: Path) -> None:
-    environ = environment(base)
-    api = Shell("api", base / "work" / "api", environ)
-    web = Shell("web", base / "work" / "web", environ)
-    try:
-        say("1. Two sessions, two project folders, one comm folder on this disk. No daemon, no server.")
-        api.run("sotbus init >/dev/null && sotbus join")
-        web.run("sotbus join")
-        listed = web.run("sotbus list")
-        expect(listed, "@api-", "@web-", "<- me")
-        say("2. They write to each other. 'filed' means that the line is in the mailbox, synced to disk.")
-        names = [line.split()[0][1:] for line in listed.splitlines() if line.startswith("  @")]
-        to_api, to_web = sorted(names)
-        expect(web.run(f"sotbus send @{to_api} 'which port does the service listen on?'"), "filed")
-        expect(api.run("sotbus poll"), "which port")
-        expect(api.run(f"sotbus send @{to_web} '8080; see docs/ports.md'"), "filed")
-        expect(web.run("sotbus poll"), "8080")
-        expect(web.run("sotbus poll"), "No new messages.")
-        torn_inbox(api, web, base)
-        dead_holder(web, base, environ)
-        say("5. They leave. Mailboxes stay, so nothing unread is lost.")
-        api.run("sotbus leave")
-        web.run("sotbus leave")
-    finally:
-        api.close()
-        web.close()
-
-
 def main() -> int:
-    with tempfile.TemporaryDirectory(prefix="sotbus-demo-", dir=proving_folder()) as base:
-        story(Path(base))
-    say("Done; the temporary folder is gone. 'sotbus --help' shows the commands, README.md the rest.")
+    signal.signal(signal.SIGALRM, lambda *_: sys.exit(f"the demo did not finish within {TIMEOUT_S} s"))
+    signal.alarm(TIMEOUT_S)
+    with tempfile.TemporaryDirectory(prefix="sotbus-demo-", dir=proving_folder()) as folder:
+        base = Path(folder)
+        # A container may have no machine ID until init creates one.
+        subprocess.run(["sotbus", "init"], env=environment(base), stdout=subprocess.DEVNULL, check=True)
+        with Shell("api", base) as api, Shell("web", base) as web:
+            with node(base):
+                ask_wake_reply(api, web)
+            torn_inbox(api, web, base)
+            dead_holder(web, base, environment(base))
+    say("Done. To connect your own agents, install sotbus and run 'sotbus setup' (see README.md).")
     return 0
 
 
