@@ -1,25 +1,35 @@
-"""Wakes an idle conversation of Codex by its own command: a queued message begins a turn (seen with 0.171.0).
+"""Wakes an idle Codex conversation with ``codex queue``: a queued message starts a turn (seen with 0.177.3).
 
-Codex is never typed into (decisions, sot-comm 29).
+Esc or a denied approval pauses the queue until the user's next turn ends. An experimental method of Codex's daemon
+restarts it; ``codex --no-daemon`` has no equivalent. Codex is never typed into (decisions, sot-comm 29).
 """
 
 from __future__ import annotations
 
+import os
+import shutil
 import subprocess
 from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
 
 import trio
 
-from sotbus.api import WakeOutcome
+from sotbus.api import SotbusError, WakeOutcome
+from sotbus_codex.app_server import AppServer, connect
 
 LINE = "[sot-comm] you have mail: read it with sotbus's tool 'inbox'"
-"""The page's own line names a command, which cannot run in Codex's sandbox."""
+"""The line in the sot-comm specification names a command, which cannot run in Codex's sandbox."""
 
-BOUND_S = 5.0
+QUEUE_S = 15.0
+"""Timeout of ``codex queue``."""
+
+API_S = 6.0
+"""Timeout of each of the two app-server connections. The node allows a whole wake 30 seconds."""
 
 
 class CodexWaker:
-    """See :class:`sotbus.api.Waker`. :param command: Codex's."""
+    """See :class:`sotbus.api.Waker`. :param command: the name or path of the Codex program."""
 
     def __init__(self, command: str = "codex") -> None:
         self._command = command
@@ -27,19 +37,91 @@ class CodexWaker:
     def facts(self, _: Mapping[str, str]) -> dict[str, str]:
         return {}
 
+    async def check(self, recipient: Mapping[str, str]) -> bool:
+        """Whether this waker serves the session. Runs no program. *Errors*: SotbusError if Codex is not found."""
+        return await self._program(recipient) is not None
+
     async def wake(self, recipient: Mapping[str, str], _: int) -> WakeOutcome:
-        """WOKEN where Codex has taken the message; REFUSED for any other program's session, and where it has not."""
-        conversation = recipient.get("conversation", "")
-        if recipient.get("harness") != "codex" or not conversation:
-            await trio.lowlevel.checkpoint()
+        """WOKEN once the line is queued; HELD on a timeout; REFUSED for another harness, or if Codex fails."""
+        try:
+            program = await self._program(recipient)
+        except SotbusError:
             return WakeOutcome.REFUSED
-        words = [self._command, "queue", "--thread", conversation, "--message", LINE]
-        with trio.move_on_after(BOUND_S):
-            try:
-                done = await trio.run_process(
-                    words, stdin=subprocess.DEVNULL, capture_stdout=True, capture_stderr=True, check=False
-                )
-            except OSError:  # it is not installed where the node runs
-                return WakeOutcome.REFUSED
-            return WakeOutcome.WOKEN if done.returncode == 0 else WakeOutcome.REFUSED
-        return WakeOutcome.HELD
+        if program is None:
+            return WakeOutcome.REFUSED
+        thread = recipient["conversation"]
+        environ = await trio.to_thread.run_sync(_environ, recipient.get("pid", ""), abandon_on_cancel=True)
+        if environ is None:
+            return await _queue(program, None, thread)
+        is_queued = await _is_queued(program, environ, thread)
+        outcome = WakeOutcome.WOKEN if is_queued else await _queue(program, environ, thread)
+        if outcome is WakeOutcome.WOKEN:
+            await _unpause(environ, thread)
+        return outcome
+
+    async def _program(self, recipient: Mapping[str, str]) -> str | None:
+        """The path of Codex; None for another harness's session."""
+        if recipient.get("harness") != "codex" or not recipient.get("conversation"):
+            await trio.lowlevel.checkpoint()
+            return None
+        if found := await trio.to_thread.run_sync(shutil.which, self._command, abandon_on_cancel=True):
+            return os.fsdecode(found)
+        running = f"/proc/{recipient.get('pid', '')}/exe"
+        with suppress(OSError):
+            if Path(running).readlink().name in ("codex", "codex (deleted)"):  # deleted by an upgrade; it still runs
+                return running
+        raise SotbusError(
+            f"the node cannot find '{self._command}'", hint="add its folder to the node's PATH and restart the node"
+        )
+
+
+def _environ(pid: str) -> dict[str, str] | None:
+    """The node's environment with the session's ``HOME`` and ``CODEX_HOME``; None if the process is unreadable."""
+    environ = {name: value for name, value in os.environ.items() if name != "CODEX_HOME"}
+    try:
+        for entry in os.fsdecode(Path(f"/proc/{pid}/environ").read_bytes()).split("\0"):
+            name, _, value = entry.partition("=")
+            if name in ("HOME", "CODEX_HOME") and value:
+                environ[name] = os.path.join(os.readlink(f"/proc/{pid}/cwd"), value)  # it may be relative
+    except OSError:
+        return None
+    return environ
+
+
+async def _queue(program: str, environ: Mapping[str, str] | None, thread: str) -> WakeOutcome:
+    words = [program, "queue", "--thread", thread, "--message", LINE]
+    null = subprocess.DEVNULL
+    with trio.move_on_after(QUEUE_S):
+        try:
+            await trio.run_process(words, env=environ, stdin=null, stdout=null, stderr=null)
+        except (OSError, subprocess.CalledProcessError):
+            return WakeOutcome.REFUSED
+        return WakeOutcome.WOKEN
+    return WakeOutcome.HELD
+
+
+async def _is_queued(program: str, environ: Mapping[str, str], thread: str) -> bool:
+    """Whether an earlier wake left its line: the queue is paused, or the command timed out after it had queued."""
+    ours: list[str] = []
+    with trio.move_on_after(API_S), suppress(Exception):  # no change in an experimental API may prevent a wake
+        async with connect(environ, program) as server:
+            ours, _ = await _list(server, thread)
+    return bool(ours)
+
+
+async def _unpause(environ: Mapping[str, str], thread: str) -> None:
+    """Start the wake line if it is still queued. Codex rejects this during a turn."""
+    with trio.move_on_after(API_S), suppress(Exception):  # on any failure, the line stays queued
+        async with connect(environ) as server:
+            ours, has_others = await _list(server, thread)
+            for duplicate in ours[1:]:
+                await server.call("thread/queue/delete", threadId=thread, queuedSubmissionId=duplicate)
+            if ours and not has_others:  # after our turn, Codex would run the messages that the user has paused
+                await server.call("thread/queue/start", threadId=thread, queuedSubmissionId=ours[0])
+
+
+async def _list(server: AppServer, thread: str) -> tuple[list[str], bool]:
+    """The IDs of the queued wake lines, and whether anything else may be queued."""
+    page = await server.call("thread/queue/list", threadId=thread)
+    ours = [one["id"] for one in page["data"] if [part.get("text") for part in one["input"]] == [LINE]]
+    return ours, len(ours) < len(page["data"]) or bool(page.get("nextCursor"))
