@@ -16,7 +16,6 @@ import weakref
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from heapq import merge
 from typing import TYPE_CHECKING
 
 import trio
@@ -28,7 +27,7 @@ from sotbus.bus.program import client_maker
 from sotbus.bus.values import Agent, Message, Sent, agent_of
 from sotbus.bus.workers import Reader, Sender, keep_live
 from sotbus.comm import addresses, own_daemon
-from sotbus.comm.own_mail import filed_at, mailboxes
+from sotbus.comm.own_mail import Mailboxes, mailboxes, merged
 from sotbus.comm.sending import touch
 from sotbus.comm.session import membership
 from sotbus.errors import BadRequest, FolderError, MountHung, SotbusError
@@ -168,7 +167,7 @@ class Bus(Correspondence):
         settings = sending.settings
         self.handle = handle
         self._sender = Sender(sending, handle)
-        self._boxes = boxes
+        self._boxes = boxes if isinstance(boxes, Mailboxes) else Mailboxes(boxes)
         self._reading = boxes[0].client
         self._keep_live_once = partial(keep_live, keeping, handle)
 
@@ -257,7 +256,12 @@ class Bus(Correspondence):
             readers = self._readers()
             try:
                 read = [await self._read_worker.run(reader.read) for reader in readers]
-                found = merge(*(messages for _, messages in read), key=lambda message: filed_at(message.raw))
+                found = list(merged((messages for _, messages in read), lambda message: message.raw))
+                if self._boxes.missing:  # the state folder may be back
+                    self._boxes.missing = (
+                        await self._read_worker.run(partial(mailboxes, self._reading, self.handle))
+                    ).missing
+                    self._boxes.check(self._reading.notify, has_mail=bool(found))
                 yield [replace(message, bus=self) for message in found]
                 for reader, (seen, _) in zip(readers, read, strict=True):
                     await self._read_worker.run(partial(reader.advance, seen))
@@ -275,6 +279,7 @@ class Bus(Correspondence):
         *Cancellation*: the message that is being handled, or the next one, comes again.
         """
         self._check_open()
+        self._boxes.check(self._reading.notify, has_mail=True)
         worker = self._read_worker
         watch = Watches([MailWatch(box.client.folder, box.key, box.client.box, worker) for box in self._boxes])
         mail = Mail(self, self._readers(), worker, watch, lambda: self._used.set())

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from sotbus.bus.workers import parts
 from sotbus.comm import reading
 from sotbus.comm.addresses import agent_client
+from sotbus.comm.child_mail import child_mailboxes
 from sotbus.comm.own_mail import own_mailboxes
 from sotbus.errors import NeedsNode, SotbusError
 from sotbus.wire import agent_operations as ask
@@ -78,12 +79,12 @@ def first_reply(client: Client, found: Mapping[str, Any]) -> str:
     return ""
 
 
-def pass_over(client: Client, line: str) -> None:
+def pass_over(client: Client, line: str, child: str = "") -> None:
     """Move the cursor past a line that was shown, if it is the next one of its mailbox. *Errors*: SotbusError."""
     shown = _id_of(message.parse(line.encode()) or {})
     if shown is None:
         return
-    for box in own_mailboxes(client):
+    for box in child_mailboxes(client, child) if child else own_mailboxes(client):
         seen = box.read(client.notify)
         part = next(parts(seen, box.key), None)
         if part is not None and _id_of(part.message.raw) == shown:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.comm.own_mail import filed_at
+from sotbus.comm.own_mail import merged
 from sotbus.errors import InboxBusy
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ class Mail:
                 continue
             ready = [reader for reader in self._readers if reader.queue]
             if ready:
-                reader = min(ready, key=lambda one: filed_at(one.queue[0].message.raw))
+                reader = next(merged(([one] for one in ready), lambda one: one.queue[0].message.raw))
                 reader.shown = reader.queue.popleft()
                 self._used()
                 return replace(reader.shown.message, bus=self._bus)

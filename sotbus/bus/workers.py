@@ -27,7 +27,7 @@ from sotbus.wire.client import NoDaemonError
 
 if TYPE_CHECKING:
     from _socket import socket
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from sotbus.comm.client import Client
     from sotbus.comm.own_mail import Mailbox
@@ -148,6 +148,7 @@ class Reader:
         self.client = mailbox.client
         self.key = mailbox.key
         self.owner = owner
+        self._mailbox = mailbox
         self.queue: deque[Part] = deque()
         self.shown: Part | None = None
         self._registry = RegistryFile(mailbox.client)
@@ -187,7 +188,7 @@ class Reader:
             except SotbusError:
                 self._registry.forget()
                 raise
-        return reading.look_at(self.client, self.key, self.client.notify)
+        return self._mailbox.read(self.client.notify)
 
 
 def parts(seen: Snapshot, handle: str) -> Iterator[Part]:
@@ -221,9 +222,13 @@ class Follower:
     """Reads an inbox from a position of its own, kept in memory: the cursor on disk is neither used nor moved.
 
     :param unread: begin at the cursor, and not after what is there at the first call.
+    :param is_ours: see :class:`Mailbox`.
     """
 
-    def __init__(self, client: Client, handle: str, *, unread: bool = False) -> None:
+    def __init__(
+        self, client: Client, handle: str, *, unread: bool = False, is_ours: Callable[[], bool] = lambda: True
+    ) -> None:
+        self._is_ours = is_ours
         self.client = client
         self.handle = handle
         self._unread = unread
@@ -236,6 +241,8 @@ class Follower:
         *Errors*: :class:`InboxBusy` where the lock is held past its bound; :class:`SotbusError`. The next call reads
         the same lines again.
         """
+        if not self._is_ours():
+            return []
         before = self._position
         if before is None:
             seen = reading.look_at(self.client, self.handle, self.client.notify)

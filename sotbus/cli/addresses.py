@@ -11,8 +11,10 @@ from sotbus.bus.recipients import listed
 from sotbus.cli import options, output
 from sotbus.cli.main import open_client
 from sotbus.cli.watchdog import watchdog
+from sotbus.comm import own_record, service_claims
 from sotbus.comm.addresses import agent_client, register_session, subject
-from sotbus.comm.own_id import SERVICE_VARIABLE, note_services, noted_services
+from sotbus.comm.service_claims import SERVICE_VARIABLE
+from sotbus.comm.state_mail import state_of
 from sotbus.errors import EX_FAILED, UsageError
 from sotbus.machine.processes import start_ticks
 from sotbus.wire import agent_operations as ask
@@ -89,7 +91,8 @@ def run_service(words: list[str], box: Box | None) -> int:
         return 0
     if given.action == "release":
         node.ask(ask.SERVICE, {"action": "release", "name": given.name})
-        note_services(client, noted_services(client) - {given.name.lower()})
+        with own_record.Editing(client) as record:
+            record.services.pop(given.name.lower(), None)
         output.out(f"released {given.name}")
         return 0
     holder = subject(client)
@@ -100,7 +103,8 @@ def run_service(words: list[str], box: Box | None) -> int:
     )
     if given.action == "run":
         return _become(command, {**os.environ, SERVICE_VARIABLE: given.name})
-    note_services(client, noted_services(client) | {given.name.lower()})
+    with own_record.Editing(client) as record:
+        record.services[given.name.lower()] = service_claims.read(state_of(client)[0], given.name) or ""
     output.out(str(answer["address"]))
     return 0
 

@@ -60,7 +60,7 @@ def run_ask(words: list[str], box: Box | None) -> int:
     line = conversation.first_reply(client, found)
     _print([line], given, client.clock())
     output.flush()
-    conversation.pass_over(client, line)
+    conversation.pass_over(client, line, given.child or "")
     return 0
 
 

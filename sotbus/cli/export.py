@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from contextlib import ExitStack
-from heapq import merge
 from html import escape
 from typing import TYPE_CHECKING
 
@@ -12,8 +11,7 @@ from sotbus.bus import conversation
 from sotbus.cli import messages, options, output
 from sotbus.cli.main import open_client
 from sotbus.comm.folder import remove_quietly, sync_folder, write_whole
-from sotbus.comm.history import open_history
-from sotbus.comm.own_mail import filed_at, own_mailboxes
+from sotbus.comm.own_mail import merged_lines, own_mailboxes
 from sotbus.errors import SotbusError
 from sotbus.wire import message
 
@@ -53,12 +51,11 @@ def run_export(words: list[str], box: Box | None) -> int:
 
 def _own(client: Client, opened: ExitStack) -> Iterator[bytes]:
     """Every message of this session, oldest first, as it is stored. *Errors*: InboxBusy, SotbusError."""
-    found = [open_history(box.client, box.key, output.err) for box in own_mailboxes(client)]
-    histories = [opened.enter_context(history) for history in found if history is not None]
+    histories = own_mailboxes(client).histories(opened, output.err)
     several = [
         (line for line in history.forwards(0, history.end) if message.parse(line) is not None) for history in histories
     ]
-    return merge(*several, key=lambda line: filed_at(message.parse(line) or {}))
+    return merged_lines(several)
 
 
 def _as_markdown(line: bytes) -> bytes:

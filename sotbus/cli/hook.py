@@ -50,9 +50,7 @@ def run_hook(words: list[str], box: Box | None) -> int:
         return 0
     done = end_after(BOUNDS_S[event])
     try:
-        call = HookCall.read(harness, 0, os.environ, log)
-        if call.folder and (event != "end" or os.path.isdir(call.folder)):
-            os.chdir(call.folder)
+        call = _read_call(harness, log)
         text = handle(event, call, box or Box.here(os.environ), log)
         done()
         if text:
@@ -64,14 +62,26 @@ def run_hook(words: list[str], box: Box | None) -> int:
     return 0
 
 
+def _read_call(harness: str, log: HookLog) -> HookCall:
+    """Read the hook's input, and change to the session's folder unless that was removed."""
+    call = HookCall.read(harness, 0, os.environ, log)
+    if os.path.isdir(call.folder):
+        os.chdir(call.folder)
+    return call
+
+
 def _wait(harness: str, box: Box | None, log: HookLog) -> int:
     """Wait for mail in the background; 2 wakes the session. What goes wrong wakes nobody."""
     from sotbus.cli.main import open_client
     from sotbus.hook.watcher import wait
 
     try:
-        call = HookCall.read(harness, 0, os.environ, log)
-        return wait(open_client(box, environ=call.environ), log) if call.is_interactive else 0
+        call = _read_call(harness, log)
+        if not call.is_interactive:
+            return 0
+        client = open_client(box, environ=call.environ)
+        client.notify, log.folder, log.prints = log, client.folder, not client.session.harness
+        return wait(call, client, log)
     except KeyboardInterrupt:
         return 0
     except Exception as error:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from sotbus.cli import options
 from sotbus.cli.main import open_client
 from sotbus.cli.poll import add_wait, show
-from sotbus.comm.child_mail import child_mailbox
+from sotbus.comm.child_mail import child_mailboxes
 
 if TYPE_CHECKING:
     from sotbus.machine.box import Box
@@ -26,4 +26,4 @@ def run_inbox(words: list[str], box: Box | None) -> int:
     options.add_form(made)
     given = options.parse(made, words)
     client = open_client(box)
-    return show(client, [child_mailbox(client, given.child)], given)
+    return show(client, child_mailboxes(client, given.child), given)

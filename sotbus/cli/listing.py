@@ -6,7 +6,8 @@ import json
 
 from sotbus.cli import layout, options, output
 from sotbus.cli.main import open_client
-from sotbus.comm import reading
+from sotbus.comm import own_record
+from sotbus.comm.own_mail import own_mailboxes
 from sotbus.comm.registry import entry_of, text_of
 from sotbus.comm.session.liveness import age_s, is_live
 from sotbus.errors import NotJoined, RegistryUnreadable, SotbusError
@@ -112,6 +113,11 @@ def run_whoami(words: list[str], box: Box | None) -> int:
     made.add_argument("--json", action="store_true", help="print one JSON object")
     given = options.parse(made, words)
     client = open_client(box)
+    problem: NotJoined | None = None
+    try:
+        own = _own_facts(client)  # first, since it finds the project of an agent that has changed directory
+    except NotJoined as error:
+        own, problem = {}, error
     facts: dict[str, Any] = {
         "handle": None,
         "host": client.box.declared_host,
@@ -120,12 +126,9 @@ def run_whoami(words: list[str], box: Box | None) -> int:
         "self_file": client.session.own_path or None,
         "harness": client.session.harness,
         "row": client.session.row,
+        **own,
+        **_mail_facts(client),
     }
-    problem: NotJoined | None = None
-    try:
-        facts.update(_own_facts(client))
-    except NotJoined as error:
-        problem = error
     if given.json:
         output.out(json.dumps(facts, ensure_ascii=True))
     else:
@@ -146,8 +149,17 @@ def _own_facts(client: Client) -> dict[str, Any]:
         facts["listed"] = entry is not None
     except RegistryUnreadable as error:
         output.err(f"note: {output.shown(str(error))}")
+    return facts
+
+
+def _mail_facts(client: Client) -> dict[str, Any]:
+    """The session's ID and unread count, which it can have without a handle."""
+    client.notify = lambda _: None  # the notes about its identity have been printed
     try:
-        facts["unread"] = reading.unread(reading.look_at(client, handle, output.err), handle)
+        unread = own_mailboxes(client).totals(output.err)[1]
+    except NotJoined:
+        return {}
     except SotbusError as error:
         output.err(f"note: {output.shown(str(error))}")
-    return facts
+        return {}
+    return {"id": own_record.load(client).instance or None, "unread": unread}

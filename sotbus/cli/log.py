@@ -6,12 +6,10 @@ import argparse
 import json
 import re
 from contextlib import ExitStack
-from heapq import merge
 
 from sotbus.cli import messages, options, output
 from sotbus.cli.main import open_client
-from sotbus.comm.history import open_history
-from sotbus.comm.own_mail import filed_at
+from sotbus.comm.own_mail import merged
 from sotbus.errors import InboxBusy, UsageError
 from sotbus.wire import message
 
@@ -54,10 +52,9 @@ def run_log(words: list[str], box: Box | None) -> int:
     number = 0
     with ExitStack() as opened:
         try:
-            found = [open_history(box.client, box.key, output.err) for box in boxes]
+            histories = boxes.histories(opened, output.err)
         except InboxBusy as busy:
             return output.report(busy)
-        histories = [opened.enter_context(history) for history in found if history is not None]
         for key, new, line, value in _all(histories, wanted) if given.all else _last(histories, given.n, wanted):
             number += 1
             _show(key, new, line, value, given)
@@ -117,7 +114,7 @@ Shown = tuple[str, bool, bytes, "dict[str, Any]"]
 
 def _in_order(several: Iterable[Iterable[Shown]]) -> Iterator[Shown]:
     """The messages of several mailboxes by the time at which they were filed."""
-    return merge(*several, key=lambda one: filed_at(one[3]))
+    return merged(several, lambda one: one[3])
 
 
 def _all(histories: Sequence[History], wanted: Wanted) -> Iterator[Shown]:

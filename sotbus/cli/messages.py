@@ -9,7 +9,7 @@ import re
 from sotbus import files
 from sotbus.cli.main import is_script
 from sotbus.comm.folder import refresh_folder
-from sotbus.comm.own_mail import Mailbox, own_mailboxes
+from sotbus.comm.own_mail import Mailbox, Mailboxes, own_mailboxes
 from sotbus.comm.session import handles
 from sotbus.comm.session.liveness import age_s
 from sotbus.errors import FolderError, NotHere
@@ -45,12 +45,14 @@ def named_handle(client: Client, named: str | None) -> str:
     return handle
 
 
-def named_mailboxes(client: Client, named: str | None, *, waits: bool = False) -> list[Mailbox]:
+def named_mailboxes(client: Client, named: str | None, *, waits: bool = False) -> Mailboxes:
     """The mailbox of the handle on the command line; by default all of this session. *Errors*: of both.
 
     :param waits: as of :func:`own_mailboxes`.
     """
-    return own_mailboxes(client, waits=waits) if named is None else [Mailbox(client, named_handle(client, named))]
+    if named is None:
+        return own_mailboxes(client, waits=waits)
+    return Mailboxes([Mailbox(client, named_handle(client, named))])
 
 
 CONTINUATION = "    "

@@ -6,6 +6,7 @@ import os
 
 from sotbus.comm.session import self_file
 from sotbus.comm.session.former_hosts import former_hosts
+from sotbus.comm.session.session import ROOT_SUFFIX
 from sotbus.config.loader import config_folder
 from sotbus.errors import FolderError, NotJoined, RegistryUnreadable
 
@@ -13,9 +14,6 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.comm.client import Client
     from sotbus.comm.session.self_file import SelfFile
-
-ROOT_BYTES = len("-01234567.txt")
-"""The end of a session's own self file, which tells its projects apart (:mod:`sotbus.comm.session.key`)."""
 
 NAMED_AT_MOST = 3
 
@@ -51,7 +49,7 @@ def _elsewhere(client: Client) -> list[SelfFile]:
     session, folder = client.session, client.folder.selves
     if session.guarded or session.own_path.endswith(self_file.NOPANE):
         return []
-    start = os.path.basename(session.own_path)[:-ROOT_BYTES] + "-"
+    start = os.path.basename(session.own_path)[:-ROOT_SUFFIX] + "-"
     try:
         agents = client.registry.agents()
         names = sorted(os.listdir(folder))
@@ -59,7 +57,7 @@ def _elsewhere(client: Client) -> list[SelfFile]:
         return []
     found = []
     for name in names:
-        if name.startswith(start) and len(name) == len(start) + ROOT_BYTES - 1:
+        if name.startswith(start) and len(name) == len(start) + ROOT_SUFFIX - 1:
             try:
                 one = self_file.read(f"{folder}/{name}")
             except FolderError:

@@ -8,7 +8,6 @@ import math
 from sotbus.cli import messages, options, output
 from sotbus.cli.main import is_script, open_client
 from sotbus.cli.watchdog import watchdog
-from sotbus.comm import reading
 from sotbus.comm.own_mail import in_order, own_mailboxes
 from sotbus.comm.sending import touch
 from sotbus.errors import EX_FAILED, InboxBusy, SotbusError
@@ -17,10 +16,9 @@ from sotbus.wire import message, plain_lines
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import ArgumentParser, Namespace
-    from collections.abc import Sequence
 
     from sotbus.comm.client import Client
-    from sotbus.comm.own_mail import Mailbox
+    from sotbus.comm.own_mail import Mailboxes
     from sotbus.machine.box import Box
 
 
@@ -57,7 +55,7 @@ def add_wait(parser: ArgumentParser) -> None:
     )
 
 
-def show(client: Client, boxes: Sequence[Mailbox], given: Namespace) -> int:
+def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
     """Show what is new in these mailboxes, then move their cursors; returns the exit status.
 
     :param given: the options of :func:`add_wait` and :func:`options.add_form`.
@@ -66,8 +64,10 @@ def show(client: Client, boxes: Sequence[Mailbox], given: Namespace) -> int:
     if given.wait is not None:
         from sotbus.cli.waiting import first_mail
 
+        if boxes.missing:
+            boxes.read(output.err)
         several = first_mail(boxes, given.wait)
-    elif not any(messages.is_there(box.path) for box in boxes):
+    elif not boxes.missing and not any(messages.is_there(box.path) for box in boxes):
         if not given.json:
             output.out("No messages.")
         output.flush()
@@ -75,7 +75,7 @@ def show(client: Client, boxes: Sequence[Mailbox], given: Namespace) -> int:
         return 0
     else:
         try:
-            several = [box.read(output.err if given.json else output.out) for box in boxes]
+            several = boxes.read(output.err if given.json else output.out)
         except InboxBusy as busy:
             (output.err if given.json else output.out)(str(busy))
             return busy.exit_status
@@ -116,8 +116,7 @@ def show(client: Client, boxes: Sequence[Mailbox], given: Namespace) -> int:
             f"{' and '.join(output.shown(box.path) for box in boxes)}"
         )
     output.flush()
-    for one, seen in zip(boxes, several, strict=True):
-        reading.advance(one.client, one.key, seen)
+    boxes.advance(several)
     status = _acknowledge(client, seen_to) if seen_to and getattr(given, "ack", False) else 0
     _touch(client, handle)
     return status
@@ -161,11 +160,8 @@ def run_unread(words: list[str], box: Box | None) -> int:
     given = options.parse(made, words)
     client = open_client(box)
     boxes = messages.named_mailboxes(client, given.handle)
-    total = count = 0
     try:
-        for one in boxes:
-            seen = one.read(output.err)
-            total, count = total + seen.total, count + reading.unread(seen, one.key)
+        total, count = boxes.totals(output.err)
     except InboxBusy as busy:
         return output.report(busy)
     if given.json:

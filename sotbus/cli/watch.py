@@ -7,7 +7,6 @@ import select
 import stat
 import sys
 from functools import partial
-from heapq import merge
 from typing import TYPE_CHECKING, TypeVar
 
 import trio
@@ -17,7 +16,7 @@ from sotbus.bus.workers import Follower
 from sotbus.cli import messages, options, output
 from sotbus.cli.main import open_client
 from sotbus.cli.watchdog import watchdog
-from sotbus.comm.own_mail import filed_at
+from sotbus.comm.own_mail import merged_lines
 from sotbus.errors import InboxBusy
 from sotbus.runtime.mount_limits import DISK_S, Worker, limiter_of
 from sotbus.runtime.watch import MailWatch, Watches
@@ -56,6 +55,7 @@ def run_watch(words: list[str], box: Box | None) -> int:
     given = options.parse(made, words)
     client = open_client(box)
     boxes = messages.named_mailboxes(client, given.handle, waits=True)
+    boxes.check(output.err, has_mail=True)
     watchdog.stop()  # this thread makes no more calls into the file system, so Ctrl-C works
     trio.run(partial(_print, boxes, unread=given.unread, raw=given.raw, as_json=given.json))
     return 0
@@ -119,7 +119,7 @@ async def follow(
     *Cancellation*: leaves nothing behind.
     """
     worker = worker or await worker_of(boxes[0].client)
-    followers = [Follower(box.client, box.key, unread=unread) for box in boxes]
+    followers = [Follower(box.client, box.key, unread=unread, is_ours=box.is_ours) for box in boxes]
     watch = Watches([MailWatch(box.client.folder, box.key, box.client.box, worker) for box in boxes])
     try:
         while True:
@@ -129,7 +129,7 @@ async def follow(
                 idle()
                 continue
             new = [await read_when_free(worker, one.client, one.handle, one.lines) for one in followers]
-            for line in merge(*new, key=lambda line: filed_at(message.parse(line) or {})):
+            for line in merged_lines(new):
                 show(line)
     finally:
         watch.close()

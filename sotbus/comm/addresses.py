@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
+
+from sotbus.comm import own_record
 from sotbus.comm.own_daemon import WAIT_S, own_daemon
-from sotbus.comm.own_id import harness_instance, note_id
-from sotbus.comm.registry import entry_of, text_of
+from sotbus.comm.registry import entry_of
 from sotbus.comm.session.conversation import VARIABLES
 from sotbus.errors import GateRefused, NeedsNode, NotJoined, SotbusError
 from sotbus.wire.message import shown
@@ -14,6 +16,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from sotbus.comm.client import Client
+    from sotbus.comm.session.record import Record
     from sotbus.wire.agent_client import AgentClient
 
 
@@ -40,31 +43,57 @@ def subject(client: Client) -> dict[str, Any]:
     """What a registration says of this session's process and its harness. *Errors*: FolderError, GateRefused."""
     session = client.session
     session.check_named()
-    pid, start = session.process if session.process[0] else session.shared
+    pid, start = session.running_in
     found: dict[str, Any] = {"harness": session.harness} if session.harness else {}
     return {**found, "pid": pid, "start": int(start)} if pid else found
 
 
 def register(client: Client, handle: str) -> None:
-    """Give a session that has joined its address, where a node runs, and note it in its registry entry.
+    """Record who a joined session is, and tell the node if one runs. A node that starts later reads the record.
 
     The handle is its label, unless it has another. A failure is a warning only: the session has its handle.
     """
-    if own_daemon(client) is None:
-        return
-    from sotbus.wire.agent_operations import REGISTER
-
+    has_node = own_daemon(client) is not None
+    if not (has_node or client.session.harness or client.edited or os.path.exists(own_record.path_of(client))):
+        return  # the registry entry says all there is to say
     try:
-        entry = entry_of(client.registry.agents(), handle)
-        conversation = harness_instance(client) or text_of(entry, "instance").partition("~")[0]
-        named = {} if client.session.conversation else {"conversation": conversation}
-        request = {**subject(client), **named, "handle": handle, "cwd": text_of(entry, "root")}
-        instance = agent_client(client).ask(REGISTER, request, WAIT_S)["id"]
-        keep_id(client, instance, handle)
-    except NeedsNode:
-        return  # it went meanwhile, or is another program's
+        with own_record.Editing(client) as record:
+            instance = own_record.choose_id(client, client.registry.agents())
+            record.pending = has_node
+            try:
+                if has_node:
+                    instance = _ask_for_id(client, handle, instance)
+                    record.pending = False
+            finally:
+                _keep_id(client, record, instance, handle, own_record.conversation_of(client))
     except (SotbusError, OSError) as error:
         client.notify(f"warning: @{handle} has no address yet, only its handle: {shown(str(error))}")
+
+
+def _ask_for_id(client: Client, handle: str, proposed: str) -> str:
+    """The ID that the node assigns; the proposed one if no node responds. *Errors*: Refused."""
+    from sotbus.wire.agent_operations import REGISTER
+
+    conversation = own_record.harness_instance(client) or proposed.partition("~")[0]
+    named = {} if client.session.conversation else {"conversation": conversation}
+    request = {**subject(client), **named, "handle": handle, "cwd": client.project.root}
+    try:
+        return str(agent_client(client).ask(REGISTER, request, WAIT_S)["id"])
+    except NeedsNode:
+        return proposed
+
+
+def sync(client: Client) -> None:
+    """Make the node read this session's record now, instead of at its next pass. *Errors*: Refused."""
+    if own_daemon(client) is None:
+        return
+    from sotbus.wire.agent_operations import SYNC
+
+    try:
+        agent_client(client).ask(SYNC, {"key": client.session.key}, WAIT_S)
+    except SotbusError as error:
+        if not isinstance(error, NeedsNode) and error.code != "unknown_op":  # an older node reads no records
+            raise
 
 
 def own_handle(client: Client) -> str:
@@ -78,22 +107,38 @@ def own_handle(client: Client) -> str:
         return ""
 
 
-def keep_id(client: Client, instance: str, handle: str) -> None:
-    """Note the ID that a node gave this session, also in the registry entry of its handle, where it has one.
-
-    *Errors*: OSError; the registry's.
-    """
+def _keep_id(client: Client, record: Record, instance: str, handle: str, conversation: str) -> None:
+    """Put the session's ID into its record and into all its registry entries. *Errors*: the registry's."""
+    conversation = conversation.lower() or record.conversation
+    if instance != record.instance:
+        is_same = conversation == record.conversation and own_record.is_current(client, record)
+        is_temporary = is_same and instance.startswith(conversation) and not record.instance.startswith(conversation)
+        record.former = record.instance if is_temporary else ""
+        record.label, record.running, record.finished, record.tools = "", {}, {}, {}
+        record.told = {}
+    if instance != record.instance or not (record.opened and own_record.is_current(client, record)):
+        record.opened = float(client.clock())
+    own_record.describe_process(client, record)
+    record.instance, record.conversation = instance, conversation
+    record.since, record.ended = float(client.clock()), False
+    if not handle:
+        return
+    if client.session.guarded:
+        record.handles.clear()  # a pin has one handle
+    record.handle = record.handles[client.project.root] = handle
 
     def change(document: dict[str, Any]) -> bool:
-        own = entry_of(document["agents"], handle)
-        if own is None or own.get("instance") == instance:
-            return False
-        own["instance"] = instance
-        return True
+        entries = ((name, entry_of(document["agents"], name)) for name in record.handles.values())
+        own = [entry for name, entry in entries if entry and (name == handle or client.session.has_joined_as(entry))]
+        outdated = [entry for entry in own if entry.get("instance") != instance]
+        for entry in outdated:
+            entry["instance"] = instance
+        return bool(outdated)
 
-    note_id(client, instance)
-    if handle and text_of(entry_of(client.registry.agents(), handle), "instance") != instance:
+    was_pending, record.pending = record.pending, True
+    if change({"agents": client.registry.agents()}):
         client.registry.update(change, client.settings.lock_wait_s)
+    record.pending = was_pending
 
 
 def register_session(client: Client, **named: str) -> str:
@@ -103,14 +148,16 @@ def register_session(client: Client, **named: str) -> str:
 
     *Errors*: NeedsNode; Refused; OSError; the registry's.
     """
-    from sotbus.comm.own_id import conversation_of
     from sotbus.wire.agent_operations import REGISTER
 
     if "conversation" not in named and "harness" not in named and not client.session.conversation:
-        own = conversation_of(client)  # else the node finds it out
+        own = own_record.conversation_of(client)  # else the node finds it out
         named |= {"conversation": own} if own else {}
     handle = own_handle(client)
     known_as = {"handle": handle} if handle else {}
     found = agent_client(client).ask(REGISTER, {**subject(client), "cwd": client.project.root, **known_as, **named})
-    keep_id(client, str(found["id"]), handle)
+    with own_record.Editing(client) as record:
+        _keep_id(client, record, str(found["id"]), handle, own_record.conversation_of(client))
+        record.harness = record.harness if record.shared else named.get("harness") or record.harness
+        record.label = named.get("label", record.label)
     return str(found["address"])

@@ -6,7 +6,26 @@ from sotbus.wire import message
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from sotbus.comm.own_mail import Mailbox
     from sotbus.comm.snapshot import Snapshot
+
+
+def has_news(boxes: Sequence[Mailbox], several: Sequence[Snapshot], before: Mapping[str, int]) -> bool:
+    """Whether these snapshots hold a new batch of such mail. *Errors*: SotbusError.
+
+    :param before: the :func:`line_counts` at the previous batch.
+    """
+    for box, seen in zip(boxes, several, strict=True):
+        known = before.get(box.name, 0)
+        if asks(seen, box.key, box.client.clock(), known if known <= seen.total else 0):
+            return True
+    return False
+
+
+def line_counts(boxes: Sequence[Mailbox], several: Sequence[Snapshot]) -> dict[str, int]:
+    return {box.name: seen.total for box, seen in zip(boxes, several, strict=True)}
 
 
 def asks(seen: Snapshot, handle: str, now_s: float, after: int = 0) -> bool:

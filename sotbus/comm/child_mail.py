@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from sotbus.address import Subagent, parse
+from sotbus.comm import own_record
 from sotbus.comm.addresses import agent_client
-from sotbus.comm.own_mail import Mailbox, own_mailboxes
-from sotbus.comm.state_mail import StateMail, state_path
+from sotbus.comm.own_mail import Mailbox, Mailboxes, own_mailboxes
+from sotbus.comm.state_mail import StateMail, state_of
 from sotbus.errors import NeedsNode, NotJoined, Refused
 from sotbus.files import is_there
 from sotbus.text import quoted
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
     from sotbus.comm.client import Client
 
 
-def child_mailbox(client: Client, named: str) -> Mailbox:
+def child_mailboxes(client: Client, named: str) -> Mailboxes:
     """What a subagent of this session gets in its turns.
 
     :param named: ``P/child``, or the child alone: its ID or its name. The node is asked about a name, and about an
@@ -25,16 +26,16 @@ def child_mailbox(client: Client, named: str) -> Mailbox:
 
     *Errors*: NotJoined; BadRequest; Refused under ``not_recipient`` where another session is its parent; NeedsNode.
     """
-    state = state_path(client.environ, client.settings.node_state)
-    instances = StateMail(state, "instance").root
-    own = next((box.key for box in own_mailboxes(client, adopt=True) if box.client.folder.root == instances), "")
+    boxes = own_mailboxes(client, adopt=True)
+    record = own_record.load(client)
+    own = record.instance
     if not own:
         raise NotJoined("this session has no address, and so no subagents", hint="run 'sotbus join' while a node runs")
     wanted = parse(named if "/" in named else f"{own}/{named}").recipient
     if not isinstance(wanted, Subagent) or str(wanted.parent) != own:
         raise Refused(f"{quoted(named)} is no subagent of this session, which is {own}", "not_recipient")
-    box = Mailbox(client.with_folder(StateMail(state, "subagent")), str(wanted))
-    if not is_there(box.path):
+    box = Mailbox(client.with_folder(StateMail(state_of(client)[0], "subagent")), str(wanted))
+    if wanted.child not in record.running and not is_there(box.path):
         try:
             found = agent_client(client).ask(RESOLVE, {"to": str(wanted)})["resolution"]
         except NeedsNode as missing:
@@ -43,4 +44,5 @@ def child_mailbox(client: Client, named: str) -> Mailbox:
         if "error" in found:
             raise Refused(found["detail"], found["error"], hint=found.get("hint", ""))
         box.key = f"{own}/{found['destination']['agent_id']}"
-    return box
+    boxes[:] = [box]
+    return boxes

@@ -11,7 +11,7 @@ from sotbus.comm.session import self_file
 from sotbus.comm.session.key import session_here
 from sotbus.comm.session.project import Project, project_here
 from sotbus.comm.session.self_file import SelfFile
-from sotbus.comm.session.session import PROCESS_FIELDS, Session, process_text
+from sotbus.comm.session.session import PROCESS_FIELDS, Session, process_text, same_process
 from sotbus.comm.topology import NO_TOPOLOGY
 from sotbus.errors import FolderError, NotJoined, RegistryUnreadable, SotbusError
 from sotbus.files import is_there
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from sotbus.comm.folder import Folder
+    from sotbus.comm.session.record import Record
     from sotbus.comm.settings import Settings
     from sotbus.comm.topology import Topology
     from sotbus.machine.box import Box
@@ -66,6 +67,8 @@ class Client:
         self.not_joined: Callable[[Client], NotJoined] = in_the_pages_words
         """Makes the error for a session that has no handle here."""
         self.writer_gate = WriterGate(folder, box, topology)
+        self.edited: Record | None = None
+        """The session's record while :class:`sotbus.comm.own_record.Editing` holds its lock."""
         self._session: Session | None = None
         self._project: Project | None = None
 
@@ -77,8 +80,27 @@ class Client:
     def session(self) -> Session:
         """This process's session, read once. *Errors*: FolderError for a host that cannot name a file."""
         if self._session is None:
-            self._session = session_here(self.folder, self.box, self.environ, self.project.root)
+            self._session = self._session_in(self.project.root)
         return self._session
+
+    def _session_in(self, root: str) -> Session:
+        session = session_here(self.folder, self.box, self.environ, root)
+        if session.conversation and session.shared[0] and not session.guarded and self._is_fork(session):
+            session.become_fork()
+        return session
+
+    def _is_fork(self, session: Session) -> bool:
+        """Whether another process has the self file of this conversation, or had it when this one joined."""
+        if os.path.lexists(session.fork_path):
+            return True
+        usual = self_file.read(session.own_path)
+        try:
+            entry = self.registry.entry(usual.handle) if usual else None
+        except RegistryUnreadable:
+            return False
+        if entry is None or "shared_pid" not in entry or same_process(entry, session.shared):
+            return False
+        return session.recorded_by(entry) and session.lives_here(entry)
 
     @property
     def project(self) -> Project:
@@ -87,12 +109,33 @@ class Client:
             try:
                 self._project = project_here(self.environ)
             except OSError as error:
-                raise SotbusError(f"the working directory cannot be read: {error.strerror}") from error
+                if not self._follow_agent(self._session_in(""), ""):
+                    raise SotbusError(f"the working directory cannot be read: {error.strerror}") from error
+        assert self._project is not None
         return self._project
 
     @project.setter
     def project(self, project: Project) -> None:
         self._project = project
+
+    def _follow_agent(self, session: Session, folder: str) -> bool:
+        """Act in the project where this agent joined, since it has no handle in a folder; false if there is none."""
+        if not session.harness:
+            return False
+        from sotbus.comm import own_record
+
+        before, self._session = self._session, session
+        record = own_record.load(self)
+        self._session = before
+        if session.guarded and not (record.activity and record.process == session.running_in):
+            return False  # the pin of a script that the agent runs is valid in one project only
+        for root in filter(None, (record.root_for(folder), *record.handles)):
+            there = self._session_in(root)
+            own = self_file.read(there.own_path)
+            if own is not None and own.root == root:
+                self._project, self._session = Project(root, own.repo), there
+                return True
+        return False
 
     def ensure(self) -> None:
         """Make the folder and the registry where there are none. *Errors*: FolderError, RegistryWriteFailed."""
@@ -114,8 +157,9 @@ class Client:
     ) -> SelfFile:
         """This session's handle in this project, after the agent gate for a pin or a row.
 
-        The session's own self file names it, else the box's shared file, if that names this root and no other live
-        session holds the handle.
+        The session's own self file names it. An agent without one keeps the handle of the project where it joined,
+        which becomes this client's project. Otherwise the box's shared file applies, if it names this root and no other
+        live session holds the handle.
 
         :param agents: the registry's entries where the caller has read them.
         :param adopt: take over a dead session's handle, so that no other session does.
@@ -139,6 +183,8 @@ class Client:
             if check:
                 self._check_still_ours(own, entry, reads)
             return own
+        if self._follow_agent(session, root):
+            return self.identity(agents, check=check, reads=reads)
         if own is not None:
             self.notify(f"note: {session.own_path} names @{own.handle} for {own.root}, not for this project; not used")
         elif self_file.legacy(session.own_path)[0]:
@@ -189,6 +235,8 @@ class Client:
 
     def _adopt(self, shared: SelfFile) -> bool:
         """Take over a dead session's handle: write this process into its entry, and an own self file."""
+        from sotbus.comm.own_record import harness_instance
+
         session = self.session
         adopted: list[bool] = []
 
@@ -197,6 +245,9 @@ class Client:
                 return False
             for field in PROCESS_FIELDS:
                 entry.pop(field, None)
+            if "harness" in entry and entry.get("instance") != harness_instance(self):
+                del entry["harness"]
+                entry.pop("instance", None)  # the ID and its mail stay with the agent's conversation
             entry.update(session.entry_fields())
             adopted.append(True)
             return True

@@ -1,27 +1,32 @@
-"""All mailboxes of this session, read as one stream: its handle's, and those of its ID and of the service that it runs.
+"""The mailbox reader: all mailboxes of a session as one stream.
 
-The last two lie in the state folder of this box's node. The config alone says where, so that mail can be read while no
-node runs.
+A session has its handle's inbox in the comm folder, and the mailboxes of its ID and its services in the node's state
+folder. Its record names them, so they can be read while no node runs.
 """
 
 from __future__ import annotations
 
 import os
 
-from sotbus.comm import reading
-from sotbus.comm.own_id import noted_id, noted_services
-from sotbus.comm.registry import entry_of, text_of
-from sotbus.comm.state_mail import StateMail, state_path
-from sotbus.errors import GateRefused, NotJoined, RegistryUnreadable
+from sotbus.comm import own_record, reading, service_claims
+from sotbus.comm.position import Position
+from sotbus.comm.registry import text_of
+from sotbus.comm.session import record as records
+from sotbus.comm.snapshot import Snapshot
+from sotbus.comm.state_mail import StateMail, state_of
+from sotbus.errors import FolderError, GateRefused, NotJoined, RegistryUnreadable, SotbusError
 from sotbus.wire import message, plain_lines
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
-    from typing import Any
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+    from contextlib import ExitStack
+    from typing import Any, TypeVar
 
     from sotbus.comm.client import Client
-    from sotbus.comm.snapshot import Snapshot
+    from sotbus.comm.history import History
+
+    T = TypeVar("T")
 
 
 class Mailbox:
@@ -29,13 +34,15 @@ class Mailbox:
 
     :param client: of the folder that the mailbox is in.
     :param key: a handle, an instance's ID, or a service's name in lower case.
+    :param is_ours: checked before each read, because a service or a conversation can move while a reader waits.
     """
 
-    __slots__ = ("client", "key")
+    __slots__ = ("client", "is_ours", "key")
 
-    def __init__(self, client: Client, key: str) -> None:
+    def __init__(self, client: Client, key: str, is_ours: Callable[[], bool] = lambda: True) -> None:
         self.client = client
         self.key = key
+        self.is_ours = is_ours
 
     @property
     def path(self) -> str:
@@ -46,51 +53,137 @@ class Mailbox:
         """The handle whose mailbox it is; None for one of the state folder."""
         return self.key if self.client.folder.own_manager is None else None
 
+    @property
+    def name(self) -> str:
+        """Its key, made unique among a session's mailboxes: a service and a handle can share a key."""
+        return (
+            f"service/{self.key}" if self.owner is None and self.client.folder.root.endswith("/service") else self.key
+        )
+
     def read(self, warn: Callable[[str], None]) -> Snapshot:
         """What is there from its cursor on. *Errors*: as of :func:`reading.look_at`."""
-        return reading.look_at(self.client, self.key, warn)
+        return reading.look_at(self.client, self.key, warn) if self.is_ours() else Snapshot(Position(0, 0), b"")
 
 
-def own_mailboxes(client: Client, *, adopt: bool = False, waits: bool = False) -> list[Mailbox]:
-    """Those of this session; without a handle, those of its ID and of the service that it runs.
+class Mailboxes(list[Mailbox]):
+    """Mailboxes that are read together; a handle's comes first.
+
+    ``missing`` is the error for a mailbox that belongs here and cannot be found. The others are still read, with a
+    warning, but an empty result becomes that error: it would wrongly say that there is no mail.
+    """
+
+    missing: SotbusError | None = None
+
+    def read(self, warn: Callable[[str], None]) -> list[Snapshot]:
+        """The new lines of each. *Errors*: InboxBusy, FolderError, ``missing``."""
+        several = [box.read(warn) for box in self]
+        self.check(warn, has_mail=any(seen.has_lines for seen in several))
+        return several
+
+    def advance(self, several: Sequence[Snapshot]) -> None:
+        """Move the cursors past what :meth:`read` returned. *Errors*: SotbusError."""
+        for box, seen in zip(self, several, strict=True):
+            reading.advance(box.client, box.key, seen)
+
+    def totals(self, warn: Callable[[str], None]) -> tuple[int, int]:
+        """The number of lines, and of unread messages among them. *Errors*: as for :meth:`read`."""
+        several = self.read(warn)
+        unread = sum(reading.unread(seen, box.key) for box, seen in zip(self, several, strict=True))
+        return sum(seen.total for seen in several), unread
+
+    def histories(self, opened: ExitStack, warn: Callable[[str], None]) -> list[History]:
+        """Open the mailboxes that exist, until ``opened`` closes. *Errors*: as for :meth:`read`."""
+        from sotbus.comm.history import open_history
+
+        found = (open_history(box.client, box.key, warn) for box in self)
+        histories = [opened.enter_context(history) for history in found if history is not None]
+        self.check(warn, has_mail=any(history.end for history in histories))
+        return histories
+
+    def check(self, warn: Callable[[str], None], *, has_mail: bool) -> None:
+        """Raise ``missing``, if any; only warn if the caller has mail to show."""
+        if self.missing is not None:
+            if not has_mail:
+                raise self.missing
+            warn(f"WARNING: {self.missing}")
+
+
+def own_mailboxes(client: Client, *, adopt: bool = False, waits: bool = False) -> Mailboxes:
+    """The mailboxes of this session, with or without a handle.
 
     :param adopt: as of :meth:`Client.identity`.
     :param waits: whether the caller waits for mail, so that the first node of this box may start meanwhile.
 
-    *Errors*: NotJoined; GateRefused.
+    *Errors*: NotJoined if it has none; GateRefused.
     """
     try:
         handle = client.identity(adopt=adopt, reads=True).handle
     except GateRefused:
         raise
-    except NotJoined:
-        client.session.check_gate(None)  # what is noted of a pin or a row is not for an agent that inherited it
-        found = _in_state_folder(client, "")
+    except NotJoined as error:
+        client.session.check_gate(None)  # the record of a pin or a row is not for an agent that inherited it
+        found = mailboxes(client, "", waits=False)
         if not found:
             raise
+        if os.path.lexists(client.session.own_path) and not client.environ.get(service_claims.SERVICE_VARIABLE):
+            found.missing = error  # it has not left: it has lost its handle
         return found
     return mailboxes(client, handle, waits=waits)
 
 
-def mailboxes(client: Client, handle: str, *, waits: bool = True) -> list[Mailbox]:
-    """Those of the session that has this handle; the handle's is the first. Any of them may be missing yet.
+def mailboxes(client: Client, handle: str, *, waits: bool = True) -> Mailboxes:
+    """The mailboxes of this session, given its handle or ``""``. Their files may not exist yet.
 
     :param waits: as of :func:`own_mailboxes`.
     """
-    return [Mailbox(client, handle), *_in_state_folder(client, handle, waits=waits)]
+    found = Mailboxes([Mailbox(client, handle)] if handle else [])
+    state, is_announced = state_of(client)
+    exists = os.path.isdir(f"{state}/mail")
+    if not (exists or is_announced or waits):
+        return found  # no node has ever run here
+    record = own_record.load(client)
+    for instance in (record.instance or _borrowed_id(client, handle), record.former):
+        if instance and "/" not in instance:
+            found.append(_id_mailbox(client, state, instance))
+    running = client.environ.get(service_claims.SERVICE_VARIABLE)
+    for name, claim in sorted(({running.lower(): ""} if running else record.services).items()):
+        if "/" not in name and (box := _service_mailbox(client, state, name, claim)).is_ours():
+            found.append(box)
+    if is_announced and not exists and any(box.owner is None for box in found):
+        found.missing = FolderError(
+            f"the node's state folder {state} is missing or unreadable, so mail to this session's ID cannot be read",
+            hint="restore the folder, or restart the node to create an empty one: sotbus node restart",
+        )
+    return found
 
 
-def _in_state_folder(client: Client, handle: str, *, waits: bool = False) -> list[Mailbox]:
-    state = state_path(client.environ, client.settings.node_state)
-    if not waits and not os.path.isdir(f"{state}/mail"):
-        return []  # no node has ever run here
+def _id_mailbox(client: Client, state: str, instance: str) -> Mailbox:
+    path = own_record.path_of(client)
+
+    def is_ours() -> bool:
+        now = client.edited or records.read(path)
+        return now is None or not now.instance or instance in (now.instance, now.former)
+
+    return Mailbox(client.with_folder(StateMail(state, "instance")), instance, is_ours)
+
+
+def _service_mailbox(client: Client, state: str, name: str, claim: str) -> Mailbox:
+    folder = client.with_folder(StateMail(state, "service"))
+
+    def is_ours() -> bool:
+        latest = claim and own_record.load(client).services.get(name, claim)  # the session may register again
+        return service_claims.holds(client.session, state, name, latest)
+
+    return Mailbox(folder, name, is_ours)
+
+
+def _borrowed_id(client: Client, handle: str) -> str:
+    """The ID that comes with a handle from the shared self file. An agent's ID stays with its conversation."""
     try:
-        listed = text_of(entry_of(client.registry.agents(), handle), "instance") if handle else ""
-        instance = listed or noted_id(client)
+        entry = client.registry.entry(handle) if handle else None
     except RegistryUnreadable:
-        instance = ""
-    keys = [("instance", instance), *(("service", name) for name in sorted(noted_services(client)))]
-    return [Mailbox(client.with_folder(StateMail(state, kind)), key) for kind, key in keys if key and "/" not in key]
+        return ""
+    return "" if text_of(entry, "harness") else text_of(entry, "instance")
 
 
 ULID_LENGTH = 26
@@ -106,6 +199,21 @@ def filed_at(value: Mapping[str, Any]) -> str:
     return ts + made if isinstance(made, str) and len(made) == ULID_LENGTH else ts
 
 
+def merged(several: Iterable[Iterable[T]], value_of: Callable[[T], Mapping[str, Any]]) -> Iterator[T]:
+    """The items of several mailboxes by filing time. Each mailbox keeps its own order, whatever its stamps say.
+
+    :param value_of: returns the parsed message of an item.
+    """
+    from heapq import merge
+
+    return merge(*several, key=lambda item: filed_at(value_of(item)))
+
+
+def merged_lines(several: Iterable[Iterable[bytes]]) -> Iterator[bytes]:
+    """:func:`merged` for stored lines without their newlines."""
+    return merged(several, lambda line: {"ts": ts} if (ts := plain_lines.stamp_of(line)) else message.parse(line) or {})
+
+
 def in_order(several: Sequence[Snapshot]) -> Iterator[bytes]:
     """The lines of several snapshots by the time at which they were filed, in blocks, each line with its newline.
 
@@ -115,15 +223,5 @@ def in_order(several: Sequence[Snapshot]) -> Iterator[bytes]:
     if len(new) == 1:
         yield from new[0].blocks()
     elif new:
-        from heapq import merge
-
-        yield from (line for _, line in merge(*map(_stamped, new), key=lambda one: one[0]))
-
-
-def _stamped(seen: Snapshot) -> Iterator[tuple[str, bytes]]:
-    """Each line with its time. One that has none, or an earlier one than the line before it, keeps its place."""
-    latest = ""
-    for block in seen.blocks():
-        for line in block[:-1].split(b"\n"):
-            latest = max(latest, plain_lines.stamp_of(line) or filed_at(message.parse(line) or {}))
-            yield latest, line + b"\n"
+        lines = [(line for block in seen.blocks() for line in block[:-1].split(b"\n")) for seen in new]
+        yield from (line + b"\n" for line in merged_lines(lines))

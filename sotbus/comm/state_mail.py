@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 
-from sotbus.comm.folder import Folder, make_folders
+from sotbus.comm.folder import Folder, make_folders, open_regular, replace_file
 from sotbus.comm.lock.managers import FlockManager
 from sotbus.errors import FolderError
 from sotbus.files import reason_of
@@ -17,6 +17,8 @@ from sotbus.files import reason_of
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
+
+    from sotbus.comm.client import Client
 
 
 def state_path(environ: Mapping[str, str], configured: str | None) -> str:
@@ -32,6 +34,29 @@ def state_path(environ: Mapping[str, str], configured: str | None) -> str:
     if not os.path.isabs(base):  # a relative one is ignored (XDG base directories)
         base = os.path.join(environ.get("HOME") or os.path.expanduser("~"), ".local", "state")
     return os.path.join(base, "sotbus")
+
+
+def announce_state(client: Client, state: str) -> None:
+    """Tell readers which state folder the node uses; their environment may suggest another. *Errors*: OSError."""
+    if state_of(client) != (state, True):
+        make_folders(client.folder.state)
+        replace_file(_announcement(client), os.fsencode(state))
+
+
+def state_of(client: Client) -> tuple[str, bool]:
+    """The state folder of this box's node, and whether a node has announced it. Until then the config decides."""
+    try:
+        with open(open_regular(_announcement(client)), "rb") as file:
+            announced = os.fsdecode(file.read())
+    except OSError:
+        announced = ""
+    if os.path.isabs(announced):
+        return announced, True
+    return state_path(client.environ, client.settings.node_state), False
+
+
+def _announcement(client: Client) -> str:
+    return f"{client.folder.state}/state-folder.{client.box.declared_host}"
 
 
 FOLDERS = {"instance": "instance", "service": "service", "subagent": "turn"}

@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Any
 
 from sotbus.doctor.check import FAULT, SKIPPED, Check, NotChecked, NotProved, fault
+from sotbus.doctor.checks import agents as agent_checks
 from sotbus.doctor.checks import box as box_checks
 from sotbus.doctor.checks import folder as folder_checks
 from sotbus.doctor.checks import hooks as hook_checks
@@ -56,6 +57,8 @@ CHECKS: Sequence[tuple[str, Callable[[Place], Check]]] = (
     ("cursor-end", mail_checks.cursor_end),
     ("leftovers", folder_checks.leftovers),
     ("hooks", hook_checks.hooks),
+    ("state-folder", agent_checks.state_folder),
+    ("agents", agent_checks.agents),
 )
 """Names and functions, in the order of the output. The names are for programs and do not change."""
 

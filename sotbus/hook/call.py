@@ -8,6 +8,7 @@ import sys
 from sotbus.comm.folder import write_whole
 from sotbus.comm.session.conversation import NAMED_BY, VARIABLES
 from sotbus.comm.session.self_file import row_leaf
+from sotbus.machine.processes import ancestry
 from sotbus.wire.lean_json import Decoder
 
 TYPE_CHECKING = False
@@ -85,7 +86,9 @@ class HookCall:
 
     @property
     def is_interactive(self) -> bool:
-        """False for ``claude -p`` and the Agent SDK, which wait for their background hooks before they exit."""
+        """False for ``claude -p``, the Agent SDK and ``codex exec``, which no hook may keep from exiting."""
+        if self.harness == "codex":
+            return not {b"exec", b"e"}.intersection(_harness_arguments())
         if self.harness != "claude":  # other harnesses may have inherited these variables
             return True
         entry_point = self.environ.get("CLAUDE_CODE_ENTRYPOINT", "")
@@ -103,3 +106,12 @@ class HookCall:
         transcript = os.path.basename(self.text("transcript_path")).partition(".")[0]
         named = self.environ.get(NAMED_BY.get(self.harness, "")) or self.environ.get("SOT_WORKSPACE_ID") or transcript
         return row_leaf(named or str(os.getppid()))[:128]
+
+
+def _harness_arguments() -> list[bytes]:
+    """The command line of the harness that runs this hook."""
+    try:
+        with open(f"/proc/{ancestry(os.getpid()).layers()[0].pid}/cmdline", "rb") as file:
+            return file.read().split(b"\0")
+    except (IndexError, OSError):
+        return []

@@ -30,11 +30,14 @@ class HookLog:
     def __init__(self, title: str) -> None:
         self._title = title
         self.folder: Folder | None = None
+        self.prints = True
+        """False for a watcher, whose standard error becomes part of the wake."""
 
     def __call__(self, text: str) -> None:
         text = shown(text)
         try:
-            os.write(2, f"sotbus hook: {text}\n".encode("utf-8", "backslashreplace"))
+            if self.prints:
+                os.write(2, f"sotbus hook: {text}\n".encode("utf-8", "backslashreplace"))
         except OSError:
             pass  # the harness has closed it
         if self.folder is None or not os.path.isdir(self.folder.root):

@@ -6,6 +6,7 @@ import os
 
 from sotbus.comm.folder import make_folders, remove_quietly, replace_file
 from sotbus.comm.registry import text_of
+from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
 from sotbus.config.loader import cache_folder
 from sotbus.errors import SotbusError
 from sotbus.wire import message
@@ -23,10 +24,12 @@ EVERY_S = 60
 KEPT_S = 90
 """A younger stamp is as good: a node stamps the sessions that it watches once a minute."""
 
-BLOCKED, WORKING, IDLE = "blocked", "working", "idle"
-
 BLOCKED_WAIT_S = 1.0
 """How long a change of the state waits for the registry lock. A stamp alone waits for nothing."""
+
+
+def gate_path(environ: Mapping[str, str], key: str) -> str:
+    return f"{cache_folder(environ)}/hook-{key}"
 
 
 class Presence:
@@ -39,7 +42,7 @@ class Presence:
     """
 
     def __init__(self, environ: Mapping[str, str], key: str, clock: Callable[[], float]) -> None:
-        self._path = f"{cache_folder(environ)}/hook-{key}"
+        self._path = gate_path(environ, key)
         self._clock = clock
 
     def is_due(self) -> bool:
@@ -83,7 +86,7 @@ class Presence:
             self._note(BLOCKED)
 
     def work(self, client: Client) -> None:
-        """Say that a turn has begun, where the harness's own files do not show it, so that no wake comes into it.
+        """Show in ``sotbus list`` that a turn has begun.
 
         What the agent has declared stays. *Errors*: NotJoined.
         """

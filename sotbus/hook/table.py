@@ -16,16 +16,16 @@ SPARE_S = 5
 """How much longer than the hook's own deadline the harness waits before it kills it."""
 
 END_TIMEOUT_S = 3
-"""The most that Codex waits for the hook of a session's end."""
+"""The most that Codex waits for the hook of an interrupt or of a session's end."""
 
-IN_BACKGROUND = ("prompt", "tool", "blocked")
+IN_BACKGROUND = ("prompt", "blocked")
 """Events that print nothing, so that a harness that can go on meanwhile does."""
 
-RESTS = ("start", "turn-end")
-"""Events after which a session may be idle, so that its watcher is started."""
+WATCHED = ("start", "prompt", "turn-end", "turn-abort")
+"""Events that start a watcher. A wake uses one up, and Esc ends a turn without a hook, so a prompt starts one too."""
 
-WAITS = {"asyncRewake": True, "timeout": 7 * 86_400}
-"""Claude Code goes on meanwhile, and a status of 2 begins a turn."""
+WAITS = {"asyncRewake": True, "timeout": 24 * 86_400}
+"""Claude Code goes on meanwhile, and a status of 2 begins a turn. A JavaScript timer overflows after 24.8 days."""
 
 OWN_TOOLS = "mcp__.*sotbus.*"
 """The tools before whose use the node must know which subagent calls them."""
@@ -47,7 +47,7 @@ def hooks_of(harness: Harness, *, has_background: bool) -> dict[str, Any]:
         call: dict[str, Any] = {
             "type": "command",
             "command": f"{gate}{_call(event, harness)}",
-            "timeout": END_TIMEOUT_S if event == "end" else int(BOUNDS_S[event]) + SPARE_S,
+            "timeout": END_TIMEOUT_S if event in ("end", "turn-abort") else int(BOUNDS_S[event]) + SPARE_S,
         }
         return call | ({"async": True} if has_background and event in IN_BACKGROUND else {})
 
@@ -58,10 +58,10 @@ def hooks_of(harness: Harness, *, has_background: bool) -> dict[str, Any]:
             found[own] = [own_tools]
         elif event == "tool":
             gate = GATE % NAMED_BY[harness.name] if harness.one_process_each else ""
-            found[own] = [{"hooks": [hook(event, gate)]}, own_tools]
+            found[own] = [{"hooks": [hook(event, gate)]}]
         else:
             found[own] = [{"hooks": [hook(event)]}]
-            if has_background and event in RESTS:
+            if has_background and event in WATCHED:
                 found[own].append({"hooks": [{**hook(event), **WAITS, "command": _call("wait", harness)}]})
     return {"hooks": found}
 

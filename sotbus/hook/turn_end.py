@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from sotbus.comm.attention import asks
+from sotbus.comm import own_record
+from sotbus.comm.attention import has_news, line_counts
 from sotbus.comm.own_mail import own_mailboxes
 from sotbus.errors import InboxBusy, NotJoined, RegistryUnreadable, SotbusError
 from sotbus.hook.tick import Tick
@@ -14,7 +15,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from sotbus.comm.client import Client
-    from sotbus.comm.own_mail import Mailbox
+    from sotbus.comm.own_mail import Mailboxes
 
 MARK_WAIT_S = 1.0
 """How long the mark ``stop_at`` waits for the registry lock (sot-comm v1, The registry lock)."""
@@ -44,6 +45,9 @@ class TurnEnd:
             boxes = own_mailboxes(self._client)
         except NotJoined:
             return ""
+        instance = own_record.load(self._client).instance
+        if "~" in instance:  # the key names the conversation, which another process runs too
+            self._key = instance
         handle = boxes[0].owner
         if handle is not None and not self._is_listed(handle):
             return ""
@@ -77,22 +81,20 @@ class TurnEnd:
         except (SotbusError, OSError):
             return
 
-    def _unread(self, boxes: list[Mailbox], words: Callable[[], str]) -> str:
+    def _unread(self, boxes: Mailboxes, words: Callable[[], str]) -> str:
         """The reason by what the mailboxes hold."""
         faults: list[str] = []
-        tick = Tick(self._client.folder, f"mail-{self._key}")
-        held, waits = _totals(tick.read()), False
-        totals: list[str] = []
-        for box in boxes:
-            try:
-                seen = box.read(faults.append)
-                totals.append(f"{seen.total} {box.key}" if totals else str(seen.total))
-                before = held.get(box.key if totals[1:] else "", 0)
-                waits = waits or asks(seen, box.key, self._client.clock(), before if before <= seen.total else 0)
-            except InboxBusy:
-                self._note(f"the inbox for @{box.key} is being written; it will be checked again at the next turn end")
-                return ""
         name = boxes[0].key
+        tick = Tick(self._client.folder, f"mail-{self._key}")
+        try:
+            several = [box.read(faults.append) for box in boxes]
+        except InboxBusy:
+            self._note(f"the inbox for @{name} is being written; it will be checked again at the next turn end")
+            return ""
+        boxes.check(faults.append, has_mail=True)
+        waits = has_news(boxes, several, _totals(tick.read(), boxes[0].name))
+        counts = enumerate(line_counts(boxes, several).items())
+        totals = [f"{total} {box}" if at else str(total) for at, (box, total) in counts]
         fault = self._new_fault(name, " ".join(faults))
         if waits and tick.write("\n".join(totals)):
             return " ".join([*faults, f"New sot-comm mail for @{name} — {words()}, act on it, then end the turn."])
@@ -108,10 +110,12 @@ class TurnEnd:
         return fault if tick.read() != fault and tick.write(fault) else ""
 
 
-def _totals(text: str) -> dict[str, int]:
+def _totals(text: str, first: str) -> dict[str, int]:
     """How many lines each mailbox had when the turn was last held, by its key.
 
     The first one has none: it is the handle's, and other programs write its total alone (facts 8.8).
     """
     pairs = (line.partition(" ") for line in text.splitlines())
-    return {key: int(total) for total, _, key in pairs if total.isascii() and total.isdigit() and len(total) < 20}
+    return {
+        key or first: int(total) for total, _, key in pairs if total.isascii() and total.isdigit() and len(total) < 20
+    }

@@ -9,8 +9,11 @@ import os
 import sys
 import time
 
-from sotbus.comm.addresses import agent_client
-from sotbus.errors import NeedsNode, SotbusError
+from sotbus.comm import addresses, own_record
+from sotbus.comm.sending import touch
+from sotbus.errors import GateRefused, NeedsNode, SotbusError
+from sotbus.hook import report
+from sotbus.hook.presence import EVERY_S
 from sotbus.machine.processes import ancestry, is_alive
 from sotbus.wire.agent_operations import WAIT
 
@@ -19,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from sotbus.comm.client import Client
+    from sotbus.hook.call import HookCall
 
 LINE = "[sot-comm] you have mail: run comm-poll.sh"
 """What the session reads (sot-comm v1, Waking)."""
@@ -32,30 +36,66 @@ AGAIN_S = 3.0
 LONGEST_S = 7 * 86_400.0
 
 
-def wait(client: Client, note: Callable[[str], None]) -> int:
-    """Wait for mail; returns the exit status: ``WOKEN``, or 0 where the session has ended or another one waits.
+def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
+    """Wait for mail, and return the exit status: ``WOKEN``, or 0 once the session has ended or has a newer watcher.
 
-    :param note: takes the reason why the node does not let it wait.
+    It outlasts every other failure, because an idle session runs no hook that could start another watcher.
+
+    :param note: takes each new reason why it cannot wait at the node.
+
+    *Errors*: GateRefused.
     """
     harnesses = ancestry(os.getpid()).layers()
     if not harnesses:
         note("no agent's program has started this, so that nobody would be woken")
         return 0
-    session = harnesses[0]
-    while is_alive(session.pid, session.start):
+    is_recorded, noted, stamp_at = False, "", 0.0
+    while is_alive(harnesses[0].pid, harnesses[0].start):
+        if is_recorded and own_record.load(client).watcher not in (0, os.getpid()):
+            return 0
         try:
-            why = agent_client(client).ask(WAIT, {}, LONGEST_S)["why"]
-        except NeedsNode:
-            why = ""
+            is_recorded = is_recorded or _take_over(call, client)
+        except (SotbusError, OSError) as error:
+            if isinstance(error, GateRefused):
+                raise
+            noted = _note_once(note, noted, error)
+        why = ""
+        try:
+            why = addresses.agent_client(client).ask(WAIT, {}, LONGEST_S)["why"]
         except SotbusError as error:
-            if not error.outcome_unknown:
-                note(str(error))
-                return 0
-            why = ""  # the node has gone
+            if not isinstance(error, NeedsNode) and not error.outcome_unknown and is_recorded:
+                noted = _note_once(note, noted, error)
         if why == "woken":
             sys.stderr.write(f"{LINE}\n")
             return WOKEN
         if why == "replaced":
-            return 0
+            if own_record.load(client).watcher != os.getpid():
+                return 0
+            continue  # an older watcher reached the node after this one
+        if time.monotonic() >= stamp_at:
+            stamp_at = time.monotonic() + EVERY_S
+            _keep_live(client)
         time.sleep(AGAIN_S)
     return 0
+
+
+def _take_over(call: HookCall, client: Client) -> bool:
+    """Become the session's one watcher, joining first if the start hook has not yet. *Errors*: SotbusError, OSError."""
+    report.report("wait", call, client)
+    with own_record.Editing(client) as record:
+        record.watcher = os.getpid()
+    return True
+
+
+def _keep_live(client: Client) -> None:
+    """Stamp the session's handle, as a node would. Best effort."""
+    try:
+        touch(client, client.identity().handle)
+    except SotbusError:
+        return
+
+
+def _note_once(note: Callable[[str], None], before: str, error: Exception) -> str:
+    if str(error) != before:
+        note(str(error))
+    return str(error)

@@ -76,7 +76,7 @@ def state(setup: Setup) -> str:
     check_folder(folder)
     if not _may_write(folder):
         raise StoreError(f"the state folder {folder} cannot be written by this user", hint=hint)
-    _check_store(setup.store)
+    check_store(setup.store)
     return folder
 
 
@@ -166,7 +166,7 @@ def _may_write(folder: str) -> bool:
     return os.access(folder, os.W_OK | os.X_OK, effective_ids=os.access in os.supports_effective_ids)
 
 
-def _check_store(path: str) -> None:
+def check_store(path: str) -> None:
     """Check the store, if there is one, read-only.
 
     Without a write-ahead log no process has it open. SQLite would make that log to read it (SQLite, WAL, Read-Only

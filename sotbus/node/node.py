@@ -146,7 +146,7 @@ class Node:
                 self.addresses = Addresses(setup, self.store)
                 limiter = await limiter_of(root)
                 await Worker(limiter, START_END_S).run(lambda: self._begin(client))
-                await steps.run(lambda: self.addresses.load(client))
+                await steps.run(lambda: self.addresses.load(client, self.log))
                 before = len(setup.troubles)
                 self.deliveries += await steps.run(lambda: setup.plugins.deliveries(setup.facts()))
                 if len(setup.troubles) > before:  # the config names this plugin, so there is no start without it
@@ -203,6 +203,7 @@ class Node:
                     sockets.connections.run,
                     self.reloading.run,
                     self.addresses.run,
+                    self.addresses.reconcile,
                     self.addresses.take_up_messages,
                     self.addresses.wakes.run,
                 ):

@@ -21,7 +21,7 @@ from sotbus.node.recipients import agents
 from sotbus.runtime.threads import run_in_thread
 from sotbus.text import bounded, seconds
 from sotbus.wire import agent_operations as asked
-from sotbus.wire.operations import FILE, HELLO, JOIN, NOTICE, ROW, STATUS, FileRequest, JoinRequest, RowRequest
+from sotbus.wire.operations import FILE, HELLO, JOIN, NOTICE, ROW, STATUS, WAKES, FileRequest, JoinRequest, RowRequest
 from sotbus.wire.response import refusal_payload
 
 if TYPE_CHECKING:
@@ -195,6 +195,13 @@ class Service:
         await trio.lowlevel.checkpoint()
         return {"version": sotbus.__version__, "status": self._status()}
 
+    async def wakes(self, _: Mapping[str, Any], __: Caller, bound_s: float) -> dict[str, Any]:
+        """What ``sotbus doctor`` shows of the live agents."""
+        assert self.agents is not None
+        with trio.move_on_after(bound_s):
+            return await self.agents.check_wakes()
+        raise MountHung(f"the sessions could not be checked within {seconds(bound_s)}")
+
     async def wait(self, _: asked.WaitRequest, caller: Caller, __: float) -> dict[str, Any]:
         """A session's own watcher waits until mail comes: :meth:`Watchers.wait`. It does not hold up the node's end."""
         assert self.agents is not None
@@ -238,7 +245,9 @@ OPERATIONS: dict[str, Operation[Service, Any]] = {
         Operation(NOTICE, CLIENTS, dict, Service.notice, math.inf),
         Operation(ROW, CLIENTS, RowRequest.read, Service.row, ANSWER_S),
         Operation(STATUS, CLIENTS, dict, Service.status, ANSWER_S),
+        Operation(WAKES, frozenset([SESSION]), dict, Service.wakes, ANSWER_S),
         _for_agents(asked.REGISTER, asked.RegisterRequest, agents.AgentService.register),
+        _for_agents(asked.SYNC, asked.SyncRequest, agents.AgentService.sync),
         _for_agents(asked.RELEASE, asked.ReleaseRequest, agents.AgentService.release),
         _for_agents(asked.SERVICE, asked.ServiceRequest, agents.AgentService.service),
         _for_agents(asked.BIND, asked.BindRequest, agents.AgentService.bind),

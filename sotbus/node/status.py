@@ -45,7 +45,7 @@ def status_of(node: Node) -> dict[str, Any]:
         "notices": node.service.notices,
         "watchers": len(node.addresses.wakes.watchers),
         "woken": dict(node.addresses.wakes.woken),
-        "not_woken": {key.partition(" ")[0]: why for key, (_, why) in node.addresses.wakes.why_not.items()},
+        "not_woken": {key.partition(" ")[0]: why for key, (_, why) in node.addresses.wakes.why_not.copy().items()},
         "rows": sorted(node.heartbeat.held),
         "filings": dict(node.deliverer.counts),
         "filings_per_s": round(node.deliverer.rate.per_s(), 3),

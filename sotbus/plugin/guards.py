@@ -193,6 +193,11 @@ class GuardedWaker(_Guard[Waker]):
         with self._naming("wake"):
             return WakeOutcome(await self.inner.wake(recipient, unread))
 
+    async def check(self, recipient: Mapping[str, str]) -> bool | None:
+        """None if the plugin cannot tell without waking."""
+        with self._naming("check"):
+            return bool(await self.inner.check(recipient)) if hasattr(self.inner, "check") else None
+
 
 class GuardedHarness(_Guard[Harness]):
     """A plugin's :class:`Harness`. What raises is answered no, none or empty, and what has another type too."""
@@ -216,6 +221,14 @@ class GuardedHarness(_Guard[Harness]):
     @property
     def words(self) -> str:
         return self._ask("words", lambda: str(self.inner.words), "")
+
+    @property
+    def usage(self) -> str:
+        return self._ask("usage", lambda: str(getattr(self.inner, "usage", "")), "")
+
+    def is_busy(self, transcript: str) -> bool | None:
+        busy: object = self._ask("is_busy", lambda: getattr(self.inner, "is_busy", lambda _: None)(transcript), None)
+        return busy if isinstance(busy, bool) else None
 
     def runs_in(self, argv: Sequence[str]) -> bool:
         return self._ask("runs_in", lambda: bool(self.inner.runs_in(argv)), False)

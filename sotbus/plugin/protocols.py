@@ -143,13 +143,15 @@ HOOK_EVENTS = (
     "subagent-tool",
     "blocked",
     "turn-end",
+    "turn-abort",
     "subagent-start",
     "subagent-end",
     "end",
 )
 """What a harness reports of a session, by our names.
 
-``tool`` comes after a tool use, ``subagent-tool`` before one, ``blocked`` when the session waits for a person.
+``tool`` comes after a tool use, ``subagent-tool`` before one, ``blocked`` when the session waits for a person, and
+``turn-abort`` when an interrupt or an error ends a turn.
 """
 
 
@@ -250,7 +252,11 @@ class Transport(Protocol):
 
 @runtime_checkable
 class Waker(Protocol):
-    """How an idle session is notified of mail."""
+    """How an idle session is notified of mail.
+
+    Optional: ``async check(recipient) -> bool`` tells ``sotbus doctor`` whether :meth:`wake` would reach a session. It
+    returns false for a session that is not this waker's, and raises SotbusError, with a hint, for an obstacle.
+    """
 
     def facts(self, environ: Mapping[str, str]) -> dict[str, str]:
         """What this waker needs of a session's environment; empty where the session is not one of its own.
@@ -271,7 +277,11 @@ class Waker(Protocol):
 
 @runtime_checkable
 class Harness(Protocol):
-    """One kind of session: a program that people run agents in."""
+    """One kind of session: a program that people run agents in.
+
+    Optional: ``is_busy(transcript) -> bool | None`` reads from the file that its hooks name in ``transcript_path``
+    whether a turn is running. ``usage`` replaces the greeting's sentences about the mail commands.
+    """
 
     @property
     def name(self) -> str:
@@ -316,5 +326,5 @@ class Harness(Protocol):
         """What its hook prints so that the agent reads a text; ``""`` where the event takes none, and for no text.
 
         :param event: one of :data:`HOOK_EVENTS`. At ``turn-end`` the text is why the turn must go on, and at ``start``
-            it is context.
+            and ``tool`` it is context.
         """

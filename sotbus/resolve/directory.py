@@ -39,11 +39,15 @@ class Service:
 
 @dataclass(frozen=True)
 class Handle:
-    """A name of the registry. ``parked`` where it is not live and its session can be taken up again."""
+    """A name of the registry. ``parked`` where it is not live and its session can be taken up again.
+
+    ``dead`` is its session's ID if the node knows that the session's process has ended.
+    """
 
     name: str
     live: bool
     parked: bool = False
+    dead: Instance | None = None
 
 
 @dataclass(frozen=True)

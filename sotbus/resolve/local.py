@@ -202,6 +202,9 @@ class _Search:
             raise Gone(f"the service {bounded(text)} was released; nothing waits for it")
         handle = self._in.handles.get(text)
         if handle is not None:
+            if handle.dead is not None:
+                self._note("handle", f"its process has ended; its session was {handle.dead}")
+                return self._instance(handle.dead)
             if handle.live:
                 self._note("handle", "live")
                 return Destination(HANDLE, self._at(Name(text)))

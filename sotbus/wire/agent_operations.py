@@ -15,7 +15,7 @@ R = TypeVar("R")
 
 REGISTER, RELEASE, SERVICE, SEND = "register", "release", "service", "send"
 RECIPIENTS, RESOLVE, MESSAGE = "recipients", "resolve", "message"
-BIND, TURN, TOOL = "bind", "turn", "tool"
+BIND, TURN, TOOL, SYNC = "bind", "turn", "tool", "sync"
 ACK, THREAD, MUTE = "ack", "thread", "mute"
 REPLIES, MAIL, NODE, WAIT = "replies", "mail", "node", "wait"
 
@@ -44,6 +44,13 @@ class RegisterRequest:
     cwd: str = ""
     pid: int = 0
     start: int = 0
+
+
+@dataclass(frozen=True)
+class SyncRequest:
+    """The session record with this ``key`` has changed."""
+
+    key: str
 
 
 @dataclass(frozen=True)

@@ -20,6 +20,9 @@ FILE = "comm.file"
 JOIN = "agent.join"
 NOTICE = "agent.send"
 ROW = "sotbus.row"
+WAKES = "sotbus.wakes"
+"""Asks whether each live agent could be woken, for ``sotbus doctor``."""
+
 STATUS = "sotbus.status"
 
 HELLO = "hello"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -18,8 +17,7 @@ from sotbus.machine.process_id import Processes, ProcessId
 from sotbus.machine.processes import start_ticks
 from sotbus.node.recipients.children import Children
 from sotbus.node.recipients.directory import Recipients, label_of
-from sotbus.node.recipients.instances import REMEMBER_S, SHARED_LIVE_S, Instances, Known, Registration
-from sotbus.node.recipients.notes import remove_notes
+from sotbus.node.recipients.instances import Instances, Known, Registration
 from sotbus.node.recipients.services import Services
 from sotbus.node.store.store import Store
 from sotbus.plugin.protocols import HarnessSession
@@ -191,15 +189,15 @@ def test_who_works_now_is_listed_as_busy_by_process_and_conversation(node: Node)
     assert listed == {"api@alice.vm": True, "far@alice.vm": None, f"{U}@alice.vm": True}
 
 
-def test_conversations_of_one_process_live_by_their_calls(node: Node) -> None:
+def test_conversations_of_one_process_live_until_parked_or_it_ends(node: Node) -> None:
     process = node.process()
     one = node.join(harness="codex", process=process, shared=True)
     other = node.join("ses_2", "codex", process=process, shared=True)
     assert node.instances.is_live(one)
     assert node.instances.is_live(other)
-    node.clock.now += SHARED_LIVE_S - 1
-    node.instances.note_call(one)
-    node.clock.now += 1
+    node.clock.now += 86_400
+    node.instances.park(other)
+    (other,) = node.instances.sessions[other.instance.uuid]
     assert node.instances.is_live(one)
     assert not node.instances.is_live(other)
     node.end(process)
@@ -278,34 +276,3 @@ def test_a_pid_that_another_process_has_by_now_is_nobodys(node: Node) -> None:
     assert not node.instances.is_live(joined)
     assert node.instances.run_by(now) == ()
     assert node.join(process=now).instance == joined.instance, "the plain ID is free"
-
-
-def test_the_notes_of_forgotten_sessions_are_removed(node: Node) -> None:
-    known, gone, holder = node.join(), node.join(), node.process()
-    services = Services(node.processes, node.store, node.clock)
-    services.register("Guard", holder)
-    folder = Path(node.path).parent / "mail" / "self"
-    before = node.clock.now
-
-    def remove() -> list[str]:
-        remove_notes(str(folder.parent.parent), node.instances, services, before)
-        return sorted(path.name for path in folder.iterdir())
-
-    remove_notes(str(folder.parent.parent), node.instances, services, before)  # there is no folder yet
-    folder.mkdir(parents=True)
-    notes = {
-        "vm__a.txt.id": str(known.instance), "vm__a.txt.services": "other", "vm__b.txt.id": str(gone.instance),
-        "vm__c.txt.services": "guard other", "vm__d.txt.services": "other",
-    }  # fmt: skip
-    for name, text in notes.items():
-        (folder / name).write_text(text)
-        os.utime(folder / name, (before - 1, before - 1))
-    (folder / "vm__e.txt.id").write_text("of a store that was lost")
-    os.utime(folder / "vm__e.txt.id", (before + 1, before + 1))
-    assert remove() == ["vm__a.txt.id", "vm__a.txt.services", "vm__b.txt.id", "vm__c.txt.services", "vm__e.txt.id"]
-    assert gone.process is not None
-    node.end(gone.process)
-    node.clock.now += REMEMBER_S + 1
-    assert node.instances.forget() == 1
-    node.end(holder)
-    assert remove() == ["vm__a.txt.id", "vm__a.txt.services", "vm__e.txt.id"]

@@ -764,15 +764,15 @@ def test_a_call_of_codex_that_names_no_conversation_is_refused_and_writes_nothin
     assert "pid" not in entries(world)["proj-vm"]
 
 
-def test_a_conversation_is_live_by_its_stamps_while_its_harness_lives(world: World, proc: Proc) -> None:
+def test_a_conversation_is_live_while_its_harness_lives(world: World, proc: Proc) -> None:
     proc.chain(["codex"])
     membership.join(client_in(world, proc, ONE))
     entry = entries(world)["proj-vm"]
     assert (entry["shared_pid"], entry["shared_start"], entry["conversation"]) == (1000, 10000, "thread-a")
-    assert {"pid", "start"}.isdisjoint(entry)  # a node would keep it live by them
+    assert {"pid", "start"}.isdisjoint(entry)
     other = client_in(world, proc, TWO).session
     assert other.taken_by_another(entry)
-    assert not other.taken_by_another({**entry, "last_seen": "2020-01-01T00:00:00Z"})
+    assert other.taken_by_another({**entry, "last_seen": "2020-01-01T00:00:00Z"})
     proc.end(1000)
     assert not other.taken_by_another(entry)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, TypeVar, cast
 
 import pytest
@@ -13,9 +14,11 @@ import trio.testing
 
 from sotbus.address import Instance
 from sotbus.errors import PluginError, SotbusError
+from sotbus.machine.process_id import ProcessId
 from sotbus.node.recipients.instances import Known
 from sotbus.node.store.store import Store
 from sotbus.node.wake import loop as wake_loop
+from sotbus.node.wake.activity import Activity
 from sotbus.node.wake.loop import AGAIN_S, WakeLoop
 from sotbus.node.wake.mail import Waiting
 from sotbus.node.wake.records import Wakes
@@ -48,7 +51,7 @@ class Session:
     """One live session whose mailbox has ``total`` lines, ``read`` of which it has read."""
 
     def __init__(self, state: Path, wakers: Mapping[str, Waker]) -> None:
-        self.known = Known(Instance(X), "claude", handle="a")
+        self.known = Known(Instance(X), "claude", handle="a", process=ProcessId(1, 1, "", ""))
         self.total = self.read = 0
         self.entry: dict[str, Any] = {}
         self.shown: list[HarnessSession] = []
@@ -64,7 +67,10 @@ class Session:
     def sizes(self, _: Known) -> tuple[int, ...]:
         return (self.total,)
 
-    def waiting(self, _: Known, woken: Mapping[str, int]) -> Waiting | None:
+    def record(self, _):
+        return None
+
+    def waiting(self, _: Known, woken: Mapping[str, int], agents) -> Waiting | None:
         unread = self.total - self.read
         return Waiting(unread, {"a": self.total}, self.total > woken.get("a", 0)) if unread else None
 
@@ -82,9 +88,11 @@ class Session:
         records = Wakes(store)
         records.load()
         own = cast("Any", self)
+        harness = SimpleNamespace(name="claude", sessions=lambda _: self.shown)
+        activity = Activity([harness], {}, str(self._state), trio.current_time)
         loop = WakeLoop(
-            own, own, records, Watchers(), list(self._wakers.items()), self.agents, lambda: self.shown, own,
-            clock=trio.current_time,
+            own, own, records, Watchers(), list(self._wakers.items()), self.agents, activity, own,
+            proc=str(self._state), clock=trio.current_time,
         )  # fmt: skip
         async with trio.open_nursery() as nursery:
             nursery.start_soon(loop.run)

@@ -32,6 +32,7 @@ class Claude:
         "PermissionRequest": "blocked",
         "Notification": "blocked",
         "Stop": "turn-end",
+        "StopFailure": "turn-abort",
         "SubagentStart": "subagent-start",
         "SubagentStop": "subagent-end",
         "SessionEnd": "end",
@@ -64,12 +65,12 @@ class Claude:
 
     def answer(self, event: str, text: str) -> str:
         """The turn goes on for ``decision`` ``block``; what a start adds is context of the conversation."""
-        if not text or event not in ("start", "turn-end"):
+        if not text or event not in ("start", "tool", "turn-end"):
             return ""
         import json
 
-        context = {"hookEventName": "SessionStart", "additionalContext": text}
-        output = {"hookSpecificOutput": context} if event == "start" else {"decision": "block", "reason": text}
+        context = {"hookEventName": "SessionStart" if event == "start" else "PostToolUse", "additionalContext": text}
+        output = {"hookSpecificOutput": context} if event != "turn-end" else {"decision": "block", "reason": text}
         return json.dumps(output, ensure_ascii=False, separators=(",", ":")).encode("utf-8", "replace").decode()
 
 

@@ -19,8 +19,8 @@ if TYPE_CHECKING:
 MAX_BYTES = 1 << 16
 """More than such a file has; a longer one is skipped, being no JSON when it is cut."""
 
-BUSY = {"busy": True, "idle": False}
-"""What ``status`` says."""
+BUSY = {"busy": True, "waiting": True, "idle": False, "shell": False}
+"""The values of ``status``. ``waiting`` is a dialog; ``shell`` is an idle prompt beside a background command."""
 
 
 def calling_session(environ: Mapping[str, str]) -> HarnessSession | None:

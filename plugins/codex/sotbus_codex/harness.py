@@ -30,6 +30,7 @@ class Codex:
         "PostToolUse": "tool",
         "PermissionRequest": "blocked",
         "Stop": "turn-end",
+        "Interrupt": "turn-abort",
         "SubagentStart": "subagent-start",
         "SubagentStop": "subagent-end",
         "SessionEnd": "end",
@@ -38,6 +39,18 @@ class Codex:
         "read it with sotbus's tool 'inbox' if you have that, else run sotbus poll outside of the sandbox, which your "
         "user has to allow"
     )
+    usage = (
+        "Use sotbus's tools, because its commands cannot run in the sandbox: 'send' writes to an address (NAME@NODE), "
+        "'ask' also waits for the answer, 'inbox' reads your mail, 'reply' answers a message by its ID, and 'list' "
+        "shows addresses."
+    )
+
+    def is_busy(self, transcript: str) -> bool | None:
+        """Whether the last turn in a transcript is still running. Codex runs no hook when an API error ends one."""
+        from sotbus_codex.transcript import STARTED, last_turn_event
+
+        event = last_turn_event(transcript)
+        return event == STARTED if event else None
 
     def runs_in(self, argv: Sequence[str]) -> bool:
         return harness_name(argv) == self.name
@@ -62,12 +75,12 @@ class Codex:
 
     def answer(self, event: str, text: str) -> str:
         """As Claude Code's. Codex refuses an output with a key that its schema lacks."""
-        if not text or event not in ("start", "turn-end"):
+        if not text or event not in ("start", "tool", "turn-end"):
             return ""
         import json
 
-        context = {"hookEventName": "SessionStart", "additionalContext": text}
-        output = {"hookSpecificOutput": context} if event == "start" else {"decision": "block", "reason": text}
+        context = {"hookEventName": "SessionStart" if event == "start" else "PostToolUse", "additionalContext": text}
+        output = {"hookSpecificOutput": context} if event != "turn-end" else {"decision": "block", "reason": text}
         return json.dumps(output, ensure_ascii=False, separators=(",", ":")).encode("utf-8", "replace").decode()
 
 

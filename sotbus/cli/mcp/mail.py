@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 from sotbus.bus.data import as_data
 from sotbus.bus.workers import parts
 from sotbus.comm import reading
-from sotbus.comm.child_mail import child_mailbox
-from sotbus.comm.own_mail import filed_at, own_mailboxes
+from sotbus.comm.child_mail import child_mailboxes
+from sotbus.comm.own_mail import merged, own_mailboxes
 from sotbus.wire import message
 
 if TYPE_CHECKING:
@@ -28,18 +28,14 @@ def read(client: Client, child: str = "") -> tuple[dict[str, Any], list[Callable
 
     *Errors*: SotbusError.
     """
-    boxes = [child_mailbox(client, child)] if child else own_mailboxes(client, adopt=True)
-    several = []
-    for box in boxes:
-        latest = ""  # a line with an earlier stamp keeps its place, since a cursor moves past whole lines in a row
-        for part in parts(box.read(client.notify), box.key):
-            latest = max(latest, filed_at(part.message.raw))
-            several.append((latest, box, part))
-    several.sort(key=lambda one: one[0])
+    boxes = child_mailboxes(client, child) if child else own_mailboxes(client, adopt=True)
+    new = zip(boxes, boxes.read(client.notify), strict=True)
+    each = [[(box, part) for part in parts(seen, box.key)] for box, seen in new]
+    several = list(merged(each, lambda one: one[1].message.raw))
     now, size = message.stamp(client.clock()), 0
     found: list[dict[str, Any]] = []
     last: dict[str, Callable[[], None]] = {}
-    for _, box, part in several:
+    for box, part in several:
         size += len(part.message.text)
         if found and (len(found) == AT_MOST or size > AT_MOST_CHARACTERS):
             break

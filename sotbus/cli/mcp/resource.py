@@ -11,7 +11,6 @@ from mcp.server.subscriptions import InMemorySubscriptionBus, ListenHandler, Res
 
 from sotbus.cli.main import open_client
 from sotbus.comm.own_mail import own_mailboxes
-from sotbus.comm.reading import unread
 from sotbus.errors import SotbusError
 
 if TYPE_CHECKING:
@@ -113,4 +112,5 @@ class MailResource:
 
 def _unread() -> int:
     """*Errors*: SotbusError."""
-    return sum(unread(box.read(box.client.notify), box.key) for box in own_mailboxes(open_client()))
+    client = open_client()
+    return own_mailboxes(client).totals(client.notify)[1]

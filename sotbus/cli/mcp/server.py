@@ -21,9 +21,11 @@ from sotbus.bus.conversation import LOOK_EVERY_S
 from sotbus.cli.main import open_client
 from sotbus.cli.mcp.resource import MailResource
 from sotbus.cli.mcp.tools import TOOLS, Call, Tool, Wait
-from sotbus.comm.addresses import register_session
-from sotbus.comm.session.conversation import NAMED_BY
-from sotbus.errors import BadRequest, GateRefused, NotJoined, Refused, SotbusError
+from sotbus.comm import own_record
+from sotbus.comm.addresses import register_session, sync
+from sotbus.comm.session.conversation import NAMED_BY, VARIABLES, environ_at_start
+from sotbus.errors import BadRequest, NotJoined, SotbusError
+from sotbus.machine.processes import ancestry
 from sotbus.text import quoted
 from sotbus.wire.message import shown
 
@@ -110,10 +112,7 @@ class McpServer:
             if tool is None:
                 raise BadRequest(f"there is no tool {quoted(params.name)}; there are {', '.join(self._tools)}")
             given = tool.operation.payload(given)
-            meta = params.meta or {}
-            use, conversation = meta.get(TOOL_USE), meta.get("sessionId") or meta.get("threadId")
-            environ = os.environ | ({NAMED_BY["codex"]: conversation} if isinstance(conversation, str) else {})
-            run = partial(_run, tool, given, use if isinstance(use, str) else "", environ)
+            run = partial(_run, tool, given, params.meta or {})
             async with self._reading if tool.has_mail and not tool.operation.begins else nullcontext():
                 with trio.move_on_after(WRITTEN_S):
                     await self._shown.wait()
@@ -161,6 +160,7 @@ class McpServer:
 
 async def serve(*, reply_only: bool = False) -> None:
     """Serve until standard input ends."""
+    _restore_environment()
     # Both stay open for as long as the process does.
     stdout = TextIOWrapper(open(1, "wb", closefd=False), encoding="utf-8", newline="\n")  # noqa: SIM115
     stdin = TextIOWrapper(open(0, "rb", closefd=False), encoding="utf-8", errors="replace")  # noqa: SIM115
@@ -185,27 +185,46 @@ async def serve(*, reply_only: bool = False) -> None:
         watching.cancel_scope.cancel()
 
 
-def _run(tool: Tool, given: dict[str, Any], use: str, environ: Mapping[str, str]) -> tuple[dict[str, Any], Call]:
-    """Use a tool as this session, which gets an address first if it has none. *Errors*: SotbusError, OSError.
-
-    :param environ: names the conversation where Codex has done so for this call alone. That of another program counts
-        for nothing, since a session is found by its harness's process first.
-    """
-    call = Call(open_client(environ=environ), given, use)
+def _run(tool: Tool, given: dict[str, Any], meta: Mapping[str, object]) -> tuple[dict[str, Any], Call]:
+    """Use a tool as this session, which gets an address first if it has none. *Errors*: SotbusError, OSError."""
+    call = _call_of(given, meta)
     try:
-        try:
-            return tool.run(call), call
-        except SotbusError as error:
-            if error.code != NotJoined.code and not getattr(error, "unattested", False):
-                raise
-        register_session(call.client)
-        call = Call(open_client(environ=environ), given, use)
         return tool.run(call), call
-    except (GateRefused, Refused) as error:
-        if tool.operation.name != "inbox" or not (isinstance(error, GateRefused) or error.unattested):
+    except SotbusError as error:
+        if tool.operation.name == "inbox" and not call.client.session.own_path:  # the call names no conversation
+            return {"messages": [], "more": False, "note": f"{error}. {error.hint}"}, call
+        if error.code != NotJoined.code and not getattr(error, "unattested", False):
             raise
-        # Nobody knows whose mail to show, and an agent goes on better from an empty inbox (decisions, Addressing 30).
-        return {"messages": [], "more": False, "note": f"{error}. {error.hint}"}, call
+    if own_record.load(call.client).activity:  # hooks know the conversation; our environment is stale after a /clear
+        sync(call.client)
+    else:
+        register_session(call.client)
+    call = _call_of(given, meta)
+    return tool.run(call), call
+
+
+def _call_of(given: dict[str, Any], meta: Mapping[str, object]) -> Call:
+    """A call with what the harness says about it.
+
+    Codex names the conversation and the thread. Such names from another program count for nothing, because a session
+    is found by its harness's process first.
+    """
+    said = {name: value for name, value in meta.items() if isinstance(value, str)}
+    thread = said.get("threadId", "")
+    conversation = said.get("sessionId") or thread
+    client = open_client(environ=os.environ | ({NAMED_BY["codex"]: conversation} if conversation else {}))
+    child = thread if thread != conversation and client.session.conversation else ""
+    return Call(client, dict(given), said.get(TOOL_USE) or said.get("callId", ""), child)
+
+
+def _restore_environment() -> None:
+    """Take the variables that locate mail from the harness that started this server. Codex passes on none of them."""
+    ancestors = ancestry(os.getpid())
+    for harness in ancestors.layers()[:1]:
+        if harness is ancestors.chain[0] or harness.harness in VARIABLES:
+            for name, value in environ_at_start(harness.pid, "/proc").items():
+                if name.startswith(("SOT_", "SOTBUS_", "XDG_")):
+                    os.environ.setdefault(name, value)
 
 
 def _warn(text: str) -> None:

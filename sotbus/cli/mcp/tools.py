@@ -11,6 +11,7 @@ from sotbus.bus.data import as_data
 from sotbus.bus.recipients import listed
 from sotbus.bus.values import message_of
 from sotbus.cli.mcp import mail
+from sotbus.comm import own_record
 from sotbus.comm.addresses import agent_client
 from sotbus.wire import agent_operations as ask
 from sotbus.wire.message import stamp
@@ -38,6 +39,7 @@ class Call:
 
     :param given: its arguments, as the fields of the request.
     :param tool: the ID that the harness gave this use; the node may know by it which subagent calls.
+    :param thread: the subagent that calls, where the harness itself says so.
     :param on_written: what moves cursors once the agent has the result.
     :param later: what is done after that, by the node.
     """
@@ -45,9 +47,17 @@ class Call:
     client: Client
     given: dict[str, Any]
     tool: str = ""
+    thread: str = ""
     on_written: list[Callable[[], None]] = field(default_factory=list)
     later: list[Callable[[], None]] = field(default_factory=list)
     waits: Wait | None = None
+
+    @property
+    def child(self) -> str:
+        """The subagent that the call is for: the one that it names, else the one that makes it; else ``""``."""
+        record = own_record.load(self.client)
+        thread = self.thread if record.activity else ""  # without hooks, subagents have no mailboxes
+        return str(self.given.get("child") or record.tools.get(self.tool) or thread)
 
     def send(self) -> dict[str, Any]:
         """Send the text that was given. *Errors*: SotbusError."""
@@ -82,14 +92,14 @@ def _reply_to(call: Call, sent: dict[str, Any]) -> dict[str, Any] | None:
     if found is None:
         return None
     line = conversation.first_reply(call.client, found)
-    call.on_written.append(lambda: conversation.pass_over(call.client, line))
+    call.on_written.append(lambda: conversation.pass_over(call.client, line, call.child))
     reply = message_of(line.encode(), "")
     now = stamp(call.client.clock())
     return {**sent, "reply": as_data(reply, now, mail.AT_MOST_CHARACTERS) if reply is not None else None}
 
 
 def _inbox(call: Call) -> dict[str, Any]:
-    child = call.given.get("child", "")
+    child = call.child
     found, advance = mail.read(call.client, child)
     call.on_written += advance
     ids = [one["id"] for one in found["messages"] if "id" in one]
@@ -105,7 +115,7 @@ def _acknowledge(call: Call, messages: dict[str, Any]) -> None:
 def _ack(call: Call) -> dict[str, Any]:
     given = dict(call.given)
     message_id = given.pop("id")
-    _acknowledge(call, {"ids": [message_id], **given})
+    _acknowledge(call, {"ids": [message_id], **given, "child": call.child})
     return {"acknowledged": message_id}
 
 

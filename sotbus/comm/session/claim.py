@@ -20,11 +20,12 @@ if TYPE_CHECKING:
 
 
 def choose(
-    client: Client, agents: dict[str, Any], wanted: str | None, repin: bool, rows: Mapping[str, bool]
+    client: Client, agents: dict[str, Any], wanted: str | None, repin: bool, rows: Mapping[str, bool], previous: str
 ) -> tuple[str, str]:
     """The handle to write, decided under the registry lock, and the derived one that was left to another session.
 
     :param rows: handles that the daemon was asked about, and whether a row of it holds each.
+    :param previous: the handle that a resumed conversation had, or ``""``.
     """
     session, project = client.session, client.project
 
@@ -46,6 +47,10 @@ def choose(
                 hint="choose another name, or take this one with --repin",
             )
         return wanted, ""
+    if handles.is_handle(previous) and not rows.get(previous) and not held(previous):
+        last = entry_of(agents, previous)
+        if last is None or ("slot" in last and last.get("host") == client.box.declared_host):
+            return previous, ""
     own = self_file.read(session.own_path)
     if own is not None and own.root == project.root and free(own.handle):
         return own.handle, ""
@@ -53,7 +58,7 @@ def choose(
         shared = self_file.read(session.shared_path)
         if shared is not None and shared.root == project.root and free(shared.handle):
             listed = entry_of(agents, shared.handle)
-            if listed is not None and session.may_adopt(listed):
+            if listed is not None and session.may_adopt(listed) and not (session.harness and "harness" in listed):
                 return shared.handle, ""
     derived = handles.derive(project.root, client.box.raw_host, agents)
     handle = handles.beside(derived, free)

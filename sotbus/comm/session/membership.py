@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 
-from sotbus.comm import own_id, reading
+from sotbus.comm import own_record, reading
 from sotbus.comm.folder import open_regular, sync_folder
 from sotbus.comm.registry import entry_of, text_of
 from sotbus.comm.registry_json import PROTOCOL_VERSION
@@ -85,7 +85,8 @@ def join(
     under one (decisions, sot-comm 1).
     The handle that this session had before is given back in the same registry write; its mailbox and its cursor stay.
 
-    :param name: the handle, word for word; else ``$SOT_COMM_NAME``, else the one this session has, else derived.
+    :param name: the handle, word for word; else ``$SOT_COMM_NAME``, else the one that a resumed conversation had or
+        this session has, else derived.
     :param repin: take a slot that names another project, or a handle that another live session of this box holds.
     :param fresh: pass over what the mailbox has by now, as a poll does that shows it.
     :param pid: the process whose life is the session's; else the harness, else the session leader.
@@ -120,13 +121,14 @@ def join(
     warning = client.folder.tighten()
     if warning:
         client.notify(warning)
+    previous = "" if session.guarded and own is not None else own_record.previous_handle(client)
     taken: dict[str, Any] = {}
     asked: dict[str, bool] = {}  # each handle that the daemon was asked about, and whether a row holds it
 
     def choose(agents: dict[str, Any]) -> tuple[str, str]:
         """The handle, and the derived one that another session keeps; notes where the daemon must be asked first."""
         claim.release_shared(client, agents)
-        handle, beside = claim.choose(client, agents, wanted, repin, asked)
+        handle, beside = claim.choose(client, agents, wanted, repin, asked, previous)
         if ask is not None and handle not in asked and not session.recorded_by(entry_of(agents, handle)):
             taken["ask"] = handle
         return handle, beside
@@ -229,7 +231,7 @@ def _entry(client: Client, agents: dict[str, Any], now: str, expertise: Sequence
     }
     if session.harness:
         entry["harness"] = session.harness
-    entry["instance"] = own_id.id_to_join(client, agents)
+    entry["instance"] = own_record.choose_id(client, agents)
     return entry | session.entry_fields()
 
 

@@ -27,6 +27,9 @@ REPIN_HINT = "unset SOT_COMM_SELF_FILE and SOT_WORKSPACE_ID, then: sotbus join"
 SPAWNING = "spawning"
 """The status of an entry whose session has not joined yet (facts 8.7)."""
 
+ROOT_SUFFIX = len("-01234567.txt")
+"""Length of the end of a self file's name that tells one session's projects apart."""
+
 PROCESS_FIELDS = ("conversation", "pid", "pidns", "shared_pid", "shared_start", "start")
 """The fields of an entry about its session's process."""
 
@@ -74,6 +77,28 @@ class Session:
         self.conversation = conversation
         self.shared = shared
         self.retired = retired
+        self._agent_key = ""
+        if harness and not self.guarded:
+            self._agent_key = "-".join(filter(None, (harness, *map(str, self.running_in), conversation)))
+
+    @property
+    def running_in(self) -> tuple[int, str]:
+        """Pid and start tick of its process, shared with other conversations or not."""
+        return self.process if self.process[0] else self.shared
+
+    @property
+    def key(self) -> str:
+        """The name of its record. An agent's key is the same in every directory."""
+        return self._agent_key or self.slot
+
+    @property
+    def fork_path(self) -> str:
+        """Its self file if another process runs the same conversation, and has the usual file."""
+        return f"{self.own_path[:-ROOT_SUFFIX]}-{self.shared[0]}-{self.shared[1]}{self.own_path[-ROOT_SUFFIX:]}"
+
+    def become_fork(self) -> None:
+        self.own_path = self.fork_path
+        self._leaf = unicode_of(os.path.basename(self.own_path))
 
     @property
     def slot(self) -> str:
@@ -94,8 +119,8 @@ class Session:
     def entry_fields(self) -> dict[str, Any]:
         """The registry entry's fields about the session: its slot, its conversation and its process.
 
-        ``pidns`` is the pid namespace in which the pid means anything. A conversation has no ``pid`` of its own, which
-        a node would keep live for as long as it runs: the process that it shares with others is ``shared_pid``.
+        ``pidns`` is the pid namespace in which the pid means anything. A conversation has no ``pid`` of its own:
+        the process that it shares with others is ``shared_pid``.
         """
         fields: dict[str, Any] = {"slot": self.slot}
         if self.conversation:
@@ -117,6 +142,14 @@ class Session:
             return slot.startswith(self._leaf) and slot == self.slot  # which asks the file system
         return self.process[0] > 0 and same_process(entry, self.process)
 
+    def has_joined_as(self, entry: Mapping[str, Any]) -> bool:
+        """Whether a registry entry is this session's; for an agent, in any project."""
+        if self.recorded_by(entry):
+            return True
+        if not self._agent_key or not same_process(entry, self.running_in):
+            return False
+        return str(entry.get("slot"))[:-ROOT_SUFFIX] == self._leaf[:-ROOT_SUFFIX]
+
     def is_process_of(self, entry: Mapping[str, Any]) -> bool:
         """Whether a registry entry is of this session or its process, in whatever project."""
         if self.recorded_by(entry):
@@ -126,13 +159,13 @@ class Session:
 
     def taken_by_another(self, entry: Mapping[str, Any] | None) -> bool:
         """Whether another session of this box holds a registry entry, and may be alive."""
-        return entry is not None and not self.recorded_by(entry) and self._lives_here(entry)
+        return entry is not None and not self.recorded_by(entry) and self.lives_here(entry)
 
-    def _lives_here(self, entry: Mapping[str, Any]) -> bool:
+    def lives_here(self, entry: Mapping[str, Any]) -> bool:
         """Whether an entry's session may be alive on this box.
 
         Processes in another pid namespace are invisible here, so there the entry's stamp decides. A conversation is
-        alive while both its stamp is recent and the process that it shares with others lives.
+        alive until it leaves or its process ends.
         """
         if entry.get("host") != self.box.declared_host:
             return False
@@ -143,8 +176,9 @@ class Session:
             return is_live(entry.get("last_seen"))
         if is_conversation(entry):
             shared = entry.get("shared_pid")
-            runs = shared is None or is_alive(shared, entry.get("shared_start"), self.box.proc)
-            return runs and is_live(entry.get("last_seen"))
+            if shared is None:
+                return is_live(entry.get("last_seen"))
+            return is_alive(shared, entry.get("shared_start"), self.box.proc)
         return is_alive(entry.get("pid"), entry.get("start"), self.box.proc)
 
     def may_adopt(self, entry: Mapping[str, Any]) -> bool:
@@ -194,7 +228,7 @@ class Session:
         other = entry.get("conversation") if entry is not None else None
         if entry is None or repin or not self.conversation or not other or other == self.conversation:
             return
-        if self._lives_here(entry):
+        if self.lives_here(entry):
             raise GateRefused(
                 f"another conversation of {self.harness} holds this identity ({shown(str(other))[:64]}), so this one "
                 "may not act as it; nothing was written",
@@ -208,6 +242,12 @@ class Session:
                 f"FAILED: the self file's name is too long ({self.own_path}); nothing was written",
                 hint="use a shorter SOT_SELF_HOST, SOT_WORKSPACE_ID or SOT_COMM_SELF_FILE",
             )
+
+
+def process_of(entry: Mapping[str, Any]) -> tuple[Any, Any]:
+    """The pid and start tick in a registry entry, unvalidated: of its own process, else of the one that it shares."""
+    prefix = "" if "pid" in entry else "shared_"
+    return entry.get(f"{prefix}pid"), entry.get(f"{prefix}start")
 
 
 def same_process(entry: Mapping[str, Any], process: tuple[int, str]) -> bool:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import os
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.address import UUID
-from sotbus.comm.registry import entry_of, text_of
 from sotbus.comm.settings import Settings
+from sotbus.comm.state_mail import announce_state, state_of
 from sotbus.errors import SotbusError
 from sotbus.machine.process_id import Processes
 from sotbus.node.filing.unread_limit import UnreadLimit
@@ -25,18 +25,20 @@ from sotbus.node.recipients.callers import Callers
 from sotbus.node.recipients.children import Children
 from sotbus.node.recipients.directory import Recipients
 from sotbus.node.recipients.hand_over import HandOver
-from sotbus.node.recipients.instances import Instances, Registration
+from sotbus.node.recipients.instances import Instances
 from sotbus.node.recipients.mailboxes import deliveries, open_mailboxes
-from sotbus.node.recipients.notes import remove_notes
+from sotbus.node.recipients.reconciler import Reconciler
 from sotbus.node.recipients.sends import Sends
 from sotbus.node.recipients.services import Services
+from sotbus.node.store.schema import LOST
 from sotbus.node.store.store import KEPT_S
+from sotbus.node.wake.activity import Activity
 from sotbus.node.wake.command import CommandWaker
-from sotbus.node.wake.loop import WakeLoop
+from sotbus.node.wake.loop import LOOK_S, WakeLoop
 from sotbus.node.wake.mail import SessionMail
 from sotbus.node.wake.records import Wakes
 from sotbus.node.wake.watchers import Watchers
-from sotbus.resolve.local import HANDLE
+from sotbus.resolve.local import HANDLE, INSTANCE
 from sotbus.runtime.threads import run_in_thread
 
 if TYPE_CHECKING:
@@ -72,9 +74,10 @@ class Addresses:
         processes = Processes(setup.box)
         self._remember_s = config.remember_days * DAY_S
         self.instances = Instances(processes, store, time.time, self._remember_s)
-        self.services = Services(processes, store, time.time)
+        self.services = Services(processes, store, time.time, os.path.dirname(setup.store))
         self.children = Children(self.instances, store, time.time)
         harnesses = [harness for _, harness in setup.plugins.harnesses()]
+        self._activity = Activity(harnesses, setup.environ, setup.box.proc)
         self.recipients = Recipients(
             setup.user,
             setup.box.declared_host,
@@ -92,7 +95,7 @@ class Addresses:
         rates, anonymous = (Rates(most, time.monotonic) for most in (config.sender_per_min, config.anonymous_per_min))
         self._admission = Admission(self._mutes, rates, anonymous)
 
-    def load(self, client: Client) -> None:
+    def load(self, client: Client, log: EventLog) -> None:
         """In a thread: take up what the node before this one knew, and the sessions that joined while none ran.
 
         *Errors*: StoreError, FolderError, FilingFailed.
@@ -112,15 +115,23 @@ class Addresses:
             one.settings = Settings(inbox_read_wait_s=LOOK_WAIT_S)  # nothing else is asked of them
         index = MessageIndex(state, clients, self._receipts_s)
         self._receipts = Receipts(index, self._store, self._mutes, time.time)
+        self._reconciler = Reconciler(client, self.instances, self.children, self._hand_over)
         try:
-            agents = client.entries()
-        except (SotbusError, OSError):
-            return  # the folder's view says what is wrong, whenever a handle is asked for
-        for handle in agents:
-            new = _registration(handle, entry_of(agents, handle), self._setup.box.declared_host, self._callers)
-            known = self.instances.sessions.get(new.conversation, ()) if new is not None else ()
-            if new is not None and not any(map(self.instances.is_live, known)):
-                self.instances.register(new)
+            self._recover(client, state, log)
+        except OSError as error:  # a node can still deliver on a full or read-only comm folder
+            log.warning("sessions not recovered", error=str(error))
+
+    def _recover(self, client: Client, state: str, log: EventLog) -> None:
+        """*Errors*: StoreError, OSError."""
+        before, has_run = state_of(client)
+        self._reconciler.recover(self._targets[INSTANCE].folder.root, time.time() - self._remember_s)
+        self.services.recover(is_new_store=self._store.is_new)
+        if has_run and os.path.realpath(before) != os.path.realpath(state) and os.path.isdir(before):
+            reason = "mail in the former folder is not read any more; set node.state to that folder to go back"
+            log.warning("state folder changed", path=before, folder=state, reason=reason)
+        elif has_run and self._store.is_new:
+            log.warning("store rebuilt", count=len(self.instances.sessions), reason=LOST)
+        announce_state(client, state)
 
     def open(
         self, deliverer: Deliverer, folder: BatchedDelivery, make_workers: Callable[[], Workers], log: EventLog
@@ -137,7 +148,7 @@ class Addresses:
         )  # fmt: skip
         self.arrivals = delivery.arrivals
         self.wakes = self._wake_loop(delivery, log)
-        return AgentService(self._callers, delivery, self.wakes.watchers), list(own.values())
+        return AgentService(self._callers, delivery, self.wakes, self._reconciler), list(own.values())
 
     def _wake_loop(self, delivery: AddressDelivery, log: EventLog) -> WakeLoop:
         """What wakes idle sessions: by their own watchers, else by plugins in the config's order, else by a program."""
@@ -152,10 +163,18 @@ class Addresses:
         async def agents() -> Mapping[str, Any]:
             return (await delivery.snapshot(trio.current_time() + LOOK_AT_FOLDER_S)).folder.agents
 
-        mail = SessionMail(self._receipts.index.clients)
+        mail = SessionMail(self._receipts.index.clients, self.services, self._reconciler)
         return WakeLoop(
-            self.instances, mail, self._wakes, watchers, wakers, agents, self.recipients.shown, log, setup.box.proc
+            self.instances, mail, self._wakes, watchers, wakers, agents, self._activity, log, setup.box.proc
         )
+
+    async def reconcile(self) -> None:
+        """Apply changed session records until cancelled."""
+        thread = trio.CapacityLimiter(1)  # its own, since the comm folder may hang
+        while True:
+            await trio.sleep(LOOK_S)
+            with suppress(SotbusError):  # a full disk, say: hooks report it, and the next pass retries
+                await run_in_thread(self._reconciler.run, thread)
 
     async def run(self) -> None:
         """Until cancelled, keep now and then when the sessions called last, and hand over what is left of turns that
@@ -182,25 +201,4 @@ class Addresses:
         self._mutes.expire()
         self._receipts.expire(time.time() - self._receipts_s)
         self._hand_over.remove_old(time.time() - 2 * KEPT_S)
-        remove_notes(os.path.dirname(self._setup.store), self.instances, self.services, time.time() - self._remember_s)
-
-
-def _registration(handle: str, entry: Mapping[str, Any] | None, host: str, callers: Callers) -> Registration | None:
-    """What a session's registry entry says of it, None where it does not run on this box."""
-    if (
-        entry is None
-        or text_of(entry, "host").lower() != host.lower()
-        or text_of(entry, "pidns") not in ("", callers.processes.pidns)  # its pid is another process's here
-        or not UUID.fullmatch(text_of(entry, "instance"))
-    ):
-        return None
-    shared = "pid" not in entry
-    pid, start = (entry.get("shared_pid"), entry.get("shared_start")) if shared else (entry["pid"], entry.get("start"))
-    if type(pid) is not int or type(start) is not int:
-        return None
-    process = callers.processes.named(pid, start)
-    if not callers.processes.runs(process):
-        return None
-    conversation = text_of(entry, "instance").lower()
-    cwd = text_of(entry, "root")
-    return Registration(text_of(entry, "harness"), conversation, process, handle=handle, cwd=cwd, shared=shared)
+        self._reconciler.records.remove_old(time.time() - self._remember_s)

@@ -17,7 +17,6 @@ from sotbus.node.recipients.attested import Attested, hung
 from sotbus.node.recipients.callers import Callers, Unattested
 from sotbus.node.recipients.directory import resolution_payload
 from sotbus.node.recipients.instances import Registration
-from sotbus.node.wake.watchers import Watchers
 from sotbus.resolve.errors import NotFound
 from sotbus.resolve.local import SERVICE
 
@@ -26,7 +25,9 @@ if TYPE_CHECKING:
     from sotbus.node.recipients.address_delivery import AddressDelivery
     from sotbus.node.recipients.directory import Listed
     from sotbus.node.recipients.instances import Known
+    from sotbus.node.recipients.reconciler import Reconciler
     from sotbus.node.recipients.sends import Dispatch
+    from sotbus.node.wake.loop import WakeLoop
     from sotbus.resolve.directory import Child
     from sotbus.wire.agent_operations import (
         AckRequest,
@@ -41,6 +42,7 @@ if TYPE_CHECKING:
         ResolveRequest,
         SendRequest,
         ServiceRequest,
+        SyncRequest,
         ThreadRequest,
         ToolRequest,
         TurnRequest,
@@ -63,9 +65,10 @@ class AgentService(Attested):
     whose call it is, and cannot tell.
     """
 
-    def __init__(self, callers: Callers, delivery: AddressDelivery, watchers: Watchers | None = None) -> None:
+    def __init__(self, callers: Callers, delivery: AddressDelivery, wakes: WakeLoop, reconciler: Reconciler) -> None:
         super().__init__(callers, delivery)
-        self._watchers = Watchers() if watchers is None else watchers
+        self._wakes = wakes
+        self._reconciler = reconciler
         self._messages = Messages(delivery.receipts)
         self._searching = trio.CapacityLimiter(SEARCHES)
 
@@ -92,6 +95,16 @@ class AgentService(Attested):
 
         known = await self._in_thread(work, bound_s)
         return {"id": str(known.instance), "address": f"{known.instance}@{self._recipients.node}"}
+
+    async def sync(self, request: SyncRequest, _: Caller, bound_s: float) -> dict[str, Any]:
+        """Apply a session's record now. Anybody may ask, since the node would read it anyway."""
+        await self._in_thread(partial(self._reconciler.sync, request.key), bound_s)
+        self._wakes.filed()
+        return {}
+
+    async def check_wakes(self) -> dict[str, Any]:
+        """For each live agent, what keeps it from being woken or from reading its mail."""
+        return {"sessions": await self._wakes.check()}
 
     async def release(self, request: ReleaseRequest, caller: Caller, bound_s: float) -> dict[str, Any]:
         """The caller's session ends for good."""
@@ -144,7 +157,10 @@ class AgentService(Attested):
 
     async def wait(self, caller: Caller, bound_s: float) -> dict[str, Any]:
         """Wait until the caller's session is to wake. :param bound_s: for finding out which one it is."""
-        return await self._watchers.wait(await self._in_thread(lambda: self._session(caller), bound_s))
+        session = await self._in_thread(lambda: self._session(caller), bound_s)
+        assert caller.process is not None
+        self._wakes.filed()  # mail may be waiting for this watcher
+        return await self._wakes.watchers.wait(session, caller.process.runs)
 
     async def tool(self, request: ToolRequest, caller: Caller, bound_s: float) -> dict[str, Any]:
         """A subagent uses a tool, or has done so."""

@@ -6,8 +6,9 @@ from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Any
 
-from sotbus.address import Address, Name, Subagent, parse
+from sotbus.address import Address, Instance, Name, Subagent, parse
 from sotbus.comm.registry import entry_of, text_of
+from sotbus.comm.session.session import process_of
 from sotbus.errors import BadRequest
 from sotbus.label import clean
 from sotbus.resolve.directory import PARKABLE, Directory, Handle
@@ -16,7 +17,7 @@ from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT, Destinatio
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from sotbus.address import Instance, Recipient
+    from sotbus.address import Recipient
     from sotbus.node.recipients.children import Children
     from sotbus.node.recipients.instances import Instances, Known
     from sotbus.node.recipients.services import Services
@@ -45,6 +46,7 @@ class Handles(Mapping[str, Handle]):
     :param agents: the registry's entries.
     :param is_live: whether the session of an entry is live.
     :param is_known: whether this node knows an instance, by its ID: its conversation can be taken up again here.
+    :param dead: the ID in an entry whose process has ended.
     """
 
     def __init__(
@@ -52,7 +54,9 @@ class Handles(Mapping[str, Handle]):
         agents: Mapping[str, Any],
         is_live: Callable[[str, Mapping[str, Any]], bool],
         is_known: Callable[[str], bool],
+        dead: Callable[[Mapping[str, Any]], Instance | None],
     ) -> None:
+        self._dead = dead
         self._agents = agents
         self._is_live = is_live
         self._is_known = is_known
@@ -61,6 +65,8 @@ class Handles(Mapping[str, Handle]):
         entry = entry_of(self._agents, name)
         if entry is None or not text_of(entry, "host"):
             raise KeyError(name)
+        if (dead := self._dead(entry)) is not None:
+            return Handle(name, live=False, dead=dead)
         if self._is_live(name, entry):
             return Handle(name, live=True)
         parkable = text_of(entry, "harness") in PARKABLE and self._is_known(text_of(entry, "instance"))
@@ -136,9 +142,17 @@ class Recipients:
             instances.sessions,
             instances.labels,
             self.services,
-            Handles(agents, is_live, instances.knows),
+            Handles(agents, is_live, instances.knows, self._dead),
             self.children,
         )
+
+    def _dead(self, entry: Mapping[str, Any]) -> Instance | None:
+        """The ID in a registry entry of this box whose process has ended, however fresh its stamp is."""
+        processes, (pid, start) = self.instances.processes, process_of(entry)
+        is_here = text_of(entry, "host").lower() == self._host.lower() and text_of(entry, "pidns") == processes.pidns
+        if not is_here or not (type(pid) is type(start) is int) or processes.runs(processes.named(pid, start)):
+            return None
+        return instance_of(text_of(entry, "instance"))
 
     def listed(self, agents: Mapping[str, Any], is_live: Callable[[str, Mapping[str, Any]], bool]) -> list[Listed]:
         """Whom a text can be sent to now, each once: services, handles, then instances, live ones with their subagents.
@@ -155,10 +169,10 @@ class Recipients:
                 found.append(Listed(SERVICE, str(outcome.address), "", True, False, registered.since))
         for name in filter(_is_name, directory.handles):
             outcome = _outcome(Name(name), directory)
-            if outcome is not None and outcome.kind == HANDLE:
+            if outcome is not None and outcome.kind != SERVICE and name in directory.handles:
                 entry, waits = entry_of(agents, name) or {}, bool(outcome.waits)
                 works = busy.get((entry.get("pid"), text_of(entry, "instance").partition("~")[0]))
-                found.append(Listed(HANDLE, str(outcome.address), "", not waits, waits, 0.0, works))
+                found.append(Listed(HANDLE, f"{name}@{self.node}", "", not waits, waits, 0.0, works))
         sessions: dict[Instance, Known] = {}
         for one in self.instances:  # one ID may be known in two harnesses
             before = sessions.get(one.instance)
@@ -176,6 +190,15 @@ class Recipients:
     def _listed_child(self, child: Child) -> Listed:
         address = Address(Subagent(child.parent, child.agent_id), self.node)
         return Listed(SUBAGENT, str(address), clean(child.name) or "", child.active, False, 0.0)
+
+
+def instance_of(text: str) -> Instance | None:
+    """The ID that a text from a file spells, if it is one."""
+    try:
+        recipient = parse(text).recipient
+    except BadRequest:
+        return None
+    return recipient if isinstance(recipient, Instance) else None
 
 
 def _is_name(text: str) -> bool:

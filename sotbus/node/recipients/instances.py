@@ -18,14 +18,10 @@ from sotbus.resolve.directory import Session
 
 if TYPE_CHECKING:
     import sqlite3
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
     from sotbus.machine.process_id import Processes
     from sotbus.node.store.store import Store
-
-SHARED_LIVE_S = 600.0
-"""For how long a call keeps a conversation live that shares its process with others (decisions, "A session is a
-conversation")."""
 
 REMEMBER_S = 90 * 86_400.0
 """How long a session is remembered after it was last seen, unless the config says otherwise (decisions, Memory of who
@@ -77,6 +73,11 @@ class Known(Session):
         """What tells it from all others: one ID may run in two harnesses (decisions, Addressing 9)."""
         return self.instance, self.harness
 
+    @property
+    def conversation(self) -> str:
+        """The harness's own ID of the conversation."""
+        return self.native or self.instance.uuid
+
 
 class Instances:
     """All instances of one node. Any thread may read; whoever changes them waits for the change before and the disk.
@@ -94,7 +95,7 @@ class Instances:
     ) -> None:
         self.sessions: dict[str, tuple[Known, ...]] = {}
         self.labels: dict[str, tuple[Known, ...]] = {}
-        self._processes = processes
+        self.processes = processes
         self._store = store
         self._clock = clock
         self._remember_s = remember_s
@@ -123,12 +124,10 @@ class Instances:
         return instance.partition("~")[0] in self.sessions
 
     def is_live(self, session: Session) -> bool:
-        """Whether its process runs now; where that runs several, also whether it called within ``SHARED_LIVE_S``."""
+        """Whether its process runs it now."""
         if not isinstance(session, Known) or session.process is None or session.ended:
             return False
-        if session.shared and self._clock() - self.seen(session) >= SHARED_LIVE_S:
-            return False
-        return self._processes.runs(session.process)
+        return self.processes.runs(session.process)
 
     def seen(self, session: Known) -> float:
         """When it called last, in seconds since the epoch."""
@@ -168,9 +167,41 @@ class Instances:
                 since=before.since if before else now,
                 seen=now,
             )
-            parked = () if new.shared else (replace(one, process=None) for one in running if one.key != known.key)
-            self._save([known, *parked])
+            self._save([known, *(replace(one, process=None) for one in self._displaced_by(known))])
             return known
+
+    def restore(self, new: Known, *, is_open: bool) -> None:
+        """Adopt a session under the ID in its record.
+
+        What the node has learnt since ``new.seen`` wins, and a running session never loses its ID.
+
+        :param is_open: false if the conversation has ended, although its process may run on.
+        """
+        with self._mutex:
+            before, runs = self._newest(*new.key), is_open and self.is_live(new)
+            displaced = self._displaced_by(new) if runs else []
+            if any(one is not None and one.seen > new.seen for one in (before, *displaced)):
+                return
+            holders = (one for one in self.sessions.get(new.instance.uuid, ()) if one.instance == new.instance)
+            if any(one.process != new.process and self.is_live(one) for one in holders):
+                return
+            if before is not None:
+                is_live = self.is_live(before)
+                if runs == is_live and (not runs or before.handle == new.handle):
+                    return
+                new = replace(new, label=before.label, native=before.native or new.native, since=before.since)
+            parked = displaced if runs else [new]
+            self._save([*([new] if runs else []), *(replace(one, process=None) for one in parked)])
+
+    def reserve(self, used: Iterable[Instance]) -> None:
+        """Never assign these fork numbers, nor lower ones."""
+        with self._mutex:
+            for one in used:
+                self._forks[one.uuid] = max(one.fork, self._forks.get(one.uuid, 1))
+
+    def park(self, session: Known) -> None:
+        """Its process no longer runs the conversation."""
+        self._change(session, process=None)
 
     def note_call(self, session: Known) -> None:
         """It has called now. No I/O: :meth:`save_calls` writes it."""
@@ -215,6 +246,13 @@ class Instances:
                 self._save([replace(newest, **fields)])
 
     # ---- under the mutex
+
+    def _displaced_by(self, new: Known) -> list[Known]:
+        """What the session's process stops running: everything else, or if it is shared, this conversation's old ID."""
+        running = self.run_by(new.process) if new.process else ()
+        return [
+            one for one in running if one.key != new.key and (not new.shared or one.conversation == new.conversation)
+        ]
 
     def _conversation(self, new: Registration) -> str:
         """The conversation's UUID: its own, or one that was made for it once and is found again."""

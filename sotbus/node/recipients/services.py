@@ -7,15 +7,21 @@ service without a process is whoever shows its token, over HTTP (decisions, Secu
 from __future__ import annotations
 
 import hashlib
+import json
+import os
 import secrets
 import threading
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from sotbus.address import MAX_SERVICE, is_service
+from sotbus.comm import service_claims
+from sotbus.comm.folder import replace_file
 from sotbus.errors import BadRequest, Conflict
 from sotbus.machine.process_id import ProcessId
+from sotbus.node.store.database import StoreError
 from sotbus.resolve.directory import Service
 from sotbus.resolve.errors import NotFound
 from sotbus.text import quoted
@@ -52,11 +58,14 @@ class Services(Mapping[str, Service]):
 
     Any thread may read; whoever changes them waits for the change before and the disk.
 
+    :param state: the state folder, in which readers find each holder (:mod:`sotbus.comm.service_claims`).
+
     *Durability*: a change is synced when its method returns.
     *Errors* of all that change them: StoreError; nothing has changed.
     """
 
-    def __init__(self, processes: Processes, store: Store, clock: Callable[[], float]) -> None:
+    def __init__(self, processes: Processes, store: Store, clock: Callable[[], float], state: str = "") -> None:
+        self._state = state
         self._processes = processes
         self._store = store
         self._clock = clock
@@ -81,6 +90,42 @@ class Services(Mapping[str, Service]):
         with self._mutex:
             self._registered = {name.lower(): _registered_of(name, *rest) for name, *rest in rows}
 
+    def recover(self, *, is_new_store: bool) -> None:
+        """Rebuild a new store from the claims, and write the claims that are missing or outdated.
+
+        *Errors*: StoreError, OSError.
+        """
+        folder = os.path.dirname(service_claims.path_of(self._state, ""))
+        with self._mutex:
+            for leaf in os.listdir(folder) if is_new_store else ():
+                if leaf.endswith(service_claims.SUFFIX):
+                    with suppress(ValueError, TypeError), open(f"{folder}/{leaf}", encoding="ascii") as file:
+                        *fields, token = json.loads(file.read().partition("\n")[2])
+                        self._save(_registered_of(*fields, bytes.fromhex(token)))
+            for one in self._registered.values():
+                claim = service_claims.read(self._state, one.name) or ""
+                if not claim.startswith(f"{one.process.pid} {one.process.start} "):
+                    self._write_claim(one.name, one)
+
+    def _write_claim(self, name: str, holder: Registered | None) -> None:
+        """Write a new claim, followed by a backup of the registration. *Errors*: StoreError."""
+        if not self._state:
+            return
+        text, path = "", service_claims.path_of(self._state, name)
+        if holder is not None:
+            backup = json.dumps([holder.name, *holder.process, holder.since, holder.token.hex()])
+            text = f"{holder.process.pid} {holder.process.start} {secrets.token_hex(8)}\n{backup}\n"
+        try:
+            replace_file(path, text.encode())
+        except OSError as error:
+            raise StoreError(f"{path} cannot be written: {error.strerror}") from error
+
+    def _save(self, one: Registered) -> None:
+        values = (one.name.lower(), one.name, *one.process, one.since, one.token)
+        sql = f"INSERT OR REPLACE INTO services (key, {_COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?)"
+        self._store.change(lambda database: database.execute(sql, values))
+        self._registered[one.name.lower()] = one
+
     def listed(self) -> list[Service]:
         """All of them, also while another thread releases one."""
         return [self._service(one) for one in tuple(self._registered.values())]
@@ -95,6 +140,10 @@ class Services(Mapping[str, Service]):
     def held_by(self, process: ProcessId) -> str | None:
         """The name that a process holds."""
         return next((one.name for one in tuple(self._registered.values()) if one.process == process), None)
+
+    def all_held_by(self, process: ProcessId | None) -> list[str]:
+        """The names that a process holds, in lower case."""
+        return [key for key, one in tuple(self._registered.items()) if one.process == process]
 
     def held_with(self, token: str) -> str | None:
         """The name that a token holds."""
@@ -138,10 +187,8 @@ class Services(Mapping[str, Service]):
                     hint=f"use that name, or release it first: sotbus service release {there.name}",
                 )
             made = Registered(name, process, there.since if there is not None else self._clock(), token)
-            values = (name.lower(), name, *process, made.since, token)
-            sql = f"INSERT OR REPLACE INTO services (key, {_COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?)"
-            self._store.change(lambda database: database.execute(sql, values))
-            self._registered[name.lower()] = made
+            self._save(made)
+            self._write_claim(name, made)
             return made
 
     def release(self, name: str, family: Collection[ProcessId]) -> None:
@@ -162,6 +209,7 @@ class Services(Mapping[str, Service]):
                 )
             self._store.change(lambda database: database.execute("DELETE FROM services WHERE key = ?", (name.lower(),)))
             del self._registered[name.lower()]
+            self._write_claim(name, None)
 
 
 def _registered_of(name: str, *rest: Any) -> Registered:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 from sotbus.comm.registry import entry_of, text_of
 from sotbus.comm.session import handles
 from sotbus.comm.session.claim import has_moved, moved_rows, superseded
+from sotbus.comm.session.session import process_of
 from sotbus.errors import BadHandle, Refused
 from sotbus.machine.processes import is_alive, pid_namespace
 from sotbus.node.store.database import StoreError
@@ -163,7 +164,8 @@ class Rows:
         for handle in agents:
             entry = entry_of(agents, handle)
             if entry is not None and text_of(entry, "workspace_id") == workspace_id and self._lives(entry):
-                return self._new(workspace_id, entry["pid"], int(entry["start"]))
+                pid, start = process_of(entry)
+                return self._new(workspace_id, pid, int(start))
         return None
 
     def _new(self, workspace_id: str, pid: int, start: int) -> Row:
@@ -207,4 +209,4 @@ class Rows:
         pidns = entry.get("pidns")
         if isinstance(pidns, str) and pidns and pidns != self._pidns:
             return False
-        return is_alive(entry.get("pid"), entry.get("start"), self._box.proc)
+        return is_alive(*process_of(entry), self._box.proc)

@@ -14,6 +14,12 @@ from sotbus.node.store.database import StoreError, make_private
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
+LOST = (
+    "mutes, acknowledgements, releases, replies kept for absent senders and the message IDs of the last 24 h are "
+    "forgotten, so a message that is repeated with its ID may be filed twice"
+)
+"""What only the store knows."""
+
 APPLICATION_ID = 0x534F5442
 """``SOTB`` in the file's header (SQLite, PRAGMA application_id), which no other program's database has."""
 
@@ -179,6 +185,5 @@ def sqlite_errors(path: str) -> Iterator[None]:
     except sqlite3.Error as error:
         raise StoreError(
             f"the node's store {path} is damaged ({error}); stop the node, move it and {path}-wal aside by hand, and "
-            "start the node again: the message IDs of the last 24 h are forgotten then, so that a message that is "
-            "repeated with its ID may be filed twice"
+            f"start the node again. It rebuilds sessions, fork numbers and services, and keeps all mail; {LOST}"
         ) from error

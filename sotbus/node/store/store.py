@@ -122,6 +122,7 @@ class Store:
         self._commits = self._intents = 0
         make_folder(os.path.dirname(self.path))
         self._lock_fd = lock_store(self.path)
+        self.is_new = not os.path.exists(self.path) or not os.path.getsize(self.path)
         try:
             self._writer, self._reader = open_database(self.path, migrations)
             self._names = Names(self.path)

@@ -4,6 +4,7 @@ facts 13).
 
 from __future__ import annotations
 
+import math
 import time
 from collections import Counter
 from functools import partial
@@ -11,24 +12,25 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.comm.registry import entry_of, text_of
+from sotbus.comm.registry import entry_of
 from sotbus.comm.session.conversation import environ_at_start
 from sotbus.errors import PluginError, SotbusError
+from sotbus.node.wake.mail import request_notice
 from sotbus.node.wake.records import Wake
-from sotbus.node.wake.watchers import key_of
+from sotbus.node.wake.watchers import key_of, watcher_key
 from sotbus.plugin.protocols import WakeOutcome
 from sotbus.runtime.threads import run_in_thread
-from sotbus.wire import message
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Mapping, Sequence
 
     from sotbus.node.log.log import EventLog
     from sotbus.node.recipients.instances import Instances, Known
+    from sotbus.node.wake.activity import Activity
     from sotbus.node.wake.mail import SessionMail, Waiting
     from sotbus.node.wake.records import Wakes
     from sotbus.node.wake.watchers import Watchers
-    from sotbus.plugin.protocols import HarnessSession, Waker
+    from sotbus.plugin.protocols import Waker
 
 LOOK_S = 2.0
 """How often every session's mailboxes are checked; what this node files is looked at at once."""
@@ -39,19 +41,11 @@ ENDED_S = 10.0
 AGAIN_S = 600.0
 """After how long a session is woken once more for the same mail, and until when an owed Enter may come."""
 
-STOP_S = 60.0
-"""How long the mark of a turn's end keeps wakes away (facts 13)."""
-
-TURN_S = 180.0
-"""How long a session without a process of its own counts as working after its last hook."""
-
 WAKE_S = 30.0
 """How long one waker may take."""
 
 REFUSED_S = 60.0
 """After how long of refusals a person is told why a session is not woken."""
-
-WORKING = {"working": "it works", "blocked": "it waits for a person"}
 
 
 class WakeLoop:
@@ -59,7 +53,6 @@ class WakeLoop:
 
     :param wakers: by name; the first one that does not refuse has it.
     :param agents: returns the registry's entries.
-    :param shown: the live sessions that the harnesses' own files show; it blocks.
     """
 
     def __init__(
@@ -70,7 +63,7 @@ class WakeLoop:
         watchers: Watchers,
         wakers: Sequence[tuple[str, Waker]],
         agents: Callable[[], Awaitable[Mapping[str, Any]]],
-        shown: Callable[[], Iterable[HarnessSession]],
+        activity: Activity,
         log: EventLog,
         proc: str = "/proc",
         clock: Callable[[], float] = time.time,
@@ -83,14 +76,14 @@ class WakeLoop:
         self._records = records
         self._wakers = wakers
         self._agents = agents
-        self._shown = shown
+        self._activity = activity
         self._log = log
         self._proc = proc
         self._clock = clock
         self._threads = trio.CapacityLimiter(4)
         self._filed = trio.Event()
-        self._sizes: dict[str, tuple[int, ...]] = {}
-        self._pending: set[str] = set()
+        self._last_seen: dict[str, tuple[Known, tuple[int, ...]]] = {}
+        self._pending: dict[str, float] = {}  # the sessions with unread mail, and when to consider each again
         self._under_way: set[str] = set()
         self._reported: set[str] = set()
 
@@ -107,36 +100,34 @@ class WakeLoop:
                 if trio.current_time() >= checked_at + ENDED_S:
                     self.watchers.end_without(self._instances.is_live)
                     checked_at = trio.current_time()
-                changed = await run_in_thread(self._changed, self._threads)
-                for session in changed:
-                    if key_of(session) not in self._under_way:
-                        nursery.start_soon(self._consider, session)
+                for session in await run_in_thread(self._changed, self._threads):
+                    self._under_way.add(key_of(session))
+                    nursery.start_soon(self._consider, session)
                 with trio.move_on_after(LOOK_S):
                     await self._filed.wait()
 
     def _changed(self) -> list[Known]:
-        """In a thread: the live sessions with other mailboxes than at the last look, and those that have mail left."""
+        """In a thread: the live sessions that changed or got mail since the last pass, and those with mail left."""
         found = []
         for session in self._instances:
             key = key_of(session)
+            if key in self._under_way:
+                continue  # a change must stay visible to the next pass
             sizes = self._mail.sizes(session)
-            if (sizes != self._sizes.get(key, ()) and any(sizes)) or (key in self._pending and not self._is_done(key)):
-                self._sizes[key] = sizes
-                if self._instances.is_live(session):
+            is_changed = any(sizes) and (session, sizes) != self._last_seen.get(key)
+            if is_changed or key in self._pending:
+                self._last_seen[key] = session, sizes
+                if not self._instances.is_live(session):
+                    self._pending.pop(key, None)
+                    self._settled(key)
+                elif is_changed or self._pending[key] <= self._clock():
                     found.append(session)
-                else:
-                    self._pending.discard(key)
         return found
-
-    def _is_done(self, key: str) -> bool:
-        """Whether a session was woken for all that it has, and not so long ago that it is time again."""
-        last = self._records.of(key)
-        return last is not None and not last.by and (last.is_repeat or self._clock() - last.at < AGAIN_S)
 
     async def _consider(self, session: Known) -> None:
         """Wake one session if it is time. Its errors are logged."""
         key = key_of(session)
-        self._under_way.add(key)
+        self._pending[key] = 0.0
         try:
             await self._wake(session, key)
         except (SotbusError, OSError) as error:
@@ -145,18 +136,24 @@ class WakeLoop:
             self._under_way.discard(key)
 
     async def _wake(self, session: Known, key: str) -> None:
+        record = await run_in_thread(partial(self._mail.record, session), self._threads)
         last = self._records.of(key)
+        if last is not None and record is not None and last.at < record.opened:
+            last = None
         waiting = await self._waiting(session, last)
         if waiting is None:
-            self._pending.discard(key)
+            self._pending.pop(key, None)
             self._settled(key)
             await run_in_thread(partial(self._records.forget, key), self._threads)
             return
-        self._pending.add(key)
-        if not self._is_due(last, waiting):
+        if last is not None and not self._is_due(last, waiting):
+            self._pending[key] = math.inf if last.is_repeat else last.at + AGAIN_S
             return
-        why = await self._why_not(session)
+        entry = entry_of(await self._agents(), session.handle)
+        why = await run_in_thread(partial(self._activity.why_busy, session, record, entry), self._threads)
         if why:
+            if record is not None:
+                await run_in_thread(partial(request_notice, record, waiting), self._threads)
             self._refused(session, key, why)
             return
         is_again = last is not None and not waiting.is_new
@@ -193,47 +190,75 @@ class WakeLoop:
 
     async def _waiting(self, session: Known, last: Wake | None) -> Waiting | None:
         return await run_in_thread(
-            partial(self._mail.waiting, session, last.totals if last is not None else {}), self._threads
+            partial(self._mail.waiting, session, last.totals if last is not None else {}, await self._agents()),
+            self._threads,
         )
 
-    def _is_due(self, last: Wake | None, waiting: Waiting) -> bool:
-        if last is None or waiting.is_new:
+    def _is_due(self, last: Wake, waiting: Waiting) -> bool:
+        if waiting.is_new:
             return True
         is_old = self._clock() - last.at >= AGAIN_S
         return not last.is_repeat if is_old else bool(last.by)
 
-    async def _why_not(self, session: Known) -> str:
-        """Why a session must not be woken now; ``""`` where it may."""
-        entry = entry_of(await self._agents(), session.handle) if session.handle else None
-        now, state = self._clock(), text_of(entry, "state")
-        is_old = session.shared and text_of(entry, "last_seen") < message.stamp(now - TURN_S)
-        if state in WORKING and not is_old:  # a turn that was interrupted leaves its state
-            return WORKING[state]
-        if message.stamp(now - STOP_S) <= text_of(entry, "stop_at") <= message.stamp(now + 1):
-            return "its turn is ending"
-        shown = await run_in_thread(lambda: list(self._shown()), self._threads)
-        mine = [one for one in shown if one.conversation.lower() == session.instance.uuid]
-        return "its program says that it works" if any(one.busy for one in mine) else ""
-
     async def _ask(self, waker: Waker, session: Known, unread: int, *, is_owed: bool) -> WakeOutcome:
         """One waker's result; HELD where it takes too long. :param is_owed: whether its Enter is still to come."""
+        recipient, _ = await self._recipient(waker, session)
+        with trio.move_on_after(WAKE_S):
+            return await waker.wake({**recipient, "owed": "1" if is_owed else ""}, unread)
+        return WakeOutcome.HELD
+
+    async def _recipient(self, waker: Waker, session: Known) -> tuple[dict[str, str], bool]:
+        """A session as a waker gets it, and whether the waker found facts of its own."""
         process = session.process
         environ: dict[str, str] = {}
         if process is not None and not session.shared:  # else it is another conversation's too
             environ = await run_in_thread(partial(environ_at_start, process.pid, self._proc), self._threads)
+        facts = waker.facts(environ)
         recipient = {
-            **waker.facts(environ),
+            **facts,
+            "watcher": watcher_key(session),
             "session": key_of(session),
             "handle": session.handle,
             "address": str(session.instance),
             "harness": session.harness,
-            "conversation": session.native or session.instance.uuid,
+            "conversation": session.conversation,
             "pid": str(process.pid) if process is not None else "",
-            "owed": "1" if is_owed else "",
         }
-        with trio.move_on_after(WAKE_S):
-            return await waker.wake(recipient, unread)
-        return WakeOutcome.HELD
+        return recipient, bool(facts)
+
+    async def check(self) -> list[dict[str, Any]]:
+        """For each live interactive agent: the ``waker`` that would reach it, or the ``problem`` and a ``hint``."""
+        found = []
+        for session in self._instances:
+            if not (session.harness and session.process and self._instances.is_live(session)):
+                continue
+            record = await run_in_thread(partial(self._mail.record, session), self._threads)
+            if record is not None and not record.interactive:
+                continue
+            agents = await self._agents()
+            why_busy = partial(self._activity.why_busy, session, record, entry_of(agents, session.handle))
+            row = {
+                "id": str(session.instance),
+                "handle": session.handle,
+                "harness": session.harness,
+                "pid": session.process.pid,
+                "busy": await run_in_thread(why_busy, self._threads),
+            }
+            try:
+                await self._waiting(session, None)
+                found.append({**row, "waker": await self._first_waker(session)})
+            except SotbusError as error:
+                found.append({**row, "problem": str(error), "hint": error.hint})
+        return found
+
+    async def _first_waker(self, session: Known) -> str:
+        """The name of the first waker that would reach a session, or ``""``. *Errors*: the waker's obstacle."""
+        for name, waker in self._wakers:
+            recipient, has_facts = await self._recipient(waker, session)
+            reaches = await waker.check(recipient) if hasattr(waker, "check") else True
+            if reaches or (reaches is None and has_facts):
+                return name
+        return ""
 
     def _settled(self, key: str) -> None:
         self.why_not.pop(key, None)

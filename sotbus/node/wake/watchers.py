@@ -22,8 +22,9 @@ WOKEN, REPLACED, ENDED = "woken", "replaced", "ended"
 
 
 class _Watcher:
-    def __init__(self, session: Known) -> None:
+    def __init__(self, session: Known, runs: Callable[[], bool]) -> None:
         self.session = session
+        self.runs = runs
         self.over = trio.Event()
         self.why = ENDED
 
@@ -40,14 +41,16 @@ class Watchers:
     def __len__(self) -> int:
         return len(self._waiting)
 
-    async def wait(self, session: Known) -> dict[str, Any]:
+    async def wait(self, session: Known, runs: Callable[[], bool]) -> dict[str, Any]:
         """Wait until a session is to wake; an older watcher of it is over at once.
+
+        :param runs: whether the watcher's process still runs. A wake given to a killed one would be lost.
 
         *Cancellation*: the watcher's place is free.
         """
-        key = key_of(session)
+        key = watcher_key(session)
         self._end(key, REPLACED)
-        own = self._waiting[key] = _Watcher(session)
+        own = self._waiting[key] = _Watcher(session, runs)
         try:
             await own.over.wait()
         finally:
@@ -60,13 +63,20 @@ class Watchers:
 
     async def wake(self, recipient: Mapping[str, str], _: int) -> WakeOutcome:
         """WOKEN where the session has a watcher."""
+        if not await self.check(recipient):
+            return WakeOutcome.REFUSED
+        self._end(recipient["watcher"], WOKEN)
+        return WakeOutcome.WOKEN
+
+    async def check(self, recipient: Mapping[str, str]) -> bool:
         await trio.lowlevel.checkpoint()
-        return WakeOutcome.WOKEN if self._end(recipient["session"], WOKEN) else WakeOutcome.REFUSED
+        watcher = self._waiting.get(recipient["watcher"])
+        return watcher is not None and watcher.runs()
 
     def end_without(self, is_live: Callable[[Known], bool]) -> None:
-        """End the watchers of sessions that have ended."""
+        """Drop the watchers that have ended, or whose sessions have."""
         for key, watcher in tuple(self._waiting.items()):
-            if not is_live(watcher.session):
+            if not (watcher.runs() and is_live(watcher.session)):
                 self._end(key, ENDED)
 
     def close(self) -> None:
@@ -80,6 +90,12 @@ class Watchers:
             watcher.why = why
             watcher.over.set()
         return watcher is not None
+
+
+def watcher_key(session: Known) -> str:
+    """A watcher belongs to a process, and serves whichever conversation that process has open."""
+    process = f"{session.process.pid}-{session.process.start}" if session.process else ""
+    return f"{process}-{session.instance}" if session.shared else process
 
 
 def key_of(session: Known) -> str:

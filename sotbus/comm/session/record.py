@@ -1,0 +1,198 @@
+"""Session records: who each session is and what it is doing, one JSON file each (docs/adr/0011-session-records.md).
+
+A session's hooks and commands write its record, and the node reads it. A record holds current state rather than
+events, so a reader that missed one version is up to date again with the next.
+"""
+
+from __future__ import annotations
+
+import os
+
+from sotbus.comm.folder import make_folders, open_regular, remove_quietly, replace_file
+from sotbus.comm.lock import flock
+from sotbus.machine.processes import is_alive, pid_namespace
+from sotbus.wire.lean_json import Decoder
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from sotbus.comm.folder import Folder
+    from sotbus.machine.box import Box
+
+IDLE, WORKING, BLOCKED = "idle", "working", "blocked"
+
+MAX_KEY_BYTES = 160
+"""A longer key is hashed, to leave room in the file name for the suffix of a temporary file."""
+
+
+class Record:
+    """One session: a conversation in a process, a terminal, or a script."""
+
+    def __init__(self) -> None:
+        self.harness = ""
+        self.conversation = ""
+        self.pid = 0
+        self.start = 0
+        self.pidns = ""
+        self.boot = ""
+        self.shared = False
+        """Whether the process runs other conversations too."""
+        self.instance = ""
+        """The session's ID, which also names its mailbox in the state folder."""
+        self.former = ""
+        """A temporary ID that it used until a node assigned its fork number. It still reads that mailbox."""
+        self.label = ""
+        self.handle = ""
+        """The handle that it joined under most recently."""
+        self.handles: dict[str, str] = {}
+        """Its handle in each project root, in the order of joining."""
+        self.services: dict[str, str] = {}
+        """Its claim to each service name (:mod:`sotbus.comm.service_claims`)."""
+        self.opened = 0.0
+        """When this process opened the conversation. Earlier wakes went to somebody else."""
+        self.since = 0.0
+        """When it last registered or ended, in seconds since the epoch."""
+        self.ended = False
+        self.pending = False
+        """Whether the node failed to store the last report, so that the next hook must repeat it."""
+
+        self.activity = ""
+        """``IDLE``, ``WORKING`` or ``BLOCKED``; empty for a session without hooks."""
+        self.active_at = 0.0
+        self.tick = 0
+        """Start tick of the newest hook that has reported. Background hooks can finish out of order."""
+        self.interactive = True
+        self.transcript = ""
+        self.running: dict[str, str] = {}
+        """The names of the subagents that are in a turn, by agent ID."""
+        self.finished: dict[str, str] = {}
+        """The same for the subagents that finished most recently."""
+        self.tools: dict[str, str] = {}
+        """The agent ID behind each recent tool-use ID."""
+        self.watcher = 0
+        """The pid of the current ``hook wait``."""
+        self.gate = ""
+        """The file whose modification time says when the tool hook next has work. The node resets it for mail."""
+        self.told: dict[str, int] = {}
+        """The line count of each mailbox when the agent was last told of mail."""
+
+    def __repr__(self) -> str:
+        return f"<Record {self.instance or 'without ID'}, @{self.handle}, pid {self.pid}>"
+
+    @property
+    def process(self) -> tuple[int, str]:
+        return self.pid, str(self.start)
+
+    def root_for(self, folder: str) -> str:
+        """The project whose handle applies in a folder: the nearest one that contains it, else the first one."""
+        around = [root for root in self.handles if f"{folder}/".startswith(f"{root}/")]
+        return max(around, key=len) if around else next(iter(self.handles), "")
+
+
+class Records:
+    """The records of one box, in ``state/sessions/<host>`` of the comm folder.
+
+    ``current`` has a record for each session key. ``by_id`` has a copy for each agent ID, which outlives the process.
+
+    *Durability*: not synced. The registry, the node's store and the session's next hook restore a lost record.
+    """
+
+    def __init__(self, folder: Folder, box: Box) -> None:
+        self.root = f"{folder.state}/sessions/{box.declared_host}"
+        self.current = f"{self.root}/current"
+        self.by_id = f"{self.root}/by-id"
+        self._box = box
+
+    def path(self, key: str) -> str:
+        if len(os.fsencode(key)) > MAX_KEY_BYTES:
+            from hashlib import sha256
+
+            key = sha256(os.fsencode(key)).hexdigest()
+        return f"{self.current}/{key}.json"
+
+    def path_of_id(self, instance: str) -> str:
+        return f"{self.by_id}/{instance}.json"
+
+    def live(self) -> Iterator[Record]:
+        """The records of the sessions that are running."""
+        found = map(read, paths_in(self.current))
+        return (record for record in found if record is not None and not record.ended and self._runs(record))
+
+    def remove_old(self, before_s: float = 0) -> None:
+        """Remove the records that nobody can use any more. Best effort.
+
+        A key that names a process is useless once that process has ended. A pinned key or an ID can be used again,
+        so its record stays unless it was last written before ``before_s``, in seconds since the epoch.
+        """
+        here = pid_namespace(os.getpid(), self._box.proc) or ""
+        for path in paths_in(self.current) + (paths_in(self.by_id) if before_s else []):
+            record = read(path) or Record()
+            is_obsolete = record.pidns == here and f"-{record.pid}-{record.start}" in os.path.basename(path)
+            try:
+                if (is_obsolete or os.stat(path).st_mtime < before_s) and not self._runs(record):
+                    os.unlink(path)
+                    remove_quietly(f"{path}.lock")
+            except OSError:
+                continue
+
+    def _runs(self, record: Record) -> bool:
+        return is_alive(record.pid, record.start, self._box.proc)
+
+
+def paths_in(folder: str) -> list[str]:
+    """The record files in a folder; empty if it cannot be listed."""
+    try:
+        return [f"{folder}/{name}" for name in os.listdir(folder) if name.endswith(".json")]
+    except OSError:
+        return []
+
+
+def read(path: str) -> Record | None:
+    """A stored record; None if it is missing or damaged."""
+    try:
+        with open(open_regular(path), encoding="ascii") as file:
+            stored = Decoder(parse_constant=float).decode(file.read())
+    except (OSError, ValueError, RecursionError):
+        return None
+    if not isinstance(stored, dict):
+        return None
+    record = Record()
+    for name, default in vars(record).items():
+        value = stored.get(name, default)
+        inner = value.values() if isinstance(value, dict) else ()
+        if type(value) is not type(default) or any(type(one) is not (int if name == "told" else str) for one in inner):
+            return None
+        setattr(record, name, value)
+    return record
+
+
+def write(path: str, record: Record) -> None:
+    """Store a record atomically; on a full disk, overwrite it in place, which needs no new block. *Errors*: OSError."""
+    import errno
+    import json
+
+    data = json.dumps(vars(record)).encode()
+    try:
+        make_folders(os.path.dirname(path))
+        replace_file(path, data)
+    except OSError as error:
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT) or not os.path.exists(path):
+            raise
+        with open(open_regular(path, os.O_WRONLY), "wb") as file:
+            file.write(data.ljust(os.fstat(file.fileno()).st_size))
+
+
+def lock(path: str, wait_s: float) -> flock.FileLock:
+    """Exclude other writers of a record. *Errors*: OSError if the lock file cannot be opened.
+
+    After ``wait_s`` seconds, or on a mount without locks, the caller goes ahead unlocked: the next hook repairs a lost
+    update, whereas a stopped lock holder would disable the session.
+    """
+    make_folders(os.path.dirname(path))
+    held = flock.open_file(f"{path}.lock")
+    try:
+        flock.fence(held.fd, wait_s)
+    except (flock.LockTimeoutError, OSError):
+        pass
+    return held

@@ -1,0 +1,119 @@
+"""Would each live agent be woken now, and could it read its mail?"""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Any
+
+from sotbus.comm.client import Client
+from sotbus.comm.registry import entry_of, text_of
+from sotbus.comm.session.conversation import environ_at_start
+from sotbus.comm.session.record import Record, Records
+from sotbus.comm.settings import Settings
+from sotbus.comm.state_mail import FOLDERS, state_of
+from sotbus.doctor.check import Check, NotChecked, fault, ok, some
+from sotbus.hook.plugin_folder import folder_of
+from sotbus.plugin.harnesses import IN_TREE, harness_named
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from sotbus.doctor.place import Place
+
+RESTART = "run: sotbus node restart"
+
+Problem = tuple[str, str]
+"""What is wrong, and the remedy."""
+
+
+def state_folder(place: Place) -> Check:
+    """The folder with the node's database and the mailboxes of IDs and services is complete."""
+    settings = Settings(node_state=place.config.node_state)
+    state, is_announced = state_of(Client(place.folder, place.box, place.environ, settings, notify=lambda _: None))
+    store = f"{state}/node.db"
+    if not is_announced and not os.path.exists(store):
+        return ok("no node has run here yet")
+    for path in (state, *(f"{state}/mail/{leaf}" for leaf in FOLDERS.values() if is_announced)):
+        if not os.path.isdir(path) or not os.access(path, os.R_OK | os.W_OK | os.X_OK):
+            return fault(f"{path} is missing or inaccessible", f"restore it if you can, then {RESTART}")
+    if not os.path.exists(store):
+        return fault(f"{store} is missing; the next node rebuilds it from the session records", RESTART)
+    from sotbus.node.conditions import check_store
+
+    check_store(store)
+    return ok(state)
+
+
+def agents(place: Place) -> Check:
+    """Each running interactive agent has joined, is known to the node, has a waker, and has readable mailboxes."""
+    records = [one for one in Records(place.folder, place.box).live() if one.harness]
+    hooked = [one for one in records if one.activity and one.interactive]
+    if place.node.status is None and hooked:
+        names = some([_name(one.handle, one.instance) for one in hooked])
+        return fault(f"no node is running, so nothing wakes {names}", "run: sotbus setup, or: sotbus node restart")
+    rows = _ask_node(place) if place.node.status is not None and place.node.serves(place.folder.root) else {}
+    problems = [problem for record in hooked for problem in _of_record(place, record, rows)]
+    problems += [problem for row in rows.values() for problem in _of_row(place, row)]
+    problems += _not_joined(place, {one.pid for one in records})
+    if problems:
+        return fault("; ".join(text for text, _ in problems), "; ".join(dict.fromkeys(one for _, one in problems)))
+    return ok(some(list(map(_summary, rows.values()))) or "no agent with hooks is running")
+
+
+def _ask_node(place: Place) -> dict[str, Mapping[str, Any]]:
+    """The node's view of each live agent, by ID. *Errors*: NotChecked, SotbusError."""
+    from sotbus.wire.client import DaemonClient
+    from sotbus.wire.operations import WAKES
+
+    socket, root = place.config.node_socket, place.folder.root
+    response = DaemonClient.own(place.environ, place.box.declared_host, configured=socket, comm_home=root).ask(
+        WAKES, {}
+    )
+    if response.code == "unknown_op":
+        raise NotChecked(f"the running node is too old to tell; {RESTART}")
+    response.check()
+    return {row["id"]: row for row in response.payload.get("sessions", ())}
+
+
+def _of_record(place: Place, record: Record, rows: Mapping[str, object]) -> Iterator[Problem]:
+    name = _name(record.handle, record.instance)
+    if record.instance not in rows:
+        yield f"the node does not know {name}", f"see {place.folder.state}/hooks.log, then in that session: sotbus join"
+    elif text_of(entry_of(place.agents, record.handle), "instance") not in ("", record.instance):
+        yield f"{record.instance} has lost {name} to another session", "in that session, run: sotbus join"
+
+
+def _of_row(place: Place, row: Mapping[str, Any]) -> Iterator[Problem]:
+    name, harness = _name(row["handle"], row["id"]), row["harness"]
+    if "problem" in row:
+        yield f"{name}: {row['problem']}", row["hint"] or "see: sotbus node"
+    elif row["waker"] or (row["busy"] and harness in place.config.plugins):
+        return  # a busy session starts its watcher when its turn ends
+    elif harness in IN_TREE and harness not in place.config.plugins:
+        yield f"nothing wakes {name}: the plugin {harness} is not in the config", "run: sotbus setup"
+    elif not place.config.wake_hook:
+        yield f"nothing wakes {name}: wake.hook is off", f"remove 'hook = false' from the config, then {RESTART}"
+    else:
+        remedy = "type any prompt into that session; if it has no hooks, run 'sotbus setup' and restart it"
+        yield f"nothing wakes {name} ({harness}, pid {row['pid']}): it has no watcher", remedy
+
+
+def _not_joined(place: Place, recorded: set[int]) -> Iterator[Problem]:
+    """The sessions that a harness with installed hooks shows, and sotbus has never heard of."""
+    listed = [(entry_of(place.agents, handle) or {}).get("pid") for handle in place.agents]
+    for name in IN_TREE:
+        for one in harness_named(name).sessions(place.environ) if os.path.isdir(folder_of(name, place.environ)) else ():
+            environ = environ_at_start(one.pid, place.box.proc)
+            if one.pid in recorded or one.pid in listed or environ.get("SOT_COMM_HOOKS") == "off":
+                continue
+            if environ.get("SOT_COMM_HOME", place.folder.root) == place.folder.root:
+                yield f"{name} (pid {one.pid}) has not joined", "restart that session, so that it loads the hooks"
+
+
+def _summary(row: Mapping[str, Any]) -> str:
+    state = "is busy" if row["busy"] else f"would be woken by {row['waker']}"
+    return f"{_name(row['handle'], row['id'])} {state}"
+
+
+def _name(handle: str, instance: str) -> str:
+    return f"@{handle}" if handle else instance

@@ -1,0 +1,193 @@
+"""Keeps the node's sessions and subagents in line with the session records, whichever requests it has missed."""
+
+from __future__ import annotations
+
+import os
+import threading
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from sotbus.address import UUID
+from sotbus.comm.registry import entry_of, text_of
+from sotbus.comm.session import record as records
+from sotbus.comm.session.liveness import age_s
+from sotbus.comm.session.record import Record, Records
+from sotbus.comm.session.session import process_of
+from sotbus.errors import BadRequest, Busy, SotbusError
+from sotbus.label import clean
+from sotbus.machine.process_id import ProcessId
+from sotbus.node.recipients.directory import instance_of
+from sotbus.node.recipients.instances import Known
+from sotbus.resolve.errors import NotFound
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from sotbus.comm.client import Client
+    from sotbus.node.recipients.children import Children
+    from sotbus.node.recipients.hand_over import HandOver
+    from sotbus.node.recipients.instances import Instances
+
+QUIET_S = 5.0
+"""A folder that changed more recently is listed again: a second change in one timestamp tick would be invisible."""
+
+
+class Reconciler:
+    """Reads session records and applies them. For worker threads, except :meth:`cached`.
+
+    :param client: of the comm folder.
+    """
+
+    def __init__(self, client: Client, instances: Instances, children: Children, hand_over: HandOver) -> None:
+        self.records = Records(client.folder, client.box)
+        self._client = client
+        self._processes = instances.processes
+        self._instances = instances
+        self._children = children
+        self._hand_over = hand_over
+        self._mutex = threading.Lock()
+        self._applied: dict[str, tuple[int, int, int]] = {}
+        self._latest: dict[tuple[str, ProcessId | None], tuple[str, Record]] = {}
+        self._listed_at = 0.0
+
+    def cached(self, session: Known) -> Record | None:
+        """A session's record as of the last pass. No I/O."""
+        found = self._latest.get((str(session.instance), session.process))
+        return found[1] if found else None
+
+    def current(self, session: Known) -> Record | None:
+        """A session's record as it is now."""
+        if self.cached(session) is None:
+            with suppress(SotbusError):  # the next pass tries again
+                self.run()
+        found = self._latest.get((str(session.instance), session.process))
+        return records.read(found[0]) if found else None
+
+    def sync(self, key: str) -> None:
+        """Apply one record. *Errors*: BadRequest; StoreError."""
+        if not key or "/" in key or "\0" in key:
+            raise BadRequest("sync takes the key of a session record")
+        self._listed_at = 0.0  # if this fails, the next pass retries
+        self._apply_file(self.records.path(key))
+        self._hand_over.retry()
+
+    def run(self) -> None:
+        """Apply the records that have changed. *Errors*: StoreError; the next pass retries."""
+        try:
+            changed_at = os.stat(self.records.current).st_mtime
+        except OSError:
+            return
+        if changed_at == self._listed_at:
+            return
+        paths = records.paths_in(self.records.current)
+        for path in paths:
+            if _version(path) != self._applied.get(path):
+                self._apply_file(path)
+        with self._mutex:
+            self._applied = {path: self._applied[path] for path in paths if path in self._applied}
+            self._latest = {key: one for key, one in self._latest.items() if one[0] in self._applied}
+        self._hand_over.retry()
+        self._listed_at = changed_at if self._client.clock() - changed_at > QUIET_S else 0.0
+
+    def recover(self, mailboxes: str, forget_before_s: float) -> None:
+        """At start-up, add what the store lacks: it may be new, and sessions come and go while no node runs.
+
+        :param mailboxes: the folder of the ID mailboxes, whose names show which fork numbers have been used.
+
+        *Errors*: StoreError, OSError.
+        """
+        with suppress(SotbusError):  # the next pass tries again
+            self.run()
+        with suppress(SotbusError, OSError):  # the folder's view reports an unreadable registry
+            self._recover_unrecorded(self._client.entries())
+        known = {self.records.path_of_id(str(one.instance)) for one in self._instances}
+        for path in set(records.paths_in(self.records.by_id)) - known:
+            record = records.read(path)
+            if record is not None and record.since >= forget_before_s:
+                record.ended = True
+                self._apply(record)
+        used = (instance_of(name.removesuffix(".jsonl")) for name in os.listdir(mailboxes) if "~" in name)
+        self._instances.reserve(filter(None, used))
+
+    def _recover_unrecorded(self, agents: Mapping[str, Any]) -> None:
+        """Use the registry for sessions without a record: terminals that joined without a node, and older releases."""
+        recorded = {instance for instance, _ in self._latest}
+        for handle in agents:
+            entry = entry_of(agents, handle)
+            if entry is not None and text_of(entry, "instance") not in recorded:
+                self._apply(self._record_of_entry(handle, entry))
+        for one in self._instances:  # release 0.1.0 ended a Codex conversation only by removing its entry
+            has_left = one.handle and text_of(entry_of(agents, one.handle), "instance") != str(one.instance)
+            if one.shared and one.process and has_left and str(one.instance) not in recorded:
+                self._instances.park(one)
+
+    def _record_of_entry(self, handle: str, entry: Mapping[str, Any]) -> Record:
+        record, (pid, start) = Record(), process_of(entry)
+        is_local = text_of(entry, "host").lower() == self._client.box.declared_host.lower()
+        if is_local and type(pid) is type(start) is int and self._processes.runs(self._processes.named(pid, start)):
+            record.instance, record.harness = text_of(entry, "instance"), text_of(entry, "harness")
+            record.pid, record.start, record.shared = pid, start, "pid" not in entry
+            record.pidns, record.boot = text_of(entry, "pidns") or self._processes.pidns, self._processes.boot
+            record.handle = record.handles[text_of(entry, "root")] = handle
+            record.conversation = text_of(entry, "conversation")
+            record.since = self._client.clock() - (age_s(entry.get("joined")) or 0)
+        return record
+
+    def _apply_file(self, path: str) -> None:
+        with self._mutex:
+            version, record = _version(path), records.read(path)
+            if record is not None:
+                self._latest[record.instance, _process(record)] = path, record
+                self._apply(record)
+            self._applied[path] = version
+
+    def _apply(self, record: Record) -> None:
+        instance, process = instance_of(record.instance), _process(record)
+        if instance is None or not record.pid or record.pidns != self._processes.pidns:
+            return
+        is_other_name = record.shared or not UUID.fullmatch(record.conversation)
+        described = Known(
+            instance,
+            record.harness,
+            clean(record.label),
+            native=record.conversation if is_other_name and record.conversation != instance.uuid else "",
+            handle=record.handle,
+            cwd=record.root_for(""),
+            process=process,
+            shared=record.shared,
+            since=record.since,
+            seen=record.since,
+        )
+        self._instances.restore(described, is_open=not record.ended)
+        for session in self._instances.run_by(process):
+            if session.instance == instance and self._instances.is_live(session):
+                self._apply_subagents(session, record)
+
+    def _apply_subagents(self, session: Known, record: Record) -> None:
+        children, parent = self._children, session.instance
+        for agent_id, name in record.running.items():
+            with suppress(BadRequest, Busy):  # one subagent without an address must not hold up the others
+                children.begin(session, agent_id, name)
+        for agent_id, name in record.finished.items():
+            child = children.find(parent, agent_id)
+            if child is None and name:
+                with suppress(BadRequest, Busy):
+                    children.bind(parent, agent_id, name)
+            elif child is not None and child.active:
+                children.end(parent, agent_id)
+                self._hand_over.waiting.add(f"{parent}/{agent_id}")
+        for tool, agent_id in record.tools.items():
+            with suppress(BadRequest, NotFound):
+                children.begin_tool(parent, tool, agent_id)
+
+
+def _process(record: Record) -> ProcessId:
+    return ProcessId(record.pid, record.start, record.pidns, record.boot)
+
+
+def _version(path: str) -> tuple[int, int, int]:
+    try:
+        found = os.stat(path)
+    except OSError:
+        return 0, 0, 0
+    return found.st_ino, found.st_mtime_ns, found.st_size

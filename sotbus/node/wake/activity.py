@@ -1,0 +1,79 @@
+"""Whether a session is idle: by its harness's own status, else by its hooks, else by its declared work-state."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any
+
+from sotbus.comm.registry import text_of
+from sotbus.comm.session.conversation import environ_at_start
+from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
+from sotbus.wire import message
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+    from sotbus.comm.session.record import Record
+    from sotbus.node.recipients.instances import Known
+    from sotbus.plugin.protocols import Harness
+
+STOP_S = 60.0
+"""How long the registry's ``stop_at`` mark keeps wakes away."""
+
+TURN_S = 180.0
+"""How long a report of work is believed without the harness's confirmation: the end of a turn can go unreported."""
+
+REASONS = {WORKING: "it works", BLOCKED: "it waits for a person"}
+
+
+class Activity:
+    """For worker threads.
+
+    :param environ: the node's, used for a session whose own cannot be read.
+    """
+
+    def __init__(
+        self,
+        harnesses: Sequence[Harness],
+        environ: Mapping[str, str],
+        proc: str = "/proc",
+        clock: Callable[[], float] = time.time,
+    ) -> None:
+        self._harnesses = harnesses
+        self._environ = environ
+        self._proc = proc
+        self._clock = clock
+
+    def why_busy(self, session: Known, record: Record | None, entry: Mapping[str, Any] | None) -> str:
+        """Why a session must not be woken now; empty if it may be. :param entry: its registry entry."""
+        if record is not None and (record.ended or record.instance != str(session.instance)):
+            return "its conversation has ended"
+        if record is not None and not record.interactive:
+            return "it is a non-interactive run"
+        busy, now = self._harness_status(session, record), self._clock()
+        if busy is not None:
+            # A harness counts background subagents as work, even though the main agent is at its prompt.
+            only_subagents = record is not None and record.activity == IDLE and bool(record.running)
+            return "its program says that it works" if busy and not only_subagents else ""
+        if record is not None and record.activity:
+            return REASONS.get(record.activity, "") if now - record.active_at < TURN_S else ""
+        state = text_of(entry, "state")
+        if state in REASONS and not (session.shared and text_of(entry, "status_at") < message.stamp(now - TURN_S)):
+            return REASONS[state]
+        is_ending = message.stamp(now - STOP_S) <= text_of(entry, "stop_at") <= message.stamp(now + 1)
+        return "its turn is ending" if is_ending else ""
+
+    def _harness_status(self, session: Known, record: Record | None) -> bool | None:
+        """Whether the session is busy according to its harness's files; None if they do not say."""
+        pid = session.process.pid if session.process else 0
+        for harness in self._harnesses:
+            if harness.name != session.harness:
+                continue
+            for one in harness.sessions(environ_at_start(pid, self._proc) or self._environ):
+                is_named = one.conversation.lower() in (session.instance.uuid, session.native.lower())
+                if one.pid == pid and (is_named or harness.one_process_each):
+                    return one.busy
+            if record is not None and record.transcript and hasattr(harness, "is_busy"):
+                busy: bool | None = harness.is_busy(record.transcript)
+                return busy
+        return None
