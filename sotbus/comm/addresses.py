@@ -91,9 +91,8 @@ def sync(client: Client) -> None:
 
     try:
         agent_client(client).ask(SYNC, {"key": client.session.key}, WAIT_S)
-    except SotbusError as error:
-        if not isinstance(error, NeedsNode) and error.code != "unknown_op":  # an older node reads no records
-            raise
+    except NeedsNode:
+        return
 
 
 def own_handle(client: Client) -> str:

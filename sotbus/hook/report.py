@@ -34,6 +34,8 @@ def report(event: str, call: HookCall, client: Client) -> None:
     _check_caller(client)
     client.folder.ensure()
     tick, agent_id = _own_tick(client), call.text("agent_id")
+    if event.startswith("subagent") and agent_id:
+        call.restart()
     with own_record.Editing(client) as record:
         is_current = own_record.is_current(client, record)
         is_late = record.process == client.session.running_in and tick < record.tick
@@ -55,7 +57,7 @@ def report(event: str, call: HookCall, client: Client) -> None:
                     record.activity, record.active_at = ACTIVITY[event], float(client.clock())
             _note_subagents(event, call, record)
     if was_pending or subagents != _subagents_of(record):
-        _sync(client)
+        _sync(event, call, client)
 
 
 def report_end(call: HookCall, client: Client) -> None:
@@ -72,24 +74,42 @@ def report_end(call: HookCall, client: Client) -> None:
     finally:
         session.leave(client)
     if record.shared:  # its process lives on, so the node cannot see the end
-        _sync(client)
+        _sync("end", call, client)
 
 
 def _own_tick(client: Client) -> int:
     return int(start_ticks(os.getpid(), client.box.proc) or 0)
 
 
-def _sync(client: Client) -> None:
+def _sync(event: str, call: HookCall, client: Client) -> None:
     """Have the node apply the record; if it cannot, the next hook tries again. *Errors*: SotbusError, OSError."""
     from sotbus.comm import addresses
     from sotbus.errors import Refused
 
     try:
         addresses.sync(client)
-    except Refused:
+    except Refused as error:
+        if error.code == "unknown_op":
+            _tell_older_node(event, call, client)
+            return
         with own_record.Editing(client) as record:
             record.pending = True
         raise
+
+
+def _tell_older_node(event: str, call: HookCall, client: Client) -> None:
+    """A node of release 0.1.0 that still runs after an upgrade reads no records, and needs each subagent event."""
+    from sotbus.comm.addresses import agent_client
+    from sotbus.wire.agent_operations import TOOL, TURN
+
+    requests = {
+        "subagent-start": (TURN, {"action": "begin", "name": call.text("agent_type")}),
+        "subagent-end": (TURN, {"action": "end"}),
+        "subagent-tool": (TOOL, {"action": "begin", "id": call.text("tool_use_id")}),
+    }
+    if event in requests and call.text("agent_id"):
+        operation, payload = requests[event]
+        agent_client(client).ask(operation, {**payload, "agent_id": call.text("agent_id")})
 
 
 def note_activity(client: Client, activity: str) -> None:

@@ -195,6 +195,27 @@ def test_one_server_of_codex_acts_for_the_conversation_that_a_call_names(bench: 
     assert (unread["messages"], "which one it belongs to" in unread["note"]) == ([], True)
 
 
+def test_a_subagent_reads_its_own_mail_by_its_tool_use(one, two):
+    given = {"session_id": V, "agent_id": "a1", "agent_type": "reviewer", "tool_use_id": "t1"}
+    two.hook("subagent-tool", "claude", given)
+    send(one, V, "for the parent")
+    send(one, f"{V}/reviewer", "for the child")
+    results = use(two, *(("inbox", {}, {"claudecode/toolUseId": tool}) for tool in ("t1", "t2")))
+    assert [[one["text"] for one in found["messages"]] for found in results] == [["for the child"], ["for the parent"]]
+
+
+def test_a_server_that_codex_starts_without_our_variables_finds_the_mail(bench):
+    agent = bench.agent("codex")
+    stripped = CLIENT.replace(
+        "dict(os.environ)", "{k: v for k, v in os.environ.items() if k[:3] not in ('SOT', 'XDG')}"
+    )
+    calls = [("send", {"to": V, "text": "a note"}, {"threadId": V}), ("inbox", {}, {"threadId": V})]
+    codex = (str(bench.nodes.runtime / "codex"), "-c", stripped, str(ENTRY))
+    status, out, errors = agent.command(*codex, stdin=json.dumps(calls), SERVERS_PYTHON=sys.executable)
+    assert status == 0, errors
+    assert [one["text"] for one in json.loads(out)[1]["messages"]] == ["a note"]
+
+
 def test_the_word_of_another_program_is_no_identity(one: Parent, two: Parent) -> None:
     use(one, ("send", {"to": V, "text": "x"}, {"threadId": V, "sessionId": V}))
     assert f"[one · {U}@{NODE}] x" in poll(two)
