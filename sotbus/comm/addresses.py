@@ -115,8 +115,6 @@ def _keep_id(client: Client, record: Record, instance: str, handle: str, convers
         record.former = record.instance if is_temporary else ""
         record.label, record.running, record.finished, record.tools = "", {}, {}, {}
         record.told = {}
-    if instance != record.instance or not (record.opened and own_record.is_current(client, record)):
-        record.opened = float(client.clock())
     own_record.describe_process(client, record)
     record.instance, record.conversation = instance, conversation
     record.since, record.ended = float(client.clock()), False

@@ -169,13 +169,15 @@ def test_doctor_names_a_missing_watcher_and_a_missing_node(desk):
     assert diagnosis(desk, "agents") == ("fault", "no node is running, so nothing wakes @project-vm")
 
 
-def test_doctor_names_a_codex_that_the_node_cannot_find(desk):
+def test_doctor_names_a_codex_that_is_paused_or_cannot_be_found(desk):
     kill(desk.sender)
-    desk.codex(U)
+    session = desk.codex(U)
     assert diagnosis(desk, "agents") == ("ok", "@project-vm would be woken by codex")
+    session.transcript.write_text('{"type":"event_msg","payload":{"type":"turn_aborted"}}\n')
+    assert "paused the queue" in diagnosis(desk, "agents")[1]
     (desk.programs / "codex").unlink()
     status, text = diagnosis(desk, "agents")
-    assert (status, "codex" in text) == ("fault", True)
+    assert (status, "cannot find 'codex'" in text) == ("fault", True)
 
 
 def test_doctor_names_a_damaged_or_missing_state_folder(desk):

@@ -20,7 +20,7 @@ from sotbus.node.store.store import Store
 from sotbus.node.wake import loop as wake_loop
 from sotbus.node.wake.activity import Activity
 from sotbus.node.wake.loop import AGAIN_S, WakeLoop
-from sotbus.node.wake.mail import Waiting
+from sotbus.node.wake.mail import Waiting, holds
 from sotbus.node.wake.records import Wakes
 from sotbus.node.wake.watchers import Watchers
 from sotbus.plugin.protocols import HarnessSession, WakeOutcome
@@ -71,7 +71,7 @@ class Session:
         return None
 
     def waiting(self, _: Known, woken: Mapping[str, int], agents) -> Waiting | None:
-        unread = self.total - self.read
+        unread = self.total - self.read if holds(self.known, "a", agents) else 0
         return Waiting(unread, {"a": self.total}, self.total > woken.get("a", 0)) if unread else None
 
     def info(self, event: str, **fields: Any) -> None:
@@ -135,6 +135,31 @@ async def test_one_batch_is_one_wake_and_one_more_after_ten_minutes(
         session.total = 3
         await trio.sleep(10)
         assert (len(second.asked) + len(first.asked)) == 5
+
+
+async def test_a_store_that_fails_does_not_repeat_a_wake(state, autojump_clock, monkeypatch):
+    def fail(*_):
+        raise SotbusError("the disk is full")
+
+    waker = Waker()
+    session = Session(state, {"waker": waker})
+    async with session.watched():
+        monkeypatch.setattr(Store, "change", fail)
+        session.total = 1
+        await trio.sleep(100)
+    assert len(waker.asked) == 1
+
+
+async def test_mail_for_a_handle_wakes_once_the_registry_names_the_session(state, autojump_clock):
+    waker = Waker()
+    session = Session(state, {"waker": waker})
+    session.total, session.entry = 1, {"instance": "another"}
+    async with session.watched():
+        await trio.sleep(10)
+        assert waker.asked == []
+        session.entry = {"instance": X}
+        await trio.sleep(10)
+    assert len(waker.asked) == 1
 
 
 async def test_a_session_is_left_alone_while_it_works_or_ends_a_turn(

@@ -1,7 +1,7 @@
 """Wakes an idle Codex conversation with ``codex queue``: a queued message starts a turn (seen with 0.177.3).
 
 Esc or a denied approval pauses the queue until the user's next turn ends. An experimental method of Codex's daemon
-restarts it; ``codex --no-daemon`` has no equivalent. Codex is never typed into (decisions, sot-comm 29).
+restarts it; ``codex --no-daemon`` has no equivalent. Codex is never typed into.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import trio
 
 from sotbus.api import SotbusError, WakeOutcome
 from sotbus_codex.app_server import AppServer, connect
+from sotbus_codex.transcript import last_turn_event
 
 LINE = "[sot-comm] you have mail: read it with sotbus's tool 'inbox'"
 """The line in the sot-comm specification names a command, which cannot run in Codex's sandbox."""
@@ -38,8 +39,14 @@ class CodexWaker:
         return {}
 
     async def check(self, recipient: Mapping[str, str]) -> bool:
-        """Whether this waker serves the session. Runs no program. *Errors*: SotbusError if Codex is not found."""
-        return await self._program(recipient) is not None
+        """Whether this waker serves the session. Runs no program. *Errors*: SotbusError if a wake would fail."""
+        if await self._program(recipient) is None:
+            return False
+        if await trio.to_thread.run_sync(_is_stuck, recipient, abandon_on_cancel=True):
+            raise SotbusError(
+                "an interrupt has paused the queue of 'codex --no-daemon'", hint="type any prompt into it"
+            )
+        return True
 
     async def wake(self, recipient: Mapping[str, str], _: int) -> WakeOutcome:
         """WOKEN once the line is queued; HELD on a timeout; REFUSED for another harness, or if Codex fails."""
@@ -73,6 +80,15 @@ class CodexWaker:
         raise SotbusError(
             f"the node cannot find '{self._command}'", hint="add its folder to the node's PATH and restart the node"
         )
+
+
+def _is_stuck(recipient: Mapping[str, str]) -> bool:
+    """Whether the last turn was interrupted, in a process that has no API to restart its queue."""
+    try:
+        is_daemon = b"app-server" in Path(f"/proc/{recipient.get('pid', '')}/cmdline").read_bytes().split(b"\0")
+    except OSError:
+        return False
+    return not is_daemon and last_turn_event(recipient.get("transcript", "")) == "turn_aborted"
 
 
 def _environ(pid: str) -> dict[str, str] | None:

@@ -195,7 +195,8 @@ def _run(tool: Tool, given: dict[str, Any], meta: Mapping[str, object]) -> tuple
             return {"messages": [], "more": False, "note": f"{error}. {error.hint}"}, call
         if error.code != NotJoined.code and not getattr(error, "unattested", False):
             raise
-    if own_record.load(call.client).activity:  # hooks know the conversation; our environment is stale after a /clear
+    record = own_record.load(call.client)
+    if record.activity and record.instance:  # hooks know the conversation; our environment is stale after a /clear
         sync(call.client)
     else:
         register_session(call.client)

@@ -49,8 +49,6 @@ class Record:
         """Its handle in each project root, in the order of joining."""
         self.services: dict[str, str] = {}
         """Its claim to each service name (:mod:`sotbus.comm.service_claims`)."""
-        self.opened = 0.0
-        """When this process opened the conversation. Earlier wakes went to somebody else."""
         self.since = 0.0
         """When it last registered or ended, in seconds since the epoch."""
         self.ended = False

@@ -89,7 +89,9 @@ def _of_row(place: Place, row: Mapping[str, Any]) -> Iterator[Problem]:
         yield f"{name}: {row['problem']}", row["hint"] or "see: sotbus node"
     elif row["waker"] or (row["busy"] and harness in place.config.plugins):
         return  # a busy session starts its watcher when its turn ends
-    elif harness in IN_TREE and harness not in place.config.plugins:
+    elif harness not in IN_TREE:
+        return  # it has no hooks to install; the summary says that it must poll
+    elif harness not in place.config.plugins:
         yield f"nothing wakes {name}: the plugin {harness} is not in the config", "run: sotbus setup"
     elif not place.config.wake_hook:
         yield f"nothing wakes {name}: wake.hook is off", f"remove 'hook = false' from the config, then {RESTART}"
@@ -111,7 +113,7 @@ def _not_joined(place: Place, recorded: set[int]) -> Iterator[Problem]:
 
 
 def _summary(row: Mapping[str, Any]) -> str:
-    state = "is busy" if row["busy"] else f"would be woken by {row['waker']}"
+    state = "is busy" if row["busy"] else f"would be woken by {row['waker']}" if row["waker"] else "must poll"
     return f"{_name(row['handle'], row['id'])} {state}"
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 import math
 import time
 from collections import Counter
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -15,8 +16,8 @@ import trio
 from sotbus.comm.registry import entry_of
 from sotbus.comm.session.conversation import environ_at_start
 from sotbus.errors import PluginError, SotbusError
-from sotbus.node.wake.mail import request_notice
-from sotbus.node.wake.records import Wake
+from sotbus.node.wake.mail import holds, request_notice
+from sotbus.node.wake.records import PID, Wake
 from sotbus.node.wake.watchers import key_of, watcher_key
 from sotbus.plugin.protocols import WakeOutcome
 from sotbus.runtime.threads import run_in_thread
@@ -113,13 +114,15 @@ class WakeLoop:
             key = key_of(session)
             if key in self._under_way:
                 continue  # a change must stay visible to the next pass
-            sizes = self._mail.sizes(session)
+            sizes = self._mail.sizes(session) if session.process else ()
             is_changed = any(sizes) and (session, sizes) != self._last_seen.get(key)
             if is_changed or key in self._pending:
                 self._last_seen[key] = session, sizes
                 if not self._instances.is_live(session):
                     self._pending.pop(key, None)
                     self._settled(key)
+                    with suppress(SotbusError):
+                        self._records.forget(key)  # whoever resumes it needs a wake of its own
                 elif is_changed or self._pending[key] <= self._clock():
                     found.append(session)
         return found
@@ -136,26 +139,27 @@ class WakeLoop:
             self._under_way.discard(key)
 
     async def _wake(self, session: Known, key: str) -> None:
-        record = await run_in_thread(partial(self._mail.record, session), self._threads)
-        last = self._records.of(key)
-        if last is not None and record is not None and last.at < record.opened:
-            last = None
-        waiting = await self._waiting(session, last)
+        last, pid = self._records.of(key), session.process.pid if session.process else 0
+        if last is not None and last.totals.get(PID, pid) != pid:
+            last = None  # the conversation was resumed
+        agents = await self._agents()
+        waiting = await self._waiting(session, last, agents)
         if waiting is None:
-            self._pending.pop(key, None)
+            if session.handle and not holds(session, session.handle, agents):
+                self._pending[key] = self._clock() + LOOK_S  # the registry may be about to name this session
+            else:
+                self._pending.pop(key, None)
             self._settled(key)
             await run_in_thread(partial(self._records.forget, key), self._threads)
             return
         if last is not None and not self._is_due(last, waiting):
             self._pending[key] = math.inf if last.is_repeat else last.at + AGAIN_S
             return
-        entry = entry_of(await self._agents(), session.handle)
-        why = await run_in_thread(partial(self._activity.why_busy, session, record, entry), self._threads)
+        why = await run_in_thread(partial(self._hold_back, session, waiting, agents), self._threads)
         if why:
-            if record is not None:
-                await run_in_thread(partial(request_notice, record, waiting), self._threads)
             self._refused(session, key, why)
             return
+        totals = {**waiting.totals, PID: pid}
         is_again = last is not None and not waiting.is_new
         owed_to = last.by if last is not None and is_again and self._clock() - last.at < AGAIN_S else ""
         is_repeat = last is not None and is_again and (last.is_repeat or not owed_to)
@@ -163,7 +167,7 @@ class WakeLoop:
         for name, waker in self._wakers:
             if owed_to and name != owed_to:
                 continue  # this waker has begun, and the rest is its own
-            if await self._waiting(session, last) is None:  # read meanwhile
+            if await self._waiting(session, last, agents) is None:  # read meanwhile
                 return
             try:
                 outcome = await self._ask(waker, session, waiting.count, is_owed=owed_to == name)
@@ -172,11 +176,11 @@ class WakeLoop:
                 continue
             if outcome is WakeOutcome.OWED:
                 if owed_to != name:
-                    await self._put(key, Wake(waiting.totals, self._clock(), is_repeat, name))
+                    await self._put(key, Wake(totals, self._clock(), is_repeat, name))
                     await self._wake(session, key)
                 return
             if outcome is WakeOutcome.WOKEN:
-                await self._put(key, Wake(waiting.totals, self._clock(), is_repeat))
+                await self._put(key, Wake(totals, self._clock(), is_repeat))
                 self._settled(key)
                 self.woken[name] += 1
                 self._log.info("woken", address=str(session.instance), plugin=name, count=waiting.count)
@@ -188,11 +192,17 @@ class WakeLoop:
     async def _put(self, key: str, wake: Wake) -> None:
         await run_in_thread(partial(self._records.put, key, wake), self._threads)
 
-    async def _waiting(self, session: Known, last: Wake | None) -> Waiting | None:
-        return await run_in_thread(
-            partial(self._mail.waiting, session, last.totals if last is not None else {}, await self._agents()),
-            self._threads,
-        )
+    async def _waiting(self, session: Known, last: Wake | None, agents: Mapping[str, Any]) -> Waiting | None:
+        woken = last.totals if last is not None else {}
+        return await run_in_thread(partial(self._mail.waiting, session, woken, agents), self._threads)
+
+    def _hold_back(self, session: Known, waiting: Waiting, agents: Mapping[str, Any]) -> str:
+        """In a thread: why a session must not be woken now. Its tool hook tells it of the mail instead."""
+        record = self._mail.record(session)
+        why = self._activity.why_busy(session, record, entry_of(agents, session.handle))
+        if why and record is not None:
+            request_notice(record, waiting)
+        return why
 
     def _is_due(self, last: Wake, waiting: Waiting) -> bool:
         if waiting.is_new:
@@ -245,17 +255,17 @@ class WakeLoop:
                 "busy": await run_in_thread(why_busy, self._threads),
             }
             try:
-                await self._waiting(session, None)
-                found.append({**row, "waker": await self._first_waker(session)})
+                await self._waiting(session, None, agents)
+                found.append({**row, "waker": await self._first_waker(session, record.transcript if record else "")})
             except SotbusError as error:
                 found.append({**row, "problem": str(error), "hint": error.hint})
         return found
 
-    async def _first_waker(self, session: Known) -> str:
+    async def _first_waker(self, session: Known, transcript: str) -> str:
         """The name of the first waker that would reach a session, or ``""``. *Errors*: the waker's obstacle."""
         for name, waker in self._wakers:
             recipient, has_facts = await self._recipient(waker, session)
-            reaches = await waker.check(recipient) if hasattr(waker, "check") else True
+            reaches = await waker.check({**recipient, "transcript": transcript}) if hasattr(waker, "check") else True
             if reaches or (reaches is None and has_facts):
                 return name
         return ""

@@ -7,6 +7,7 @@ import time
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import starmap
 from typing import TYPE_CHECKING, Any
 
 from sotbus.comm import cursor, offset_hint, reading
@@ -56,7 +57,7 @@ class SessionMail:
 
     def sizes(self, session: Known) -> tuple[int, ...]:
         """The sizes of a session's mailboxes, which change with each filing. It takes a microsecond for each."""
-        return tuple(_size(box.path) for box in self._boxes(session))
+        return tuple(_size(client.folder.inbox(key)) for client, key in self._keys(session))
 
     def waiting(self, session: Known, woken: Mapping[str, int], agents: Mapping[str, Any]) -> Waiting | None:
         """What waits; None for nothing.
@@ -66,24 +67,25 @@ class SessionMail:
 
         *Errors*: SotbusError where a mailbox cannot be read.
         """
-        boxes = [box for box in self._boxes(session) if box.owner is None or holds(session, box.owner, agents)]
+        named = starmap(Mailbox, self._keys(session))
+        boxes = [box for box in named if box.owner is None or holds(session, box.owner, agents)]
         several = list(map(_peek, boxes))
         if not has_news(boxes, several, {}):
             return None
         count = sum(reading.unread(seen, box.key) for box, seen in zip(boxes, several, strict=True))
         return Waiting(count, line_counts(boxes, several), has_news(boxes, several, woken))
 
-    def _boxes(self, session: Known) -> list[Mailbox]:
-        record = self._reconciler.cached(session)
-        services = self._services.all_held_by(session.process)
-        if session.shared:
-            services = [name for name in services if record and name in record.services]
-        keys = {
-            HANDLE: dict.fromkeys([session.handle, *(record.handles.values() if record else ())]),
-            INSTANCE: (str(session.instance), record.former if record else ""),
-            SERVICE: services,
-        }
-        return [Mailbox(self._clients[kind], key) for kind, several in keys.items() for key in several if key]
+    def _keys(self, session: Known) -> list[tuple[Client, str]]:
+        clients, record = self._clients, self._reconciler.cached(session)
+        keys = [(clients[HANDLE], session.handle)] if session.handle else []
+        keys.append((clients[INSTANCE], str(session.instance)))
+        if record is not None:
+            keys += [(clients[HANDLE], handle) for handle in record.handles.values() if handle != session.handle]
+            keys += [(clients[INSTANCE], record.former)] if record.former else []
+        for name in self._services.all_held_by(session.process):
+            if not session.shared or (record and name in record.services):
+                keys.append((clients[SERVICE], name))
+        return keys
 
 
 def holds(session: Known, handle: str, agents: Mapping[str, Any]) -> bool:

@@ -15,11 +15,14 @@ if TYPE_CHECKING:
     from sotbus.node.store.store import Store
 
 
+PID = "/pid"
+
+
 @dataclass(frozen=True)
 class Wake:
     """One wake.
 
-    :param totals: how many lines each mailbox had, by its key.
+    :param totals: how many lines each mailbox had, by its name; and under ``PID``, the process that was woken.
     :param at: seconds since the epoch.
     :param is_repeat: whether it was the second one for its batch.
     :param by: the waker, where its Enter is still owed; else ``""``.
@@ -35,7 +38,7 @@ class Wakes:
     """The last wake of each session, by its ID and harness. Any thread may read; a change waits for the disk.
 
     *Durability*: a change is synced when its method returns.
-    *Errors* of all that change them: StoreError; nothing has changed.
+    *Errors* of all that change them: StoreError.
     """
 
     def __init__(self, store: Store) -> None:
@@ -53,11 +56,11 @@ class Wakes:
         return self._last.get(session)
 
     def put(self, session: str, wake: Wake) -> None:
-        """Note a wake."""
+        """Note a wake. It is remembered even if the store fails, or a full disk would wake a session without end."""
         values = (session, json.dumps(wake.totals), wake.at, wake.is_repeat, wake.by)
         sql = "INSERT OR REPLACE INTO wakes (session, totals, at, is_repeat, by) VALUES (?, ?, ?, ?, ?)"
-        self._store.change(lambda database: database.execute(sql, values))
         self._last[session] = wake
+        self._store.change(lambda database: database.execute(sql, values))
 
     def forget(self, session: str) -> None:
         """Its mail was read: whatever comes next is a new batch."""
