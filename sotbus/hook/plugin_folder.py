@@ -51,6 +51,14 @@ def command() -> str:
     return shlex.join(installation.command())
 
 
+def installed_program(folder: str) -> str | None:
+    """The program that an installed plugin runs; None if its folder is damaged."""
+    try:
+        return shlex.split(Path(folder, PROGRAMS, "comm-poll.sh").read_text("utf-8"))[2]
+    except (OSError, ValueError, IndexError):
+        return None
+
+
 def mcp_server(harness: str, *options: str) -> dict[str, Any]:
     """The settings with which a harness starts ``sotbus mcp``."""
     program, *arguments = installation.command()

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import shlex
 
+from sotbus.comm.autostart import start_hint
 from sotbus.comm.lock import manager_record
 from sotbus.comm.topology import ENDPOINT, HUB
+from sotbus.config.loader import setup_record
 from sotbus.doctor.check import Check, NotChecked, counted, fault, ok
+from sotbus.doctor.checks.hooks import programs_with_hooks
 from sotbus.doctor.place import Place
 
 NONE_NEEDED = "no node runs here; none is needed"
@@ -21,7 +24,7 @@ def node(place: Place) -> Check:
     """This box's node runs, and its link to its hub is up, where this box needs that to send or to be reached.
 
     A stopped node is no fault without a topology, nor in a shared home whose boxes are linked to nobody: each files
-    its mail itself there.
+    its mail itself there. Agents with hooks always need it.
     """
     view = place.node
     if view.silent:
@@ -34,6 +37,9 @@ def node(place: Place) -> Check:
     wrong = next((link for link in view.links if link.fault), None)
     if wrong is not None:
         return fault(f"runs (pid {view.pid}), link to {wrong.node}: {wrong.fault}", LINKS)
+    if view.absent and programs_with_hooks(place):
+        record = setup_record(place.environ, place.box.declared_host)
+        return fault("hooks are installed and no node runs, so no idle agent is woken", start_hint(record))
     if not place.topology.configured:
         if view.absent:
             return ok(NONE_NEEDED)
