@@ -116,10 +116,10 @@ _sotbus() {{
     local -a names
     local at=2 comm=""
     case "${{words[CURRENT-1]}}" in
-    --config|--log) _files; return ;;
+    --config|--log|--state) _files; return ;;
     esac
     case "${{words[CURRENT]}}" in
-    --config=*|--log=*) compset -P '*='; _files; return ;;
+    --config=*|--log=*|--state=*) compset -P '*='; _files; return ;;
     esac
     while (( at < CURRENT )); do
         case "${{words[at]}}" in
@@ -201,11 +201,12 @@ complete -c sotbus -l config -r -F
 complete -c sotbus -n '__sotbus_on ""' -l help
 complete -c sotbus -n '__sotbus_on ""' -l version
 complete -c sotbus -n '__sotbus_on serve' -l log -r -F
+complete -c sotbus -n '__sotbus_on setup' -l state -r -F
 complete -c sotbus -n '__sotbus_on config; and __sotbus_given check' -F
 complete -c sotbus -n '__sotbus_on send unread log watch prune' \\
     -a '(sotbus completion handles 2>/dev/null | sed s/^/@/)'"""
 
-TAKES_A_FILE = ("--config", "--log")
+TAKES_A_FILE = ("--config", "--log", "--state")
 """Options that the fish script names with what they take."""
 
 

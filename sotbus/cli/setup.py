@@ -44,7 +44,11 @@ def run_setup(words: list[str], box: Box | None) -> int:
         output.out("Nothing was changed.")
         return EX_FAILED
     for step in plan.steps:
-        _line(step.topic, step.apply())
+        try:
+            _line(step.topic, step.apply())
+        except SotbusError as error:
+            error.hint = error.hint or "fix that and run this command again; finished steps are kept"
+            raise
     if given.remove:
         remove_quietly(record.path)
         remove_quietly(stop_marker(record.path))

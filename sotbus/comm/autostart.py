@@ -144,7 +144,7 @@ def start(launch: Mapping[str, Any], client: Client, wait_s: float, *, force: bo
             age_s = abs(time.time() - last.st_mtime)
             if is_free:
                 failures = 0 if force else min(last.st_size, len(RETRY_S) - 1)
-                if started or age_s < RETRY_S[failures]:
+                if started or age_s < RETRY_S[failures] or is_stopped(client.settings.setup_record or ""):
                     return is_up(client)
                 os.ftruncate(lock, failures + 1)
                 os.utime(lock)

@@ -43,8 +43,11 @@ class Record:
                 if not isinstance(value, type(default)):
                     raise ValueError(f"invalid '{name}'")
                 setattr(record, name, value)
-            if record.node and not record.node.keys() >= {"command", "environ", "state"}:
-                raise ValueError("invalid 'node'")
+            match record.node:
+                case {"command": [_, *_], "state": str(), "environ": {"SOTBUS_CONFIG": str(), "SOT_COMM_HOME": str()}}:
+                    pass
+                case other if other:
+                    raise ValueError("invalid 'node'")
         except (OSError, ValueError) as error:
             raise ConfigError(f"{path} cannot be used: {error}", hint="delete it, then run: sotbus setup") from error
         return record

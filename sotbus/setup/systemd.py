@@ -28,7 +28,7 @@ ExecReload=/bin/sh -c 'kill -HUP $$MAINPID'
 SyslogIdentifier=sotbus
 {environment}
 Restart=on-failure
-RestartSec=2
+RestartSec=5
 RestartSteps=5
 RestartMaxDelaySec=60
 WatchdogSec=60

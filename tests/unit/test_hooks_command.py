@@ -11,30 +11,11 @@ import time
 from pathlib import Path
 
 import pytest
+from agent_program import install_program
 from world import ENTRY, World
 
 from sotbus.hook.presence import Presence
 from sotbus.hook.table import GATE
-
-PROGRAM = """\
-#!{python}
-import json, os, sys
-words, home = sys.argv[1:], os.environ["HOME"]
-with open(home + "/calls", "a") as calls:
-    print(*words, file=calls)
-plugin = home + "/plugin"
-if words == ["--version"]:
-    print("9.9.9 (stand-in)")
-elif os.environ.get("NO_PLUGINS") or os.environ.get("FAILS") in words:
-    sys.exit("no such command")
-elif "list" in words:
-    found = [{{"{id}": "sotbus@sotbus", "enabled": True}}] if os.path.exists(plugin) else []
-    print(json.dumps(found if "{id}" == "id" else {{"installed": found}}))
-elif words[1] in ("install", "add"):
-    open(plugin, "w").close()
-elif words[1] in ("uninstall", "remove"):
-    os.unlink(plugin)
-"""
 
 
 class Home:
@@ -43,10 +24,7 @@ class Home:
     def __init__(self, world: World, harness: str) -> None:
         self.world = world
         self.harness = harness
-        program = world.base / "bin" / harness
-        program.parent.mkdir()
-        program.write_text(PROGRAM.format(python=sys.executable, id="id" if harness == "claude" else "pluginId"))
-        program.chmod(0o755)
+        install_program(world.base / "bin", harness)
         self.folder = world.base / ".local" / "share" / "sotbus" / "plugins" / harness
 
     def environ(self, **more: str) -> dict[str, str]:
@@ -168,5 +146,5 @@ def test_doctor_finds_hooks_that_no_longer_run(home: Home) -> None:
         config.parent.mkdir()
         config.write_text('[hooks.state."sotbus@sotbus:hooks/hooks.json:stop:0:0"]\ntrusted_hash = "sha256:1"\n')
     assert found()["status"] == "ok"
-    (home.world.base / "plugin").unlink()
+    (home.world.base / f"plugin-{home.harness}").unlink()
     assert found() == {"status": "fault", "remedy": f"run: sotbus hooks install {home.harness}"}

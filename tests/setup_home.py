@@ -1,0 +1,81 @@
+"""A scratch home for ``sotbus setup``, with real nodes and stand-ins for the agents."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from sotbus.comm.client import Client
+from sotbus.config import loader
+from sotbus.machine.box import Box
+from sotbus.plugin.assembly import assemble
+from sotbus.setup.launch import environ_of
+
+
+class SetupHome:
+    def __init__(self, path, runtime):
+        self.path = path
+        self.bin = path / "bin"
+        self.config = path / ".config/sotbus/vm.toml"
+        self.record = path / ".config/sotbus/vm.setup.json"
+        self.state = path / ".local/state/sotbus"
+        self.environ = {
+            "HOME": str(path),
+            "PATH": str(self.bin),
+            "XDG_CONFIG_HOME": str(path / ".config"),
+            "XDG_RUNTIME_DIR": runtime,
+            "SOT_COMM_HOME": str(path / "comm"),
+            "SOT_SELF_HOST": "vm",
+            "SOT_COMM_SELF_FILE": str(path / "self"),
+        }
+
+    def run(self, *words, status=0, stdin=subprocess.DEVNULL, **environ):
+        """The command's output and errors."""
+        done = subprocess.run(
+            [sys.executable, "-m", "sotbus", *words],
+            env=self.environ | environ,
+            cwd=self.path,
+            stdin=stdin,
+            capture_output=True,
+            text=True,
+            timeout=120,
+        )
+        assert done.returncode == status, done
+        return done.stdout + done.stderr
+
+    def write(self, name, text):
+        path = self.path / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+        return path
+
+    def client(self, config=None, **more):
+        environ = self.environ | more
+        return assemble(Box.here(environ), environ, loader.load(str(config or self.config)), print, Client)
+
+    def check(self, name):
+        """One result of a doctor run that finds a fault."""
+        return next(one for one in json.loads(self.run("doctor", "--json", status=1)) if one["name"] == name)
+
+    def nodes(self):
+        """The processes with this home; between commands these are its nodes."""
+        pids = [int(path.name) for path in Path("/proc").glob("[0-9]*")]
+        return [pid for pid in pids if environ_of(pid).get("HOME") == str(self.path)]
+
+
+@contextmanager
+def setup_home(tmp_path):
+    path = tmp_path / "a 'b\" $(c) %h é"
+    path.mkdir()
+    with tempfile.TemporaryDirectory(dir="/tmp", ignore_cleanup_errors=True) as runtime:  # socket paths must be short
+        home = SetupHome(path, runtime)
+        try:
+            yield home
+        finally:
+            for pid in home.nodes():
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)

@@ -1,0 +1,102 @@
+"""Settings edits, permission rules, the node's fingerprint and install hints."""
+
+import json
+import sys
+from contextlib import suppress
+
+import pytest
+import tomli
+
+from sotbus.cli.completion import OPTIONS
+from sotbus.cli.mcp.tools import TOOLS
+from sotbus.errors import ConfigError
+from sotbus.machine import installation
+from sotbus.setup import documents, launch, permissions, systemd
+
+
+def test_the_allowed_commands_have_only_reviewed_options():
+    """Before adding one here, check that it neither runs a program nor writes a named file."""
+    reviewed = "ack all as broadcast expires for from grep help id json key n quiet raw since thread wait within"
+    words = {word.lstrip("-") for name in permissions.COMMANDS for word in OPTIONS[name].split() if word[0] == "-"}
+    assert words == set(reviewed.split())
+    assert set(permissions.TOOLS) == {tool.operation.name for tool in TOOLS}
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        '[plugins."sotbus@sotbus"]\r\nenabled = true\r\n',
+        '[plugins.other]\nx = 1\n[tui]\n[plugins."sotbus@sotbus"]\nenabled = true',
+        'plugins = { "sotbus@sotbus" = { enabled = true } }\n',
+        '[plugins."sotbus@sotbus"]\nenabled = true\n[tui]\n'
+        '[plugins."sotbus@sotbus".mcp_servers.sotbus.tools.send]\napproval_mode = "prompt"\n',
+    ],
+)
+def test_codex_rules_are_added_and_removed(tmp_path, text):
+    path, rules = tmp_path / "config.toml", permissions.RULES["codex"]
+    path.write_text(text)
+    added = documents.edit(str(path), lambda file: [name for name in rules.names if rules.add(file, name)])
+    assert path.read_text().count('"approve"') == len(rules.names) - text.count('"prompt"')
+    documents.edit(str(path), lambda file: [rules.remove(file, name) for name in added])
+    assert tomli.loads(path.read_text()) == tomli.loads(text)
+
+
+@pytest.mark.parametrize("text", ["[]", '{"permissions": null}', '{"permissions": {"allow": "x"}}'])
+def test_unexpected_settings_are_left_alone(tmp_path, text):
+    path = tmp_path / "settings.json"
+    path.write_text(text)
+    with pytest.raises(ConfigError):
+        documents.edit(str(path), lambda file: permissions.RULES["claude"].add(file, "rule"))
+    assert path.read_text() == text
+
+
+def test_an_edit_keeps_a_link_and_the_mode(tmp_path):
+    target, link = tmp_path / "dotfile", tmp_path / "settings.json"
+    target.touch()
+    target.chmod(0o640)
+    link.symlink_to(target)
+    documents.edit(str(link), lambda file: file.update(a=1))
+    assert (json.loads(target.read_text()), target.stat().st_mode & 0o777) == ({"a": 1}, 0o640)
+
+
+def test_a_unit_that_the_user_wrote_is_kept(tmp_path, monkeypatch):
+    monkeypatch.setattr(systemd, "systemctl", lambda *_: "")
+    unit = tmp_path / "sotbus.service"
+    unit.write_text("[Service]")
+    systemd.install(str(unit), {})
+    systemd.remove(str(unit))
+    assert unit.read_text() == "[Service]"
+
+
+def test_changed_code_changes_the_fingerprint(tmp_path, monkeypatch):
+    assert {"node", "sotbus_codex"} <= {path.parent.name for path in launch._source_files()}
+    source = tmp_path / "a.py"
+    source.touch()
+    monkeypatch.setattr(launch, "_source_files", lambda: [source])
+    before = launch.describe({}, "/dev/null", "/comm", "/state")
+    source.write_text("new")
+    assert launch.describe({}, "/dev/null", "/comm", "/state") != before
+
+
+@pytest.mark.parametrize(
+    ("marker", "origin", "hint"),
+    [
+        ("uv-receipt.toml", {"url": "file:///usr"}, "uv tool install --reinstall '/usr[all]'"),
+        ("pipx_metadata.json", {"url": "file:///gone"}, "in a checkout of sotbus: pipx install --force '.[all]'"),
+        ("none", {"url": "ssh://h/r", "vcs_info": {"vcs": "git", "commit_id": "1"}}, "'sotbus[mcp] @ git+ssh://h/r@1'"),
+    ],
+)
+def test_an_install_hint_names_the_source(tmp_path, monkeypatch, marker, origin, hint):
+    (tmp_path / marker).touch()
+    monkeypatch.setattr(sys, "prefix", str(tmp_path))
+    monkeypatch.setattr(installation, "_metadata", lambda _: json.dumps(origin))
+    assert installation.install_hint("mcp").endswith(hint)
+
+
+def test_an_edit_never_moves_another_key(tmp_path):
+    """tomlkit can put a new table between two dotted keys."""
+    path = tmp_path / "config.toml"
+    path.write_text('[plugins]\n"sotbus@sotbus".enabled = true\nother.enabled = true\n')
+    with suppress(ConfigError):
+        documents.edit(str(path), lambda file: permissions.RULES["codex"].add(file, "send"))
+    assert tomli.loads(path.read_text())["plugins"]["other"] == {"enabled": True}
