@@ -114,12 +114,15 @@ class Outbox:
         self, to: str, text: str, alone: Alone, *, broadcast: bool = False, message_id: str | None = None
     ) -> None:
         """Have a daemon file it. *Errors*: the daemon's; that of ``alone`` where none can be reached."""
+        from sotbus.comm.autostart import START_S, ensure_node
         from sotbus.wire.client import DaemonClient, NoDaemonError
         from sotbus.wire.operations import FILE, FileRequest
 
         client, sender = self.client, self.sender.handle
         host, environ = client.box.declared_host, client.environ
         payload = FileRequest(sender, to, text, broadcast, message_id).payload()
+        if message_id is not None or client.has_others():  # a mistyped handle on a lone box needs no node
+            ensure_node(client, START_S)
         try:
             daemon: DaemonClient | None = DaemonClient.own(
                 environ, host, name=sender, configured=client.settings.node_socket, comm_home=client.folder.root
