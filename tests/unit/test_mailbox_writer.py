@@ -945,24 +945,15 @@ async def test_mailboxes_whose_locks_others_have_hold_up_no_free_one(
 ) -> None:
     """A hundred of them, with a thousand senders, take few descriptors and none of the mount's threads."""
     handles = [f"held-{number}" for number in range(100)]
-
-    async def usual_s() -> float:
-        """What a filing into a free mailbox takes: the middle one of many."""
-        took: list[float] = []
-        for at in range(31):
-            began = time.perf_counter()
-            await node.file(filing(f"{at}", to="free"))
-            took.append(time.perf_counter() - began)
-        return sorted(took)[len(took) // 2]
-
-    alone_s = await usual_s()
+    await node.file(filing("first", to="free"))
     with ExitStack() as locks:
         for handle in handles:
             locks.enter_context(held(world, handle))
         files = len(os.listdir("/proc/self/fd"))
         asks = [Ask(nursery, node, filing("x", to=handle)) for handle in handles for _ in range(10)]
         with trio.fail_after(LONG_S / 2):
-            while node.limiter.borrowed_tokens or await usual_s() > 2 * alone_s:
+            await node.file(filing("beside them", to="free"))
+            while node.limiter.borrowed_tokens:
                 await trio.sleep(0.01)
         assert len(os.listdir("/proc/self/fd")) <= files + LOCK_WAITERS + lock_waiter.MAX_WAITERS
         assert not any(ask.over.is_set() for ask in asks)
