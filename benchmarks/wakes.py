@@ -17,7 +17,13 @@ from sotbus.comm.state_mail import StateMail
 from sotbus.machine.box import Box
 from sotbus.machine.process_id import Processes
 from sotbus.machine.processes import start_ticks
+from sotbus.node.filing.unread_limit import UnreadLimit
+from sotbus.node.recipients.children import Children
+from sotbus.node.recipients.hand_over import HandOver
 from sotbus.node.recipients.instances import Instances, Registration
+from sotbus.node.recipients.mailboxes import open_mailboxes
+from sotbus.node.recipients.reconciler import Reconciler
+from sotbus.node.recipients.services import Services
 from sotbus.node.store.store import Store
 from sotbus.node.wake.loop import LOOK_S
 from sotbus.node.wake.mail import SessionMail
@@ -85,7 +91,11 @@ def idle(base: Path) -> bool:
     own = processes.named(os.getpid(), int(start_ticks(os.getpid()) or 0))
     for number in range(SESSIONS):
         instances.register(Registration("claude", str(UUID(int=number)), own, shared=True))
-    mail = SessionMail({INSTANCE: Client(StateMail(str(state), INSTANCE), box, {}, Settings(), notify=print)})
+    client = Client(StateMail(str(state), INSTANCE), box, {}, Settings(), notify=print)
+    children = Children(instances, store, time.time)
+    targets = open_mailboxes(str(state), store, Settings(), UnreadLimit(1, 1))
+    reconciler = Reconciler(client, instances, children, HandOver(client, targets, children))
+    mail = SessionMail({INSTANCE: client}, Services(processes, store, time.time), reconciler)
     looks = [timed(lambda: [mail.sizes(one) for one in instances]) for _ in range(LOOKS)]
     core = sorted(looks)[LOOKS // 2] / LOOK_S
     store.close()

@@ -245,7 +245,7 @@ OPERATIONS: dict[str, Operation[Service, Any]] = {
         Operation(NOTICE, CLIENTS, dict, Service.notice, math.inf),
         Operation(ROW, CLIENTS, RowRequest.read, Service.row, ANSWER_S),
         Operation(STATUS, CLIENTS, dict, Service.status, ANSWER_S),
-        Operation(WAKES, frozenset([SESSION]), dict, Service.wakes, ANSWER_S),
+        Operation(WAKES, CLIENTS, dict, Service.wakes, ANSWER_S),
         _for_agents(asked.REGISTER, asked.RegisterRequest, agents.AgentService.register),
         _for_agents(asked.SYNC, asked.SyncRequest, agents.AgentService.sync),
         _for_agents(asked.RELEASE, asked.ReleaseRequest, agents.AgentService.release),

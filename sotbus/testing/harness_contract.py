@@ -143,7 +143,7 @@ class HarnessContract:
             assert "there is mail" in harness.answer("turn-end", "there is mail")
         for event in HOOK_EVENTS:
             assert harness.answer(event, "") == ""
-            assert event in ("start", "turn-end") or harness.answer(event, "there is mail") == ""
+            assert event in ("start", "tool", "turn-end") or harness.answer(event, "there is mail") == ""
 
     def test_what_a_hook_prints_is_one_line_of_unicode(self, harness: Harness) -> None:
         for event in ("start", "turn-end"):

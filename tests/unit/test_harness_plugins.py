@@ -204,8 +204,14 @@ def test_a_file_that_outlived_its_process_is_skipped(home: Home) -> None:
     assert Claude().sessions(home.environ) == []
 
 
+@pytest.mark.parametrize(("status", "busy"), [("waiting", True), ("shell", False)])
+def test_a_dialog_is_busy_and_a_background_command_is_not(home, status, busy):
+    home.write(state(os.getpid(), status=status))
+    assert [one.busy for one in Claude().sessions(home.environ)] == [busy]
+
+
 def test_broken_files_hide_no_other_session(home: Home) -> None:
-    home.write(state(os.getpid(), status="waiting", tmux=None, name=None))
+    home.write(state(os.getpid(), status="unknown", tmux=None, name=None))
     for pid, content in ((1, ""), (2, "{"), (3, "[]"), (4, "[" * 60_000), (5, "\ud800")):
         (home.folder / f"{pid}.json").write_bytes(content.encode("utf-8", "surrogatepass"))
     os.mkfifo(home.folder / "6.json")

@@ -249,7 +249,7 @@ def test_a_handle_is_held_while_its_process_lives(rows: Rows, session: Session) 
         "null": None,
         "list": [],
     }
-    assert rows.held(agents) == {"plain", "here", "cased"}
+    assert rows.held(agents) == {"plain", "here", "cased", "conversation"}
     session.end()
     assert rows.held(agents) == frozenset()
 

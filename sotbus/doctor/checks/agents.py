@@ -62,13 +62,15 @@ def agents(place: Place) -> Check:
 
 def _ask_node(place: Place) -> dict[str, Mapping[str, Any]]:
     """The node's view of each live agent, by ID. *Errors*: NotChecked, SotbusError."""
-    from sotbus.wire.client import DaemonClient
+    from sotbus.wire.client import DaemonClient, NoDaemonError
     from sotbus.wire.operations import WAKES
 
     socket, root = place.config.node_socket, place.folder.root
-    response = DaemonClient.own(place.environ, place.box.declared_host, configured=socket, comm_home=root).ask(
-        WAKES, {}
-    )
+    node = DaemonClient.own(place.environ, place.box.declared_host, configured=socket, comm_home=root)
+    try:
+        response = node.ask(WAKES, {})
+    except NoDaemonError as error:
+        raise NotChecked("the node has stopped during the checks") from error
     if response.code == "unknown_op":
         raise NotChecked(f"the running node is too old to tell; {RESTART}")
     response.check()
