@@ -7,6 +7,9 @@ PYTEST := $(BIN)/python -m pytest
 WORKERS ?= $(shell echo $$((3 * $$(nproc))))
 # Most tests wait for a process, a lock or a bound: three workers a core keep the cores busy.
 
+# These count system calls, not time, so they can run in parallel. The other fault tests need a quiet machine.
+KILL_TESTS := tests/faults/test_kill.py $(wildcard tests/faults/test_kill_*.py)
+
 export PYTHONDONTWRITEBYTECODE :=
 
 .PHONY: demo test compat faults lab harness bench spec-map versions lint types clean
@@ -23,7 +26,8 @@ compat: $(VENV)/.dev      ## check the working tree against each release, instal
 	$(PYTEST) -q -n 3 --dist loadfile tests/compat
 
 faults: $(VENV)/.dev      ## SIGKILL between each pair of system calls; prints points x operations
-	$(PYTEST) -m "faults and not lab" -q -s tests
+	$(PYTEST) -m "faults and not lab" -q -raP -n 2 --dist loadfile $(KILL_TESTS)
+	$(PYTEST) -m "faults and not lab" -q -s $(addprefix --ignore=,$(KILL_TESTS)) tests
 
 lab: $(VENV)/.dev         ## many boxes in a guest kernel
 	$(PYTEST) -m "lab and not slow" -q tests/lab tests/netns tests/faults
