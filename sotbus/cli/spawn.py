@@ -100,8 +100,8 @@ def _start(client: Client, spawn: Spawn, program: str, command: list[str], folde
                 _check_exit(terminal, spawn, command[0])
             elif agent and not spawn.has_joined():
                 client.notify(
-                    f"note: @{spawn.handle} has not joined yet; see whether its window waits for input, "
-                    "and run 'sotbus setup' if its hooks are not installed"
+                    f"note: @{spawn.handle} has not joined yet; it may still be starting, or waiting for input. "
+                    "If its hooks are not installed, run 'sotbus setup'"
                 )
         except BaseException:
             terminals.end(terminal.pid, terminal.start)

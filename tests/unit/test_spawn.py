@@ -203,12 +203,12 @@ def test_withdrawing_a_task_keeps_other_mail_unread(world, earlier):
 @pytest.mark.parametrize(
     ("agent", "given", "has_node", "expected"),
     [
-        ("codex", "", True, "--no-daemon -- PROMPT"),
-        ("codex", "-m exec --no-daemon", True, "-m exec --no-daemon -- PROMPT"),
-        ("codex", "--search hello", True, "--no-daemon --search hello"),
-        ("codex", "resume ID", True, "--no-daemon resume ID -- PROMPT"),
-        ("codex", "resume --last", True, "--no-daemon resume --last -- PROMPT"),
-        ("codex", "resume", True, "--no-daemon resume"),
+        ("codex", "", True, "WAIT --no-daemon -- PROMPT"),
+        ("codex", "-m exec --no-daemon", True, "WAIT -m exec --no-daemon -- PROMPT"),
+        ("codex", "--search hello", True, "WAIT --no-daemon --search hello"),
+        ("codex", "resume ID", True, "WAIT --no-daemon resume ID -- PROMPT"),
+        ("codex", "resume --last", True, "WAIT --no-daemon resume --last -- PROMPT"),
+        ("codex", "resume", True, "WAIT --no-daemon resume"),
         ("codex", "exec hello", True, "exec hello"),
         ("claude", "--add-dir a", True, "--add-dir a"),
         ("claude", "--add-dir a", False, "--add-dir a -- PROMPT"),
@@ -218,7 +218,7 @@ def test_withdrawing_a_task_keeps_other_mail_unread(world, earlier):
 def test_an_agent_gets_a_prompt_only_if_its_task_needs_one(agent, given, has_node, expected):
     plugin = AGENTS[agent]
     words = plugin.arguments(given.split(), has_task=True, has_node=has_node)
-    assert " ".join(words).replace(plugin.PROMPT, "PROMPT") == expected
+    assert " ".join(words).replace(plugin.PROMPT, "PROMPT").replace(AGENTS["codex"].WAIT_FOR_TOOLS, "WAIT") == expected
     assert plugin.PROMPT not in plugin.arguments(given.split(), has_task=False, has_node=has_node)
 
 

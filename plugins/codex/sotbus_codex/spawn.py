@@ -7,6 +7,9 @@ IDENTITY_VARIABLES = ("CODEX_SESSION_ID", "CODEX_THREAD_ID", "CODEX_TOOL_CALL_ID
 
 PROMPT = "You were started by 'sotbus spawn' with a task. Read it with the sotbus tool 'inbox', then carry it out."
 
+WAIT_FOR_TOOLS = "--config=mcp_optional_startup_grace_ms=60000"
+"""Without this, the first turn can start before ``sotbus mcp`` does, and then has no tool to read the task with."""
+
 VALUE_OPTIONS = {
     "-a", "--ask-for-approval", "-c", "--config", "-C", "--cd", "-i", "--image", "-m", "--model", "-p", "--profile",
     "-s", "--sandbox", "--add-dir", "--disable", "--enable", "--local-provider",
@@ -29,7 +32,7 @@ def arguments(given: Sequence[str], *, has_task: bool, has_node: bool) -> list[s
         before_prompt = 1 if "--last" in options else 2
     if has_task and len(operands) == before_prompt:
         words += [PROMPT] if "--" in given else ["--", PROMPT]
-    return words
+    return [WAIT_FOR_TOOLS, *words] if has_task else words
 
 
 def _split(given: Sequence[str]) -> tuple[set[str], list[str]]:
