@@ -85,7 +85,8 @@ def json_fields(machine):
         _, out, errors = agent.result()
         assert out, f"{command}: {errors}"
         found |= fields([json.loads(line) for line in out.splitlines()], command)
-    return found
+    # The keys of this counter are data: the operations that the commands above happened to use.
+    return {field for field in found if not field.startswith("node --json[].requests.")}
 
 
 def schema_facts(schema, path):
