@@ -129,6 +129,8 @@ class TmuxWindow(Terminal):
             self._ask("kill-pane")
 
     def status(self) -> int | None:
+        if self.pid:
+            self._ask("run-shell", "true")  # tmux 3.3 can miss a pane's exit status until another child exits
         status, _, number = self._ask("list-panes", "-F", "#{pane_dead_status},#{pane_dead_signal}").partition(",")
         if number.isdigit():
             return 128 + int(number)
