@@ -42,6 +42,9 @@ class ProgramSession(Session):
     def guarded(self) -> bool:
         return False
 
+    def is_process_of(self, entry: Mapping[str, Any]) -> bool:
+        return self.recorded_by(entry)
+
 
 class ProgramClient(Client):
     """A :class:`Client` that acts under a name of its own, or in a project that is named.
@@ -55,6 +58,7 @@ class ProgramClient(Client):
     ) -> None:
         super().__init__(folder, box, environ, **more)
         self._name = name
+        self.bus_name = name or ""
         if project is not None:
             self._project = project_of(project)
 

@@ -32,7 +32,7 @@ def run_setup(words: list[str], box: Box | None) -> int:
         record.permissions = record.permissions if given.permissions is None else given.permissions
         record.systemd = record.systemd if given.systemd is None else given.systemd
         programs = agent_steps.find_programs(plan)
-        what = f"create the config file and the comm folder {node.client.folder.root}, if missing ('sotbus init')"
+        what = f"create the config file, the comm folder {node.client.folder.root} and ~/.local/bin/sotd, if missing"
         plan.add("init", what, lambda: _init(box))
         node_steps.install(plan, node, [program.name for program in programs], given.state)
         agent_steps.install(plan, record, programs)

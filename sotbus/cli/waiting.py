@@ -54,7 +54,7 @@ async def wait_for_mail(boxes: Sequence[Mailbox], wait_s: float = math.inf) -> l
         longest_s = max(settings.inbox_read_wait_s, settings.touch_wait_s)
         limiter = await limiter_of(client.folder.root)
         worker = Worker(limiter, longest_s + DISK_S, longest_s + settings.mount_wait_s)
-        readers = [Reader(box, box.owner) for box in boxes]
+        readers = [Reader(box, handle if box is boxes[0] else None) for box in boxes]
         watch = Watches([MailWatch(box.client.folder, box.key, client.box, worker) for box in boxes])
         try:
             while True:

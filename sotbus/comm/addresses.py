@@ -33,7 +33,7 @@ def agent_client(client: Client) -> AgentClient:
         client.folder.root,
         configured=settings.agent_socket,
         node_socket=settings.node_socket,
-        conversation=next(filter(None, named), ""),
+        conversation=f"@{client.bus_name}" if client.bus_name else next(filter(None, named), ""),
         start=lambda wait_s: ensure_node(client, wait_s),
         start_hint=lambda: start_hint(settings.setup_record),
     )
@@ -54,7 +54,8 @@ def register(client: Client, handle: str) -> None:
     The handle is its label, unless it has another. A failure is a warning only: the session has its handle.
     """
     has_node = own_daemon(client) is not None
-    if not (has_node or client.session.harness or client.edited or os.path.exists(own_record.path_of(client))):
+    needs_record = has_node or client.session.harness or client.bus_name or client.edited
+    if not (needs_record or os.path.exists(own_record.path_of(client))):
         return  # the registry entry says all there is to say
     try:
         with own_record.Editing(client) as record:

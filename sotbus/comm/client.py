@@ -67,6 +67,8 @@ class Client:
         self.not_joined: Callable[[Client], NotJoined] = in_the_pages_words
         """Makes the error for a session that has no handle here."""
         self.writer_gate = WriterGate(folder, box, topology)
+        self.bus_name = ""
+        """The name of a Python program's bus. One process can open several, and each is a session."""
         self.edited: Record | None = None
         """The session's record while :class:`sotbus.comm.own_record.Editing` holds its lock."""
         self._session: Session | None = None
@@ -87,7 +89,21 @@ class Client:
         session = session_here(self.folder, self.box, self.environ, root)
         if session.conversation and session.shared[0] and not session.guarded and self._is_fork(session):
             session.become_fork()
+        elif session.guarded and session.harness and self._is_script(session):
+            session.become_script()
         return session
+
+    def _is_script(self, session: Session) -> bool:
+        """Whether a pin belongs to a script, because the agent that runs it has a record under another key."""
+        from sotbus.comm.session import record
+
+        def is_agents(one: record.Record | None) -> bool:
+            if one is None or not one.activity or one.process != session.running_in:
+                return False
+            return session.conversation.lower() in ("", one.conversation)
+
+        records = record.Records(self.folder, self.box)
+        return not is_agents(record.read(records.path(session.key))) and any(map(is_agents, records.live()))
 
     def _is_fork(self, session: Session) -> bool:
         """Whether another process has the self file of this conversation, or had it when this one joined."""

@@ -139,9 +139,13 @@ def mailboxes(client: Client, handle: str, *, waits: bool = True) -> Mailboxes:
     found = Mailboxes([Mailbox(client, handle)] if handle else [])
     state, is_announced = state_of(client)
     exists = os.path.isdir(f"{state}/mail")
-    if not (exists or is_announced or waits):
+    has_state = exists or is_announced or waits
+    record = own_record.load(client) if has_state or client.session.harness else records.Record()
+    if record.activity:  # an agent is woken for each of its handles, whichever directory it is in
+        others = (other for other in dict.fromkeys(record.handles.values()) if other != handle)
+        found += [Mailbox(client, other) for other in others if client.session.has_joined_as(_entry(client, other))]
+    if not has_state:
         return found  # no node has ever run here
-    record = own_record.load(client)
     for instance in (record.instance or _borrowed_id(client, handle), record.former):
         if instance and "/" not in instance:
             found.append(_id_mailbox(client, state, instance))
@@ -158,11 +162,18 @@ def mailboxes(client: Client, handle: str, *, waits: bool = True) -> Mailboxes:
 
 
 def _id_mailbox(client: Client, state: str, instance: str) -> Mailbox:
-    path = own_record.path_of(client)
+    path, was_ours = own_record.path_of(client), True
 
     def is_ours() -> bool:
+        nonlocal was_ours
         now = client.edited or records.read(path)
-        return now is None or not now.instance or instance in (now.instance, now.former)
+        still = now is None or not now.instance or instance in (now.instance, now.former)
+        if was_ours and not still:
+            client.notify(
+                f"WARNING: this session is no longer {instance}; restart this reader to see its new ID's mail"
+            )
+        was_ours = still
+        return still
 
     return Mailbox(client.with_folder(StateMail(state, "instance")), instance, is_ours)
 
@@ -179,11 +190,15 @@ def _service_mailbox(client: Client, state: str, name: str, claim: str) -> Mailb
 
 def _borrowed_id(client: Client, handle: str) -> str:
     """The ID that comes with a handle from the shared self file. An agent's ID stays with its conversation."""
-    try:
-        entry = client.registry.entry(handle) if handle else None
-    except RegistryUnreadable:
-        return ""
+    entry = _entry(client, handle)
     return "" if text_of(entry, "harness") else text_of(entry, "instance")
+
+
+def _entry(client: Client, handle: str) -> dict[str, Any]:
+    try:
+        return (client.registry.entry(handle) if handle else None) or {}
+    except RegistryUnreadable:
+        return {}
 
 
 ULID_LENGTH = 26

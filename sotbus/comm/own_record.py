@@ -96,7 +96,7 @@ def describe_process(client: Client, record: Record) -> None:
         record.activity, record.tick, record.running = "", 0, {}
     record.harness, record.pid, record.start = session.harness, pid, int(start or 0)
     record.pidns, record.boot = session.pidns, client.box.boot_id or ""
-    record.shared = bool(pid) and not session.process[0]
+    record.shared = bool(client.bus_name or (pid and not session.process[0]))
 
 
 def conversation_of(client: Client) -> str:

@@ -24,6 +24,10 @@ PROJECT_VARIABLE = "CLAUDE_PROJECT_DIR"
 """Names the folder that the session began in, where the harness says so."""
 
 
+NAMING = (b"-C", b"--cd", b"--add-dir", b"-p", b"--profile")
+"""Options of Codex whose value the user chooses, and could look like a subcommand."""
+
+
 class HookCall:
     """A call of one harness's hook.
 
@@ -88,7 +92,8 @@ class HookCall:
     def is_interactive(self) -> bool:
         """False for ``claude -p``, the Agent SDK and ``codex exec``, which no hook may keep from exiting."""
         if self.harness == "codex":
-            return not {b"exec", b"e"}.intersection(_harness_arguments())
+            words = _harness_arguments()
+            return not any(word in (b"exec", b"e") and words[at - 1] not in NAMING for at, word in enumerate(words))
         if self.harness != "claude":  # other harnesses may have inherited these variables
             return True
         entry_point = self.environ.get("CLAUDE_CODE_ENTRYPOINT", "")

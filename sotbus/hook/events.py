@@ -69,6 +69,8 @@ def handle(event: str, call: HookCall, box: Box, log: HookLog) -> str:
     if event == "end":
         report.report_end(call, client)
         return ""
+    if not client.session.harness and _is_orphan():
+        return ""
     try:
         report.report(event, call, client)
     except (SotbusError, OSError) as error:
@@ -79,6 +81,15 @@ def handle(event: str, call: HookCall, box: Box, log: HookLog) -> str:
         ensure_node(client, 0)
     text = _text(event, call, client, log)
     return harness_named(call.harness).answer(event, text) if text else ""
+
+
+def _is_orphan() -> bool:
+    """Whether nobody reads this hook's output: its agent has died, and a join would leave a stray handle."""
+    import select
+
+    output = select.poll()
+    output.register(1, 0)
+    return any(flags & (select.POLLERR | select.POLLHUP) for _, flags in output.poll(0))
 
 
 def _text(event: str, call: HookCall, client: Client, note: Callable[[str], None]) -> str:

@@ -47,7 +47,8 @@ def report(event: str, call: HookCall, client: Client) -> None:
                 from sotbus.hook.session import establish
 
                 call.restart()
-                establish(client, record, may_rejoin=event == "start" or not (is_current and record.handles))
+                is_start = event == "start" and call.text("source") != "compact"
+                establish(client, record, may_rejoin=is_start or not (is_current and record.handles))
         finally:
             if not (is_late or agent_id or event == "wait"):  # a watcher starts together with another hook
                 record.tick, record.interactive = tick, call.is_interactive

@@ -137,8 +137,9 @@ class _Search:
             self._note("seen before", "a fork that has ended")
             raise Gone(f"{wanted} was a fork of its conversation and has ended; nothing waits for it")
         if last.ended or last.harness not in self._in.parkable:
-            self._note("seen before", f"a session of {last.harness} that has ended")
-            raise Gone(f"{wanted} was a session of {last.harness} and has ended; nothing waits for it")
+            what = f"a session of {last.harness}" if last.harness else "a terminal or a program"
+            self._note("seen before", f"{what} that has ended")
+            raise Gone(f"{wanted} was {what} and has ended; nothing waits for it")
         self._note("seen before", f"a parked conversation of {last.harness}")
         return Destination(INSTANCE, self._at(wanted), f"the conversation is parked; {last.harness} can resume it")
 

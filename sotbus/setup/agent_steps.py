@@ -59,6 +59,7 @@ def remove(plan: Plan, record: Record) -> None:
         plugin = AgentPlugin(program, os.environ)
         if os.path.isdir(plugin.folder):
             plan.add(name, f"uninstall the plugin, and delete {plugin.folder}", partial(_uninstall, plugin))
+            plan.notes.append(f"Restart any running {program.title} session to unload the plugin.")
 
     def unlink() -> str:
         os.unlink(_link_path())

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from world import ENTRY, World
+from world import ENTRY, World, until
 
 from sotbus.comm.attention import asks
 from sotbus.comm.cursor import Cursor
@@ -163,6 +163,18 @@ def test_nothing_is_written_into_the_folder_of_another_user(tmp_path: Path, monk
         handle("turn-end", HookCall("claude", {}, os.environ), World(tmp_path, home).box(), log)
     log(str(refused.value))
     assert list(home.iterdir()) == []
+
+
+def test_the_hook_of_an_agent_that_has_died_does_not_join(world):
+    read, write = os.pipe()
+    os.close(read)
+    done = world.base / "done"
+    script = f'(while [ -d /proc/$$ ]; do sleep 0.02; done; "$@" hook start --harness claude; touch {done}) &'
+    with open(write, "wb") as unread:
+        words = ["sh", "-c", script, "sh", sys.executable, str(ENTRY)]
+        subprocess.run(words, env=world.environ(), cwd=world.project("a"), stdout=unread, check=True)
+    until(done.exists)
+    assert not (world.home / "registry.json").exists()
 
 
 def test_the_first_line_can_be_left_out(world: World) -> None:

@@ -98,8 +98,19 @@ def test_a_codex_conversation_is_live_until_its_end_hook(desk):
     desk.serve()
     until(lambda: desk.nodes.registry()["agents"]["project-vm"]["last_seen"] > LONG_AGO)
     assert desk.send(U, "hello") == "delivered"
+    entry = desk.nodes.registry()["agents"]["project-vm"]
     session.exit()
     assert desk.send(U, "later") == "queued"
+    desk.nodes.amend("project-vm", **entry)  # as if the registry could not be written
+    assert desk.send("project-vm", "later") == "queued"
+
+
+def test_an_entry_that_missed_a_clear_does_not_stop_wakes(desk):
+    session = desk.claude(V, lost=["start"])
+    until(lambda: desk.nodes.state()["watchers"])
+    desk.nodes.amend("project-vm", instance=U)
+    desk.send("project-vm", "hello")
+    session.expect_wake()
 
 
 @pytest.mark.parametrize("missed_by", ["node", "harness"])

@@ -79,14 +79,57 @@ def test_an_agent_can_join_under_another_handle_elsewhere_and_leaves_both(desk):
     session.run("join", "--name", "second")
     assert session.whoami()["handle"] == "second"
     session.cwd = session.home
+    desk.send("second", "to the other handle")
+    assert "to the other handle" in session.run("poll", "--wait", "30")[1]
     assert session.whoami()["handle"] == "project-vm"
     session.exit()
     assert set(desk.nodes.registry()["agents"]) == {"sender"}
 
 
+def test_a_resume_leaves_its_former_name_to_another_project(desk):
+    first = desk.claude(U, lost=NO_WATCHER)
+    first.run("join", "--name", "rev")
+    first.exit()
+    other = desk.claude(V, "other", lost=NO_WATCHER)
+    other.run("join", "--name", "rev")
+    kill(other.agent)
+    assert desk.claude(U, lost=NO_WATCHER).whoami()["handle"] == "project-vm"
+
+
+@pytest.mark.parametrize("harness", ["claude", "codex"])
+def test_a_pinned_script_is_not_the_agent_that_runs_it(desk, harness):
+    session, pin = getattr(desk, harness)(U), {"SOT_COMM_SELF_FILE": str(desk.nodes.base / "pin")}
+    script = '"$@" join --name nightly && "$@" send sender done; exit $?'
+    assert session.agent.command("sh", "-c", script, "sh", *OWN, **pin, **{session.variable: U})[::2] == (0, "")
+    assert desk.nodes.lines("sender")[0]["from"] == "nightly"
+    desk.send("project-vm", "by name")
+    session.expect_wake()
+    desk.send(U, "by ID")
+    assert (session.poll(**pin), session.poll()) == ([], ["by name", "by ID"])
+
+
+TWO_BUSES = """
+import sotbus, trio
+async def main():
+    async with sotbus.open_bus("a") as a, sotbus.open_bus("b") as b:
+        await a.send("b", "question")
+        async with b.poll() as (message,):
+            await b.reply(message, "answer")
+        for bus in b, a:
+            async with bus.poll() as messages:
+                print([(one.sender, one.text) for one in messages])
+trio.run(main)
+"""
+
+
+def test_two_buses_of_one_program_are_two_sessions(desk):
+    assert desk.sender.command(OWN[0], "-c", TWO_BUSES) == (0, "[]\n[('b', 'answer')]\n", "")
+
+
 def test_hooks_do_not_undo_a_leave(desk):
     session = desk.claude(U, lost=NO_WATCHER)
     session.run("leave")
+    session.hook("start", source="compact")
     session.begin_turn()
     session.end_turn()
     assert set(desk.nodes.registry()["agents"]) == {"sender"}

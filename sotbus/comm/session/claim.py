@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 
+from sotbus.comm.own_record import harness_instance
 from sotbus.comm.registry import entry_of, text_of
 from sotbus.comm.session import handles, self_file
 from sotbus.comm.session.liveness import LIVE_S, is_live
@@ -49,7 +50,8 @@ def choose(
         return wanted, ""
     if handles.is_handle(previous) and not rows.get(previous) and not held(previous):
         last = entry_of(agents, previous)
-        if last is None or ("slot" in last and last.get("host") == client.box.declared_host):
+        is_same = text_of(last, "root") == project.root or text_of(last, "instance") == harness_instance(client)
+        if last is None or (is_same and "slot" in last and last.get("host") == client.box.declared_host):
             return previous, ""
     own = self_file.read(session.own_path)
     if own is not None and own.root == project.root and free(own.handle):

@@ -12,7 +12,7 @@ from sotbus.comm.session.liveness import is_live
 from sotbus.comm.session.self_file import NOPANE, TEMP_BYTES
 from sotbus.errors import FolderError, GateRefused
 from sotbus.machine.box import MAX_LEAF_BYTES
-from sotbus.machine.processes import Ancestry, is_alive, pid_namespace
+from sotbus.machine.processes import Ancestry, is_alive, pid_namespace, start_ticks
 from sotbus.wire.message import shown, unicode_of
 
 TYPE_CHECKING = False
@@ -95,6 +95,14 @@ class Session:
     def fork_path(self) -> str:
         """Its self file if another process runs the same conversation, and has the usual file."""
         return f"{self.own_path[:-ROOT_SUFFIX]}-{self.shared[0]}-{self.shared[1]}{self.own_path[-ROOT_SUFFIX:]}"
+
+    def become_script(self) -> None:
+        """Act as a script that lives as long as the harness's tool call, and not as the agent."""
+        chain = self.ancestry.chain
+        below = chain[: chain.index(self.ancestry.layers()[0])]
+        pid = below[-1].pid if below else os.getpid()
+        self.process = pid, start_ticks(pid, self.box.proc) or "0"
+        self.harness, self.conversation, self.shared = "", "", (0, "")
 
     def become_fork(self) -> None:
         self.own_path = self.fork_path

@@ -78,10 +78,10 @@ def _ask_node(place: Place) -> dict[str, Mapping[str, Any]]:
 
 
 def _of_record(place: Place, record: Record, rows: Mapping[str, object]) -> Iterator[Problem]:
-    name = _name(record.handle, record.instance)
+    name, entry = _name(record.handle, record.instance), entry_of(place.agents, record.handle) or {}
     if record.instance not in rows:
         yield f"the node does not know {name}", f"see {place.folder.state}/hooks.log, then in that session: sotbus join"
-    elif text_of(entry_of(place.agents, record.handle), "instance") not in ("", record.instance):
+    elif text_of(entry, "instance") not in ("", record.instance) and entry.get("pid") != record.pid:
         yield f"{record.instance} has lost {name} to another session", "in that session, run: sotbus join"
 
 

@@ -39,7 +39,10 @@ def folder(place: Place) -> Check:
     except OSError as error:
         return unreadable(root, error)
     if not there:
-        return fault(f"there is no comm folder at {root}: this box has never joined", "run: sotbus init")
+        return fault(
+            f"there is no comm folder at {root}: this box has never joined",
+            "run: sotbus setup; or, without agents, run: sotbus init",
+        )
     if not os.path.isdir(root):
         return fault(f"{root} is no folder", f"move it aside: mv {shlex.quote(root)} {shlex.quote(root + '.old')}")
     problem = _usable(root)

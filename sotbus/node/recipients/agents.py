@@ -88,6 +88,7 @@ class AgentService(Attested):
                 conversation = self._callers.conversation(family, process, harness)
                 if not conversation or request.conversation not in ("", conversation):
                     raise Unattested(f"{harness} has not named the conversation in the call's environment")
+            shared = shared or (not harness and family.said == f"@{request.handle}")  # one of a program's buses
             new = Registration(
                 harness, conversation, process, request.label, request.handle, cwd=request.cwd, shared=shared
             )

@@ -36,7 +36,7 @@ class Unattested(SotbusError):
 class Family:
     """A process and its ancestors, nearest first; ``harnesses`` are those of them that are one.
 
-    ``said`` is the conversation that the process says it acts for.
+    ``said`` is the conversation that the process says it acts for, or ``@`` and the name of one of its own buses.
     """
 
     chain: tuple[Process, ...]
@@ -114,10 +114,10 @@ class Callers:
             service = None if sessions else self._services.held_by(process_id)
             if (sessions or service) and not self.processes.runs(process_id):
                 raise Unattested(f"the session's process {process.pid} has ended")
-            if any(one.shared for one in sessions):
+            if any(one.shared and one.harness for one in sessions):
                 return self._conversation(family, process_id, sessions)
             if sessions:
-                return sessions[-1]
+                return next((one for one in sessions if family.said == f"@{one.handle}"), sessions[-1])
             if service is not None:
                 return service
             if process in family.harnesses:

@@ -150,9 +150,15 @@ class Recipients:
         """The ID in a registry entry of this box whose process has ended, however fresh its stamp is."""
         processes, (pid, start) = self.instances.processes, process_of(entry)
         is_here = text_of(entry, "host").lower() == self._host.lower() and text_of(entry, "pidns") == processes.pidns
-        if not is_here or not (type(pid) is type(start) is int) or processes.runs(processes.named(pid, start)):
+        if not is_here or not (type(pid) is type(start) is int):
             return None
-        return instance_of(text_of(entry, "instance"))
+        named = text_of(entry, "instance")
+        if processes.runs(processes.named(pid, start)):  # a conversation can end before the process that it shares
+            seen = self.instances.sessions.get(named.partition("~")[0], ()) if "pid" not in entry else ()
+            known = [one for one in seen if str(one.instance) == named]
+            if not known or any(one.process or one.ended for one in known):
+                return None
+        return instance_of(named)
 
     def listed(self, agents: Mapping[str, Any], is_live: Callable[[str, Mapping[str, Any]], bool]) -> list[Listed]:
         """Whom a text can be sent to now, each once: services, handles, then instances, live ones with their subagents.

@@ -221,7 +221,7 @@ class WakeLoop:
         """A session as a waker gets it, and whether the waker found facts of its own."""
         process = session.process
         environ: dict[str, str] = {}
-        if process is not None and not session.shared:  # else it is another conversation's too
+        if process is not None and not (session.shared and session.harness):  # else it is another conversation's too
             environ = await run_in_thread(partial(environ_at_start, process.pid, self._proc), self._threads)
         facts = waker.facts(environ)
         recipient = {

@@ -91,14 +91,15 @@ class SessionMail:
 def holds(session: Known, handle: str, agents: Mapping[str, Any]) -> bool:
     """Whether a handle is listed, and not as another session's."""
     entry = entry_of(agents, handle)
-    return entry is not None and text_of(entry, "instance") in ("", str(session.instance))
+    if entry is None or text_of(entry, "instance") in ("", str(session.instance)):
+        return entry is not None
+    # After a /clear on a full disk, the entry still has the process's previous ID.
+    return bool(session.harness and session.process and session.process[:2] == (entry.get("pid"), entry.get("start")))
 
 
 def request_notice(record: Record, waiting: Waiting) -> None:
     """Make a working session's next tool hook check for mail, unless the agent has been told. Best effort."""
-    if record.gate and (
-        not record.told or any(waiting.totals.get(name, 0) > told for name, told in record.told.items())
-    ):
+    if record.gate and any(total > record.told.get(name, 0) for name, total in waiting.totals.items()):
         past_s = time.time() - 60
         with suppress(OSError, ValueError):
             os.utime(record.gate, (past_s, past_s), follow_symlinks=False)
