@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 GROUPS = {
     "everyday commands": {
         "setup": ("setup", "connect your coding agents and start the node"),
+        "join": ("membership", "take a handle for this session"),
         "list": ("listing", "list sessions and what they are doing"),
         "send": ("send", "send a message"),
         "ask": ("conversations", "send a message and wait for the reply"),
@@ -42,7 +43,6 @@ GROUPS = {
         "mutes": ("mutes", "list muted senders"),
     },
     "sessions and addresses": {
-        "join": ("membership", "take a handle for this session"),
         "leave": ("membership", "give up the handle"),
         "whoami": ("listing", "show this session's handle, address and files"),
         "status": ("status", "set this session's work state"),
