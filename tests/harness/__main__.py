@@ -1,73 +1,75 @@
-"""``make harness``: sotbus in the real Claude Code and Codex, offline but for their installation by npm.
+"""``make harness``: test sotbus with the real Claude Code and Codex, and a stand-in model.
 
-With ``PROGRAMS=FOLDER`` it takes those that are installed in ``FOLDER/node_modules``.
+Each scenario in ``scenarios/`` gets its own sandbox and home folder, and starts from ``sotbus setup --yes``.
+
+``PROGRAMS=FOLDER``
+    Use the agents in ``FOLDER/node_modules`` instead of installing them with npm.
+``ONLY=NAME,NAME``
+    Run only these scenarios, or files of scenarios.
+``LOGS=FOLDER``
+    Write each scenario's transcript there instead of printing those that fail.
 """
-
-from __future__ import annotations
 
 import os
 import subprocess
 import sys
 import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from harness.agents import Home
-from harness.check import MESSAGES, TYPES, Check
-from harness.compare import differences, newest
-from harness.model import model
-from harness.record import record
-from harness.sandbox import run_alone
+from harness.sandbox import sandboxed
+from harness.scenario import load_scenarios
 
 ROOT = Path(__file__).parents[2]
-RECORDED = ROOT / "tests/vectors"
 PACKAGES = ("@anthropic-ai/claude-code", "@openai/codex", "@modelcontextprotocol/inspector@0.15")
-"""The protocol's inspector of this version runs on Node.js 20."""
-OPEN = 'sandbox_mode = "danger-full-access"\napproval_policy = "never"'
-"""Codex's sandbox lets no command of sotbus through; here a sandbox is around all of it."""
+"""This version of the MCP inspector runs on Node.js 20."""
 
 
-def check(programs: Path, folder: Path) -> int:
-    """Everything, in a sandbox; how many checks failed."""
-    with model() as url:
-        home = Home(folder / "me", url, programs)
-        home.make(OPEN)
-        for name in ("claude", "codex"):
-            print(f"{name} {home.version(name)}, recorded: {newest(name, RECORDED)}", flush=True)
-        checks = Check(home)
-        with checks.node():
-            checks.run("sotbus", "join", "--name", "person")
-            checks.attempt(checks.inspector)
-            for name in ("claude", "codex"):
-                said = checks.run("sotbus", "hooks", "install", name, "--yes")
-                checks.report(f"the hooks are installed in {name}", "Installed" in said, said)
-            for part in (checks.claude, checks.conversations, checks.codex):
-                checks.attempt(part)
-        with checks.node(TYPES):
-            checks.attempt(checks.typed)
-        with checks.node(MESSAGES):
-            checks.attempt(checks.messaged)
-        with checks.node():
-            checks.attempt(checks.removal)
-    vectors = folder / "vectors"
-    vectors.mkdir()
-    record(programs, folder / "recorded", vectors)
-    for name in ("claude", "codex"):
-        for line in differences(name, RECORDED, vectors):
-            print(f"{name} differs from its recording: {line}", flush=True)
-    return checks.failed
+def select(only):
+    scenarios = load_scenarios().values()
+    wanted = set(only.replace(",", " ").split())
+    known = set().union(*(scenario.selectors for scenario in scenarios))
+    if wanted - known:
+        sys.exit(f"unknown scenario: {', '.join(sorted(wanted - known))}\nchoose from: {', '.join(sorted(known))}")
+    return [scenario for scenario in scenarios if not wanted or wanted & scenario.selectors]
 
 
-def main() -> int:
-    if sys.argv[1:]:
-        return check(Path(sys.argv[1]), Path(sys.argv[2])) != 0
-    with tempfile.TemporaryDirectory(prefix="agents-") as made:
-        root = Path(made)
-        programs = Path(os.environ.get("PROGRAMS") or root).resolve()
-        if programs == root:
-            subprocess.run(["npm", "install", "--no-fund", "--no-audit", "--prefix", made, *PACKAGES], check=True)
-        command = (sys.executable, "-m", "harness", str(programs / "node_modules"), made)
-        return run_alone(command, root, (programs, ROOT), os.environ)
+def run(scenario, programs):
+    """Run and report one scenario; return whether it passed."""
+    started = time.monotonic()
+    with tempfile.TemporaryDirectory(prefix="harness-") as scratch:
+        inside = (sys.executable, "-u", "-m", "harness.inside", scenario.name, programs / "node_modules")
+        command = sandboxed(inside, scratch, (programs, ROOT))
+        done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    passed = done.returncode == 0
+    lines = done.stdout.splitlines()
+    if logs := os.environ.get("LOGS"):
+        Path(logs).mkdir(parents=True, exist_ok=True)
+        Path(logs, f"{scenario.name}.log").write_text(done.stdout)
+    if passed:
+        lines = [line for line in lines if line.startswith("NOTE ")]
+    elif logs:
+        lines = lines[-1:]
+    heading = f"{'ok' if passed else 'FAILED':8}{scenario.name} ({time.monotonic() - started:.0f} s)"
+    print("\n        ".join((heading, *lines)), flush=True)
+    return passed
+
+
+def main():
+    scenarios = select(os.environ.get("ONLY", ""))
+    started = time.monotonic()
+    with tempfile.TemporaryDirectory(prefix="agents-") as download, ThreadPoolExecutor() as pool:
+        programs = Path(os.environ.get("PROGRAMS") or download).resolve()
+        if not os.environ.get("PROGRAMS"):
+            subprocess.run(["npm", "install", "--no-fund", "--no-audit", "--prefix", download, *PACKAGES], check=True)
+        running = {one.name: pool.submit(run, one, programs) for one in scenarios if one.background}
+        failed = [one.name for one in scenarios if not one.background and not run(one, programs)]
+        failed += [name for name, future in running.items() if not future.result()]
+    print(f"{len(scenarios) - len(failed)} of {len(scenarios)} passed in {time.monotonic() - started:.0f} s")
+    if failed:
+        sys.exit(f"to repeat the failures: make harness ONLY={','.join(failed)}")
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

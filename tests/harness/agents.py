@@ -1,113 +1,226 @@
-"""Claude Code and Codex as a person has them after the first day: set up, the folder trusted, nothing left to ask.
-
-Both are used with a home folder of their own, a made-up key and a model on loopback (`model.py`).
-"""
-
-from __future__ import annotations
+"""Drive a session from both ends: as the user at its terminal, and as its model."""
 
 import json
 import os
 import re
-import subprocess
-from collections.abc import Mapping
-from dataclasses import dataclass
-from pathlib import Path
+import signal
+from uuid import uuid4
 
-KEY = "sk-ant-made-up-key-for-loopback"
+from harness.model import ERROR
+from harness.terminal import wait_until
 
-CLAUDE_EVENTS = (
-    "SessionStart",
-    "UserPromptSubmit",
-    "PreToolUse",
-    "PermissionRequest",
-    "PostToolUse",
-    "Notification",
-    "SubagentStart",
-    "SubagentStop",
-    "PreCompact",
-    "Stop",
-    "SessionEnd",
-)
-CODEX_EVENTS = tuple(event for event in CLAUDE_EVENTS if event != "Notification")
-
-CODEX_CONFIG = """
-{first}
-model = "made-up"
-model_provider = "loopback"
-check_for_update_on_startup = false
-
-[model_providers.loopback]
-name = "loopback"
-base_url = "{url}/v1"
-env_key = "LOOPBACK_KEY"
-wire_api = "responses"
-
-[analytics]
-enabled = false
-
-[projects."{project}"]
-trust_level = "trusted"
-"""
+WAKE_LINE = "[sot-comm] you have mail"
+WAKE = re.compile(rf'(^|": ){re.escape(WAKE_LINE)}', re.MULTILINE)
+"""The wake line by itself, or after Claude Code's name for the hook; not a mention of it in a greeting."""
 
 
-@dataclass(frozen=True)
-class Home:
-    """A person's home folder with one project in it."""
+def unique(word):
+    return f"{word}-{uuid4().hex[:8]}"
 
-    path: Path
-    model_url: str
-    programs: Path
-    """The folder ``node_modules`` with both agents."""
+
+class Conversation:
+    """The model's end of a session or subagent. `request` is the latest request taken."""
+
+    def __init__(self, box, tools):
+        self.box, self.tools = box, tools
+        self.id = self.request = None
+
+    def respond(self, step):
+        print(f"model -> {self.id}: {step}")
+        self.request.response.set_result(step)
+
+    def next_request(self, what="the next model request"):
+        self.request = self.box.model.take(lambda request: request.thread == self.id, f"{what} of {self.id}")
+        return self.request
+
+    def adopt(self, prompt=""):
+        """Follow the conversation that receives this prompt."""
+        self.request = self.box.model.take(lambda request: prompt in request.text("user"), f"a turn for {prompt!r}")
+        self.id = self.request.thread
+
+    def call(self, step):
+        """Call a tool and return its result. A permission dialog makes this time out."""
+        self.respond(step)
+        return self.next_request().text("tool")
+
+    def run(self, command, **options):
+        return self.call({"run": command, "more": options})
+
+    def expect_tools(self):
+        """Keep the turn going until the MCP tools are offered: agents do not wait for a slow server."""
+
+        def offered():
+            if not self.request.offers(self.tools):
+                self.run("sleep 0.5")
+            return self.request.offers(self.tools)
+
+        wait_until(offered, "the MCP server starts")
+
+    def tool(self, name, **arguments):
+        """Call one of sotbus's MCP tools."""
+        self.expect_tools()
+        return self.call({"tool": f"{self.tools}__{name}", "given": arguments})
+
+
+class Agent(Conversation):
+    """A session. Subclasses read whether it is idle from the agent's own files, never from sotbus."""
+
+    def __init__(self, box, terminal=None):
+        super().__init__(box, self.TOOLS)
+        self.terminal = terminal
+        self.handle = None
 
     @property
-    def project(self) -> Path:
-        return self.path / "project"
+    def address(self):
+        return f"{self.handle}@{self.box.node_name}"
 
-    def environ(self, base: Mapping[str, str]) -> dict[str, str]:
-        """The environment of a person's shell."""
-        kept = {name: base[name] for name in ("PATH", "LANG") if name in base}
-        return kept | {
-            "HOME": str(self.path),
-            "TERM": "xterm-256color",
-            "ANTHROPIC_BASE_URL": self.model_url,
-            "ANTHROPIC_API_KEY": KEY,
-            "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1",
-            "LOOPBACK_KEY": KEY,
-        }
+    def expect_joined(self):
+        self.handle = wait_until(lambda: self.box.handle_of(self.id), f"{self.id} joins")
 
-    def command(self, name: str) -> str:
-        """An agent's program."""
-        return str(self.programs / ".bin" / name)
+    def expect_idle(self):
+        wait_until(self.is_idle, f"{self.id} is idle")
 
-    def version(self, name: str) -> str:
-        """Which version of an agent this is."""
-        words = (self.command(name), "--version")
-        said = subprocess.run(words, env=self.environ(os.environ), capture_output=True, text=True, check=True)
-        (version,) = re.findall(r"\d+\.\d+\.\d+", said.stdout)
-        return str(version)
+    def begin_turn(self):
+        prompt = unique("prompt")
+        self.terminal.enter(prompt)
+        self.adopt(prompt)
 
-    def make(self, codex: str = "") -> None:
-        """Write what both agents write on their first day.
+    def end_turn(self):
+        self.respond("done")
+        self.expect_idle()
 
-        :param codex: lines that Codex's config begins with.
+    def take_turn(self):
+        self.begin_turn()
+        self.end_turn()
+
+    def interrupt(self):
+        self.terminal.press("Escape")
+        self.expect_idle()
+
+    def fail_turn(self):
+        """Fail the open request and its retries."""
+        self.box.model.failing = True
+        self.respond(ERROR)
+        self.expect_idle()
+        self.box.model.failing = False
+
+    def call_approved(self, step):
+        """Call a tool that has nothing to do with mail, and approve it as the user if asked.
+
+        Claude Code's auto mode needs a check by the real API; without it, it asks about whatever no rule allows.
         """
-        self.project.mkdir(parents=True)
-        trusted = {"hasTrustDialogAccepted": True, "hasCompletedProjectOnboarding": True}
-        state = {
-            "hasCompletedOnboarding": True,
-            "theme": "dark",
-            "customApiKeyResponses": {"approved": [KEY[-20:]], "rejected": []},
-            "projects": {str(self.project): trusted},
-        }
-        (self.path / ".claude.json").write_text(json.dumps(state))
-        (self.path / ".claude").mkdir()
-        (self.path / ".codex").mkdir()
-        (self.path / ".codex/config.toml").write_text(
-            CODEX_CONFIG.format(first=codex, url=self.model_url, project=self.project)
+
+        def finished():
+            for dialog, key in (("enter to stay in auto mode", "Enter"), ("❯ No", "Down"), ("❯ Yes", "Enter")):
+                if self.terminal.count(dialog):
+                    self.terminal.answer(dialog, key)
+            return any(request.thread == self.id for request in self.box.model.pending)
+
+        self.respond(step)
+        wait_until(finished, f"the result of {step}")
+        return self.next_request().text("tool")
+
+    def subagent(self):
+        """Start a subagent and return it, in its first turn."""
+        prompt, child = unique("subtask"), Conversation(self.box, self.tools)
+        self.call_approved({"child": prompt})
+        child.adopt(prompt)
+        return child
+
+    def finish_subagent(self, child):
+        """End a subagent, and keep this turn going until the agent reports that."""
+
+        def reported():
+            self.call_approved({"run": "true"})
+            return re.search("<(task-|subagent_)notification>", self.request.text())
+
+        handback = {"tool": "SubagentHandback", "given": {"message": "done"}}  # required in Claude Code's auto mode
+        child.respond(handback if child.request.offers(handback["tool"]) else "done")
+        wait_until(reported, "the subagent ends")
+
+    def expect_wake(self, wakes_before):
+        """Check that the next request carries the wake line, and that the node counted a wake."""
+        request = self.next_request("a wake")
+        assert WAKE.search(request.text("user")), "the turn was not started by a wake"
+        wait_until(lambda: self.box.wakes() > wakes_before, "the node counts the wake")
+
+    def check_wake(self, target=None):
+        """Send mail to the idle session; check that it is woken and can read it. Return what it read."""
+        self.expect_idle()
+        before = self.box.wakes()
+        text = self.box.send(target or self.address)
+        self.expect_wake(before)
+        mail = self.read_mail()
+        assert text in mail
+        self.end_turn()
+        return mail
+
+    def quit(self):
+        self.terminal.enter("/exit")
+        self.terminal.expect_end()
+
+
+class Claude(Agent):
+    NAME = "claude"
+    TOOLS = "mcp__plugin_sotbus_sotbus"
+
+    def _state(self, **wanted):
+        for path in (self.box.home.path / ".claude/sessions").glob("*.json"):
+            try:
+                state = json.loads(path.read_text())
+            except (FileNotFoundError, ValueError):  # being rewritten
+                continue
+            if wanted.items() <= state.items() and os.path.exists(f"/proc/{state['pid']}"):
+                return state
+        return {}
+
+    def expect_ready(self):
+        """Wait for the prompt of a new conversation, without typing."""
+        pid = self.terminal.pid()
+
+        def new_id():
+            state = self._state(pid=pid)
+            return "status" in state and state["sessionId"] != self.id and state["sessionId"]
+
+        self.id = wait_until(new_id, "Claude Code opens a conversation")
+        self.terminal.expect("❯")
+
+    def is_idle(self):
+        return self._state(sessionId=self.id).get("status") in ("idle", "shell")
+
+    def read_mail(self):
+        return self.run("sotbus poll")
+
+    def json(self, command):
+        return json.loads(self.run(f"sotbus {command} --json").splitlines()[0])
+
+    def switch(self, command):
+        """Change the conversation with /clear or /resume."""
+        self.terminal.enter(command)
+        self.expect_ready()
+
+    def kill(self):
+        os.kill(self.terminal.pid(), signal.SIGKILL)
+        self.terminal.expect_end()
+
+
+class Codex(Agent):
+    NAME = "codex"
+    TOOLS = "mcp__sotbus"
+
+    def expect_ready(self):
+        """Wait for the prompt and take a turn: Codex runs no hook before the first one."""
+        if not self.box.hooks_reviewed:
+            self.terminal.trust_hooks()
+            self.box.hooks_reviewed = True
+        self.terminal.expect("Ask Codex")
+        self.take_turn()
+
+    def is_idle(self):
+        (rollout,) = (self.box.home.path / ".codex/sessions").rglob(f"*{self.id}.jsonl")
+        return (
+            re.findall(r'"type":"(task_started|task_complete|turn_aborted)"', rollout.read_text())[-1] != "task_started"
         )
 
-    def hook(self, command: str) -> None:
-        """Have both agents run a command on all their events."""
-        hooks = [{"hooks": [{"type": "command", "command": command}]}]
-        for file, events in ((".claude/settings.json", CLAUDE_EVENTS), (".codex/hooks.json", CODEX_EVENTS)):
-            (self.path / file).write_text(json.dumps({"hooks": dict.fromkeys(events, hooks)}))
+    def read_mail(self):
+        return self.tool("inbox")

@@ -13,6 +13,7 @@ ROLLOUT = re.compile(r"\d{4}/\d\d/\d\d/rollout-\d{4}-\d\d-\d\dT\d\d-\d\d-\d\d")
 ENVIRON = {
     *("HOME", "PWD", "TMUX", "TMUX_PANE", "AI_AGENT"),
     *("CLAUDECODE", "CLAUDE_PID", "CLAUDE_PROJECT_DIR", "CLAUDE_CODE_SESSION_ID", "CLAUDE_CODE_CHILD_SESSION"),
+    *("CLAUDE_CODE_SESSION_ATTENDED", "CLAUDE_CODE_ENTRYPOINT"),
     *("CODEX_SESSION_ID", "CODEX_THREAD_ID", "CODEX_TOOL_CALL_ID", "CODEX_VERSION", "CODEX_SANDBOX_NETWORK_DISABLED"),
 }
 """What may say where a call comes from. The rest is the person's, or a secret."""
@@ -27,7 +28,7 @@ def plain(text: str, home: Path) -> str:
     """A recording as JSON text, with ``/home/me`` for the home folder and IDs numbered as they come."""
     folder = re.sub(r"[^a-zA-Z0-9]", "-", str(home))
     text = text.replace(f"{home}/tmux", "/tmp/tmux-1000/default").replace(str(home), "/home/me")
-    text = text.replace(folder, "-home-me").replace("/tmp/claude-0/", "/tmp/claude-1000/")
+    text = text.replace(folder, "-home-me")
     text = ROLLOUT.sub("2026/01/02/rollout-2026-01-02T03-04-05", text)
     text = MACHINE.sub(f"linux:{'0123456789abcdef' * 2}", text)
     for pattern, made in ((UUID, "{:08}-0000-7000-8000-000000000000"), (CLAUDE_CHILD, "a{:016}")):

@@ -8,15 +8,16 @@ from __future__ import annotations
 import json
 import os
 import shlex
+import subprocess
 import sys
 import tempfile
 from pathlib import Path
 from typing import Any
 
-from harness.agents import Home
-from harness.model import model, steps
+from harness.home import Home
+from harness.model import serve_model, steps
 from harness.plain import plain, plain_environ
-from harness.sandbox import run_alone
+from harness.sandbox import SCRATCH, sandboxed
 from harness.terminal import Terminal, screen, wait_until
 
 HERE = Path(__file__).parent
@@ -109,8 +110,7 @@ def use_codex(home: Home, hooks: Record, environ: dict[str, str]) -> None:
         return Terminal(home.path / name, (home.command("codex"), *words), home.project, environ)
 
     first = start("tmux")
-    first.expect("Trust all and continue")
-    first.press("2", "Enter")
+    first.trust_hooks()
     first.expect("Ask Codex")
     hooks.hold_next()
     first.enter(steps({"run": "env > session.env"}, "done", "read"))
@@ -170,9 +170,9 @@ def write(home: Home, name: str, calls: list[dict[str, Any]], vectors: Path) -> 
 
 def record(programs: Path, folder: Path, vectors: Path) -> None:
     """Use both agents, each with a home folder of its own in `folder`."""
-    with model() as url:
+    with serve_model() as model:
         for name, use in (("claude", use_claude), ("codex", use_codex)):
-            home = Home(folder / name, url, programs)
+            home = Home(folder / name, model.url, programs)
             home.make()
             calls = home.path / "calls"
             home.hook(shlex.join((sys.executable, str(HERE / "recorder.py"), str(calls))))
@@ -191,8 +191,8 @@ def main() -> int:
         record(programs, Path(sys.argv[2]), vectors)
         return 0
     with tempfile.TemporaryDirectory(prefix="agents-") as made:
-        command = (sys.executable, "-m", "harness.record", str(programs), made)
-        return run_alone(command, Path(made), (programs, HERE.parents[1]), os.environ)
+        command = (sys.executable, "-m", "harness.record", programs, SCRATCH)
+        return subprocess.call(sandboxed(command, made, (programs, HERE.parents[1])))
 
 
 if __name__ == "__main__":

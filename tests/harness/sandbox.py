@@ -1,38 +1,44 @@
-"""A command in namespaces of its own: it reaches loopback only, and nothing that it starts or puts in /tmp outlives it.
+"""Run a command as an ordinary user, with private process, network and mount namespaces.
 
-Both agents leave daemons behind, and sockets in fixed folders of /tmp; so processes, network and /tmp are the command's
-own. unshare(1), pid_namespaces(7), mount_namespaces(7).
+Both agents leave daemons behind, and sockets at fixed paths. The command reaches only loopback, and has its own /tmp
+and /run, which hides the developer's node, tmux server and systemd. See unshare(1), util-linux 2.38 or later.
 """
 
-from __future__ import annotations
-
 import os
-import subprocess
-from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-SETUP = """
+SCRATCH = Path("/run/home")
+"""Where the command sees its scratch folder. Not in /tmp, which Codex's default sandbox makes writable."""
+
+UID = 1000
+
+SETUP = f"""
 set -e
 ip link set lo up
-new=$1/tmp
+mount -n -t tmpfs -o mode=755 tmpfs /run
+mkdir {SCRATCH} /run/tmp
+mount -n --bind "$1" {SCRATCH}
 shift
-mkdir "$new"
-mount -t tmpfs tmpfs "$new"
+mount -n -t tmpfs tmpfs /run/tmp
 while [ "$1" != -- ]; do
-    case $1 in /tmp/*) mkdir -p "$new/${1#/tmp/}"; mount --bind "$1" "$new/${1#/tmp/}" ;; esac
+    case $1 in /tmp/*) mkdir -p "/run$1"; mount -n --bind "$1" "/run$1" ;; esac
     shift
 done
 shift
-mount --move "$new" /tmp
-exec "$@"
+mount -n --move /run/tmp /tmp
+# This shell remains process 1, to reap orphans.
+setsid unshare --map-user={UID} --map-group={UID} "$@" &
+wait $!
 """
 
 
-def run_alone(command: Sequence[str], root: Path, keep: Sequence[Path], environ: Mapping[str, str]) -> int:
-    """Run a command; its exit status. Of /tmp it sees `root` and the folders in `keep`, and keeps nothing else."""
-    own = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+def sandboxed(command, scratch, keep):
+    """Return the command line that runs `command` in a sandbox.
+
+    :param scratch: the folder to mount at `SCRATCH`.
+    :param keep: folders that must remain visible even if they are in /tmp.
+    """
+    unshare = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
     if os.geteuid() != 0:
-        own += ["--user", "--map-root-user"]
-    folders = [str(path) for path in (root, *keep)]
-    words = [*own, "sh", "-c", SETUP, "sh", str(root), *folders, "--", *command]
-    return subprocess.run(words, env=dict(environ), check=False).returncode
+        unshare += ["--user", "--map-root-user"]
+    return [*unshare, "sh", "-c", SETUP, "sh", scratch, *keep, "--", *command]

@@ -1,79 +1,91 @@
-"""A program in a terminal, driven as a person drives it: a tmux server whose screen can be read."""
-
-from __future__ import annotations
+"""Drive a program in a terminal, through a private tmux server."""
 
 import subprocess
 import time
-from collections.abc import Callable, Mapping, Sequence
-from pathlib import Path
+from contextlib import suppress
 
 BOUND_S = 60.0
-"""How long a step of an agent may take on a busy machine."""
+"""How long one step of an agent may take on a busy machine."""
 
 PASTE_S = 0.3
-"""An agent takes Enter as part of a pasted text where it comes sooner after fast typing."""
+"""Agents treat an Enter that follows fast typing sooner than this as part of a paste."""
 
 
-def wait_until(true: Callable[[], object], what: str, bound_s: float = BOUND_S) -> None:
-    """*Errors*: TimeoutError that says what did not come."""
+def wait_until(condition, what, bound_s=BOUND_S, interval_s=0.1):
+    """Return the first true result of `condition`, or raise TimeoutError."""
     deadline = time.monotonic() + bound_s
-    while not true():
+    while not (result := condition()):
         if time.monotonic() > deadline:
             raise TimeoutError(f"{what}: not within {bound_s:g} s")
-        time.sleep(0.1)
+        time.sleep(interval_s)
+    return result
 
 
-def tmux(socket: Path, *words: str) -> str:
-    """What a tmux command prints; nothing where the server has ended."""
-    return subprocess.run(["tmux", "-S", str(socket), *words], capture_output=True, text=True, check=False).stdout
+def tmux(socket, *arguments):
+    """Return the output of a tmux command; it is empty if the server has exited."""
+    return subprocess.run(["tmux", "-S", socket, *arguments], capture_output=True, text=True).stdout
 
 
-def screen(socket: Path) -> str:
-    """What is on the screen; nothing once the program has ended."""
+def screen(socket):
     return tmux(socket, "capture-pane", "-p", "-J")
 
 
 class Terminal:
-    """One program in the only window of a tmux server."""
+    """One program in the first window of a tmux server."""
 
-    def __init__(self, socket: Path, command: Sequence[str], folder: Path, environ: Mapping[str, str]) -> None:
+    def __init__(self, socket, command, folder, environ):
         self._socket = socket
-        size = ("-x", "150", "-y", "50")
-        words = ["tmux", "-S", str(socket), "-f", "/dev/null", "new-session", "-d", *size, "-c", str(folder), *command]
-        subprocess.run(words, env=dict(environ), check=True)
+        session = ("new-session", "-d", "-x", "150", "-y", "50", "-c", folder)
+        subprocess.run(["tmux", "-S", socket, "-f", "/dev/null", *session, *command], env=environ, check=True)
 
-    def __repr__(self) -> str:
+    def __repr__(self):
         return f"<Terminal {self._socket}>"
 
-    def count(self, text: str) -> int:
-        """How often a text is on the screen, however its lines are broken."""
-        return "".join(screen(self._socket).split()).count("".join(text.split()))
+    def pid(self):
+        return int(tmux(self._socket, "display-message", "-p", "#{pane_pid}"))
 
-    def expect(self, text: str) -> None:
-        """Wait for a text on the screen."""
+    def next_window(self):
+        tmux(self._socket, "next-window")
+
+    def screen(self):
+        return screen(self._socket)
+
+    def count(self, text):
+        """Count a text on the screen, ignoring line breaks."""
+        return "".join(self.screen().split()).count("".join(text.split()))
+
+    def expect(self, text):
         wait_until(lambda: self.count(text), f"{text!r} on the screen")
 
-    def press(self, *keys: str) -> None:
-        """Press keys by tmux's names for them."""
+    def press(self, *keys):
         tmux(self._socket, "send-keys", *keys)
 
-    def type(self, line: str) -> None:
-        """Type a line, and wait until it is in the prompt."""
+    def type(self, line):
+        """Type a line and wait for its echo."""
         end = line[-12:]
         before = self.count(end)
-        tmux(self._socket, "send-keys", "-l", line)
+        self.press("-l", line)
         wait_until(lambda: self.count(end) > before, f"{line!r} in the prompt")
 
-    def enter(self, line: str) -> None:
-        """Type a line, and submit it once the program has taken it as typed."""
+    def enter(self, line):
         self.type(line)
         time.sleep(PASTE_S)
         self.press("Enter")
 
-    def expect_idle(self) -> None:
-        """Wait for the end of a turn: both agents say during one how to interrupt it."""
-        wait_until(lambda: not self.count("esc to interrupt"), "the turn ends")
+    def answer(self, dialog, *keys):
+        """Answer a dialog. Repeat the keys if necessary: agents draw a dialog before it accepts input."""
 
-    def expect_end(self) -> None:
-        """Wait for the program's end."""
+        def closed():
+            self.press(*keys)
+            with suppress(TimeoutError):
+                return wait_until(lambda: not self.count(dialog), dialog, 5)
+
+        self.expect(dialog)
+        wait_until(closed, f"the dialog {dialog!r} closes")
+
+    def trust_hooks(self):
+        """Accept Codex's review of new hooks."""
+        self.answer("Trust all and continue", "2", "Enter")
+
+    def expect_end(self):
         wait_until(lambda: not tmux(self._socket, "list-sessions"), f"the end of {self}")

@@ -1,0 +1,108 @@
+"""The parts of Anthropic's messages API and OpenAI's responses API that Claude Code and Codex need.
+
+A response is one *step*: a string is text and ends the turn; ``{"run": COMMAND}`` calls the shell tool;
+``{"tool": NAME, "given": {...}}`` calls another tool; ``{"child": PROMPT}`` starts a subagent; ``{"wait": true}`` waits
+for Codex's subagents.
+"""
+
+import json
+from itertools import count
+
+SUBAGENT_TOOLS = "multi_agent_v1"
+USAGE = {"input_tokens": 10, "output_tokens": 10}
+NUMBERS = count(1)
+
+
+def text_of(content):
+    return content if isinstance(content, str) else "\n".join(part.get("text", "") for part in content)
+
+
+class Anthropic:
+    """A request from Claude Code."""
+
+    def __init__(self, body, headers):
+        self.body, self.headers = body, headers
+
+    def thread(self):
+        """The ID of the subagent, or else of the conversation."""
+        return self.headers["x-claude-code-agent-id"] or json.loads(self.body["metadata"]["user_id"])["session_id"]
+
+    def history(self):
+        """Yield (role, text); tool results have the role ``tool``."""
+        for message in self.body["messages"]:
+            role, content = message["role"], message["content"]
+            if isinstance(content, list):
+                yield from (("tool", text_of(part["content"])) for part in content if part["type"] == "tool_result")
+            yield role, text_of(content)
+
+    def events(self, step):
+        number = next(NUMBERS)
+        if isinstance(step, str):
+            block, delta = {"type": "text", "text": ""}, {"type": "text_delta", "text": step}
+        else:
+            name, values = self._call(step)
+            block = {"type": "tool_use", "id": f"toolu_{number:024}", "name": name, "input": {}}
+            delta = {"type": "input_json_delta", "partial_json": json.dumps(values)}
+        message = {"id": f"msg_{number:024}", "type": "message", "role": "assistant", "model": self.body["model"]}
+        yield {"type": "message_start", "message": message | {"content": [], "stop_reason": None, "usage": USAGE}}
+        yield {"type": "content_block_start", "index": 0, "content_block": block}
+        yield {"type": "content_block_delta", "index": 0, "delta": delta}
+        yield {"type": "content_block_stop", "index": 0}
+        reason = "end_turn" if isinstance(step, str) else "tool_use"
+        yield {"type": "message_delta", "delta": {"stop_reason": reason, "stop_sequence": None}, "usage": USAGE}
+        yield {"type": "message_stop"}
+
+    def _call(self, step):
+        if "run" in step:
+            return "Bash", {"command": step["run"], "description": "Run a command"} | step.get("more", {})
+        if "child" in step:
+            return "Agent", {"description": "A part of the work", "prompt": step["child"]}
+        return step["tool"], step["given"]
+
+
+class OpenAI:
+    """A request from Codex, with the same methods as `Anthropic`."""
+
+    def __init__(self, body, headers):
+        self.body = body
+
+    def thread(self):
+        return self.body["client_metadata"]["thread_id"]
+
+    def history(self):
+        for item in self.body["input"]:
+            kind = item.get("type", "message")
+            if kind == "message":
+                yield item["role"], text_of(item["content"])
+            elif kind.endswith("_call"):
+                yield "assistant", ""
+            elif "output" in item:
+                yield "tool", text_of(item["output"])
+
+    def events(self, step):
+        number = next(NUMBERS)
+        if isinstance(step, str):
+            content = [{"type": "output_text", "text": step, "annotations": []}]
+            item = {"type": "message", "role": "assistant", "id": f"msg_{number}", "content": content}
+        else:
+            tool, values = self._call(step)
+            namespace, _, name = tool.rpartition("__")
+            item = {"type": "function_call", "id": f"fc_{number}", "call_id": f"call_{number}", "name": name}
+            item |= {"namespace": namespace or None, "arguments": json.dumps(values)}
+        response = {"id": f"resp_{number}"}
+        yield {"type": "response.created", "response": response}
+        yield {"type": "response.output_item.done", "output_index": 0, "item": item}
+        yield {"type": "response.completed", "response": response | {"usage": USAGE | {"total_tokens": 20}}}
+
+    def _call(self, step):
+        if "run" in step:
+            return "exec_command", {"cmd": step["run"]} | step.get("more", {})
+        if "child" in step:
+            return f"{SUBAGENT_TOOLS}__spawn_agent", {"message": step["child"]}
+        if "wait" in step:
+            started = [json.loads(text) for role, text in self.history() if role == "tool" and '"agent_id"' in text]
+            return f"{SUBAGENT_TOOLS}__wait_agent", {"targets": [child["agent_id"] for child in started]}
+        return step["tool"], step["given"]
+
+
+APIS = {"/v1/messages": Anthropic, "/v1/responses": OpenAI}

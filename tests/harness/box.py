@@ -1,0 +1,135 @@
+"""The machine of one scenario: a new home folder, ``sotbus setup``, and a user who has joined as ``person``."""
+
+import json
+import os
+import re
+import shlex
+import signal
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+from harness.agents import unique
+from harness.terminal import BOUND_S, Terminal, wait_until
+
+
+class Box:
+    def __init__(self, home, model):
+        self.home, self.model = home, model
+        self.terminals = []
+        self.hooks_reviewed = False
+        self.node_name = None
+        self.state = home.path / ".local/state/sotbus"
+        path = os.pathsep.join((str(Path(sys.executable).parent), str(home.programs / ".bin"), os.environ["PATH"]))
+        self.environ = home.environ(os.environ) | {"PATH": path}
+        self.person = {"SOT_COMM_SELF_FILE": str(home.path / "person")}
+
+    def set_up(self):
+        assert os.geteuid() != 0
+        self.home.make()
+        # Codex runs commands in a login shell.
+        (self.home.path / ".profile").write_text(f"PATH={shlex.quote(self.environ['PATH'])}\n")
+        self.run("sotbus", "setup", "--yes")
+        self.node_name = self.json("node")["node"]
+        self.sotbus("join", "--name", "person")
+
+    def run(self, *command, status=0, environ=None):
+        """Run a command in the project folder and check its exit status, unless `status` is None."""
+        done = subprocess.run(
+            command,
+            env=self.environ | (environ or {}),
+            cwd=self.home.project,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=BOUND_S,
+        )
+        if "--json" not in command or done.returncode:  # JSON queries are polled, and would flood the transcript
+            print(f"$ {shlex.join(map(str, command))}\n{done.stdout}{done.stderr}", end="")
+        assert status in (None, done.returncode), f"exit status {done.returncode}"
+        return done
+
+    def sotbus(self, *arguments, status=0):
+        """Run sotbus as ``person`` and return its output."""
+        return self.run("sotbus", *arguments, status=status, environ=self.person).stdout
+
+    def json(self, command, *arguments):
+        return json.loads(self.sotbus(command, "--json", *arguments))
+
+    def send(self, target, outcome=("delivered", "filed")):
+        """Send a unique text, check the outcome, and return the text."""
+        text = unique("mail")
+        assert self.sotbus("send", target, text).lstrip().startswith(outcome)
+        return text
+
+    def wakes(self):
+        return sum(self.json("node")["woken"].values())
+
+    def live_handles(self):
+        return {entry["handle"] for entry in self.json("list") if entry["live"]} - {"person"}
+
+    def recipient(self, conversation):
+        listed = map(json.loads, self.sotbus("recipients", "--json").splitlines())
+        return next((entry for entry in listed if entry["address"].startswith(f"{conversation}@")), {})
+
+    def handle_of(self, conversation):
+        """The handle of a live conversation, or None."""
+        entry = self.recipient(conversation)
+        return entry["label"] if entry.get("live") and entry["label"] in self.live_handles() else None
+
+    def terminal(self, *command, environ=None, in_tmux=False):
+        """Run a program in a new terminal. Unless `in_tmux` is set, it sees a terminal without a pane."""
+        prefix = () if in_tmux else ("env", "-u", "TMUX", "-u", "TMUX_PANE")
+        socket = self.home.path / f"tmux-{len(self.terminals)}"
+        print(f"{socket.name}$ {shlex.join(command)}")
+        self.terminals.append(Terminal(socket, (*prefix, *command), self.home.project, self.environ | (environ or {})))
+        return self.terminals[-1]
+
+    def launch(self, kind, *arguments, **options):
+        """Start an agent and wait for its prompt."""
+        agent = kind(self, self.terminal(kind.NAME, *arguments, **options))
+        agent.expect_ready()
+        return agent
+
+    def start(self, kind, *arguments, **options):
+        """Start an agent and wait until it has joined."""
+        agent = self.launch(kind, *arguments, **options)
+        agent.expect_joined()
+        return agent
+
+    @property
+    def config(self):
+        (path,) = (self.home.path / ".config/sotbus").glob("*.toml")
+        return path
+
+    def reconfigure(self, text):
+        self.config.write_text(f"{text}\n[node]\nautostart = true\n")
+        self.sotbus("node", "restart")
+
+    def kill_node(self):
+        pid = self.json("node")["pid"]
+        os.kill(pid, signal.SIGKILL)
+        wait_until(lambda: not os.path.exists(f"/proc/{pid}"), "the node exits")
+
+    def expect_autostart(self):
+        """Wait for a second start in the log. Asking with a command could itself start the node."""
+        log = self.state / "node.log"
+        wait_until(lambda: log.read_text().count('"event":"started"') == 2, "a hook starts the node")
+
+    @contextmanager
+    def node_down(self):
+        """Stop the node, which also suspends autostart. Start it again afterwards."""
+        self.sotbus("node", "stop")
+        yield
+        self.sotbus("node", status=1)
+        self.sotbus("node", "restart")
+
+    def dump(self):
+        """Print the screens and logs, to diagnose a failure."""
+        for terminal in self.terminals:
+            print(f"--- {terminal}", re.sub(r"\s*\n", "\n", terminal.screen()), sep="\n")
+        for path in (*self.home.path.glob(".sot-comm/state/*.log"), *self.state.glob("*.log")):
+            print(f"--- {path}", *path.read_text().splitlines()[-20:], sep="\n")
+        for command in ("node", "recipients"):
+            self.sotbus(command, status=None)

@@ -1,0 +1,107 @@
+"""A home folder in which Claude Code and Codex have completed onboarding and trust the projects.
+
+Both use a dummy key and the stand-in model (`model.py`).
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+KEY = "sk-ant-made-up-key-for-loopback"
+
+CLAUDE_EVENTS = (
+    "SessionStart",
+    "UserPromptSubmit",
+    "PreToolUse",
+    "PermissionRequest",
+    "PostToolUse",
+    "Notification",
+    "SubagentStart",
+    "SubagentStop",
+    "PreCompact",
+    "Stop",
+    "SessionEnd",
+)
+CODEX_EVENTS = tuple(event for event in CLAUDE_EVENTS if event != "Notification")
+
+CODEX_CONFIG = """
+model = "made-up"
+model_provider = "loopback"
+check_for_update_on_startup = false
+
+[model_providers.loopback]
+name = "loopback"
+base_url = "{url}/v1"
+env_key = "LOOPBACK_KEY"
+wire_api = "responses"
+
+[analytics]
+enabled = false
+
+[projects."{project}"]
+trust_level = "trusted"
+"""
+
+
+@dataclass(frozen=True)
+class Home:
+    """A person's home folder with one project in it."""
+
+    path: Path
+    model_url: str
+    programs: Path
+    """The folder ``node_modules`` with both agents."""
+
+    @property
+    def project(self) -> Path:
+        return self.path / "project"
+
+    def environ(self, base: Mapping[str, str]) -> dict[str, str]:
+        """The environment of a person's shell."""
+        kept = {name: base[name] for name in ("PATH", "LANG") if name in base}
+        return kept | {
+            "HOME": str(self.path),
+            "TERM": "xterm-256color",
+            "ANTHROPIC_BASE_URL": self.model_url,
+            "ANTHROPIC_API_KEY": KEY,
+            "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1",
+            "LOOPBACK_KEY": KEY,
+        }
+
+    def command(self, name: str) -> str:
+        """An agent's program."""
+        return str(self.programs / ".bin" / name)
+
+    def version(self, name: str) -> str:
+        """Which version of an agent this is."""
+        words = (self.command(name), "--version")
+        said = subprocess.run(words, env=self.environ(os.environ), capture_output=True, text=True, check=True)
+        (version,) = re.findall(r"\d+\.\d+\.\d+", said.stdout)
+        return str(version)
+
+    def make(self) -> None:
+        """Write the files that onboarding leaves. Permissions and sandboxes keep their defaults."""
+        self.project.mkdir(parents=True)
+        trusted = {"hasTrustDialogAccepted": True, "hasCompletedProjectOnboarding": True}
+        state = {
+            "hasCompletedOnboarding": True,
+            "theme": "dark",
+            "customApiKeyResponses": {"approved": [KEY[-20:]], "rejected": []},
+            "projects": {str(self.project): trusted, str(self.path / "other"): trusted},
+        }
+        (self.path / ".claude.json").write_text(json.dumps(state))
+        (self.path / ".claude").mkdir()
+        (self.path / ".codex").mkdir()
+        (self.path / ".codex/config.toml").write_text(CODEX_CONFIG.format(url=self.model_url, project=self.project))
+
+    def hook(self, command: str) -> None:
+        """Have both agents run a command on all their events."""
+        hooks = [{"hooks": [{"type": "command", "command": command}]}]
+        for file, events in ((".claude/settings.json", CLAUDE_EVENTS), (".codex/hooks.json", CODEX_EVENTS)):
+            (self.path / file).write_text(json.dumps({"hooks": dict.fromkeys(events, hooks)}))

@@ -1,0 +1,29 @@
+"""Run one scenario. `__main__.py` starts this inside a sandbox, with the name and the ``node_modules`` folder."""
+
+import sys
+from pathlib import Path
+
+from harness.box import Box
+from harness.home import Home
+from harness.model import serve_model
+from harness.sandbox import SCRATCH
+from harness.scenario import load_scenarios
+
+
+def main(name, programs):
+    assert SCRATCH.is_mount(), "not in the sandbox; use 'make harness'"
+    scenario = load_scenarios()[name]
+    with serve_model() as model:
+        box = Box(Home(SCRATCH / "me", model.url, Path(programs)), model)
+        box.environ |= scenario.environ
+        try:
+            box.set_up()
+            scenario.function(box, *scenario.arguments)
+            assert not model.pending, "an agent started an unexpected turn"
+        except Exception:
+            box.dump()
+            raise
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,47 @@
+"""Declare scenarios. A scenario is a function that takes a `Box` and fails by raising."""
+
+import pkgutil
+from collections.abc import Callable
+from dataclasses import dataclass
+from importlib import import_module
+from pathlib import Path
+
+_SCENARIOS = {}
+
+
+@dataclass(frozen=True)
+class Scenario:
+    name: str
+    function: Callable
+    arguments: tuple
+    background: bool
+    environ: dict
+
+    @property
+    def selectors(self):
+        """The words in ``ONLY`` that select this scenario."""
+        return {self.name, self.function.__name__, self.function.__module__.rpartition(".")[2]}
+
+
+def scenario(*kinds, background=False, environ=None):
+    """Register a scenario.
+
+    :param kinds: agent classes; the function runs once with each, as ``NAME_claude`` or ``NAME_codex``.
+    :param background: it mostly waits, so run it alongside the others.
+    :param environ: variables that the user exports before ``sotbus setup``.
+    """
+
+    def register(function):
+        variants = {f"{function.__name__}_{kind.NAME}": (kind,) for kind in kinds} or {function.__name__: ()}
+        for name, arguments in variants.items():
+            assert name not in _SCENARIOS
+            _SCENARIOS[name] = Scenario(name, function, arguments, background, environ or {})
+        return function
+
+    return register
+
+
+def load_scenarios():
+    for module in pkgutil.iter_modules([str(Path(__file__).with_name("scenarios"))]):
+        import_module(f"harness.scenarios.{module.name}")
+    return _SCENARIOS
