@@ -408,7 +408,7 @@ def test_a_run_changes_nothing_not_even_on_a_spoiled_folder(seeded: World) -> No
 def test_a_box_that_never_joined_is_told_to_and_nothing_is_made(world: World) -> None:
     checks = checks_of(place_of(world))
     assert [name for name, check in checks.items() if check.status == FAULT] == ["folder"]
-    assert checks["folder"].remedy == "run: sotbus init"
+    assert checks["folder"].remedy == "run: sotbus setup; or, without agents, run: sotbus init"
     assert not world.home.exists()
 
 
