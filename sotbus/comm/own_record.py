@@ -116,7 +116,7 @@ def is_current(client: Client, record: Record) -> bool:
     session = client.session
     if not record.instance or record.ended or (session.harness and record.process != session.running_in):
         return False
-    return conversation_of(client).lower() in ("", record.conversation)
+    return conversation_of(client).lower() in ("", record.conversation, record.instance.partition("~")[0])
 
 
 def previous_handle(client: Client) -> str:

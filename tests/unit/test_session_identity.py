@@ -126,6 +126,13 @@ def test_two_buses_of_one_program_are_two_sessions(desk):
     assert desk.sender.command(OWN[0], "-c", TWO_BUSES) == (0, "[]\n[('b', 'answer')]\n", "")
 
 
+def test_hooks_recognise_a_conversation_that_was_registered_by_hand(desk):
+    session = Claude(desk, desk.agent("claude"), U)
+    session.agent.run("register", "--conversation", U)
+    session.hook("subagent-start", agent_id="a1", agent_type="reviewer")
+    assert desk.send(f"{U}/reviewer", "hello") == "queued"
+
+
 def test_hooks_do_not_undo_a_leave(desk):
     session = desk.claude(U, lost=NO_WATCHER)
     session.run("leave")
