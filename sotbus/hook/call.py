@@ -24,6 +24,9 @@ PROJECT_VARIABLE = "CLAUDE_PROJECT_DIR"
 """Names the folder that the session began in, where the harness says so."""
 
 
+MODES = {b"exec": False, b"e": False, b"review": False, b"resume": True, b"fork": True, b"--": True}
+"""Whether Codex is interactive, by the first of these words in its command line."""
+
 NAMING = (b"-C", b"--cd", b"--add-dir", b"-p", b"--profile")
 """Options of Codex whose value the user chooses, and could look like a subcommand."""
 
@@ -90,10 +93,11 @@ class HookCall:
 
     @property
     def is_interactive(self) -> bool:
-        """False for ``claude -p``, the Agent SDK and ``codex exec``, which no hook may keep from exiting."""
+        """False for ``claude -p``, the Agent SDK and ``codex exec|review``, which no hook may keep from exiting."""
         if self.harness == "codex":
             words = _harness_arguments()
-            return not any(word in (b"exec", b"e") and words[at - 1] not in NAMING for at, word in enumerate(words))
+            modes = (MODES[word] for at, word in enumerate(words) if word in MODES and words[at - 1] not in NAMING)
+            return next(modes, True)
         if self.harness != "claude":  # other harnesses may have inherited these variables
             return True
         entry_point = self.environ.get("CLAUDE_CODE_ENTRYPOINT", "")
