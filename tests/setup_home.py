@@ -10,10 +10,10 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from sotbus.comm.client import Client
+from sotbus.comm.session.conversation import environ_at_start
 from sotbus.config import loader
 from sotbus.machine.box import Box
 from sotbus.plugin.assembly import assemble
-from sotbus.setup.launch import environ_of
 
 
 class SetupHome:
@@ -64,7 +64,7 @@ class SetupHome:
     def nodes(self):
         """The processes with this home; between commands these are its nodes."""
         pids = [int(path.name) for path in Path("/proc").glob("[0-9]*")]
-        return [pid for pid in pids if environ_of(pid).get("HOME") == str(self.path)]
+        return [pid for pid in pids if environ_at_start(pid, "/proc").get("HOME") == str(self.path)]
 
 
 @contextmanager

@@ -45,12 +45,3 @@ def _source_files() -> list[Path]:
     packages = {"sotbus", *(point.module.partition(".")[0] for point in entry_points())}
     folders = [folder for spec in map(find_spec, packages) if spec for folder in spec.submodule_search_locations or ()]
     return sorted(path for folder in folders for path in Path(folder).rglob("*.py"))
-
-
-def environ_of(pid: int) -> dict[str, str]:
-    """The environment that a process was started with; empty if it is gone."""
-    try:
-        entries = os.fsdecode(Path(f"/proc/{pid}/environ").read_bytes()).split("\0")
-    except OSError:
-        return {}
-    return dict(entry.split("=", 1) for entry in entries if "=" in entry)

@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from sotbus.comm.session.conversation import environ_at_start
 from sotbus.comm.state_mail import state_path
 from sotbus.config import loader
 from sotbus.config.node_name import own_user
@@ -82,7 +83,7 @@ def remove(plan: Plan, node: NodeControl) -> None:
 def _node_environ(node: NodeControl) -> dict[str, str]:
     """This environment, with the ``XDG_STATE_HOME`` that the node has used so far, since its mail is there."""
     pid = node.pid(recorded=True)
-    before = node.record.node.get("environ") or (launch.environ_of(pid) if pid else None) or os.environ
+    before = node.record.node.get("environ") or (environ_at_start(pid, "/proc") if pid else None) or os.environ
     return {**os.environ, "XDG_STATE_HOME": before.get("XDG_STATE_HOME", "")}
 
 
@@ -142,7 +143,7 @@ def _run(node: NodeControl, environ: Mapping[str, str], unit: str) -> str:
     record, state = node.record, state_path(environ, node.config.node_state)
     wanted = launch.describe(environ, node.config.path or "", node.client.folder.root, state)
     pid = node.pid(recorded=True)
-    running = launch.environ_of(pid).get(launch.FINGERPRINT) if pid else None
+    running = environ_at_start(pid, "/proc").get(launch.FINGERPRINT) if pid else None
     is_current = running == wanted["environ"][launch.FINGERPRINT] and unit == record.unit
     if not is_current:
         node.stop(recorded=True)

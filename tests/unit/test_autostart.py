@@ -13,6 +13,7 @@ from world import until
 
 from sotbus.comm import autostart
 from sotbus.comm.autostart import ensure_node
+from sotbus.comm.session.conversation import environ_at_start
 from sotbus.setup import launch
 from sotbus.setup.record import Record
 
@@ -50,7 +51,9 @@ def test_twenty_simultaneous_starts_give_one_detached_node(home):
     assert f"PPid:\t{os.getpid()}\n" not in Path(f"/proc/{pid}/status").read_text()
     os.kill(pid, signal.SIGSTOP)
     assert file.name not in map(os.path.realpath, Path(f"/proc/{pid}/fd").iterdir())
-    assert not launch.environ_of(pid).keys() & {"XDG_STATE_HOME", "SOT_COMM_SELF_FILE"}
+    environ = environ_at_start(pid, "/proc")
+    assert environ["HOME"] == str(home.path)
+    assert not environ.keys() & {"XDG_STATE_HOME", "SOT_COMM_SELF_FILE"}
 
 
 def test_a_crashed_node_is_started_again_and_a_stopped_one_is_not(home):

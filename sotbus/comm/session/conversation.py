@@ -79,7 +79,7 @@ def environ_at_start(pid: int, proc: str) -> dict[str, str]:
     except OSError:
         return {}
     pairs = (entry.decode("utf-8", "surrogateescape").partition("=") for entry in data.split(b"\0"))
-    return {name: value for name, _, value in pairs}
+    return {name: value for name, _, value in pairs if name}
 
 
 def _named_in(harness: str, environ: Mapping[str, str]) -> str:
