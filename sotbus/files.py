@@ -1,4 +1,4 @@
-"""Opening a file whose name others may have given to something else; and who owns a file.
+"""Opening a file whose name others may have given to something else; syncing a file; and who owns a file.
 
 The open of a FIFO blocks, and a terminal can become this process's own. So a file is opened non-blocking, and its
 descriptor is checked before anything is read or written (open(2), fifo(7)).
@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import stat
+import sys
 import time
 
 TYPE_CHECKING = False
@@ -79,6 +80,30 @@ def open_regular(
         os.close(fd)
         raise
     return fd
+
+
+def sync_file(fd: int, *, data_only: bool = False) -> None:
+    """Flush an open file or folder to stable storage.
+
+    On macOS, fsync(2) leaves the data in the drive's cache. It is used only on file systems without ``F_FULLFSYNC``.
+
+    :param data_only: skip metadata that is not needed to read the data back, as fdatasync(2) does.
+
+    *Errors*: OSError.
+    """
+    if sys.platform == "darwin":
+        import fcntl
+
+        try:
+            fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
+        except OSError as error:
+            if error.errno not in (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL):
+                raise
+            os.fsync(fd)
+    elif data_only:
+        os.fdatasync(fd)
+    else:
+        os.fsync(fd)
 
 
 def give_away(fd: int, path: str, made: os.stat_result | None = None) -> None:

@@ -17,7 +17,7 @@ from sotbus.comm.folder import create_file, make_folder, make_folders, open_regu
 from sotbus.comm.lock import manager_record
 from sotbus.comm.topology import GUEST
 from sotbus.errors import FolderError
-from sotbus.files import is_there
+from sotbus.files import is_there, sync_file
 from sotbus.machine.box import first_line
 
 TYPE_CHECKING = False
@@ -114,7 +114,7 @@ def write_file(path: str, text: str, mode: int, *, replace: bool = True) -> None
         try:
             os.fchmod(fd, mode)
             write_whole(fd, text.encode("utf-8"))
-            os.fsync(fd)
+            sync_file(fd)
         finally:
             os.close(fd)
         if replace:

@@ -8,6 +8,8 @@ from __future__ import annotations
 import fcntl
 import os
 
+from sotbus.files import sync_file
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -63,7 +65,7 @@ def take_back(fd: int, length: int, blanks: int) -> None:
     except OSError:
         os.ftruncate(fd, length + done)
     try:
-        os.fdatasync(fd)
+        sync_file(fd, data_only=True)
     except OSError:
         return  # as for one line, the cut need not outlive a power loss
 

@@ -10,7 +10,7 @@ import stat
 
 from sotbus import files
 from sotbus.errors import FolderError
-from sotbus.files import reason_of
+from sotbus.files import reason_of, sync_file
 from sotbus.machine.delegations import open_undelegated
 from sotbus.text import quoted
 
@@ -241,7 +241,7 @@ def sync_folder(path: str) -> None:
     """
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(fd)
+        sync_file(fd)
     finally:
         os.close(fd)
 

@@ -13,7 +13,7 @@ from sotbus.comm.folder import close_quietly, sync_folder, write_whole
 from sotbus.comm.lock import flock
 from sotbus.comm.lock.identity import NONE
 from sotbus.errors import FilingFailed, InboxBusy, InboxLockHeld
-from sotbus.files import reason_of
+from sotbus.files import reason_of, sync_file
 from sotbus.machine.delegations import open_undelegated
 from sotbus.text import seconds
 
@@ -192,7 +192,7 @@ class Inbox:
             if length == 0:  # before the line, so that every filed line has a synced name
                 sync_folder(self.folder.inboxes)
             write_whole(fd, data)
-            os.fdatasync(fd)
+            sync_file(fd, data_only=True)
         except BaseException as error:
             no_room = isinstance(error, OSError) and error.errno in NO_ROOM_ERRNOS
             lost = error if leased and isinstance(error, OSError) and not no_room else None
@@ -241,6 +241,6 @@ class Inbox:
 def forget_lost_write(fd: int) -> None:
     """Sync what a killed writer left, and ignore its error, which the next sync would report otherwise (fsync(2))."""
     try:
-        os.fdatasync(fd)
+        sync_file(fd, data_only=True)
     except OSError:
         return

@@ -15,6 +15,7 @@ from sotbus.comm.batch import write_where_told
 from sotbus.comm.blocks import end_of_last_line, read_block
 from sotbus.comm.folder import close_quietly, open_regular
 from sotbus.errors import Conflict, FilingFailed
+from sotbus.files import sync_file
 from sotbus.wire import message
 
 TYPE_CHECKING = False
@@ -113,7 +114,7 @@ class IdSearch:
                 while line:
                     done = os.pwrite(fd, line, offset)
                     offset, line = offset + done, line[done:]
-            os.fdatasync(fd)
+            sync_file(fd, data_only=True)
 
     def _still_holds(self, fd: int) -> bool:
         """Whether the locked file is the one that was searched, with the found lines."""

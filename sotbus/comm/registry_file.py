@@ -6,6 +6,7 @@ import os
 import time
 
 from sotbus.comm.folder import create_file, open_regular, refresh_folder, remove_quietly, write_whole
+from sotbus.files import sync_file
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -87,7 +88,7 @@ def write_synced(path: str, data: bytes) -> None:
     try:
         try:
             write_whole(fd, data)
-            os.fsync(fd)
+            sync_file(fd)
         finally:
             os.close(fd)
     except BaseException:

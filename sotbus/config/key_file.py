@@ -16,6 +16,7 @@ from codecs import BOM_UTF8
 from sotbus.comm.folder import remove_quietly, sync_folder
 from sotbus.config.peers import KEY_CHARACTERS, is_public_key
 from sotbus.errors import BadRequest
+from sotbus.files import sync_file
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -172,7 +173,7 @@ def create(path: str, make: Callable[[], KeyPair], *, replace: bool = False) -> 
             with open(fd, "wb") as file:
                 file.write(_text(pair))
                 file.flush()
-                os.fsync(fd)
+                sync_file(fd)
             aside = _put(temp, path, replace=replace)
         finally:
             remove_quietly(temp)

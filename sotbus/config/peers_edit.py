@@ -10,6 +10,7 @@ from sotbus.comm.lock.flock import FileLock, LockTimeoutError
 from sotbus.comm.lock.lock_file import acquire
 from sotbus.config.peers import KEYS, TABLE, Peer, header, read_bytes, validate
 from sotbus.errors import ConfigError
+from sotbus.files import sync_file
 
 LOCK_WAIT_S = 5.0
 """How long a change of the file waits for another one, which takes milliseconds."""
@@ -102,7 +103,7 @@ def _put(path: str, text: str) -> None:
         try:
             try:
                 write_whole(fd, text.encode("utf-8"))
-                os.fsync(fd)
+                sync_file(fd)
             finally:
                 os.close(fd)
             os.rename(temp, where)

@@ -17,6 +17,7 @@ from tomlkit.exceptions import TOMLKitError
 
 from sotbus.comm.folder import remove_quietly
 from sotbus.errors import ConfigError
+from sotbus.files import sync_file
 
 T = TypeVar("T")
 
@@ -97,7 +98,7 @@ def write(path: str, text: str) -> None:
                 os.fchmod(fd, stat.S_IMODE(target.stat().st_mode))
             file.write(text.encode())
             file.flush()
-            os.fsync(fd)
+            sync_file(fd)
         os.replace(temporary, target)
     finally:
         remove_quietly(temporary)

@@ -18,6 +18,7 @@ from sotbus.comm.folder import create_file, make_folder, open_regular, remove_qu
 from sotbus.comm.lock.holder import name_in_record
 from sotbus.comm.lock.identity import folder_mount
 from sotbus.comm.lock.record_file import open_record
+from sotbus.files import sync_file
 from sotbus.machine.delegations import open_undelegated
 
 TYPE_CHECKING = False
@@ -181,7 +182,7 @@ def _server_now_s(folder: Folder) -> float:
     fd = create_file(temp, opener=open_undelegated)
     try:
         os.write(fd, b"\n")
-        os.fsync(fd)
+        sync_file(fd)
         return os.fstat(fd).st_mtime
     finally:
         os.close(fd)

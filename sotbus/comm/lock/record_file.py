@@ -9,6 +9,7 @@ import os
 import time
 
 from sotbus.comm.folder import close_quietly, create_file, remove_quietly, touch_folder, write_whole
+from sotbus.files import sync_file
 from sotbus.machine.delegations import open_undelegated
 
 TYPE_CHECKING = False
@@ -33,7 +34,7 @@ def link_record(target: str, folder: str, record: Holder) -> bool:
     fd = create_file(temp, os.O_RDWR, open_undelegated)
     try:
         write_whole(fd, f"{record}\n".encode())
-        os.fdatasync(fd)  # else a power loss leaves a lock that names nobody, which only a person may remove
+        sync_file(fd, data_only=True)  # else a power loss leaves a lock that names nobody, to be removed by hand
         try:
             os.link(temp, target)
         except OSError as error:

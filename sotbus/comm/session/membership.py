@@ -18,7 +18,7 @@ from sotbus.errors import (
     RegistryWriteFailed,
     SlotTaken,
 )
-from sotbus.files import reason_of
+from sotbus.files import reason_of, sync_file
 from sotbus.machine.processes import start_ticks
 from sotbus.text import quoted
 from sotbus.wire.message import shown, stamp
@@ -279,7 +279,7 @@ def _write_identity(client: Client, identity: SelfFile) -> None:
         step = folder.inbox(identity.handle)
         fd = open_regular(step, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
         try:
-            os.fsync(fd)
+            sync_file(fd)
         finally:
             os.close(fd)
         sync_folder(folder.inboxes)
