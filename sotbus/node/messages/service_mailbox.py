@@ -32,11 +32,12 @@ class ServiceMailbox:
         self._client = client
         self._key = key
 
-    def read(self, after: str) -> dict[str, Any]:
+    def read(self, after: str, *, peek: bool = False) -> dict[str, Any]:
         """The next ``messages``, each with its ``position``, and whether there are ``more``.
 
         :param after: the position of the last message that the service has. The cursor moves there, never back. ``""``:
             the cursor's own position, which stays.
+        :param peek: leave the cursor where it is.
 
         *Errors*: BadRequest for what is no position of this mailbox; InboxBusy; SotbusError.
         """
@@ -46,7 +47,7 @@ class ServiceMailbox:
             seen = snapshot_of(folder.inbox(self._key), begin, offset_hint.read(folder, self._key))
             if after and (seen.cut_back or seen.offset != begin.count):
                 raise _unknown(after)
-        if after and seen.offset:
+        if after and seen.offset and not peek:
             self._advance(seen)
         found: list[dict[str, Any]] = []
         size, now = 0, message.stamp(self._client.clock())
