@@ -84,7 +84,8 @@ COMM_HELP = "run a sot-comm command"
 SCRIPT_WORDS = (
     "These commands, and the wrappers comm-*.sh, take their words as the scripts of sot-comm do:",
     "  join NAME       the first word is the handle",
-    "  send            --broadcast counts anywhere; every word after the target is text, '-' and '--' too",
+    "  send            --broadcast counts anywhere; every word after the target is text, '--' too;",
+    "                  '-' alone sends what is piped in, or a dash if nothing is",
 )
 """In which ``sotbus comm`` differs from ``sotbus``."""
 

@@ -22,7 +22,7 @@ def as_sotbus(command: str, words: list[str]) -> list[str]:
 
 
 def _send(words: Sequence[str]) -> list[str]:
-    """``--broadcast`` counts anywhere; a first ``@word`` is the target; every other word is text, ``-`` and ``--`` too.
+    """``--broadcast`` counts anywhere; a first ``@word`` is the target; every other word is text, ``--`` too.
 
     Help and ``--id ID`` count where they come first, as of ``sotbus send``: no script would send anything for them.
     """
@@ -40,7 +40,7 @@ def _send(words: Sequence[str]) -> list[str]:
         elif word or text:
             text.append(word)
     to = ["--broadcast"] if broadcast else target
-    return [*words[:first], *to, *(["--", *text] if text else [])]
+    return [*words[:first], *to, *(text if text in ([], ["-"]) else ["--", *text])]
 
 
 def _join(words: Sequence[str]) -> list[str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 
 from sotbus.cli import output
 from sotbus.cli.main import is_script, open_client
@@ -36,14 +37,14 @@ node finds the recipient, and the line says 'delivered', or 'queued' for a conve
   --expires 2h  it is old news after this time; --quiet: it wakes nobody; both for an address
   --id ID       file it once, however often it is sent under this ID; needs this box's node; not with --broadcast
   --broadcast   a copy to every other live handle; a broadcast copy is shown but never counted as unread
-  --            what follows is the text, even if it begins with '-' or is '-'
+  --            what follows is the text, even if it is an option's name or '-'
   -h, --help    this text
 
-Options go before the target; after it, a first word that begins with '-' is refused unless '--' comes before it.
+Options go before the target. The text may begin with '-'.
 
 examples:
   sotbus send @api-vm 'the schema is in docs/schema.md'
-  sotbus send @api-vm -- '--all is the option that you need'
+  sotbus send @api-vm '- a list item'
   git diff | sotbus send @review-vm -
   sotbus send --broadcast 'rebooting in five minutes'
 
@@ -81,10 +82,7 @@ def run_send(words: list[str], box: Box | None) -> int:
         return send_to_address(
             words[: at + 1], box, lambda max_bytes: text_after(words[at], words[at + 1 :], max_bytes)
         )
-    try:
-        target, message_id, text = _parse(words)
-    except UsageError as error:
-        return output.report(error)
+    target, message_id, text = _parse(words)
     with Results(target) as results:
         _send(target, message_id, text, box, results)
     return results.status
@@ -119,8 +117,8 @@ def options_of_address(words: list[str]) -> int:
 
 def text_after(address: str, rest: list[str], max_bytes: int) -> str:
     """The text behind an address, as behind a handle. *Errors*: UsageError; those of :func:`_from_stdin`."""
-    if rest[0].startswith("-") and rest[0] not in ("-", "--"):
-        _refuse_option(rest[0], address)
+    if name := _option_in(rest[0]):
+        raise _usage(f"{name} goes before {address}", f"for a text that begins with {name}, put -- before it")
     if rest == ["--"]:
         raise _usage(f"there is no text for {address}")
     if rest[0] == "--":
@@ -160,13 +158,16 @@ def _parse(words: list[str]) -> tuple[str, str | None, str | None]:
             "broadcast is a copy for each; nothing was sent",
             hint="leave out --id, or send to each handle: sotbus send --id ID @handle TEXT",
         )
-    if rest and not literal and rest[0].startswith("-") and rest[0] != "-":
-        _refuse_option(rest[0], target or "--broadcast" * broadcast)
     if not target and not broadcast:
+        if rest and not literal and rest[0].startswith("-") and rest[0] != "-":
+            name = rest[0].partition("=")[0]
+            raise _usage(f"send has no option {name}" + " for a handle" * (name in ADDRESS_OPTIONS))
         raise _no_target(rest)
     to = target or "--broadcast"
     if not rest:
         raise _usage(f"there is no text for {to}", f"sotbus send {to} TEXT; '-' reads the text from standard input")
+    if not literal and (name := _option_in(rest[0])):
+        output.err(f"note: {name} is sent as text; options go before {output.shown(to)}")
     return to, message_id, " ".join(rest) if literal or rest != ["-"] else None
 
 
@@ -177,13 +178,10 @@ def _usage(text: str, hint: str = "sotbus send --help") -> UsageError:
     return error
 
 
-def _refuse_option(word: str, to: str) -> None:
-    """Refuse a text that begins like an option: it is hardly meant as text. *Errors*: UsageError."""
+def _option_in(word: str) -> str:
+    """The option of this command that a word names, or ``""``."""
     name = word.partition("=")[0]
-    if to and name in ("--id", "--broadcast", "--config", *(() if to.startswith("@") else ADDRESS_OPTIONS)):
-        raise _usage(f"{name} goes before {to}", f"for a text that begins with {name}: sotbus send {to} -- {name} ...")
-    where = f"{to} " if to else "@handle "
-    raise _usage(f"send has no option {name}", f"for a text that begins with -: sotbus send {where}-- {name} ...")
+    return name if name in (*ADDRESS_OPTIONS, "--broadcast", "--config", "--help", "-h") else ""
 
 
 def _no_target(rest: list[str]) -> UsageError:
@@ -205,7 +203,7 @@ def _send(target: str, message_id: str | None, text: str | None, box: Box | None
     """
     client = open_client(box)
     if text is None:
-        text = _from_stdin(client.settings.max_text_bytes)
+        text = (_piped_or_dash if is_script() else _from_stdin)(client.settings.max_text_bytes)
     message.check_text(text, client.settings.max_text_bytes)
     client.ensure()
     is_broadcast = target == "--broadcast"
@@ -266,6 +264,11 @@ def _broadcast(outbox: Outbox, text: str, results: Results) -> None:
         output.err("hint: 'sotbus prune --rows' removes the rows that were not seen for a week")
     of_all = f"{results.filed}" if results.filed == len(recipients) else f"{results.filed} of {len(recipients)}"
     output.answer(f"Broadcast to {of_all} agent(s).")
+
+
+def _piped_or_dash(max_bytes: int) -> str:
+    """The scripts of sot-comm send ``-`` as text, so it means standard input only if something is piped in."""
+    return "-" if sys.stdin is None or os.isatty(0) else _from_stdin(max_bytes) or "-"
 
 
 def _from_stdin(max_bytes: int) -> str:

@@ -94,8 +94,6 @@ def test_an_address_without_a_node_is_refused_and_names_the_handle(two: World) -
         (["--id"], b"", "--id needs an ID, then the target and the text; nothing was sent"),
         (["--id", "@b-vm", "x"], b"", "--id needs an ID, then the target and the text; nothing was sent"),
         (["--urgent", "@b-vm", "x"], b"", "send has no option --urgent; nothing was sent"),
-        (["@b-vm", "-x", "y"], b"", "send has no option -x; nothing was sent"),
-        (["@b-vm", "--id", "m1", "y"], b"", "--id goes before @b-vm; nothing was sent"),
     ],
 )
 def test_a_refused_send_is_exit_1_and_makes_no_file(two: World, words: list[str], stdin: bytes, said: str) -> None:
@@ -592,6 +590,33 @@ def test_comm_send_takes_for_text_what_the_scripts_do(two: World, words: str, to
     assert (done.returncode, done.stderr) == (0, "")
     (line,) = two.inbox("b-vm").read_text().splitlines()
     assert (json.loads(line)["to"], json.loads(line)["msg"]) == (to, text)
+
+
+@pytest.mark.parametrize(
+    ("words", "warns"),
+    [
+        (["@b-vm", "- a list item"], False),
+        (["@b-vm", "-5", "degrees"], False),
+        (["--broadcast", "--- a/file"], False),
+        (["@b-vm", "--id", "m1", "y"], True),
+        (["@b-vm", "--config", "x.toml"], True),
+    ],
+)
+def test_a_text_may_begin_with_a_dash(two, words, warns):
+    done = two.sotbus("a", "send", *words)
+    assert (done.returncode, "is sent as text" in done.stderr) == (0, warns)
+    assert json.loads(two.inbox("b-vm").read_text())["msg"] == " ".join(words[1:])
+
+
+def test_comm_send_reads_piped_input_for_a_dash_and_sends_the_dash_otherwise(two):
+    two.sotbus("a", "comm", "send", "@b-vm", "-", stdin=b"x\n")
+    terminal = os.openpty()
+    for redirect in ("<<END\ny\nEND", "</dev/null", "<&-", f"<{os.ttyname(terminal[1])}"):
+        redirected(two, "a", redirect, "comm", "send", "@b-vm", "-")
+    for fd in terminal:
+        os.close(fd)
+    texts = [json.loads(line)["msg"] for line in two.inbox("b-vm").read_text().splitlines()]
+    assert texts == ["x\n", "y\n", "-", "-", "-"]
 
 
 def test_comm_send_says_what_is_missing(two: World) -> None:
