@@ -1,12 +1,11 @@
 """sotbus: a durable message bus for the sessions people run on lab machines.
 
-What is public is in ``__all__`` here and in those of :mod:`sotbus.api` (for plugins), :mod:`sotbus.comm` (the on-disk
-protocol) and :mod:`sotbus.testing`; everything else is private and may change at any time.
+``docs/upgrading.md`` lists what is public and stays compatible.
 """
 
 import sys
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -19,6 +18,7 @@ if TYPE_CHECKING:
     from sotbus.bus.values import Agent as Agent
     from sotbus.bus.values import Message as Message
     from sotbus.bus.values import MessageReceipt as MessageReceipt
+    from sotbus.bus.values import Receipt as Receipt
     from sotbus.bus.values import Recipient as Recipient
     from sotbus.bus.values import Sent as Sent
     from sotbus.errors import SotbusError as SotbusError
@@ -52,7 +52,7 @@ __all__, __getattr__, __dir__ = public_names(
     {
         "sotbus": "__version__ api errors",
         "sotbus.bus.bus": "Bus open_bus",
-        "sotbus.bus.values": "Agent Message MessageReceipt Recipient Sent",
+        "sotbus.bus.values": "Agent Message MessageReceipt Receipt Recipient Sent",
         "sotbus.errors": "SotbusError",
     },
 )

@@ -29,6 +29,10 @@ class Sent:
     id: str = ""
 
 
+Receipt = Sent
+"""The earlier name. Unrelated to :class:`sotbus.api.Receipt`, which a delivery plugin returns."""
+
+
 @dataclass(frozen=True)
 class Recipient:
     """Somebody whom an address names.

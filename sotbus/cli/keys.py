@@ -186,6 +186,7 @@ def _show(given: Namespace, here: Here) -> int:
             "key_file": here.key_file,
             "peers_file": here.peers_file,
             "address": here.address(),
+            "listen": here.config.plugin_tables.get(DEFAULT, {}).get("listen"),
             "trust": words,
             "peers": [{"node": peer.name, **asdict(peer)} for peer in trusted],
         }

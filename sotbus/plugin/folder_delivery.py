@@ -24,6 +24,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from sotbus.comm.topology import Topology
+
 DELIVERED = "delivered"
 
 
@@ -55,17 +57,19 @@ class FolderDelivery:
         self._max_text_bytes = max_text_bytes
 
     @classmethod
-    def of(cls, facts: BoxFacts, kind: str) -> FolderDelivery | None:
+    def of(cls, facts: BoxFacts, kind: str, topology: Topology | None = None) -> FolderDelivery | None:
         """The delivery into this box's comm folder, where its lock manager's identity begins with ``kind``.
 
         None for a folder on another kind of mount, and for one that is not made yet.
+
+        :param topology: overrides ``facts.topology``.
         """
         box = Box.here(os.environ, facts.machine_id)
         folder = Folder(facts.comm_home)
         manager = inbox_lock_manager(folder.inboxes, box)
         if manager is None or not manager.identity.startswith(kind):
             return None
-        gate = WriterGate(folder, box, facts.topology)
+        gate = WriterGate(folder, box, topology or facts.topology)
         return cls(folder, facts.name, gate.manager)
 
     def reaches(self, destination: Destination) -> bool:

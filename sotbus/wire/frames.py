@@ -52,6 +52,8 @@ class Frame:
         """The bytes that answer this request. *Errors*: as :func:`encode`."""
         return encode(self.id, "res", self.op, payload)
 
+    answer = response  # the earlier name
+
     def refuse(self, error: str, code: str, **more: object) -> bytes:
         """The bytes that refuse this request, with ``?`` for lone surrogates. *Errors*: as :func:`encode`."""
         payload = {"error": error.encode("utf-8", "replace").decode("utf-8"), "code": code, **more}

@@ -287,6 +287,7 @@ def test_show_json_has_everything_but_the_secret(folder: Path, capsys: Out) -> N
         "key_file": str(folder / "vm.key"),
         "peers_file": str(folder / "vm.peers.toml"),
         "address": None,
+        "listen": None,
         "trust": ["sotbus", "keys", "trust", "ann.vm", public],
         "peers": [
             {"node": "bob.box2", "user": "bob", "host": "box2", "role": "guest", "address": None, "public_key": TWO}

@@ -12,8 +12,8 @@ import pytest
 import sotbus
 
 PACKAGE = Path(sotbus.__file__).parent
-PUBLIC = ("sotbus", "sotbus.api", "sotbus.comm", "sotbus.testing")
-ONCE = ("FlockManager", "GUEST", "HUB", "LINKED", "LockManager", "PEER", "Peer", "Receipt", "Sent")
+PUBLIC = ("sotbus", "sotbus.api", "sotbus.bus", "sotbus.comm", "sotbus.testing")
+ONCE = ("FlockManager", "GUEST", "HUB", "LINKED", "LockManager", "PEER", "Peer", "Sent")
 
 
 def for_type_checkers(source: str) -> set[str]:

@@ -32,18 +32,19 @@ class FlockManager:
 
     :param fences_data: false where a lost lease can let two writers in although the data file is fenced.
 
-    ``leased`` is true on NFS: the server ends the lock of a box that is cut off, and such a lock is polled for.
+    ``leased`` is true on NFS: the server ends the lock of a box that is cut off. So is ``polling``: the lock is
+    retried instead of waited for in the kernel.
     """
 
     def __init__(self, identity: str, *, proves_fresh_read: bool = True, fences_data: bool = True) -> None:
         self.identity = identity
-        self.leased = identity.startswith(NFS4)
+        self.polling = self.leased = identity.startswith(NFS4)
         self.proves_fresh_read = proves_fresh_read
         self.fences_data = fences_data
 
     def hold(self, path: str, exclusive: bool, bound_s: float) -> flock.FileLock:
         """Take the lock, as :func:`.lock_file.acquire`."""
-        return lock_file.acquire(path, exclusive=exclusive, bound_s=bound_s, polling=self.leased)
+        return lock_file.acquire(path, exclusive=exclusive, bound_s=bound_s, polling=self.polling)
 
     def fence(self, fd: int, bound_s: float) -> bool:
         """Under a lease, flock the data file too: a write through ``fd`` then fails once the lease was lost.
