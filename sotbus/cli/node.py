@@ -6,7 +6,7 @@ import json
 import os
 
 from sotbus.cli import options, output
-from sotbus.errors import EX_FAILED, SotbusError
+from sotbus.errors import NeedsNode, SotbusError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -21,6 +21,7 @@ def run_node(words: list[str], box: Box | None) -> int:
     from sotbus.comm.autostart import start_hint
     from sotbus.config.loader import setup_record
     from sotbus.machine.box import Box as ThisBox
+    from sotbus.wire.agent_client import RESTART_HINT, version_problem
     from sotbus.wire.client import NoDaemonError
     from sotbus.wire.operations import STATUS
 
@@ -43,19 +44,19 @@ def run_node(words: list[str], box: Box | None) -> int:
     try:
         response = daemon.ask(STATUS, {})
     except NoDaemonError as error:
-        output.err(f"no node answers on this box: {output.shown(str(error))}")
-        output.err(f"hint: {start_hint(setup_record(os.environ, box.declared_host))}")
-        return EX_FAILED
+        hint = start_hint(setup_record(os.environ, box.declared_host))
+        raise NeedsNode(f"no node answers on this box: {error}", hint=hint) from error
     response.check()
     status = response.payload.get("status")
     if not isinstance(status, dict):
-        output.err("the daemon of this box is not sotbus's: it has no state to show")
-        return EX_FAILED
+        raise NeedsNode("the daemon of this box is not sotbus's: it has no state to show")
     if given.json:
         output.out(json.dumps(status, ensure_ascii=True).replace("\x7f", "\\u007f"))
     else:
         for line in lines_of(status):
             output.out(line)
+    if problem := version_problem(response.payload):
+        output.report(SotbusError(problem, hint=RESTART_HINT), "warning: ")
     return 0
 
 
@@ -81,7 +82,7 @@ def _control(action: str, box: Box) -> int:
 
 
 def lines_of(status: dict[str, Any]) -> list[str]:
-    """The screen."""
+    """The screen. A node of an earlier release sends fewer fields."""
     shown = output.shown
     mail = status["mailboxes"]
     lines = [
@@ -95,9 +96,11 @@ def lines_of(status: dict[str, Any]) -> list[str]:
     ]
     for handle, box in sorted(status["mailbox"].items()):
         lines.append(f"mailbox   @{shown(handle)}: {box['depth']} waiting, {box['queued_bytes']} bytes")
-    if status["woken"]:
+    if status.get("woken"):
         lines.append(f"woken     {_counts(status['woken'])}")
-    lines += [f"not woken {shown(session)}: {shown(why)}" for session, why in sorted(status["not_woken"].items())]
+    lines += [
+        f"not woken {shown(session)}: {shown(why)}" for session, why in sorted(status.get("not_woken", {}).items())
+    ]
     lines += _delivery_lines(status)
     turned_away = {what: status["inbound"].get(what, 0) for what in ("malformed", "refused")}
     if any(turned_away.values()):

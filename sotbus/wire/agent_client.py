@@ -3,15 +3,29 @@
 from __future__ import annotations
 
 import os
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from sotbus import __version__
 from sotbus.errors import Busy, NeedsNode, Refused
+from sotbus.text import bounded
 from sotbus.wire.client import RESPONSE_WAIT_S, DaemonClient, NoDaemonError
+from sotbus.wire.operations import STATUS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
 AGENT_SOCKET = "agent.sock"
+
+RESTART_HINT = "restart the node: 'sotbus setup' does that; or run 'sotbus node stop', then 'sotbus serve'"
+
+
+def version_problem(status: Mapping[str, Any]) -> str:
+    """Describe a node that runs another version than this process; else ``""``. :param status: its status response."""
+    version = str(status.get("version", __version__))
+    if version == __version__:
+        return ""
+    return f"the running node is sotbus {bounded(version)}, but {__version__} is installed"
 
 
 def agent_socket_beside(path: str) -> str:
@@ -44,11 +58,11 @@ class AgentClient:
     ) -> None:
         self._start = start
         self._start_hint = start_hint
+        self._own = partial(DaemonClient.own, environ, host, configured=node_socket, comm_home=comm_home)
         if configured:
             self._daemon = DaemonClient(configured, host, conversation=conversation)
         else:
-            own = DaemonClient.own(environ, host, configured=node_socket, comm_home=comm_home)
-            places = [agent_socket_beside(path) for path in own.candidates()]
+            places = [agent_socket_beside(path) for path in self._own().candidates()]
             self._daemon = DaemonClient(places[-1], host, others=lambda: places[:-1], conversation=conversation)
 
     def __repr__(self) -> str:
@@ -68,6 +82,8 @@ class AgentClient:
             try:
                 response = self._daemon.ask(op, payload, timeout_s)
             except NoDaemonError:  # nothing was sent, so a second attempt is safe
+                if problem := self._version_problem(timeout_s):  # the first release had no socket for agents
+                    raise NeedsNode(f"{problem}; nothing was sent", hint=RESTART_HINT) from None
                 if not self._start(timeout_s):
                     raise
                 response = self._daemon.ask(op, payload, timeout_s)
@@ -77,7 +93,8 @@ class AgentClient:
             ) from missing
         if response.error is not None:
             code, unknown = response.code or "internal", response.outcome_unknown
-            error = Refused(response.error, code, hint=response.hint, outcome_unknown=unknown)
+            hint = RESTART_HINT if code == "unknown_op" else response.hint
+            error = Refused(response.error, code, hint=hint, outcome_unknown=unknown)
             if code in (Busy.code, "rate_limited"):
                 error.exit_status = Busy.exit_status
             candidates = response.payload.get("candidates")
@@ -85,3 +102,9 @@ class AgentClient:
             error.unattested = response.payload.get("unattested") is True
             raise error
         return response.payload
+
+    def _version_problem(self, timeout_s: float) -> str:
+        try:
+            return version_problem(self._own().ask(STATUS, {}, timeout_s).payload)
+        except NoDaemonError:
+            return ""
