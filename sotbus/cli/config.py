@@ -14,10 +14,10 @@ from sotbus.comm.topology import ENDPOINT, Topology
 from sotbus.config import loader as configuration
 from sotbus.config.key import OWN
 from sotbus.config.key_file import key_path
-from sotbus.config.schema import PLUGIN
+from sotbus.config.schema import FORMER_NAMES, PLUGIN
 from sotbus.config.table import Problem, is_secret, quoted, shown
 from sotbus.config.toml_lines import line_of
-from sotbus.errors import EX_FAILED, ConfigError, FolderError
+from sotbus.errors import EX_FAILED, ConfigError, FolderError, PluginError, SotbusError
 from sotbus.machine.box import Box as ThisBox
 
 TYPE_CHECKING = False
@@ -106,7 +106,9 @@ def _parser() -> ArgumentParser:
     )
     made.add_argument("--config", metavar="FILE", help="the config file, instead of the one that is found")
     actions = made.add_subparsers(dest="action", required=True, metavar="{check,show,path}")
-    check = actions.add_parser("check", help="validate the file's text; the files that it names are not read")
+    check = actions.add_parser(
+        "check", help="validate the file and its plugins' tables; files that it names are not read"
+    )
     check.add_argument("file", nargs="*", default=(), help="files to validate, instead of the one that is read")
     show = actions.add_parser("show", help="every setting, its value and its source; values of secrets are not shown")
     path = actions.add_parser("path", help="the file that is read")
@@ -127,7 +129,7 @@ def _check(given: Namespace, here: Box) -> int:
                 output.out("no config file: ok, the defaults for one box apply")
             continue
         try:
-            _, problems = configuration.read(file)
+            problems = _problems(file)
         except ConfigError as error:
             problems = [Problem(file, None, str(error).removeprefix(f"{file}: "))]
         valid = valid and not problems
@@ -142,6 +144,24 @@ def _check(given: Namespace, here: Box) -> int:
     if given.json:
         output.out(json.dumps(results))
     return 0 if valid else EX_FAILED
+
+
+def _problems(file: str) -> list[Problem]:
+    """Everything that is wrong with a file, its plugins and their tables. *Errors*: ConfigError if it is unreadable."""
+    from sotbus.plugin.manager import Plugins
+
+    config, problems = configuration.read(file)
+
+    def report(error: SotbusError) -> None:
+        text = f"{error}; {error.hint}" if error.hint else str(error)
+        problems.append(Problem(file, line_of(("plugins",), config.lines), text))
+
+    for name in config.plugins:
+        try:
+            problems += Plugins.load([name], report).read_settings(config)
+        except PluginError as error:
+            report(error)
+    return sorted(problems, key=lambda problem: (problem.line is None, problem.line))
 
 
 def _show(given: Namespace, here: Box) -> int:
@@ -163,9 +183,10 @@ def _show(given: Namespace, here: Box) -> int:
 def _file_rows(config: Config, here: Box, environ: Mapping[str, str]) -> Iterator[Row]:
     """The declared keys with their values, in the file's order; then the plugins' tables."""
     for key in configuration.KEYS:
-        path = (key.table, key.name) if key.table else (key.name,)
+        path: tuple[str, ...] = (key.table, key.name) if key.table else (key.name,)
         row = Row(key.path, getattr(config, key.attribute), DEFAULT)
         if key.attribute in config.given:
+            path = path if path in config.lines else FORMER_NAMES.get(key.path, path)
             row.source, row.where, row.line = FILE, config.path or "", line_of(path, config.lines)
         in_use = _IN_USE.get(key.path)
         yield in_use(row, config, here, environ) if in_use else row

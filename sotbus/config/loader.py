@@ -236,7 +236,7 @@ def load(path: str | None, cache: str | None = None) -> Config:
 
 
 def read(path: str | None, cache: str | None = None) -> tuple[Config, list[Problem]]:
-    """A file's settings, or the defaults and everything that is wrong with the file's text, by line.
+    """A file's valid settings, and everything that is wrong with the file's text, by line.
 
     :param cache: a folder that keeps the parsed file (:mod:`sotbus.config.document_cache`); None to parse it each time.
 
@@ -265,10 +265,9 @@ def read(path: str | None, cache: str | None = None) -> tuple[Config, list[Probl
         return config, [parsed]
     config._text, document = parsed
     values, problems = validate(path, document, lambda: config.lines, KEYS)
-    if not problems:
-        config.given = values.keys()
-        for name, value in values.items():
-            setattr(config, name, value)
+    config.given = values.keys()
+    for name, value in values.items():
+        setattr(config, name, value)
     return config, problems
 
 

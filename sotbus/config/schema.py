@@ -18,6 +18,9 @@ if TYPE_CHECKING:
 PLUGIN = "plugin"
 """The table of the plugins' own tables, ``[plugin.NAME]``."""
 
+FORMER_NAMES = {"node.key_file": (PLUGIN, "zmq", "key_file")}
+"""Where earlier releases had a key. Both places are read."""
+
 
 def validate(
     file: str, document: Mapping[str, Any], lines: Callable[[], Lines], keys: Sequence[Key]
@@ -47,16 +50,30 @@ def validate(
     if PLUGIN in document:
         readable = "plugins" in values or "plugins" not in document  # else one mistake would be reported twice
         plugins: Any = values.get("plugins", above["plugins"].default) if readable else None
-        _validate_plugin_tables(document[PLUGIN], plugins, reader)
-        values["plugin_tables"] = document[PLUGIN]
+        values["plugin_tables"] = _plugin_tables(document[PLUGIN], plugins, reader)
+    for key in keys:
+        if key.path in FORMER_NAMES:
+            _read_former_name(key, document, values, reader)
     return values, reader.by_line()
 
 
-def _validate_plugin_tables(tables: object, plugins: tuple[str, ...] | None, reader: Reader) -> None:
-    """The tables' names; a plugin validates what is in its table. :param plugins: the loaded ones, None if unknown."""
+def _read_former_name(key: Key, document: Any, values: dict[str, Any], reader: Reader) -> None:
+    path, found = FORMER_NAMES[key.path], document
+    for part in path:
+        if not isinstance(found, dict) or part not in found:
+            return
+        found = found[part]
+    title = f"[{'.'.join(path[:-1])}] {path[-1]}"
+    for attribute, value in reader.value(path, title, key, found).items():
+        if values.setdefault(attribute, value) != value:
+            reader.wrong(path, f"{title} is the former name of [{key.table}] {key.name}, and they differ; remove one")
+
+
+def _plugin_tables(tables: object, plugins: tuple[str, ...] | None, reader: Reader) -> dict[str, Any]:
+    """The tables by name; a plugin validates what is in its table. :param plugins: the loaded ones, None if unknown."""
     if not isinstance(tables, dict):
         reader.wrong((PLUGIN,), f"plugin is {shown(tables)}; expected a table for each plugin, [plugin.NAME]")
-        return
+        return {}
     for name, table in tables.items():
         header = plugin_header(name)
         if not isinstance(table, dict):
@@ -66,3 +83,4 @@ def _validate_plugin_tables(tables: object, plugins: tuple[str, ...] | None, rea
                 (PLUGIN, name),
                 f"{header} is of no use: the list plugins does not name {quoted(name)}{nearest(name, plugins)}",
             )
+    return {name: table for name, table in tables.items() if isinstance(table, dict)}

@@ -15,10 +15,6 @@ from typing import Any, TypeVar
 from sotbus.config.key import Key, text
 from sotbus.config.schema import PLUGIN
 from sotbus.config.table import Reader, plugin_header
-from sotbus.errors import ConfigError
-
-if typing.TYPE_CHECKING:
-    from sotbus.config.table import Lines
 
 Made = TypeVar("Made")
 
@@ -59,29 +55,27 @@ _READERS: Mapping[object, Callable[[Any], object]] = {
 """What reads the value of a field of each type."""
 
 
-def typed_table(path: str, name: str, table: Mapping[str, object], lines: Lines, cls: type[Made]) -> Made:
-    """A plugin's table as its settings.
+def typed_table(reader: Reader, name: str, table: Mapping[str, object], cls: type[Made]) -> Made | None:
+    """A plugin's table as its settings, or None if it is invalid.
 
-    :param path: the configuration file, for messages.
+    :param reader: collects the problems.
     :param name: the plugin's name.
     :param table: the raw table, ``config.plugin_tables[name]``; empty for a plugin without one.
-    :param lines: ``config.lines``.
     :param cls: a frozen dataclass; each field is ``str``, ``int``, ``float``, ``bool``, ``list[str]``,
         ``tuple[str, ...]``, or one of these ``| None``. A field without a default must be in the table. Its
         ``__post_init__`` may raise ValueError with what is wrong.
 
-    *Errors*: :class:`ConfigError` for the first thing that is wrong; :class:`TypeError` where ``cls`` is no such type,
-    which is the plugin author's mistake.
+    *Errors*: :class:`TypeError` where ``cls`` is no such type, which is the plugin author's mistake.
     """
     header = plugin_header(name)
-    reader = Reader(path, lambda: lines)
+    before = len(reader.problems)
     values = reader.table((PLUGIN, name), header, table, _keys(cls))
-    if not reader.problems:
+    if len(reader.problems) == before:
         try:
             return cls(**values)
         except ValueError as error:
             reader.wrong((PLUGIN, name), f"{header} {error}")
-    raise ConfigError(str(reader.by_line()[0]))
+    return None
 
 
 def _keys(cls: type[Any]) -> dict[str, Key]:

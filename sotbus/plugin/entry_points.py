@@ -1,8 +1,7 @@
 """Which plugins are installed, by their entry points, without importing any.
 
-A plugin is in the group ``sotbus``, which the node and the API load. One that has a lock manager declares it in the
-group ``sotbus.lock_managers`` too, and is loaded by commands that take a lock; no other plugin is (decisions, The cold
-path and more plugins). Nothing here loads pluggy.
+A plugin is in the group ``sotbus``, which the node and the API load. It may also name the module of its lock
+manager in the group ``sotbus.lock_managers``, so that commands import only that. Nothing here loads pluggy.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ LOCK_GROUP = "sotbus.lock_managers"
 IN_TREE = {"filesystem": "sotbus_filesystem", "nfs": "sotbus_nfs"}
 """The in-tree plugins with a lock manager, and their packages."""
 
-WITHOUT = frozenset(["claude", "codex", "zmq"])
+WITHOUT = frozenset(["claude", "codex", "tmux", "zmq"])
 """The in-tree plugins without one."""
 
 

@@ -28,6 +28,7 @@ from sotbus.plugin.protocols import (
     Transport,
     WakeOutcome,
     Waker,
+    member,
 )
 from sotbus.text import bounded
 
@@ -166,7 +167,9 @@ class GuardedTransport(_Guard[Transport]):
 
     def prepare(self, box: BoxFacts) -> Callable[[], None]:
         with self._naming("prepare"):
-            commit = self.inner.prepare(box)
+            commit: Callable[[], None] | None = member(self.inner, Transport, "prepare")(box)
+        if commit is None:  # nothing to change
+            return lambda: None
         if not callable(commit):
             raise PluginError(f"{self.plugin}: prepare answered {bounded(repr(commit))}, which cannot be called")
         return commit
@@ -202,6 +205,9 @@ class GuardedWaker(_Guard[Waker]):
 class GuardedHarness(_Guard[Harness]):
     """A plugin's :class:`Harness`. What raises is answered no, none or empty, and what has another type too."""
 
+    def _optional(self, name: str) -> Any:
+        return member(self.inner, Harness, name)
+
     @property
     def name(self) -> str:
         return self._ask("name", lambda: str(self.inner.name), "")
@@ -212,15 +218,15 @@ class GuardedHarness(_Guard[Harness]):
 
     @property
     def one_process_each(self) -> bool:
-        return self._ask("one_process_each", lambda: bool(self.inner.one_process_each), False)
+        return self._ask("one_process_each", lambda: bool(self._optional("one_process_each")), False)
 
     @property
     def events(self) -> Mapping[str, str]:
-        return self._ask("events", lambda: dict(self.inner.events), {})
+        return self._ask("events", lambda: dict(self._optional("events")), {})
 
     @property
     def words(self) -> str:
-        return self._ask("words", lambda: str(self.inner.words), "")
+        return self._ask("words", lambda: str(self._optional("words")), "")
 
     @property
     def usage(self) -> str:
@@ -234,16 +240,19 @@ class GuardedHarness(_Guard[Harness]):
         return self._ask("runs_in", lambda: bool(self.inner.runs_in(argv)), False)
 
     def prompt(self, screen: Screen) -> Prompt | None:
-        found: object = self._ask("prompt", lambda: self.inner.prompt(screen), None)
+        found: object = self._ask("prompt", lambda: self._optional("prompt")(screen), None)
         return found if isinstance(found, Prompt) else None
 
+    def is_free_prompt(self, screen: Screen) -> bool:
+        return self._ask("is_free_prompt", lambda: bool(self._optional("is_free_prompt")(screen)), False)
+
     def conversation(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> str | None:
-        named: object = self._ask("conversation", lambda: self.inner.conversation(environ, hook_input), None)
+        named: object = self._ask("conversation", lambda: self._optional("conversation")(environ, hook_input), None)
         return named if isinstance(named, str) and named else None
 
     def sessions(self, environ: Mapping[str, str]) -> Sequence[HarnessSession]:
-        found: tuple[object, ...] = self._ask("sessions", lambda: tuple(self.inner.sessions(environ)), ())
+        found: tuple[object, ...] = self._ask("sessions", lambda: tuple(self._optional("sessions")(environ)), ())
         return [one for one in found if isinstance(one, HarnessSession)]
 
     def answer(self, event: str, text: str) -> str:
-        return self._ask("answer", lambda: str(self.inner.answer(event, text)), "")
+        return self._ask("answer", lambda: str(self._optional("answer")(event, text)), "")

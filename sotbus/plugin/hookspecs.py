@@ -1,7 +1,6 @@
 """The hooks and nothing else. Each is a synchronous factory; what it returns has the behaviour.
 
-Provisional until all that the first version is to have is built on them. Each is documented with an example in
-``docs/plugins.md``.
+Hooks and their arguments are stable across releases. Each is documented with an example in ``docs/plugins.md``.
 """
 
 from __future__ import annotations

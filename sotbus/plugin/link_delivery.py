@@ -19,6 +19,7 @@ from sotbus.plugin.protocols import (
     OutcomeUnknownError,
     Receipt,
     Transport,
+    member,
 )
 from sotbus.text import seconds
 from sotbus.wire import link_frames
@@ -62,7 +63,8 @@ class LinkDelivery:
 
     def prepare(self, box: BoxFacts) -> Callable[[], None]:
         """Validate a reloaded config; returns what makes the change, as :meth:`Transport.prepare` does."""
-        return self.transport.prepare(box)
+        commit: Callable[[], None] = member(self.transport, Transport, "prepare")(box)
+        return commit
 
     async def deliver(self, filing: Filing, deadline_s: float) -> Receipt:
         """Have the filing's node file it.

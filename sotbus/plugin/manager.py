@@ -13,11 +13,13 @@ from typing import Any
 import pluggy
 
 from sotbus.comm.lock.identity import NONE, identity_of
+from sotbus.config.schema import PLUGIN
+from sotbus.config.table import Problem, Reader
 from sotbus.config.typed_table import typed_table
 from sotbus.errors import ConfigError, PluginError, SotbusError
 from sotbus.machine.mounts import Mount
 from sotbus.plugin import hookspecs
-from sotbus.plugin.entry_points import GROUP, IN_TREE, LOCK_GROUP, described, entry_points, offers
+from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, described, entry_points, offers
 from sotbus.plugin.guards import GuardedDelivery, GuardedHarness, GuardedLockManager, GuardedTransport, GuardedWaker
 from sotbus.plugin.protocols import Addresses, BoxFacts, Delivery, Harness, LockManager, Waker
 
@@ -76,8 +78,7 @@ class Plugins:
         """Load the named plugins from their entry points.
 
         *Errors*: :class:`PluginError` with plugin, distribution and cause: no distribution has the name, or two have;
-        it raises at import; a hook or an argument of one is unknown; it has a lock manager that it does not declare, so
-        that commands would not load it.
+        it raises at import; a hook or an argument of one is unknown.
         """
         plugins = cls(report)
         for name in names:
@@ -85,53 +86,52 @@ class Plugins:
         return plugins
 
     @classmethod
-    def load_lock_managers(cls, names: Iterable[str], report: Report) -> Plugins:
-        """Load only what the named plugins declare in the group ``sotbus.lock_managers``.
+    def load_lock_manager(cls, name: str, report: Report) -> Plugins:
+        """Load only what a plugin declares in the group ``sotbus.lock_managers``.
 
         *Errors*: :class:`PluginError`, as :meth:`load`; also for one that has no lock manager there.
         """
         plugins = cls(report)
-        for name in names:
-            if name in IN_TREE:
-                plugins.add(name, __import__(f"{IN_TREE[name]}.hooks", fromlist=["hooks"]), "sotbus")
-                continue
-            point = _only(name, LOCK_GROUP, entry_points())
-            plugins.add(name, _imported(name, point), described(point))
-            if LOCK_MANAGER_HOOK not in plugins.loaded[-1].hooks:
-                raise PluginError(
-                    f"plugin {name!r} ({described(point)}) declares a lock manager in the entry-point group "
-                    f"{LOCK_GROUP}, and {point.value} has no hook {LOCK_MANAGER_HOOK}"
-                )
+        point = _only(name, LOCK_GROUP, entry_points())
+        plugins.add(name, _imported(name, point), described(point))
+        if LOCK_MANAGER_HOOK not in plugins.loaded[-1].hooks:
+            raise PluginError(
+                f"plugin {name!r} ({described(point)}) declares a lock manager in the entry-point group "
+                f"{LOCK_GROUP}, and {point.value} has no hook {LOCK_MANAGER_HOOK}"
+            )
         return plugins
 
     @classmethod
     def configured(cls, config: Config, report: Report) -> Plugins:
         """Load what the config names, each with its own table as its own type.
 
-        *Errors*: as :meth:`load`; :class:`ConfigError` for a table that its plugin's type does not take, or that
-        belongs to a plugin without settings.
+        *Errors*: as :meth:`load`; :class:`ConfigError` for the first problem of :meth:`read_settings`.
         """
         plugins = cls.load(config.plugins, report)
-        types = plugins.settings_types()
-        path = config.path or "the config"
-        for name, kind in types.items():
-            table = config.plugin_tables.get(name, {})
-            plugins.settings[name] = typed_table(path, name, table, config.lines, kind)
-        for name in config.plugin_tables:
-            if name not in types:
-                raise ConfigError(f"{path}: [plugin.{name}] belongs to a plugin that has no settings")
+        if problems := plugins.read_settings(config):
+            raise ConfigError(str(problems[0]))
         return plugins
+
+    def read_settings(self, config: Config) -> list[Problem]:
+        """Read the tables of the loaded plugins into ``settings``, and return everything that is wrong with them."""
+        types = self.settings_types()
+        reader = Reader(config.path or "the config", lambda: config.lines)
+        for one in self.loaded:
+            name, table = one.name, config.plugin_tables.get(one.name)
+            if name in types:
+                try:
+                    self.settings[name] = typed_table(reader, name, table or {}, types[name])
+                except Exception as error:
+                    reader.wrong((PLUGIN, name), f"{one.described}: its settings type raised {_cause(error)}")
+            elif table is not None:
+                reader.wrong((PLUGIN, name), f"[plugin.{name}] belongs to a plugin that has no settings")
+        return reader.by_line()
 
     def _add(self, name: str) -> None:
         installed = entry_points()
         declared = bool(offers(name, LOCK_GROUP, installed))
         point = _only(name, GROUP if offers(name, GROUP, installed) or not declared else LOCK_GROUP, installed)
         self.add(name, _imported(name, point), described(point))
-        if LOCK_MANAGER_HOOK in self.loaded[-1].hooks and not declared and name not in IN_TREE:
-            raise PluginError(
-                f"plugin {name!r} ({described(point)}) has a lock manager that no command would load",
-                hint=f"its distribution must declare it in the entry-point group {LOCK_GROUP}, under the same name",
-            )
 
     def add(self, name: str, plugin: object, distribution: str = "no distribution") -> None:
         """Register a plugin object under a name. *Errors*: :class:`PluginError`, as :meth:`load`."""
@@ -205,8 +205,8 @@ class Plugins:
                 except ValueError as error:
                     return f"expected {error}"
                 return ""
-        if not known:
-            return 'no loaded plugin dials other nodes; "zmq" in the config\'s list plugins dials tcp://HOST:PORT'
+        if not known:  # the hook is optional, so a transport may dial addresses that it does not declare
+            return ""
         return f"expected {' or '.join(one.form for one in known)}, which the loaded plugins dial"
 
     def deliveries(self, box: BoxFacts) -> list[tuple[str, Delivery]]:

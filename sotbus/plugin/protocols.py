@@ -2,6 +2,8 @@
 
 Import these names from :mod:`sotbus.api`. The contract suites in :mod:`sotbus.testing` hold an implementation to what
 is written here.
+
+A member that is added to a released protocol is optional. Its body here is the default, which :func:`member` applies.
 """
 
 from __future__ import annotations
@@ -9,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import Protocol, runtime_checkable
+from typing import Any, Protocol, runtime_checkable
 
 from sotbus.comm.lock.protocol import LockManager as LockManager
 from sotbus.comm.topology import NO_TOPOLOGY, Topology
@@ -186,6 +188,16 @@ class OutcomeUnknownError(SotbusError):
         super().__init__(text, hint=hint, outcome_unknown=outcome_unknown)
 
 
+def member(plugin: object, protocol: type, name: str) -> Any:
+    """An optional attribute or bound method of a plugin's object, or the protocol's default if it has none."""
+    try:
+        return getattr(plugin, name)
+    except AttributeError as error:
+        if error.name != name:  # a bug inside a property
+            raise
+        return vars(protocol)[name].__get__(plugin)
+
+
 @runtime_checkable
 class Delivery(Protocol):
     """A way for mail to reach a mailbox."""
@@ -225,6 +237,12 @@ class Inbound(Protocol):
 class Transport(Protocol):
     """Carries a request to a node and its answer back. It authenticates the peer and knows nothing of mail."""
 
+    @classmethod
+    def __subclasshook__(cls, other: type) -> bool:
+        """Make ``isinstance`` ignore the optional members."""
+        required = ("reaches", "request", "serve")
+        return True if cls is Transport and all(hasattr(other, name) for name in required) else NotImplemented
+
     def reaches(self, node: str) -> bool:
         """Whether that node is one of this transport's. No I/O."""
 
@@ -240,14 +258,14 @@ class Transport(Protocol):
         """Answer peers until cancelled, one after another or side by side. It may be called again after that."""
 
     def prepare(self, box: BoxFacts) -> Callable[[], None]:
-        """Validate a reloaded config (SIGHUP): the peers, and the files that it names.
+        """Optional. Validate a reloaded config (SIGHUP): the peers, and the files that it names.
 
         It runs in a worker thread and may read files; it changes nothing. What it returns makes the change: the node
-        calls that on trio's thread once every plugin has agreed, so it neither fails nor blocks. A transport that does
-        not go by the box returns a function that does nothing.
+        calls that on trio's thread once every plugin has agreed, so it neither fails nor blocks.
 
         *Errors*: any :class:`SotbusError`: the node keeps what it had, for every plugin.
         """
+        return lambda: None
 
 
 @runtime_checkable
@@ -279,9 +297,15 @@ class Waker(Protocol):
 class Harness(Protocol):
     """One kind of session: a program that people run agents in.
 
-    Optional: ``is_busy(transcript) -> bool | None`` reads from the file that its hooks name in ``transcript_path``
-    whether a turn is running. ``usage`` replaces the greeting's sentences about the mail commands.
+    Only ``name``, ``parkable`` and ``runs_in`` are required. Besides the members below it may have
+    ``is_busy(transcript) -> bool | None``, which reads from the file that its hooks name in ``transcript_path``
+    whether a turn is running, and ``usage``, which replaces the greeting's sentences about the mail commands.
     """
+
+    @classmethod
+    def __subclasshook__(cls, other: type) -> bool:
+        """Make ``isinstance`` ignore the optional members."""
+        return True if cls is Harness and hasattr(other, "runs_in") else NotImplemented
 
     @property
     def name(self) -> str:
@@ -294,20 +318,29 @@ class Harness(Protocol):
     @property
     def one_process_each(self) -> bool:
         """Whether one process of it is one conversation. Where several share one, no process identifies a session."""
+        return True
 
     @property
     def events(self) -> Mapping[str, str]:
         """Its hook events by their own names, and which of :data:`HOOK_EVENTS` each is."""
+        return {}
 
     @property
     def words(self) -> str:
         """How its agent is asked to read mail, as a part of a sentence: ``run sotbus poll``."""
+        return "run sotbus poll"
 
     def runs_in(self, argv: Sequence[str]) -> bool:
         """Whether a process with this command line is one."""
 
     def prompt(self, screen: Screen) -> Prompt | None:
         """The input box, None where typing now could disturb anything. No I/O."""
+        return None
+
+    def is_free_prompt(self, screen: Screen) -> bool:
+        """Whether the screen shows an empty input box. Typed wakes need :meth:`prompt`, to check what was typed."""
+        found = member(self, Harness, "prompt")(screen)
+        return found is not None and not found.text
 
     def conversation(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> str | None:
         """The ID of the conversation that this process works for, or None where nothing names it.
@@ -315,12 +348,14 @@ class Harness(Protocol):
         :param environ: this process's environment.
         :param hook_input: what the harness gave its hook; empty for any other call.
         """
+        return None
 
     def sessions(self, environ: Mapping[str, str]) -> Sequence[HarnessSession]:
         """The live sessions that its own files show; empty where it keeps none. It blocks, and does no other I/O.
 
         A file that cannot be read, or whose process has ended, is skipped.
         """
+        return ()
 
     def answer(self, event: str, text: str) -> str:
         """What its hook prints so that the agent reads a text; ``""`` where the event takes none, and for no text.
@@ -328,3 +363,4 @@ class Harness(Protocol):
         :param event: one of :data:`HOOK_EVENTS`. At ``turn-end`` the text is why the turn must go on, and at ``start``
             and ``tool`` it is context.
         """
+        return ""

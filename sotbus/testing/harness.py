@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping, Sequence
 
-from sotbus.plugin.protocols import HOOK_EVENTS, HarnessSession, Prompt, Screen
+from sotbus.plugin.protocols import HOOK_EVENTS, Harness, HarnessSession, Prompt, Screen
 
 
 class FakeHarness:
@@ -52,6 +52,9 @@ class FakeHarness:
         if screen.column != len(self.PROMPT) + len(text):
             return None
         return Prompt(text, screen.width - len(self.PROMPT) - 1)
+
+    def is_free_prompt(self, screen: Screen) -> bool:
+        return Harness.is_free_prompt(self, screen)
 
     def conversation(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> str | None:
         named = hook_input.get(self.CONVERSATION) or environ.get(self.CONVERSATION)

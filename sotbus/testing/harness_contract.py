@@ -8,7 +8,7 @@ from functools import partial
 
 import pytest
 
-from sotbus.plugin.protocols import HOOK_EVENTS, Harness, HarnessSession, Prompt, Screen
+from sotbus.plugin.protocols import HOOK_EVENTS, Harness, HarnessSession, Prompt, Screen, member
 from sotbus.testing.io_watch import io_of
 
 FOREIGN_COMMANDS: Sequence[Sequence[str]] = ([], [""], ["/bin/sh"], ["-bash"], ["/usr/sbin/sshd", "-D"])
@@ -56,13 +56,16 @@ class HarnessExamples:
     other_commands: Sequence[Sequence[str]]
     free: Sequence[Screen]
     not_free: Sequence[Screen]
-    calls: Sequence[HarnessCall]
+    calls: Sequence[HarnessCall] = ()
     environ: Mapping[str, str] = field(default_factory=dict)
     live: Sequence[HarnessSession] = ()
 
 
 class HarnessContract:
-    """Subclass it as ``class TestMine(HarnessContract)`` and give the fixtures ``harness`` and ``examples``."""
+    """Subclass it as ``class TestMine(HarnessContract)`` and give the fixtures ``harness`` and ``examples``.
+
+    An optional member that the harness leaves out is tested with its default.
+    """
 
     @pytest.fixture
     def harness(self) -> Harness:
@@ -86,14 +89,14 @@ class HarnessContract:
         assert isinstance(harness.parkable, bool)
 
     def test_it_says_whether_a_process_is_one_conversation(self, harness: Harness) -> None:
-        assert isinstance(harness.one_process_each, bool)
+        assert isinstance(member(harness, Harness, "one_process_each"), bool)
 
     def test_its_hook_events_are_known_ones(self, harness: Harness) -> None:
-        assert set(harness.events.values()) <= set(HOOK_EVENTS)
-        assert all(name.split() == [name] for name in harness.events)
+        assert set(member(harness, Harness, "events").values()) <= set(HOOK_EVENTS)
+        assert all(name.split() == [name] for name in member(harness, Harness, "events"))
 
     def test_it_says_in_a_line_how_its_agent_reads_mail(self, harness: Harness) -> None:
-        assert harness.words.strip().splitlines() == [harness.words]
+        assert member(harness, Harness, "words").strip().splitlines() == [member(harness, Harness, "words")]
 
     def test_it_knows_its_sessions_by_their_command_lines(self, harness: Harness, examples: HarnessExamples) -> None:
         assert examples.commands
@@ -106,52 +109,54 @@ class HarnessContract:
 
     def test_it_knows_its_free_prompt(self, harness: Harness, examples: HarnessExamples) -> None:
         for screen in examples.free:
-            found, io = io_of(partial(harness.prompt, screen))
-            assert (is_free(found), io) == (True, []), screen
+            assert io_of(partial(_is_free, harness, screen)) == (True, []), screen
 
     def test_it_takes_no_other_screen_for_one(self, harness: Harness, examples: HarnessExamples) -> None:
         assert examples.not_free
         for screen in examples.not_free:
-            found, io = io_of(partial(harness.prompt, screen))
-            assert (is_free(found), io) == (False, []), screen
+            assert io_of(partial(_is_free, harness, screen)) == (False, []), screen
 
     @pytest.mark.parametrize("screen", ODD_SCREENS.values(), ids=ODD_SCREENS)
     def test_an_odd_screen_is_no_free_prompt(self, harness: Harness, screen: Screen) -> None:
-        assert harness.prompt(screen) is None
+        assert member(harness, Harness, "prompt")(screen) is None
+        assert _is_free(harness, screen) is False
 
     def test_it_knows_whose_a_call_is(self, harness: Harness, examples: HarnessExamples) -> None:
-        assert examples.calls
         for call in examples.calls:
-            assert harness.conversation(call.environ, call.hook_input) == call.conversation, call
+            assert member(harness, Harness, "conversation")(call.environ, call.hook_input) == call.conversation, call
 
     def test_a_call_that_nothing_names_is_nobodys(self, harness: Harness, examples: HarnessExamples) -> None:
-        assert harness.conversation({}, {}) is None
+        assert member(harness, Harness, "conversation")({}, {}) is None
         for key in {key for call in examples.calls for key in call.hook_input}:
             for value in ODD_VALUES:
-                assert harness.conversation({}, {key: value}) is None, (key, value)
+                assert member(harness, Harness, "conversation")({}, {key: value}) is None, (key, value)
 
     def test_it_shows_its_live_sessions(self, harness: Harness, examples: HarnessExamples) -> None:
-        found, io = io_of(partial(harness.sessions, examples.environ))
+        found, io = io_of(partial(member(harness, Harness, "sessions"), examples.environ))
         assert list(found) == list(examples.live)  # type: ignore[call-overload]
         assert [one for one in io if one.startswith(OTHER_PROGRAMS)] == []
 
     def test_without_its_files_it_shows_no_session(self, harness: Harness) -> None:
-        assert list(harness.sessions({})) == []
+        assert list(member(harness, Harness, "sessions")({})) == []
 
     def test_a_hook_prints_the_text_that_it_has(self, harness: Harness) -> None:
-        if "turn-end" in harness.events.values():
-            assert "there is mail" in harness.answer("turn-end", "there is mail")
+        if "turn-end" in member(harness, Harness, "events").values():
+            assert "there is mail" in member(harness, Harness, "answer")("turn-end", "there is mail")
         for event in HOOK_EVENTS:
-            assert harness.answer(event, "") == ""
-            assert event in ("start", "tool", "turn-end") or harness.answer(event, "there is mail") == ""
+            assert member(harness, Harness, "answer")(event, "") == ""
+            assert (
+                event in ("start", "tool", "turn-end")
+                or member(harness, Harness, "answer")(event, "there is mail") == ""
+            )
 
     def test_what_a_hook_prints_is_one_line_of_unicode(self, harness: Harness) -> None:
         for event in ("start", "turn-end"):
-            printed = harness.answer(event, "\x1b[31m\r\n\ud800\u2028 \u2014")
+            printed = member(harness, Harness, "answer")(event, "\x1b[31m\r\n\ud800\u2028 \u2014")
             assert len(printed.encode().splitlines()) <= 1
 
 
-def is_free(found: object) -> bool:
-    """Whether a prompt is one, and empty."""
-    assert found is None or isinstance(found, Prompt)
-    return found is not None and not found.text
+def _is_free(harness: Harness, screen: Screen) -> object:
+    """The result of ``is_free_prompt``, which must agree with ``prompt``."""
+    found, free = member(harness, Harness, "prompt")(screen), member(harness, Harness, "is_free_prompt")(screen)
+    assert found is None or (isinstance(found, Prompt) and free == (not found.text))
+    return free

@@ -10,7 +10,7 @@ from itertools import pairwise
 import pytest
 import trio
 
-from sotbus.plugin.protocols import BoxFacts, NotSentError, OutcomeUnknownError, Transport
+from sotbus.plugin.protocols import BoxFacts, NotSentError, OutcomeUnknownError, Transport, member
 from sotbus.testing.inbound import Answer, FakeInbound
 from sotbus.testing.io_watch import io_of
 
@@ -199,7 +199,7 @@ class TransportContract:
     async def test_a_reload_that_changes_nothing_leaves_the_connection_up(self, ends: Ends) -> None:
         async with _served(ends, self.link_s) as (near, _):
             for request in (b"first reload", b"second reload"):
-                commit = await trio.to_thread.run_sync(ends.near.prepare, ends.box)
+                commit = await trio.to_thread.run_sync(member(ends.near, Transport, "prepare"), ends.box)
                 assert await self._ask(ends.near, ends.far_name, b"prepared") == b"prepared"
                 commit()
                 assert await self._ask(ends.near, ends.far_name, request) == request

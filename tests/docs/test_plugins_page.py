@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 import tomli
+from plugin_settings import settings_of
 
 from sotbus import api
 from sotbus.api import (
@@ -29,7 +30,6 @@ from sotbus.api import (
     Waker,
     hookimpl,
 )
-from sotbus.config.typed_table import typed_table
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.machine.processes import start_ticks
 from sotbus.plugin import hookspecs
@@ -156,10 +156,10 @@ def asked(hook: str, folder: Path) -> tuple[Plugins, BoxFacts]:
 def test_the_example_of_settings_reads_its_own_table(tmp_path: Path) -> None:
     kind = asked("sotbus_settings", tmp_path)[0].settings_types()["example"]
     table: Any = tomli.loads(code(sections(PAGE)["sotbus_settings()"], "toml"))
-    settings: Any = typed_table("box.toml", "example", table["plugin"]["example"], {}, kind)
+    settings: Any = settings_of("box.toml", "example", table["plugin"]["example"], {}, kind)
     assert (settings.folder, settings.every_s) == ("/srv/drop", 1.0)
     with pytest.raises(ConfigError, match="expected more than 0"):
-        typed_table("box.toml", "example", {"folder": "/", "every_s": 0}, {}, kind)
+        settings_of("box.toml", "example", {"folder": "/", "every_s": 0}, {}, kind)
 
 
 def test_the_example_of_addresses_takes_its_own_scheme_alone(tmp_path: Path) -> None:

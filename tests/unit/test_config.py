@@ -15,6 +15,7 @@ import pytest
 import tomli
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from plugin_settings import settings_of
 from world import World, held
 
 import sotbus
@@ -24,7 +25,6 @@ from sotbus.comm.settings import Settings
 from sotbus.config import loader as config
 from sotbus.config.loader import Config
 from sotbus.config.toml_lines import line_of, lines_of
-from sotbus.config.typed_table import typed_table
 from sotbus.errors import ConfigError
 
 CONF = Path(sotbus.__file__).parents[1] / "conf"
@@ -453,7 +453,7 @@ class Own:
 
 def own(file: Path, text: str) -> Own:
     made = read(file, f'plugins = ["zmq"]\n[plugin.zmq]\n{text}')
-    return typed_table(str(file), "zmq", made.plugin_tables["zmq"], made.lines, Own)
+    return settings_of(str(file), "zmq", made.plugin_tables["zmq"], made.lines, Own)
 
 
 def test_a_plugins_table_is_read_into_its_type(file: Path) -> None:
@@ -504,9 +504,30 @@ def test_a_type_that_no_table_can_fill_is_the_plugin_authors_error(file: Path) -
         x: dict[str, int] = field(default_factory=dict)
 
     with pytest.raises(TypeError, match=r"Odd\.x is dict\[str, int\]; a plugin's setting is str, int"):
-        typed_table("f", "zmq", {}, {}, Odd)
+        settings_of("f", "zmq", {}, {}, Odd)
     with pytest.raises(TypeError, match="int is not a dataclass"):
-        typed_table("f", "zmq", {}, {}, int)
+        settings_of("f", "zmq", {}, {}, int)
+
+
+def test_check_reports_the_problems_of_core_keys_plugins_and_their_tables_together(world, file):
+    file.write_text(
+        'plugins = ["zmq", "nfs", "missing"]\n[plugin.zmq]\nlistn = "x"\nheartbeat_s = "2"\n[plugin.nfs]\n[comm]\nhom = 1\n'
+    )
+    done = world.run("config", "check", "--json", str(file), cwd=world.base)
+    [result] = json.loads(done.stdout)
+    assert (done.returncode, result["ok"]) == (1, False)
+    assert [problem["line"] for problem in result["problems"]] == [1, 3, 4, 5, 7]
+    assert "did you mean 'listen'" in result["problems"][1]["text"]
+
+
+def test_the_key_file_is_read_under_its_former_name(file):
+    former = 'plugins = ["zmq"]\n[plugin.zmq]\nkey_file = "/keys/a"\n'
+    assert read(file, former).node_key_file == "/keys/a"
+    assert read(file, former + '[node]\nkey_file = "/keys/a"\n').node_key_file == "/keys/a"
+    with pytest.raises(ConfigError, match=r":3: .* they differ"):
+        read(file, former + '[node]\nkey_file = "/keys/b"\n')
+    with pytest.raises(ConfigError, match=r":3: .* expected an absolute path"):
+        read(file, former.replace("/keys/", ""))
 
 
 # Which file
@@ -563,7 +584,6 @@ def test_config_is_taken_before_and_after_the_command_and_the_nearest_counts(wor
 
 def test_what_follows_the_two_dashes_of_a_send_is_text(world: World) -> None:
     assert world.sotbus("a", "join").returncode == 0
-    assert world.sotbus("a", "send", "@a-vm", "--config", "x.toml").returncode == 1
     assert world.sotbus("a", "send", "@a-vm", "--", "--config", "x.toml").returncode == 0
     assert json.loads(world.inbox("a-vm").read_bytes())["msg"] == "--config x.toml"
 

@@ -135,6 +135,7 @@ ANSWERED: dict[tuple[type, str], tuple[Callable[[Any], Any], object]] = {
     (Harness, "answer"): (lambda it: it.answer("start", "hello"), ""),
     (Harness, "runs_in"): (lambda it: it.runs_in(["claude"]), False),
     (Harness, "prompt"): (lambda it: it.prompt(SCREEN), None),
+    (Harness, "is_free_prompt"): (lambda it: it.is_free_prompt(SCREEN), False),
 }
 """Questions that must not fail: the answer when the plugin has none."""
 
@@ -197,8 +198,42 @@ def test_an_interrupt_is_the_callers(contract: type, member: str) -> None:
 
 
 def test_a_prepare_that_returns_nothing_to_call_is_an_error_before_anything_is_changed() -> None:
-    with pytest.raises(PluginError, match="prepare answered None, which cannot be called"):
-        guarded(Transport, Answering(None), []).prepare(BOX)
+    with pytest.raises(PluginError, match="prepare answered 5, which cannot be called"):
+        guarded(Transport, Answering(5), []).prepare(BOX)
+
+
+@pytest.mark.parametrize("inherits", [False, True])
+def test_optional_members_have_defaults(inherits):
+    class Pigeons(Transport if inherits else object):
+        reaches = request = serve = print
+
+    class Tide(Harness if inherits else object):
+        name, parkable = "tide", False
+
+        def runs_in(self, argv):
+            return True
+
+        def is_free_prompt(self, screen):
+            return True
+
+    assert [isinstance(one, Transport) for one in (Pigeons(), Tide())] == [True, False]
+    assert [isinstance(one, Harness) for one in (Pigeons(), Tide())] == [False, True]
+    reported = []
+    assert guarded(Transport, Pigeons(), reported).prepare(BOX)() is None
+    tide = guarded(Harness, Tide(), reported)
+    assert (tide.one_process_each, tide.events, tide.words, tide.sessions({})) == (True, {}, "run sotbus poll", [])
+    assert (tide.conversation({}, {}), tide.answer("start", "hello")) == (None, "")
+    assert (tide.prompt(SCREEN), tide.is_free_prompt(SCREEN)) == (None, True)
+    assert reported == []
+
+
+def test_a_bug_in_an_optional_property_is_not_mistaken_for_its_absence():
+    class Tide:
+        events = property(lambda self: self.misspelt)
+
+    reported = []
+    assert guarded(Harness, Tide(), reported).events == {}
+    assert "misspelt" in str(*reported)
 
 
 # ---- cancellation

@@ -182,9 +182,8 @@ def spool(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
 
 
 @each_case
-def test_a_config_that_names_a_stranger_too_asks_all_through_the_facade(case: dict[str, Any], spool: str) -> None:
+def test_a_config_that_names_a_stranger_uses_it_only_for_other_mounts(case: dict[str, Any], spool: str) -> None:
     factories = lock_managers.resolve(("filesystem", spool, "nfs"), fail)
-    assert len(factories) == 1
     identity, fresh, fences = chosen(case, factories)
     if case["identity"].startswith("none@"):
         assert identity == STRANGER
@@ -205,12 +204,14 @@ def lay_out(folder: Path, name: str, points: str, **modules: str) -> None:
         (folder / f"{module}.py").write_text(text)
 
 
-def test_a_command_imports_no_plugin_that_declares_no_lock_manager_and_no_pluggy(tmp_path: Path) -> None:
+def test_a_command_imports_no_plugin_behind_the_one_that_knows_the_mount(tmp_path: Path) -> None:
     lay_out(tmp_path, "chime", "[sotbus]\nchime = chime_hooks\n", chime_hooks="raise SystemExit('imported')")
     loaded = loaded_by(
         "from sotbus.plugin import lock_managers as it\n"
-        "assert [one.__module__ for one in it.resolve(('nfs', 'chime', 'zmq', 'filesystem'), print)]"
-        " == ['sotbus_nfs.lock_manager', 'sotbus_filesystem.lock_manager']",
+        "from sotbus.comm.lock.managers import choose\n"
+        "from sotbus.api import Mount\n"
+        "factories = it.resolve(('nfs', 'tmux', 'zmq', 'filesystem', 'chime'), print)\n"
+        "assert choose(Mount('/', 'ext4', '/dev/vda', (), ()), 'abc', factories).identity == 'local abc'",
         tmp_path,
     )
     assert loaded.isdisjoint({"pluggy", "trio", "chime_hooks", "sotbus.plugin.manager"})
@@ -229,29 +230,35 @@ def test_a_command_imports_the_module_that_declares_a_lock_manager_and_no_other_
         f"    return FlockManager({STRANGER!r})\n",
     )
     monkeypatch.syspath_prepend(tmp_path)
-    (manager,) = [make(SHARE, MACHINE) for make in lock_managers.resolve(("filesystem", "beach"), fail)]
-    assert manager is not None
+    manager = choose(SHARE, MACHINE, lock_managers.resolve(("filesystem", "beach"), fail))
     assert manager.identity == STRANGER
     with pytest.raises(PluginError, match="cannot be imported from beach_hooks"):  # the node wants all of it
         Plugins.load(["beach"], fail)
 
 
-@pytest.mark.parametrize(
-    ("name", "points", "hook", "problem"),
-    [
-        ("secret", "[sotbus]\n%s\n", "sotbus_lock_manager", "has a lock manager that no command would load"),
-        ("empty", "[sotbus.lock_managers]\n%s\n", "sotbus_wake", "has no hook sotbus_lock_manager"),
-    ],
-)
-def test_a_lock_manager_is_declared_and_there(
-    name: str, points: str, hook: str, problem: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    lay_out(tmp_path, name, points % f"{name} = {name}_hooks", **{f"{name}_hooks": HOOK.format(hook, "")})
+def test_a_declared_lock_manager_must_exist(tmp_path, monkeypatch):
+    lay_out(
+        tmp_path, "empty", "[sotbus.lock_managers]\nempty = empty_hooks\n", empty_hooks=HOOK.format("sotbus_wake", "")
+    )
     monkeypatch.syspath_prepend(tmp_path)
-    load = Plugins.load if name == "secret" else lock_managers.resolve
-    with pytest.raises(PluginError, match=problem) as raised:
-        load([name], fail)
-    assert f"plugin '{name}' ({name}-dist 1.0)" in str(raised.value)
+    with pytest.raises(PluginError, match=r"plugin 'empty' \(empty-dist 1.0\).* has no hook sotbus_lock_manager"):
+        lock_managers.resolve(["empty"], fail)
+
+
+def test_commands_and_the_node_use_a_lock_manager_without_the_second_entry_point(spool, tmp_path):
+    (tmp_path / "spool_lock-1.0.dist-info/entry_points.txt").write_text("[sotbus]\nspool = spool_lock_hooks\n")
+    names = ["filesystem", spool]
+    assert choose(SHARE, MACHINE, lock_managers.resolve(names, fail)).identity == STRANGER
+    assert Plugins.load(names, fail).lock_manager(SHARE, MACHINE).identity == STRANGER
+
+
+def test_a_broken_plugin_that_declares_no_lock_manager_is_reported_once_and_skipped(tmp_path, monkeypatch):
+    lay_out(tmp_path, "chime", "[sotbus]\nchime = chime_hooks\n", chime_hooks="raise ImportError('broken')")
+    monkeypatch.syspath_prepend(tmp_path)
+    reported = []
+    factories = lock_managers.resolve(["chime", "filesystem"], reported.append)
+    assert [choose(DISK, MACHINE, factories).identity for _ in range(2)] == [f"local {MACHINE}"] * 2
+    assert [type(error) for error in reported] == [PluginError]
 
 
 BAD_IDENTITIES = [

@@ -16,6 +16,7 @@ import zmq
 from hypothesis import given
 from hypothesis import settings as examples
 from hypothesis import strategies as st
+from plugin_settings import settings_of
 from sotbus_zmq import dialler, frames, monitor
 from sotbus_zmq.endpoint import Endpoint
 from sotbus_zmq.frames import Frame, Kind, MalformedError, OtherVersionError, Reason
@@ -32,7 +33,6 @@ from sotbus_zmq.tcp import Newcomers, Tcp
 from sotbus.api import BadRequest, NotSentError, OutcomeUnknownError
 from sotbus.config.key_file import KeyPair
 from sotbus.config.peers import Peer
-from sotbus.config.typed_table import typed_table
 from sotbus.errors import ConfigError
 from sotbus.testing import FakeInbound
 
@@ -191,7 +191,7 @@ def test_what_cannot_be_listened_on(text: str) -> None:
 
 
 def settings(**table: object) -> Settings:
-    return typed_table("f", "zmq", table, {}, Settings)
+    return settings_of("f", "zmq", table, {}, Settings)
 
 
 @pytest.mark.parametrize(

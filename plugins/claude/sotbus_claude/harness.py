@@ -45,6 +45,10 @@ class Claude:
     def prompt(self, screen: Screen) -> Prompt | None:
         return prompt_of(screen)
 
+    def is_free_prompt(self, screen: Screen) -> bool:
+        found = self.prompt(screen)
+        return found is not None and not found.text
+
     def conversation(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> str | None:
         """What the hook's input says, else the process's own file, else the variable.
 

@@ -59,6 +59,9 @@ class Codex:
         """Never: nothing is typed into Codex (facts 13 of sot-comm)."""
         return None
 
+    def is_free_prompt(self, screen: Screen) -> bool:
+        return False
+
     def conversation(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> str | None:
         """What the hook's input says; for a tool call, its variables.
 

@@ -12,6 +12,7 @@ class Settings:
     """How this box's node listens and how it keeps its links.
 
     :param listen: ``tcp://ADDRESS:PORT`` of the listener, ADDRESS of this box, ``*`` for all; None: no listener at all.
+    :param key_file: the former name of ``[node] key_file``; sotbus passes either on as ``box.key_file``.
     :param heartbeat_s: how long a peer may be silent before it is asked for a sign of life, in seconds.
     :param dead_after_s: how long a peer may be silent before its connection is given up, in seconds.
     :param reconnect_min_s: wait before the first dial after a connection was lost, in seconds; it doubles each time.
@@ -25,6 +26,7 @@ class Settings:
     reconnect_min_s: float = 1.0
     reconnect_max_s: float = 30.0
     good_after_s: float = 60.0
+    key_file: str | None = None
 
     def __post_init__(self) -> None:
         for name in ("heartbeat_s", "reconnect_min_s"):
