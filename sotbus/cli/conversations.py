@@ -12,7 +12,7 @@ from sotbus.cli.main import open_client
 from sotbus.cli.send import options_of_address, text_after
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.addresses import agent_client
-from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, SotbusError, UsageError
+from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, Refused, SotbusError, UsageError
 from sotbus.wire import message
 from sotbus.wire.agent_operations import ACK
 
@@ -45,7 +45,7 @@ def run_ask(words: list[str], box: Box | None) -> int:
         "  sotbus ask --wait 10m guard 'may I deploy?'\n\nexit status: 0 a reply came, 1 FAILED, 75 no reply in time",
         usage_status=1,
     )
-    made.add_argument("--wait", type=options.duration, metavar="TIME", help="the longest wait, such as 10m")
+    made.add_argument("--wait", type=options.seconds, metavar="DURATION", help="the longest wait, such as 10m")
     given, text_of = _parse(made, words, "address", "ADDRESS")
     try:
         client = open_client(box)
@@ -55,7 +55,10 @@ def run_ask(words: list[str], box: Box | None) -> int:
     watchdog.stop()  # it would take the wait for a hung file system
     found = conversation.wait_for(client, str(sent["id"]), "replied", given.wait or math.inf)
     if found is None:
-        output.err(f"no reply yet; see: sotbus message {sent['id']}")
+        late = Refused(f"no reply yet; see: sotbus message {sent['id']}", "timeout")
+        output.report(late)
+        if given.json:
+            output.json_error(late, id=sent["id"])
         return EX_TRY_AGAIN
     line = conversation.first_reply(client, found)
     _print([line], given, client.clock())
@@ -89,7 +92,7 @@ def run_message(words: list[str], box: Box | None) -> int:
     )
     made.add_argument("id", help="the message's ID")
     made.add_argument("--wait", choices=STATES, help="wait until it has come so far")
-    made.add_argument("--within", type=options.duration, metavar="TIME", help="the longest wait, such as 10m")
+    made.add_argument("--within", type=options.seconds, metavar="DURATION", help="the longest wait, such as 10m")
     made.add_argument("--json", action="store_true", help="print one JSON object")
     given = options.parse(made, words)
     if given.within is not None and given.wait is None:

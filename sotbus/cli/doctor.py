@@ -46,8 +46,8 @@ def run_doctor(words: list[str], box: Box | None) -> int:
     made.add_argument(
         "--wait",
         type=options.seconds,
-        metavar="SECONDS",
-        help=f"how long --peer waits for the other box ({peer.WAIT_S:g})",
+        metavar="DURATION",
+        help=f"how long --peer waits for the other box ({peer.WAIT_S:g}s)",
     )
     given = options.parse(made, words)
     if given.wait is not None and not given.peer:

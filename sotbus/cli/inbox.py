@@ -26,4 +26,4 @@ def run_inbox(words: list[str], box: Box | None) -> int:
     options.add_form(made)
     given = options.parse(made, words)
     client = open_client(box)
-    return show(client, child_mailboxes(client, given.child), given)
+    return show(client, child_mailboxes(client, given.child), given, "inbox")

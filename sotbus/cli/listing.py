@@ -36,9 +36,9 @@ def run_list(words: list[str], box: Box | None) -> int:
     try:
         agents = client.entries()
     except RegistryUnreadable as error:
-        return output.report(
-            SotbusError("FAILED: the registry could not be read; nothing was listed", hint=error.hint or str(error))
-        )
+        raise RegistryUnreadable(
+            "FAILED: the registry could not be read; nothing was listed", hint=error.hint or str(error)
+        ) from error
     me = _me(client, agents)
     rows = [_row(client, name, agents, me) for name in agents]
     if given.json:
@@ -130,7 +130,7 @@ def run_whoami(words: list[str], box: Box | None) -> int:
         **_mail_facts(client),
     }
     if given.json:
-        output.out(json.dumps(facts, ensure_ascii=True))
+        output.out(json.dumps(facts | (output.error_fields(problem) if problem else {}), ensure_ascii=True))
     else:
         for name, value in facts.items():
             if value not in (None, ""):

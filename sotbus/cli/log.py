@@ -10,7 +10,6 @@ from contextlib import ExitStack
 from sotbus.cli import messages, options, output
 from sotbus.cli.main import open_client
 from sotbus.comm.own_mail import merged
-from sotbus.errors import InboxBusy, UsageError
 from sotbus.wire import message
 
 TYPE_CHECKING = False
@@ -42,19 +41,21 @@ def run_log(words: list[str], box: Box | None) -> int:
     made.add_argument("handle", nargs="?", help="whose inbox; this session's by default")
     made.add_argument("--grep", type=_pattern, metavar="PATTERN", help="only texts with this regular expression")
     made.add_argument("--from", dest="sender", metavar="NAME", help="only from this handle, label, ID or service")
-    made.add_argument("--since", metavar="TIME", help="only since then: 2h ago, or 2026-05-29T17:00:00Z")
+    made.add_argument(
+        "--since",
+        type=options.point_in_time,
+        metavar="TIME",
+        help="only since then: 2h, 2027-01-05 (local time), 2027-01-05T17:00:00Z",
+    )
     made.add_argument("--thread", metavar="ID", help="only those of the thread that began with this message")
     options.add_form(made)
     given = options.parse(made, words)
     client = open_client(box)
-    wanted = Wanted(given.grep, given.sender, _since(given.since, client.clock()), given.thread)
+    wanted = Wanted(given.grep, given.sender, message.stamp(given.since) if given.since else "", given.thread)
     boxes = messages.named_mailboxes(client, given.handle)
     number = 0
     with ExitStack() as opened:
-        try:
-            histories = boxes.histories(opened, output.err)
-        except InboxBusy as busy:
-            return output.report(busy)
+        histories = boxes.histories(opened, output.err)
         for key, new, line, value in _all(histories, wanted) if given.all else _last(histories, given.n, wanted):
             number += 1
             _show(key, new, line, value, given)
@@ -90,16 +91,6 @@ def _pattern(text: str) -> re.Pattern[str]:
         return re.compile(text)
     except re.error as error:
         raise argparse.ArgumentTypeError(f"{text!r} is no regular expression: {error}") from None
-
-
-def _since(text: str | None, now_s: float) -> str:
-    """The stamp that an option names. *Errors*: UsageError."""
-    if text is None or message.is_stamp(text):
-        return text or ""
-    try:
-        return message.stamp(now_s - options.duration(text.removesuffix(" ago")))
-    except argparse.ArgumentTypeError as error:
-        raise UsageError(f"sotbus log: {error}; nor is it a time, such as 2026-05-29T17:00:00Z") from None
 
 
 def _number(text: str) -> int:

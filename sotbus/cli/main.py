@@ -8,7 +8,7 @@ import sys
 
 from sotbus.cli.interrupts import interrupts
 from sotbus.cli.watchdog import watchdog
-from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, EX_USAGE, SotbusError, UsageError
+from sotbus.errors import EX_USAGE, FolderError, InboxBusy, SotbusError, UsageError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -95,9 +95,6 @@ UNBOUNDED = ("serve", "bridge", "hook", "mcp")
 LOCK_WAITS = {"send": "inbox_lock_wait_s", **dict.fromkeys(("poll", "unread", "inbox"), "inbox_read_wait_s")}
 """The longest wait for a lock that belongs to a command; of every other one it is the registry's."""
 
-READERS = ("poll", "unread", "inbox", "log")
-"""Commands whose message for a locked inbox is the page's, which names another program to run again."""
-
 TEXT_COMMANDS = ("send",)
 """Commands whose words are text from the first one that is no option: ``--config`` counts only before it."""
 
@@ -148,7 +145,7 @@ def main(argv: Sequence[str] | None = None, box: Box | None = None) -> int:
     os.umask(0o077)
     words = list(sys.argv[1:] if argv is None else argv)
     program, commands = "sotbus", tuple(COMMANDS)
-    name = ""
+    name, as_json = "", _wants_json("", words)
     try:
         words, file = _take_config(words, leading=True)
         words = _take_help(words)
@@ -166,28 +163,35 @@ def main(argv: Sequence[str] | None = None, box: Box | None = None) -> int:
 
             return _say(f"sotbus {sotbus.__version__}", 0)
         if name not in commands:
-            return _unknown(name, program, commands)
+            raise _unknown(name, program, commands)
         words, nearer = _take_config(words[1:], leading=name in TEXT_COMMANDS)
+        as_json = as_json and _wants_json(name, words)
         _as_script = program == "sotbus comm"
         if _as_script:
             from sotbus.cli.script_words import as_sotbus
 
             words = as_sotbus(name, words)
-        status = _run(name, words, box, nearer or file)
-        if status == EX_TRY_AGAIN and name in READERS:
-            from sotbus.cli import output
-
-            output.err(f"hint: run 'sotbus {name}' again")
-        return status
+        return _run(name, words, box, nearer or file)
     except (SotbusError, OSError) as error:
-        status = _failed(name, error)
+        status = _failed(name, error, as_json=as_json)
         return 0 if name == "hook" else status  # Claude Code takes a hook's exit status 2 for a refusal
-    except SystemExit as stop:  # argparse's, after help or a usage error
+    except SystemExit as stop:  # argparse's, after the help
         return stop.code if isinstance(stop.code, int) else 0
     except KeyboardInterrupt:
         return 130
     finally:
         interrupts.end()
+
+
+def _wants_json(name: str, words: list[str]) -> bool:
+    """Whether ``--json`` is among a command's options. Known before they are parsed, since parsing may fail."""
+    if name in ("send", "ask", "reply"):
+        from sotbus.cli.send import options_of_address
+
+        at = options_of_address(words)
+        if not "".join(words[at : at + 1]).startswith("-"):  # else an unknown option hides where the text begins
+            words = words[:at]
+    return "--json" in words[: words.index("--") if "--" in words else None]
 
 
 def _take_config(words: list[str], *, leading: bool) -> tuple[list[str], str | None]:
@@ -270,22 +274,24 @@ def _say(text: str, status: int) -> int:
     return status
 
 
-def _failed(name: str, error: SotbusError | OSError) -> int:
+def _failed(name: str, error: SotbusError | OSError, *, as_json: bool) -> int:
     """Report the error that ended the command, unless it is a closed pipe; returns the exit status."""
     from sotbus.cli import output
 
-    if isinstance(error, SotbusError):
-        return output.report(error)
+    shown = error if isinstance(error, SotbusError) else FolderError(f"sotbus {name}: {output.reason_of(error)}")
+    if isinstance(error, InboxBusy):  # the text, which sot-comm fixes, names another program to run again
+        error.hint = f"run 'sotbus {name}' again"
     if not isinstance(error, BrokenPipeError):
-        output.err(output.shown(f"sotbus {name}: {output.reason_of(error)}"))
-    output.silence()
-    return EX_FAILED
+        output.report(shown)
+        if as_json:
+            output.json_error(shown)
+    if isinstance(error, OSError):
+        output.silence()
+    return shown.exit_status
 
 
-def _unknown(name: str, program: str, commands: Sequence[str]) -> int:
+def _unknown(name: str, program: str, commands: Sequence[str]) -> UsageError:
     from difflib import get_close_matches
-
-    from sotbus.cli import output
 
     close = get_close_matches(name, commands, n=1)
     if name in COMMANDS:
@@ -293,8 +299,7 @@ def _unknown(name: str, program: str, commands: Sequence[str]) -> int:
     else:
         hint = f"did you mean '{close[0]}'?" if close else f"'{program} --help' lists the commands"
     what = "option" if name.startswith("-") else "command"
-    output.err(f"{program}: there is no {what} {name!r}; {hint}")
-    return EX_USAGE
+    return UsageError(f"{program}: there is no {what} {name!r}; {hint}")
 
 
 def _not_joined(client: Client) -> NotJoined:

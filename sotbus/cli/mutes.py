@@ -23,7 +23,9 @@ def run_mute(words: list[str], box: Box | None) -> int:
         "exit status: 0 muted, 1 refused, or no node runs",
     )
     made.add_argument("address", help="whom, as for 'sotbus send'")
-    made.add_argument("--for", dest="for_s", type=options.duration, metavar="TIME", help="for how long, such as 1h")
+    made.add_argument(
+        "--for", dest="for_s", type=options.whole_seconds, metavar="DURATION", help="for how long, such as 1h"
+    )
     given = options.parse(made, words)
     asked = {"action": "add", "address": given.address, "for_s": given.for_s or 0}
     output.out(f"muted {agent_client(open_client(box)).ask(MUTE, asked)['address']}")

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import argparse
-import math
 import sys
+import time
 
+from sotbus import times
 from sotbus.cli import layout
-from sotbus.text import seconds_of
+from sotbus.errors import UsageError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -27,7 +28,9 @@ def parser(command: str, description: str, examples: str, *, usage_status: int =
     class Parser(argparse.ArgumentParser):
         def error(self, text: str) -> None:  # type: ignore[override]
             self.print_usage(sys.stderr)
-            self.exit(usage_status, f"{self.prog}: {text}\n")
+            error = UsageError(f"{self.prog}: {text}")
+            error.exit_status = usage_status
+            raise error
 
     return Parser(
         prog=f"sotbus {command}",
@@ -46,7 +49,7 @@ def add_form(made: argparse.ArgumentParser) -> None:
 
 
 def parse(made: argparse.ArgumentParser, words: Sequence[str]) -> argparse.Namespace:
-    """The arguments. *Errors*: SystemExit where help or a usage error ends the command."""
+    """The arguments. *Errors*: UsageError; SystemExit after the help."""
     given = made.parse_args(list(words))
     for name, value in vars(given).items():
         if value == []:  # argparse of some versions drops the "--" of "--name=--"
@@ -54,27 +57,19 @@ def parse(made: argparse.ArgumentParser, words: Sequence[str]) -> argparse.Names
     return given
 
 
-def amount(unit: str, example: float) -> Callable[[str], float]:
-    """The type of an option that is a number above 0; the error for another text has the example."""
+def _option_type(read: Callable[[str], float]) -> Callable[[str], float]:
+    """Make argparse show the parser's own error message."""
 
-    def number(text: str) -> float:
+    def convert(text: str) -> float:
         try:
-            value = float(text)
-        except ValueError:
-            value = math.nan
-        if not (math.isfinite(value) and value > 0):
-            raise argparse.ArgumentTypeError(f"{text!r} is no number of {unit} above 0, such as {example:g} or 0.5")
-        return value
+            return read(text)
+        except ValueError as error:
+            raise argparse.ArgumentTypeError(str(error)) from None
 
-    return number
+    return convert
 
 
-seconds = amount("seconds", 60)
-
-
-def duration(text: str) -> int:
-    """The type of an option that is a length of time, in seconds: ``90``, ``90s``, ``10m``, ``2h``, ``3d``."""
-    try:
-        return seconds_of(text)
-    except ValueError as error:
-        raise argparse.ArgumentTypeError(str(error)) from None
+seconds = _option_type(times.duration_s)
+whole_seconds = _option_type(times.whole_seconds)
+days = _option_type(lambda text: times.duration_s(text, times.DAY_S) / times.DAY_S)
+point_in_time = _option_type(lambda text: times.time_s(text, time.time()))

@@ -115,6 +115,19 @@ def report(error: SotbusError, prefix: str = "") -> int:
     return error.exit_status
 
 
+def error_fields(error: SotbusError) -> dict[str, object]:
+    """An error as ``--json`` shows it."""
+    more = {name: value for name in ("candidates", "hint", "outcome_unknown") if (value := getattr(error, name, None))}
+    return {"error": error.code, "detail": str(error), **more}
+
+
+def json_error(error: SotbusError, **more: object) -> None:
+    """Print an error as one JSON object on standard output."""
+    import json
+
+    answer(json.dumps(error_fields(error) | more))
+
+
 def _coloured() -> bool:
     """Whether standard output is a terminal that shows colour, and NO_COLOR is not set (no-color.org)."""
     return (

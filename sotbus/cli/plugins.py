@@ -63,24 +63,23 @@ def run_plugins(words: list[str], box: Box | None) -> int:
 
 
 def _named(config: configuration.Config) -> tuple[list[dict[str, Any]], list[SotbusError]]:
-    """A row for each plugin of the config, and what is wrong with them, each one's own fault before a common one."""
+    """A row for each plugin of the config, and what is wrong with them."""
     rows: list[dict[str, Any]] = []
     errors: list[SotbusError] = []
     for name in config.plugins:
+        own: list[SotbusError] = []
         try:
-            (one,) = Plugins.load([name], errors.append).loaded
+            plugins = Plugins.load([name], own.append)
         except PluginError as error:
             errors.append(error)
             offers = [row for row in _installed() if row["name"] == name]
             rows.append((offers[0] if len(offers) == 1 else _row(name)) | {"error": str(error)})
         else:
+            (one,) = plugins.loaded
+            own += [ConfigError(str(problem)) for problem in plugins.read_settings(config)]
+            errors += own
             found = _row(name, one.distribution, one.version, one.module)
-            rows.append(found | {"loaded": True, "hooks": _hooks(one)})
-    if not errors:
-        try:
-            Plugins.configured(config, errors.append)
-        except (ConfigError, PluginError) as error:
-            errors.append(error)
+            rows.append(found | {"loaded": True, "hooks": _hooks(one), "error": "; ".join(map(str, own)) or None})
     return rows, errors
 
 

@@ -10,7 +10,7 @@ from sotbus.cli.main import is_script, open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.own_mail import in_order, own_mailboxes
 from sotbus.comm.sending import touch
-from sotbus.errors import EX_FAILED, InboxBusy, SotbusError
+from sotbus.errors import EX_TRY_AGAIN, InboxBusy, Refused, SotbusError
 from sotbus.wire import message, plain_lines
 
 TYPE_CHECKING = False
@@ -28,10 +28,10 @@ def run_poll(words: list[str], box: Box | None) -> int:
         "poll",
         "Show new messages, oldest first, and move the cursor past them once they are shown.",
         "  sotbus poll                show new mail\n"
-        "  sotbus poll --wait 60      the same, and where there is none, wait a minute for it\n"
+        "  sotbus poll --wait 1m      the same, and where there is none, wait a minute for it\n"
         "  sotbus poll --json | jq    one JSON object a message\n\n"
         "exit status: 0 done (also with no mail), 1 not joined, 75 run it again: the inbox is being written,\n"
-        "or no message came within the SECONDS of --wait",
+        "or no message came within the DURATION of --wait",
     )
     add_wait(made)
     made.add_argument("--ack", action="store_true", help="tell the senders that you have seen to these messages")
@@ -50,12 +50,12 @@ def add_wait(parser: ArgumentParser) -> None:
         nargs="?",
         type=options.seconds,
         const=math.inf,
-        metavar="SECONDS",
-        help="where there is no new message, wait for the first one, without SECONDS for as long as it takes",
+        metavar="DURATION",
+        help="wait for the first new message, at most for DURATION (90s, 10m, 1h30m)",
     )
 
 
-def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
+def show(client: Client, boxes: Mailboxes, given: Namespace, command: str = "poll") -> int:
     """Show what is new in these mailboxes, then move their cursors; returns the exit status.
 
     :param given: the options of :func:`add_wait` and :func:`options.add_form`.
@@ -67,6 +67,9 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
         if boxes.missing:
             boxes.read(output.err)
         several = first_mail(boxes, given.wait)
+        if several is None:  # an empty result, not an error: --json prints nothing
+            output.err(f"No new messages within {given.wait:g}s.")
+            return EX_TRY_AGAIN
     elif not boxes.missing and not any(messages.is_there(box.path) for box in boxes):
         if not given.json:
             output.out("No messages.")
@@ -77,7 +80,10 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
         try:
             several = boxes.read(output.err if given.json else output.out)
         except InboxBusy as busy:
-            (output.err if given.json else output.out)(str(busy))
+            if given.json:
+                raise
+            output.out(str(busy))  # on standard output, as sot-comm specifies
+            output.err(f"hint: run 'sotbus {command}' again")
             return busy.exit_status
     if several[0].shrank:
         output.err(
@@ -117,22 +123,23 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
         )
     output.flush()
     boxes.advance(several)
-    status = _acknowledge(client, seen_to) if seen_to and getattr(given, "ack", False) else 0
-    _touch(client, handle)
-    return status
+    try:
+        if seen_to and getattr(given, "ack", False):
+            _acknowledge(client, seen_to)
+    finally:
+        _touch(client, handle)
+    return 0
 
 
-def _acknowledge(client: Client, message_ids: list[str]) -> int:
-    """Tell the senders; the exit status. The messages were shown, and do not come again."""
+def _acknowledge(client: Client, message_ids: list[str]) -> None:
+    """Tell the senders. *Errors*: Refused; the messages were shown, and do not come again."""
     from sotbus.comm.addresses import agent_client
     from sotbus.wire.agent_operations import ACK
 
     try:
         agent_client(client).ask(ACK, {"ids": message_ids})
     except SotbusError as error:
-        output.err(output.shown(f"the messages were shown, and not acknowledged: {error}"))
-        return EX_FAILED
-    return 0
+        raise Refused(f"the messages were shown, and not acknowledged: {error}", error.code, hint=error.hint) from error
 
 
 def _touch(client: Client, handle: str | None) -> None:
@@ -160,10 +167,7 @@ def run_unread(words: list[str], box: Box | None) -> int:
     given = options.parse(made, words)
     client = open_client(box)
     boxes = messages.named_mailboxes(client, given.handle)
-    try:
-        total, count = boxes.totals(output.err)
-    except InboxBusy as busy:
-        return output.report(busy)
+    total, count = boxes.totals(output.err)
     if given.json:
         output.out(json.dumps({"handle": boxes[0].key, "total": total, "unread": count}))
     else:

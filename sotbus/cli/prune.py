@@ -56,9 +56,7 @@ def run_prune(words: list[str], box: Box | None) -> int:
     whose.add_argument("--all", action="store_true", help="every inbox of the comm folder")
     whose.add_argument("--message", metavar="ID", help="only this message, however new it is, once you have read it")
     whose.add_argument("--rows", action="store_true", help="registry rows instead of messages")
-    made.add_argument(
-        "--older", type=options.amount("days", 7), metavar="DAYS", help="for how long --rows were not seen (7)"
-    )
+    made.add_argument("--older", type=options.days, metavar="DAYS", help="for how long --rows were not seen (7)")
     made.add_argument("--yes", action="store_true", help="do it")
     made.add_argument("--json", action="store_true", help="print one JSON array, an object an inbox or a row")
     given = options.parse(made, words)

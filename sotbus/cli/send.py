@@ -110,8 +110,8 @@ def names_address(words: list[str]) -> bool:
 def options_of_address(words: list[str]) -> int:
     """How many words are the options before an address."""
     at = 0
-    while words[at : at + 1] and words[at] in ADDRESS_OPTIONS:
-        at += ADDRESS_OPTIONS[words[at]]
+    while at < len(words) and (name := words[at].partition("=")[0]) in ADDRESS_OPTIONS:
+        at += ADDRESS_OPTIONS[name] if name == words[at] else 1
     return at
 
 
@@ -147,6 +147,8 @@ def _parse(words: list[str]) -> tuple[str, str | None, str | None]:
                 raise _usage("--id needs an ID, then the target and the text")
             rest.pop(0)
             message_id = rest[0]
+        elif word.startswith("--id=") and not target:
+            message_id = word.removeprefix("--id=")
         elif word == "--":
             literal = True
         else:

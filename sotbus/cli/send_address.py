@@ -33,7 +33,9 @@ def add_options(made: ArgumentParser) -> None:
     made.add_argument("--id", help="file it once, however often it is sent under this ID")
     made.add_argument("--key", help="the same, under a key of your own for this address")
     made.add_argument("--as", dest="child", metavar="CHILD", help="it comes from this subagent of yours")
-    made.add_argument("--expires", type=options.duration, metavar="TIME", help="it is old news after this time: 2h")
+    made.add_argument(
+        "--expires", type=options.whole_seconds, metavar="DURATION", help="it is old news after this time: 2h"
+    )
     made.add_argument("--quiet", action="store_true", help="it wakes nobody, and holds no turn")
     made.add_argument("--json", action="store_true", help="print one JSON object")
 
@@ -57,7 +59,7 @@ def send_to_several(given: list[str], recipients: list[str], box: Box | None, se
     :param given: the options.
     """
     try:
-        if "--id" in given:
+        if any(word.partition("=")[0] == "--id" for word in given):
             raise BadRequest("an ID is one message's, so --id does not go with several recipients; nothing was sent")
         client = open_client(box)
         for to in recipients:
@@ -113,9 +115,5 @@ def failed(address: str, error: SotbusError | OSError, *, as_json: bool) -> int:
         if error.hint:
             output.err(f"hint: {output.shown(error.hint)}")
         return error.exit_status
-    found: dict[str, Any] = {"error": error.code, "detail": str(error)}
-    found |= {
-        name: value for name in ("candidates", "hint", "outcome_unknown") if (value := getattr(error, name, None))
-    }
-    output.answer(json.dumps(found))
+    output.json_error(error)
     return error.exit_status

@@ -13,7 +13,6 @@ from sotbus.bus.workers import Reader, keep_live
 from sotbus.cli.main import LOCK_WAITS
 from sotbus.cli.watch import read_when_free
 from sotbus.cli.watchdog import watchdog
-from sotbus.errors import EX_TRY_AGAIN, SotbusError
 from sotbus.runtime.mount_limits import DISK_S, Worker, limiter_of
 from sotbus.runtime.watch import MailWatch, Watches
 
@@ -24,30 +23,25 @@ if TYPE_CHECKING:
     from sotbus.comm.snapshot import Snapshot
 
 
-def first_mail(boxes: Sequence[Mailbox], wait_s: float) -> list[Snapshot]:
+def first_mail(boxes: Sequence[Mailbox], wait_s: float) -> list[Snapshot] | None:
     """Wait for a message that a poll would show, and return what was in each mailbox then; the cursors stay.
 
     The handle is kept live meanwhile, so that mail can reach it.
 
-    :param wait_s: the longest wait, in seconds; may be infinite.
+    :param wait_s: the longest wait, in seconds; may be infinite. After it, the result is None.
 
-    *Errors*: SotbusError with exit status 75 where no message came; NotJoined where the session has another handle by
-    now; MountHung.
+    *Errors*: NotJoined where the session has another handle by now; MountHung.
     """
     watchdog.stop()  # it would take the wait for a hung file system; the work below has deadlines of its own
     client = boxes[0].client
     seen = trio.run(partial(wait_for_mail, boxes, wait_s))
     watchdog.start(LOCK_WAITS["poll"])
     watchdog.bound(client.settings, client.folder.root)
-    if seen is None:
-        error = SotbusError(f"No new messages within {wait_s:g}s.")
-        error.exit_status = EX_TRY_AGAIN
-        raise error
     return seen
 
 
 async def wait_for_mail(boxes: Sequence[Mailbox], wait_s: float = math.inf) -> list[Snapshot] | None:
-    """As :func:`first_mail`; None where no message came. *Cancellation*: leaves nothing behind."""
+    """As :func:`first_mail`. *Cancellation*: leaves nothing behind."""
     client, handle = boxes[0].client, boxes[0].owner
     with trio.move_on_after(wait_s):
         settings = client.settings

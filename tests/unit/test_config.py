@@ -511,7 +511,8 @@ def test_a_type_that_no_table_can_fill_is_the_plugin_authors_error(file: Path) -
 
 def test_check_reports_the_problems_of_core_keys_plugins_and_their_tables_together(world, file):
     file.write_text(
-        'plugins = ["zmq", "nfs", "missing"]\n[plugin.zmq]\nlistn = "x"\nheartbeat_s = "2"\n[plugin.nfs]\n[comm]\nhom = 1\n'
+        'plugins = ["zmq", "nfs", "missing"]\n[plugin.zmq]\nlistn = "x"\nheartbeat_s = "2"\n'
+        "[plugin.nfs]\n[comm]\nhom = 1\n"
     )
     done = world.run("config", "check", "--json", str(file), cwd=world.base)
     [result] = json.loads(done.stdout)

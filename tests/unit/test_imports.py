@@ -46,7 +46,7 @@ def imports(path: Path) -> set[str]:
 
 
 LAYERS = (
-    ("errors", "text", "files", "address", "label"),
+    ("errors", "text", "files", "address", "label", "times"),
     ("machine", "resolve"),
     ("wire",),
     ("comm",),

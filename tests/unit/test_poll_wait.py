@@ -153,4 +153,4 @@ def test_the_command_is_exit_75_where_nothing_came(world: World, sender: Outbox,
 def test_a_wait_that_is_no_number_of_seconds_is_refused(world: World, given: str) -> None:
     done = world.sotbus("b", "poll", f"--wait={given}")
     assert done.returncode == 2
-    assert f"'{given}' is no number of seconds above 0" in done.stderr
+    assert f'"{given}" is not a duration' in done.stderr

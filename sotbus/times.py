@@ -1,0 +1,90 @@
+"""Durations and points in time as people type them. Every option and API argument is parsed here."""
+
+from __future__ import annotations
+
+import math
+import re
+
+from sotbus.text import quoted
+
+DAY_S = 86400
+
+UNITS = {
+    name: length_s
+    for names, length_s in {
+        "ms": 0.001,
+        "s sec secs second seconds": 1,
+        "m min mins minute minutes": 60,
+        "h hr hrs hour hours": 3600,
+        "d day days": DAY_S,
+        "w week weeks": 7 * DAY_S,
+    }.items()
+    for name in names.split()
+}
+"""Seconds per unit. Lower case only, because ``1M`` is a month elsewhere."""
+
+MAX_WHOLE_S = 10**9 * DAY_S
+"""Longest duration that is sent to a node, which stores it in 64 bits."""
+
+MAX_LENGTH = 400
+"""Longer text is not matched against the patterns."""
+
+LAST_S = 253402300799
+"""The end of the year 9999: timestamps have four digits for the year."""
+
+_PART = r"(\d+(?:\.\d+)?|\.\d+) *([a-z]+) *"
+_DATE = r"(\d{4}-\d\d-\d\d|(?:19|20)\d{6})(?:[T ](\d[\d:.,]*) ?(Z|[+-][\d:]+)?)?"
+
+
+def duration_s(text: str, bare_s: int = 1) -> float:
+    """The seconds of a positive duration: ``90``, ``0.5``, ``10m``, ``1h30m``, ``2 days``. *Errors*: ValueError.
+
+    :param bare_s: the unit of a number that has none, in seconds.
+    """
+    try:
+        length_s = float(text) * bare_s
+    except ValueError:
+        is_parts = len(text) <= MAX_LENGTH and re.fullmatch(f"(?:{_PART})+", text.strip())
+        parts = re.findall(_PART, text) if is_parts else []
+        length_s = sum(float(number) * UNITS.get(unit, math.nan) for number, unit in parts)
+    if not 0 < length_s < math.inf:
+        raise ValueError(f"{quoted(text)} is not a duration above 0, such as 90s, 10m, 1h30m or 3d")
+    return length_s
+
+
+def whole_seconds(text: str) -> int:
+    """A duration, rounded up to whole seconds. *Errors*: ValueError."""
+    length_s = duration_s(text)
+    if length_s > MAX_WHOLE_S:
+        raise ValueError(f"{quoted(text)} is too long; leave the duration out for no limit")
+    return max(1, math.ceil(round(length_s, 6)))  # 1.1h is 3960.0000000000005
+
+
+def time_s(text: str, now_s: float) -> float:
+    """A point in time, in seconds since the epoch and not before it. *Errors*: ValueError.
+
+    Accepts an ISO 8601 date with an optional time (local unless it has an offset), ``today``, ``yesterday``,
+    ``@SECONDS`` since the epoch, and a duration before ``now_s``.
+    """
+    from datetime import datetime, timedelta
+
+    word = text.strip()
+    expected = "expected a time such as 2h, yesterday, 2027-01-05, 2027-01-05T17:00:00+01:00 or @1799164800"
+    if date := re.fullmatch(_DATE, word.upper().replace("UTC", "Z")):
+        try:
+            found_s = datetime.fromisoformat(f"{date[1]}T{date[2] or '00'}{date[3] or ''}").timestamp()
+        except (ValueError, OverflowError) as error:
+            raise ValueError(f"{quoted(text)} is not a valid date ({error}); {expected}") from None
+    elif word in ("today", "yesterday"):
+        midnight = datetime.fromtimestamp(now_s).replace(hour=0, minute=0, second=0, microsecond=0)
+        found_s = (midnight - timedelta(days=word == "yesterday")).timestamp()
+    elif re.fullmatch(r"@\d{1,11}(\.\d+)?", word):
+        found_s = float(word[1:])
+    elif re.fullmatch(r"\d{10,}|\d+\.\d+", word):  # a timestamp, or a date such as 5.1
+        raise ValueError(f"{quoted(text)} is ambiguous; {expected}")
+    else:
+        try:
+            found_s = now_s - duration_s(word.removesuffix(" ago"))
+        except ValueError:
+            raise ValueError(f"{quoted(text)} is not a time; {expected}") from None
+    return min(max(found_s, 0), LAST_S)

@@ -1,0 +1,104 @@
+"""Durations and times as people type them."""
+
+import json
+import subprocess
+import time
+
+import pytest
+
+from sotbus import times
+from sotbus.wire import message
+
+NOW = 1799164800  # 2027-01-05T16:00:00Z
+
+
+@pytest.fixture
+def central_europe():
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TZ", "CET-1CEST,M3.5.0,M10.5.0/3")
+        time.tzset()
+        yield
+    time.tzset()
+
+
+DURATIONS = {
+    "90": 90, "0.5": 0.5, "1e3": 1000, "500ms": 0.5, "10m": 600, "10min": 600, "1h30m": 5400, "1h 30m": 5400,
+    "1.5h": 5400, "2 days": 172800, "1w": 604800, " 5s\n": 5,
+}  # fmt: skip
+
+
+@pytest.mark.parametrize(("text", "seconds"), DURATIONS.items())
+def test_duration(text, seconds):
+    assert times.duration_s(text) == seconds
+
+
+@pytest.mark.parametrize(
+    "text", ["", "0", "0s", "-5", "-5m", "nan", "inf", "1h30", "1M", "1 month", "1,5h", "1:30", "m"]
+)
+def test_invalid_duration(text):
+    with pytest.raises(ValueError, match="such as 90s"):
+        times.duration_s(text)
+
+
+def test_a_bare_number_has_the_unit_of_its_option():
+    assert [times.duration_s(text, times.DAY_S) for text in ("2", "2h")] == [172800, 7200]
+
+
+def test_whole_seconds_never_round_to_zero_which_means_no_limit():
+    assert [times.whole_seconds(text) for text in ("1e-9", "1.5", "1.1h")] == [1, 2, 3960]
+    with pytest.raises(ValueError, match="too long"):
+        times.whole_seconds("1e30")
+
+
+TIMES = {
+    "2027-01-05": "2027-01-04T23:00:00Z",
+    "2027-07-05": "2027-07-04T22:00:00Z",
+    "20270101": "2026-12-31T23:00:00Z",
+    "2027-01-05 17:30": "2027-01-05T16:30:00Z",
+    "2027-01-05T17:00:00Z": "2027-01-05T17:00:00Z",
+    "2027-01-05t17:00:00.250z": "2027-01-05T17:00:00Z",
+    "2027-01-05T17:00:00-05:00": "2027-01-05T22:00:00Z",
+    "2027-01-05T17:00:00,123456789+05:30": "2027-01-05T11:30:00Z",
+    "2027-01-05 17:00:00 +0200": "2027-01-05T15:00:00Z",
+    "2027-01-05 17:00 UTC": "2027-01-05T17:00:00Z",
+    "today": "2027-01-04T23:00:00Z",
+    "yesterday": "2027-01-03T23:00:00Z",
+    "@1799164801": "2027-01-05T16:00:01Z",
+    "1h30m ago": "2027-01-05T14:30:00Z",
+    "3600": "2027-01-05T15:00:00Z",
+    "31536000": "2026-01-05T16:00:00Z",
+    "999999999d": "1970-01-01T00:00:00Z",
+    "0001-01-01T00:00:00Z": "1970-01-01T00:00:00Z",
+    "9999-12-31T23:59:59-05:00": "9999-12-31T23:59:59Z",
+}
+
+
+@pytest.mark.parametrize(("text", "stamp"), TIMES.items())
+def test_time(central_europe, text, stamp):
+    assert message.stamp(times.time_s(text, NOW)) == stamp
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["2027-25-01T00:00:00Z", "20272501", "2027-02-30", "2027-01-05+02:00", "01/05/2027", "5.1", "1799164800", ""],
+)
+def test_invalid_or_ambiguous_time(text):
+    with pytest.raises(ValueError, match="expected a time such as"):
+        times.time_s(text, NOW)
+
+
+def test_commands_take_these_forms(world, central_europe):
+    world.sotbus("a", "join")
+    stamps = ["2026-12-31T22:59:59Z", "2026-12-31T23:00:00Z", "2027-01-05T16:00:00Z"]
+    world.inbox("a-vm").write_text(
+        "".join(json.dumps({"from": "b", "to": "a-vm", "msg": "x", "ts": ts}) + "\n" for ts in stamps)
+    )
+
+    def since(text):
+        lines = world.sotbus("a", "log", "--json", "--since", text).stdout.splitlines()
+        return [json.loads(line)["message"]["ts"] for line in lines]
+
+    assert since("20270101") == stamps[1:]
+    assert since(subprocess.check_output(["date", "-Is", "-d", f"@{NOW}"], text=True)) == stamps[2:]
+    assert len(world.sotbus("a", "poll", "--json", "--wait", "1h30m").stdout.splitlines()) == 3
+    assert "0.5 days" in world.sotbus("a", "prune", "--rows", "--older", "12h").stdout
