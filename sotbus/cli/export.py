@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import os
 from contextlib import ExitStack
-from html import escape
 from typing import TYPE_CHECKING
 
 from sotbus.bus import conversation
-from sotbus.cli import messages, options, output
+from sotbus.cli import options, output
 from sotbus.cli.main import open_client
+from sotbus.cli.markdown import as_markdown
 from sotbus.comm.folder import remove_quietly, sync_folder, write_whole
 from sotbus.comm.own_mail import merged_lines, own_mailboxes
 from sotbus.errors import SotbusError
+from sotbus.files import sync_file
 from sotbus.wire import message
 
 if TYPE_CHECKING:
@@ -43,7 +44,7 @@ def run_export(words: list[str], box: Box | None) -> int:
             lines: Iterable[bytes] = [line.encode() for line in conversation.thread(client, given.thread) if line]
         else:
             lines = _own(client, opened)
-        parts = map(_as_markdown, lines) if given.format == "md" else (line + b"\n" for line in lines)
+        parts = map(as_markdown, lines) if given.format == "md" else (line + b"\n" for line in lines)
         count = _write(given.file, parts)
     output.out(f"{count} message{'' if count == 1 else 's'} -> {output.shown(given.file)}")
     return 0
@@ -56,15 +57,6 @@ def _own(client: Client, opened: ExitStack) -> Iterator[bytes]:
         (line for line in history.forwards(0, history.end) if message.parse(line) is not None) for history in histories
     ]
     return merged_lines(several)
-
-
-def _as_markdown(line: bytes) -> bytes:
-    """A message with its sender as a heading. Its text is a quotation, so that it cannot look like another message."""
-    value = message.parse(line) or {}
-    when, sender = (part.lstrip("[") for part in messages.as_text(value, raw=False).split("] ", 2)[:2])
-    text = message.shown(str(message.text_of(value)), newlines=True)
-    quoted = "\n".join(f"> {part}".rstrip() for part in escape(text, quote=False).split("\n"))
-    return f"### {escape(sender, quote=False)}\n\n{when}\n\n{quoted}\n\n".encode()
 
 
 def _write(path: str, parts: Iterable[bytes]) -> int:
@@ -80,7 +72,7 @@ def _write(path: str, parts: Iterable[bytes]) -> int:
         for part in parts:
             write_whole(fd, part)
             count += 1
-        os.fsync(fd)
+        sync_file(fd)
         sync_folder(os.path.dirname(os.path.abspath(path)))
     except BaseException as error:
         remove_quietly(path)
