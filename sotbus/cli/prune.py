@@ -6,18 +6,15 @@ import json
 import os
 import sys
 import time
-from contextlib import suppress
 
 from sotbus.cli import messages, options, output
 from sotbus.cli.main import open_client
 from sotbus.comm import pruning
-from sotbus.comm.addresses import agent_client
 from sotbus.comm.own_mail import Mailbox
 from sotbus.comm.session import handles, old_rows
 from sotbus.doctor.check import counted
-from sotbus.errors import EX_FAILED, SotbusError, UsageError
+from sotbus.errors import EX_FAILED, FolderError, InboxBusy, SotbusError, UsageError
 from sotbus.text import ago
-from sotbus.wire.agent_operations import MESSAGE
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -47,7 +44,7 @@ def run_prune(words: list[str], box: Box | None) -> int:
         "  sotbus prune                  what would go of this session's inbox\n"
         "  sotbus prune --all            what would go of every inbox\n"
         "  sotbus prune --all --yes      do it\n"
-        "  sotbus prune --message ID     a secret that was sent by mistake; other copies of it stay where they are\n"
+        "  sotbus prune --message ID     a secret that was sent by mistake, with your subagents' copies of it\n"
         "  sotbus prune --rows           which rows would go; with --older 30, those not seen for 30 days\n\n"
         "exit status: 0 done or nothing to do, 1 FAILED or refused, 75 an inbox is being written: run it again",
     )
@@ -65,27 +62,26 @@ def run_prune(words: list[str], box: Box | None) -> int:
     client = open_client(box)
     if given.rows:
         return prune_rows(client, given.older or 7, yes=given.yes, as_json=given.json)
+    if given.message is not None:
+        return _prune_one(client, given.message, yes=given.yes, as_json=given.json)
     report = output.answer if given.yes else output.out
     if given.all:
         names = [Mailbox(client, name) for name in _inboxes(client)]
     else:
         names = messages.named_mailboxes(client, given.handle)
         names[1:] = [box for box in names[1:] if os.path.lexists(box.path)]
-    if given.message is not None:
-        with suppress(SotbusError):  # so that the node knows the message before its line goes
-            agent_client(client).ask(MESSAGE, {"id": given.message})
     if names:
         pruning.check_manager(names[0].client)
     elif not given.json:
         report("There are no inboxes.")
     progress = Progress()
-    plan_of: Callable[[Client, str, Progress, str | None], Plan] = pruning.prune if given.yes else pruning.survey
+    plan_of = pruning.prune if given.yes else pruning.survey
     statuses = {0}
     rows: list[dict[str, Any]] = []
     for name in names:
         try:
             try:
-                plan = plan_of(name.client, name.key, progress, given.message)
+                plan = plan_of(name.client, name.key, progress)
             finally:
                 progress.clear()
         except SotbusError as error:
@@ -100,6 +96,28 @@ def run_prune(words: list[str], box: Box | None) -> int:
     elif not given.yes and any(row.get("freed_bytes") for row in rows):
         report("Nothing was changed; --yes does it.")
     return EX_FAILED if EX_FAILED in statuses else max(statuses)
+
+
+def _prune_one(client: Client, message_id: str, *, yes: bool, as_json: bool) -> int:
+    from sotbus.cli.prune_message import prune_message
+
+    report = output.answer if yes else output.out
+    progress = Progress()
+    try:
+        plans, obstacle = prune_message(client, message_id, progress, yes=yes)
+    except (InboxBusy, FolderError) as error:
+        plans, obstacle = [], error
+    finally:
+        progress.clear()
+    if as_json:
+        failure = {"error": str(obstacle)} if obstacle else {}
+        report(json.dumps([_row(plan) | failure for plan in plans] or [{"handle": "", **failure}]))
+    elif obstacle is None:
+        for plan in plans:
+            report(output.shown(_sentence(plan)))
+        if not yes and any(plan.freed for plan in plans):
+            report("Nothing was changed; --yes does it.")
+    return output.report(obstacle) if obstacle else 0
 
 
 def _inboxes(client: Client) -> list[str]:

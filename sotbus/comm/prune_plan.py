@@ -14,7 +14,7 @@ from sotbus.wire import message, plain_lines
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Collection
 
     from sotbus.comm.client import Client
     from sotbus.comm.history import History
@@ -25,12 +25,15 @@ if TYPE_CHECKING:
 KEPT_S = 86_400
 """Lines filed in the last 24 h stay: a node settles its open filings by them (decisions, Filing once)."""
 
+LAST_READ = "it is the last message that was read, which stays until another one is"
+
 
 class Plan:
     """What a prune of one inbox does. Sizes are in bytes.
 
     Of ``lines`` a poll has ``shown`` some. ``pruned`` of those go; ``recent`` and ``undated`` ones stay. ``size``
     becomes smaller by ``freed``. ``skipped`` is why this inbox is not pruned, or ``""``; ``done``: it was replaced.
+    ``found`` has the requested message IDs that the inbox holds; ``blanks_last``: the last shown line goes too.
     """
 
     def __init__(self, handle: str) -> None:
@@ -38,7 +41,8 @@ class Plan:
         self.lines = self.shown = self.pruned = self.recent = self.undated = 0
         self.size = self.freed = 0
         self.skipped = ""
-        self.done = False
+        self.done = self.blanks_last = False
+        self.found: set[str] = set()
         self.last_start = 0
         self.pieces: list[tuple[int, int, int]] = []
         """The new inbox: for each piece so many newlines, then the old inbox's bytes between two offsets."""
@@ -62,10 +66,10 @@ class Plan:
         self._blanks, self._position = 0, end
 
 
-def plan_of(client: Client, history: History, progress: Progress | None, message_id: str | None = None) -> Plan:
+def plan_of(client: Client, history: History, progress: Progress | None, ids: Collection[str] = ()) -> Plan:
     """Decide about each shown line of an open inbox.
 
-    :param message_id: the one message that goes, however new it is; None for all that are old enough.
+    :param ids: of the messages that go, however new they are; by default all go that are old enough.
 
     *Errors*: FolderError.
     """
@@ -78,21 +82,26 @@ def plan_of(client: Client, history: History, progress: Progress | None, message
             plan.skipped = (
                 "its cursor is a time, by which other readers count no blank lines; one poll makes it a count"
             )
+            plan.found = _ids_from(history, 0, ids)
             return plan
         done = 0
         plan.last_start, last = line_before(history.fd, history.new_from)
+        if client.folder.own_manager is not None and _id_of(last) in ids:
+            # Only sotbus reads the state folder's cursors, and a finished subagent never reads another message.
+            plan.last_start, plan.blanks_last = history.new_from, True
         for block in whole_lines_between(history.fd, 0, plan.last_start):
-            if message_id is None:
-                _plan_block(plan, block, oldest)
+            if ids:
+                _plan_ids(plan, block, ids)
             else:
-                _plan_one(plan, block, message_id)
+                _plan_block(plan, block, oldest)
             done += len(block)
             if progress is not None:
                 progress(history.handle, done, history.end)
-        if history.new_from:
-            if message_id is not None and _has_id(last, message_id):
-                plan.skipped = "it is the last message that was read, which stays until another one is"
-                return plan
+        if staying := _ids_from(history, plan.last_start, ids):
+            plan.found |= staying
+            is_last = _id_of(last) in staying
+            plan.skipped = LAST_READ if is_last else "it is unread"
+        if history.new_from and not plan.blanks_last:
             plan.keep(len(last) + 1)
         plan.keep(history.end - history.new_from, 0)
         plan.lines = plan.shown + newlines_between(history.fd, history.new_from, history.end)
@@ -122,22 +131,34 @@ def _plan_block(plan: Plan, block: bytes, oldest: str) -> None:
                 plan.keep(len(line) + 1)
 
 
-def _plan_one(plan: Plan, block: bytes, message_id: str) -> None:
-    """Remove the one message from a block of whole lines that were shown."""
-    if json.dumps(message_id, ensure_ascii=False).encode() not in block:
+def _plan_ids(plan: Plan, block: bytes, ids: Collection[str]) -> None:
+    """Remove the messages with these IDs from a block of whole lines that were shown."""
+    if not _mentions(block, ids):
         plan.keep(len(block), block.count(b"\n"))
         return
     for line in block[:-1].split(b"\n"):
-        if _has_id(line, message_id):
+        if (found := _id_of(line)) is not None and found in ids:
+            plan.found.add(found)
             plan.pruned += 1
             plan.blank(len(line) + 1)
         else:
             plan.keep(len(line) + 1)
 
 
-def _has_id(line: bytes, message_id: str) -> bool:
+def _ids_from(history: History, start: int, ids: Collection[str]) -> set[str]:
+    """Which of these messages the inbox holds from a byte offset on."""
+    blocks = whole_lines_between(history.fd, start, history.end) if ids else ()
+    return set(ids) & {_id_of(line) for block in blocks if _mentions(block, ids) for line in block.split(b"\n")}
+
+
+def _mentions(block: bytes, ids: Collection[str]) -> bool:
+    return any(json.dumps(one, ensure_ascii=False).encode(errors="replace") in block for one in ids)
+
+
+def _id_of(line: bytes) -> str | None:
     more = (message.parse(line) or {}).get("sotbus")
-    return isinstance(more, dict) and more.get("id") == message_id
+    found = more.get("id") if isinstance(more, dict) else None
+    return found if isinstance(found, str) else None
 
 
 def _goes(plan: Plan, line: bytes, oldest: str) -> bool:

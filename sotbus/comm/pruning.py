@@ -1,7 +1,7 @@
 """Prune: remove old lines that were shown from an inbox, and keep all counts and hashes valid (decisions, sot-comm 12).
 
 A shown line becomes a bare newline, so that the others keep their numbers. The last shown line stays, since the cursor
-has its hash.
+has its hash. Only in the state folder can that line be removed by its ID; the cursor then gets the blank line's hash.
 
 The new inbox is written and synced beside the old one without the inbox's lock: shown lines never change. Senders wait
 only while what was filed meanwhile is copied, and for the rename.
@@ -12,9 +12,9 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
-from sotbus.comm import blocks, offset_hint
+from sotbus.comm import blocks, offset_hint, reading
 from sotbus.comm import cursor as cursors
 from sotbus.comm.blocks import blocks_between
 from sotbus.comm.folder import (
@@ -29,12 +29,15 @@ from sotbus.comm.history import History, open_history
 from sotbus.comm.lock import manager_record
 from sotbus.comm.lock.flock import LockTimeoutError, fence, unfence
 from sotbus.comm.lock.identity import NFS4, NONE
+from sotbus.comm.position import Position
 from sotbus.comm.prune_plan import Plan, plan_of
-from sotbus.errors import FolderError, InboxBusy
-from sotbus.files import reason_of
+from sotbus.comm.snapshot import Snapshot
+from sotbus.errors import FolderError, InboxBusy, SotbusError
+from sotbus.files import reason_of, sync_file
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Collection
     from contextlib import AbstractContextManager
 
     from sotbus.comm.client import Client
@@ -83,25 +86,29 @@ def check_manager(client: Client) -> None:
         raise FolderError(f"FAILED: {why}; nothing was pruned")
 
 
-def survey(client: Client, handle: str, progress: Progress | None = None, message_id: str | None = None) -> Plan:
+def survey(client: Client, handle: str, progress: Progress | None = None, ids: Collection[str] = ()) -> Plan:
     """What a prune would do now.
 
-    :param message_id: as of :func:`plan_of`.
+    :param ids: as of :func:`plan_of`.
 
     *Errors*: :class:`InboxBusy`; :class:`FolderError`.
     """
-    check_manager(client)
+    if not ids:  # an inbox on NFS must not prevent removing a message that is elsewhere
+        check_manager(client)
     history = open_history(client, handle)
     if history is None:
         return Plan(handle)
     with history:
-        return plan_of(client, history, progress, message_id)
+        plan = plan_of(client, history, progress, ids)
+    if plan.found:
+        check_manager(client)
+    return plan
 
 
-def prune(client: Client, handle: str, progress: Progress | None = None, message_id: str | None = None) -> Plan:
+def prune(client: Client, handle: str, progress: Progress | None = None, ids: Collection[str] = ()) -> Plan:
     """Prune an inbox; answers what was done.
 
-    :param message_id: as of :func:`plan_of`.
+    :param ids: as of :func:`plan_of`.
 
     *Durability*: the new inbox is synced before it is renamed over the old one, and the folder before the lock is
     released. After a power loss one of the two is there.
@@ -116,7 +123,7 @@ def prune(client: Client, handle: str, progress: Progress | None = None, message
         if history is None:
             return Plan(handle)
         with history:
-            plan = plan_of(client, history, progress, message_id)
+            plan = plan_of(client, history, progress, ids)
             if plan.skipped or not plan.freed:
                 return plan
             try:
@@ -143,7 +150,7 @@ def _carry_out(client: Client, plan: Plan, history: History, progress: Progress 
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)  # tells a sweep that this process is alive
             _write(fd, plan, history, progress)
-            os.fsync(fd)
+            sync_file(fd)
             with _locked(client, plan.handle, history.fd):
                 _replace(client, plan, history, fd, temp)
                 unfence(fd)  # whoever appends next locks it
@@ -170,7 +177,7 @@ def _write(fd: int, plan: Plan, history: History, progress: Progress | None) -> 
                 unsynced += len(buffer)
                 buffer.clear()
                 if unsynced >= SYNC_EVERY_BYTES:
-                    os.fdatasync(fd)
+                    sync_file(fd, data_only=True)
                     unsynced = 0
                 if progress is not None:
                     progress(plan.handle, start, history.end)
@@ -189,7 +196,7 @@ def _replace(client: Client, plan: Plan, history: History, fd: int, temp: str) -
     if size > history.end:  # filed since, and a torn tail, which is the next writer's to cut
         for block in blocks_between(history.fd, history.end, size):
             write_whole(fd, block)
-        os.fsync(fd)
+        sync_file(fd)
     remove_quietly(offset_hint.path_of(folder, plan.handle))
     old = temp + ".old"
     os.link(path, old)
@@ -202,6 +209,9 @@ def _replace(client: Client, plan: Plan, history: History, fd: int, temp: str) -
     finally:
         remove_quietly(old)
     plan.done = True
+    if plan.blanks_last:
+        with suppress(SotbusError):  # with the old hash a reader steps back onto the blank line, and loses nothing
+            reading.advance(client, plan.handle, Snapshot(Position(plan.shown - 1, 0), b"\n"))
 
 
 def _put_back(handle: str, old: str, path: str, folder: str, error: BaseException) -> None:

@@ -353,11 +353,8 @@ def test_the_history_is_searched_and_written_to_a_file(one: Parent, two: Parent,
 
 def test_one_message_is_pruned_once_it_was_read(one: Parent, two: Parent) -> None:
     secret = send(one, V, "the password is x")
-    assert "nothing to prune" in two.run("prune", "--message", secret, "--yes")[1]
+    assert "it is unread" in two.run("prune", "--message", secret, "--yes")[2]
     assert states(one, secret) == ["filed"]
-    poll(two)
-    assert "the last message that was read" in two.run("prune", "--message", secret, "--yes")[1]
-    send(one, V, "oops")
     poll(two)
     assert "of 1 read line went" in two.run("prune", "--message", secret, "--yes")[1]
     assert "password" not in Path(two._nodes.base, "state", "sotbus", "mail", "instance", f"{V}.jsonl").read_text()

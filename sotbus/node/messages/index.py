@@ -152,6 +152,11 @@ class MessageIndex:
         line, moved = self._line_of(one), self.moved_to(one)
         return self._line_of(moved) if line is None and moved is not None else line
 
+    def copies_of(self, one: Indexed) -> list[Indexed]:
+        """A message and its handed-over copy, as far as they have not been pruned. *Errors*: SotbusError."""
+        first = self.first_of(one)
+        return [copy for copy in (first, self.moved_to(first)) if copy and self._line_of(copy)]
+
     def _line_of(self, one: Indexed) -> bytes | None:
         path = self.clients[one.kind].folder.inbox(one.mailbox)
         try:

@@ -133,8 +133,12 @@ class Messages:
         return [as_data(reply, now) for reply in found[ids.index(after) + 1 if after else 0 :]]
 
     def thread(self, party: Party, message_id: str, skip: int) -> dict[str, Any]:
-        """The lines of a message's thread from the ``skip``-th on, oldest first; ``""`` for one that was pruned."""
-        one = self._index.find(message_id)
+        """The lines of a message's thread from the ``skip``-th on, oldest first; ``""`` for one that was pruned.
+
+        ``copies`` has the location of each readable copy of the message itself, by the copy's ID.
+        """
+        reply = self.receipts.kept_reply(message_id)
+        one = self._index.find(reply[0] if reply else message_id)
         thread = one.thread if one is not None else message_id
         kinds = [found.kind for found in self._index.thread(thread)]
         self._index.update(*dict.fromkeys((*FOLDERS, *kinds)))
@@ -153,7 +157,11 @@ class Messages:
             if lines and size > PAGE_BYTES:
                 break
             lines.append(text)
-        return {"thread": thread, "lines": lines, "more": skip + len(lines) < len(several) + len(kept)}
+        copies = {message_id: "the node's store, until [mail] receipts_days have passed"} if reply else {}
+        if one := self._index.known(message_id):  # again: a prune may have moved its line
+            copies |= {copy.message_id: f"the mailbox of {copy.mailbox}" for copy in self._index.copies_of(one)}
+        more = skip + len(lines) < len(several) + len(kept)
+        return {"thread": thread, "lines": lines, "more": more, "copies": copies}
 
 
 def unknown(message_id: str) -> NotFound:

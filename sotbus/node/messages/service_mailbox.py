@@ -45,6 +45,8 @@ class ServiceMailbox:
         with reading.locked_for_reading(self._client, self._key, self._client.notify):
             begin = _parsed(after) if after else cursor.read(folder.cursor(self._key))
             seen = snapshot_of(folder.inbox(self._key), begin, offset_hint.read(folder, self._key))
+            if after and seen.cut_back:  # the position stays valid if its message was pruned
+                seen = snapshot_of(folder.inbox(self._key), Cursor(begin.count, cksum(b""), ""))
             if after and (seen.cut_back or seen.offset != begin.count):
                 raise _unknown(after)
         if after and seen.offset and not peek:

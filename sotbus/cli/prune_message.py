@@ -1,0 +1,87 @@
+"""``sotbus prune --message``: remove every copy of one message, or fail.
+
+A message that a subagent left unread exists twice: in the subagent's mailbox, and under another ID in its session's.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import ExitStack
+from typing import TYPE_CHECKING
+
+from sotbus.bus.values import message_of
+from sotbus.comm import pruning
+from sotbus.comm.addresses import agent_client
+from sotbus.comm.own_mail import own_mailboxes
+from sotbus.comm.subagent_mailboxes import subagent_mailboxes
+from sotbus.errors import Refused, SotbusError
+from sotbus.node.messages.lines import moved_id
+from sotbus.text import bounded
+from sotbus.wire.agent_operations import THREAD
+
+if TYPE_CHECKING:
+    from sotbus.comm.client import Client
+    from sotbus.comm.own_mail import Mailbox, Mailboxes
+    from sotbus.comm.prune_plan import Plan, Progress
+
+
+def prune_message(
+    client: Client, message_id: str, progress: Progress, *, yes: bool
+) -> tuple[list[Plan], SotbusError | None]:
+    """The plan for each mailbox, carried out if ``yes``, and why the message stays readable, if it does.
+
+    *Errors*: SotbusError if a mailbox cannot be read or replaced; running it again removes the remaining copies.
+    """
+    own = own_mailboxes(client)
+    own.check(client.notify, has_mail=False)
+    children = subagent_mailboxes(client, own)
+    known = _copies_at_node(client, message_id)
+    ids = {message_id, *(known or ()), *_both_ids(client, children, message_id)}
+    boxes = [*own[:1], *(box for box in own[1:] if os.path.lexists(box.path)), *children]
+    surveyed = {box: pruning.survey(box.client, box.key, progress, ids) for box in boxes}
+    plans = {box: plan for box, plan in surveyed.items() if plan.found or box in own}
+    obstacle = _obstacle(message_id, plans, known)
+    for box, plan in plans.items():  # the subagent's copy goes last: the other ID is computed from its line
+        if yes and plan.found and obstacle is None:
+            plans[box] = pruning.prune(box.client, box.key, progress, ids)
+            obstacle = _obstacle(message_id, plans, {})
+    return list(plans.values()), obstacle
+
+
+def _copies_at_node(client: Client, message_id: str) -> dict[str, str] | None:
+    """The location of each readable copy by its ID; None if no node knows the message.
+
+    Asking also makes the node index the message, so that receipts and replies work after its line is gone.
+    """
+    try:
+        return agent_client(client).ask(THREAD, {"id": message_id}).get("copies")
+    except SotbusError:
+        return None
+
+
+def _both_ids(client: Client, children: Mailboxes, message_id: str) -> tuple[str, ...]:
+    """Given either ID of a message to a subagent, both; nothing for any other message."""
+    with ExitStack() as opened:
+        for history in children.histories(opened, client.notify):
+            for line in history.forwards(0, history.end):
+                one = message_of(line, "")
+                if one and one.id and message_id in (both := (one.id, moved_id(history.handle, line))):
+                    return both
+    return ()
+
+
+def _obstacle(message_id: str, plans: dict[Mailbox, Plan], known: dict[str, str] | None) -> SotbusError | None:
+    failed = f"FAILED: message {bounded(message_id)} is not removed"
+    found = {copy for plan in plans.values() for copy in plan.found}
+    for box, plan in plans.items():
+        if plan.found and plan.skipped:
+            read = f"sotbus inbox --for {box.key}" if "/" in box.key else "sotbus poll"
+            return Refused(f"{failed}: {plan.skipped}", "conflict", hint=f"run '{read}', then prune again")
+    for copy, location in (known or {}).items():
+        if copy not in found:
+            hint = "a session can prune only its own mailboxes and those of its subagents"
+            return Refused(f"{failed}: it is in {location}", "not_recipient", hint=hint)
+    if not found and known is None:
+        hint = "run 'sotbus log' to list message IDs"
+        return Refused(f"{failed}: no mailbox of this session has it", "not_found", hint=hint)
+    return None
