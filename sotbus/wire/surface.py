@@ -23,7 +23,7 @@ TEXT, FLAG, DURATION, COUNT = "text", "flag", "duration", "count"
 _KINDS: dict[str, tuple[type, str, Schema]] = {
     TEXT: (str, "text", {"type": "string"}),
     FLAG: (bool, "true or false", {"type": "boolean"}),
-    DURATION: (str, "text", {"type": "string", "pattern": "^0*[1-9][0-9]{0,8}[smhd]?$"}),
+    DURATION: (str, "text", {"type": "string"}),
     COUNT: (int, "a whole number", {"type": "integer", "minimum": 0}),
 }
 
@@ -82,8 +82,10 @@ class Operation:
 
     @property
     def schema(self) -> Schema:
-        """The JSON schema of its arguments."""
+        """The JSON schema of its arguments. An optional one may be null, which is the same as leaving it out."""
         properties = {name: argument.schema for name, argument in self.arguments.items()}
+        for name in properties.keys() - self.needs:
+            properties[name]["type"] = [properties[name]["type"], "null"]
         return {
             "type": "object", "properties": properties, "required": list(self.needs), "additionalProperties": False,
         }  # fmt: skip
@@ -97,9 +99,10 @@ class Operation:
                     f"{self.name} has no argument {quoted(name)}; it has {', '.join(self.arguments) or 'none'}"
                 )
             argument = self.arguments[name]
-            payload[argument.field or name] = argument.read(self.name, name, value)
+            if value is not None:
+                payload[argument.field or name] = argument.read(self.name, name, value)
         for name in self.needs:
-            if name not in given:
+            if given.get(name) is None:
                 raise BadRequest(f"{self.name} needs {name}")
         return payload
 
@@ -137,8 +140,8 @@ RECIPIENTS = _object(
 RESOLUTION = _object(
     {
         "resolution": _object(
-            {"steps": _list({"type": ["string", "object", "array"]})},
-            destination={"type": "object"},
+            {"steps": _list(_object({"step": _TEXT, "found": _TEXT}))},
+            destination=_object(ADDRESSED["properties"], waits=_TEXT, agent_id=_TEXT),
             error=_TEXT,
             detail=_TEXT,
             hint=_TEXT,
@@ -210,6 +213,7 @@ OPERATIONS: dict[str, Operation] = {
             {
                 "ack": Argument("also tell the senders that you have seen to them", FLAG),
                 "for": Argument("a subagent of yours whose mail to read, by its name or ID", field="child"),
+                "rest": Argument("the field 'rest' of a message that was cut: return its next part, not new mail"),
             },
             (),
             MESSAGES,

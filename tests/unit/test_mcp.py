@@ -102,7 +102,9 @@ def test_all_mail_comes_in_parts_whatever_its_stamps_say(one: Parent, two: Paren
     found = use(two, *[("inbox",)] * 5)
     shown = [message for result in found for message in result["messages"]]
     assert [message["text"] for message in shown[:5]] == texts
-    assert (len(shown), len(shown[5]["text"]), shown[5]["cut"][:5]) == (6, 30_000, "10000")
+    assert (len(shown), len(shown[5]["text"]) + int(shown[5]["cut"].split()[0])) == (6, 40_000)
+    (rest,) = use(two, ("inbox", {"rest": shown[5]["rest"]}))  # from a new server
+    assert shown[5]["text"] + rest["messages"][0]["text"] == "y" * 40_000
     assert [result["more"] for result in found] == [True, True, True, False, False]
 
 
@@ -250,7 +252,7 @@ def test_the_settings_of_a_program_are_printed(one: Parent, program: str, begins
 
 def test_a_message_comes_again_where_the_result_was_not_written(one: Parent, two: Parent) -> None:
     """The server is killed while its standard output takes nothing."""
-    send(one, V, "<" * 29_000)  # each is six characters in the result, which no pipe holds then (pipe(7))
+    send(one, V, "語" * 29_000)  # each is three bytes in the result, which no pipe holds then (pipe(7))
     script = f"""
 import json, subprocess, sys, time
 words = [sys.executable, {str(ENTRY)!r}, "mcp"]
@@ -270,7 +272,7 @@ own.wait()
 """
     status, _, errors = two.command(sys.executable, "-c", script, CLAUDE_CODE_SESSION_ID=V)
     assert status == 0, errors
-    assert "<" * 29_000 in poll(two)
+    assert "語" * 29_000 in poll(two)
 
 
 LISTENER = """\

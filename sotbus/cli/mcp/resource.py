@@ -8,10 +8,12 @@ from typing import TYPE_CHECKING, Any
 import mcp_types as types
 import trio
 from mcp.server.subscriptions import InMemorySubscriptionBus, ListenHandler, ResourceUpdated
+from mcp.shared.exceptions import MCPError
 
 from sotbus.cli.main import open_client
 from sotbus.comm.own_mail import own_mailboxes
 from sotbus.errors import SotbusError
+from sotbus.text import quoted
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -21,6 +23,9 @@ if TYPE_CHECKING:
     Updated = Callable[[str], Awaitable[None]]
 
 URI = "sotbus://inbox"
+
+RESOURCE_NOT_FOUND = -32002
+"""The error code up to protocol version 2025-11-25; later versions use "invalid params"."""
 
 AGAIN_S = 5.0
 """When a watch that failed begins again, in seconds: the session may not have joined yet."""
@@ -36,7 +41,7 @@ class MailResource:
         self._nursery = nursery
         self._bus = InMemorySubscriptionBus()
         self._listen = ListenHandler(self._bus)
-        self._subscribed: dict[int, Updated] = {}
+        self._subscriber: Updated | None = None  # standard input has one client
         self._is_watched = False
         self._thread = trio.CapacityLimiter(1)
 
@@ -45,28 +50,34 @@ class MailResource:
         one = types.Resource(uri=URI, name="unread mail", description=says, mime_type="application/json")
         return types.ListResourcesResult(resources=[one])
 
-    async def read(self, _context: object, params: types.ReadResourceRequestParams) -> types.ReadResourceResult:
+    async def read(
+        self, context: ServerRequestContext[Any, Any], params: types.ReadResourceRequestParams
+    ) -> types.ReadResourceResult:
         """The number of unread messages; the cursor stays."""
-        if str(params.uri) != URI:
-            raise ValueError(f"there is no resource {params.uri}; there is {URI}")
-        count = await trio.to_thread.run_sync(_unread, limiter=self._thread)
+        _check_uri(context, params.uri)
+        try:
+            count = await trio.to_thread.run_sync(_unread, limiter=self._thread)
+        except SotbusError as error:
+            raise MCPError(types.INTERNAL_ERROR, f"{error.code}: {error}", {"hint": error.hint}) from error
         text = json.dumps({"unread": count})
         return types.ReadResourceResult(
             contents=[types.TextResourceContents(uri=URI, text=text, mime_type="application/json")]
         )
 
     async def subscribe(
-        self, context: ServerRequestContext[Any, Any], _: types.SubscribeRequestParams
+        self, context: ServerRequestContext[Any, Any], params: types.SubscribeRequestParams
     ) -> types.EmptyResult:
         """As of the protocol up to 2025-11-25."""
-        self._subscribed[id(context.session)] = context.session.send_resource_updated
+        _check_uri(context, params.uri)
+        self._subscriber = context.session.send_resource_updated
         self._watch()
         return types.EmptyResult()
 
     async def unsubscribe(
-        self, context: ServerRequestContext[Any, Any], _: types.UnsubscribeRequestParams
+        self, context: ServerRequestContext[Any, Any], params: types.UnsubscribeRequestParams
     ) -> types.EmptyResult:
-        self._subscribed.pop(id(context.session), None)
+        _check_uri(context, params.uri)
+        self._subscriber = None
         return types.EmptyResult()
 
     async def listen(
@@ -96,8 +107,8 @@ class MailResource:
                 await filed.wait()
                 filed = trio.Event()
                 await self._bus.publish(ResourceUpdated(uri=URI))
-                for updated in tuple(self._subscribed.values()):
-                    await updated(URI)
+                if self._subscriber is not None:
+                    await self._subscriber(URI)
 
         self._nursery.start_soon(tell)
         while True:
@@ -108,6 +119,12 @@ class MailResource:
                 await follow(boxes, note, unread=True)  # what came before the watch counts too
             except SotbusError:
                 await trio.sleep(AGAIN_S)
+
+
+def _check_uri(context: ServerRequestContext[Any, Any], uri: str) -> None:
+    if uri != URI:
+        code = RESOURCE_NOT_FOUND if context.protocol_version <= "2025-11-25" else types.INVALID_PARAMS
+        raise MCPError(code, f"unknown resource {quoted(uri)}; the only one is {URI}", {"uri": uri})
 
 
 def _unread() -> int:

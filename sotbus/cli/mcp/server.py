@@ -19,6 +19,7 @@ from mcp.server.stdio import stdio_server
 import sotbus
 from sotbus.bus.conversation import LOOK_EVERY_S
 from sotbus.cli.main import open_client
+from sotbus.cli.mcp.mail import escaped
 from sotbus.cli.mcp.resource import MailResource
 from sotbus.cli.mcp.tools import TOOLS, Call, Tool, Wait
 from sotbus.comm import own_record
@@ -125,7 +126,8 @@ class McpServer:
             return _failed(error)
         self._out.expect(context.request_id, after)
         structured = None if tool.has_mail else found
-        return types.CallToolResult(content=[_as_text(found)], structured_content=structured)
+        text = types.TextContent(type="text", text=escaped(found))
+        return types.CallToolResult(content=[text], structured_content=structured)
 
     async def _run(self, work: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(work, limiter=self._threads, abandon_on_cancel=True)
@@ -140,7 +142,7 @@ class McpServer:
 
     def _after(self, call: Call) -> list[Callable[[], None]]:
         """What is done once the response to a call is written: first the cursors move."""
-        if not call.on_written:
+        if not (call.on_written or call.later):
             return []
         shown = self._shown = trio.Event()
 
@@ -242,13 +244,6 @@ def _described(tool: Tool) -> types.Tool:
         output_schema=None if tool.has_mail else one.result,
         annotations=hints,
     )
-
-
-def _as_text(found: dict[str, Any]) -> types.TextContent:
-    """A result as JSON in which no text can end the frame that an agent's program puts around it."""
-    text = json.dumps(found, ensure_ascii=False)
-    plain = "".join(one if one != "<" and shown(one) == one else json.dumps(one)[1:-1] for one in text)
-    return types.TextContent(type="text", text=plain.replace("<", "\\u003c"))
 
 
 def _failed(error: SotbusError | OSError) -> CallToolResult:

@@ -7,14 +7,11 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from sotbus.bus import conversation
-from sotbus.bus.data import as_data
 from sotbus.bus.recipients import listed
-from sotbus.bus.values import message_of
 from sotbus.cli.mcp import mail
 from sotbus.comm import own_record
 from sotbus.comm.addresses import agent_client
 from sotbus.wire import agent_operations as ask
-from sotbus.wire.message import stamp
 from sotbus.wire.surface import OPERATIONS
 
 if TYPE_CHECKING:
@@ -93,14 +90,12 @@ def _reply_to(call: Call, sent: dict[str, Any]) -> dict[str, Any] | None:
         return None
     line = conversation.first_reply(call.client, found)
     call.on_written.append(lambda: conversation.pass_over(call.client, line, call.child))
-    reply = message_of(line.encode(), "")
-    now = stamp(call.client.clock())
-    return {**sent, "reply": as_data(reply, now, mail.AT_MOST_CHARACTERS) if reply is not None else None}
+    return mail.with_reply(call.client, sent, line)
 
 
 def _inbox(call: Call) -> dict[str, Any]:
-    child = call.child
-    found, advance = mail.read(call.client, child)
+    child, rest = call.child, call.given.get("rest")
+    found, advance = (mail.read_rest(call.client, rest), []) if rest else mail.read(call.client, child)
     call.on_written += advance
     ids = [one["id"] for one in found["messages"] if "id" in one]
     if call.given.get("ack") and ids:
