@@ -165,9 +165,11 @@ class MailRequest:
     """The caller's mail, for a service that does not read its mailbox's file itself.
 
     :param after: the position of the last message that it has. The cursor moves there. By default, what is unread.
+    :param peek: leave the cursor where it is.
     """
 
     after: str = ""
+    peek: bool = False
 
 
 @dataclass(frozen=True)

@@ -102,6 +102,8 @@ def refusal_payload(error: SotbusError) -> dict[str, Any]:
         payload["unattested"] = True
     if error.hint:
         payload["hint"] = words_of(unicode_of(error.hint))
+    if retry_after_s := getattr(error, "retry_after_s", 0):
+        payload["retry_after_s"] = retry_after_s
     candidates = getattr(error, "candidates", ())
     if candidates:
         payload["candidates"] = list(candidates)

@@ -49,7 +49,7 @@ def test_each_example_prints_what_the_page_says(nodes: NodeWorld) -> None:
 
 def test_the_tables_are_whole() -> None:
     page = PAGE.read_text()
-    paths = re.findall(r"^\| `([A-Z]+ [^`]+)` \|", page, re.MULTILINE)
+    paths = re.findall(r"^\| `([A-Z]+ [^`?]+)` \|", page, re.MULTILINE)
     assert paths == sorted({f"{one.method} {one.path}" for one in ROUTES}, key=paths.index)
     rows = re.findall(r"^\| ([0-9, ]+) \| (.*) \|$", page, re.MULTILINE)
     listed = {

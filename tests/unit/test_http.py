@@ -454,6 +454,7 @@ def test_too_many_requests_that_wait_are_busy(place: Place) -> None:
             wait_long()
         answer = until(refused)
         assert answer.error == (429, "busy")
+        assert answer.headers["retry-after"] == "1"
         assert place.send(name)
     finally:
         for sock in socks:

@@ -15,16 +15,14 @@ from sotbus.address import Name
 from sotbus.errors import BadRequest, Busy, Refused, SotbusError
 from sotbus.label import clean_from
 from sotbus.node.http import errors, metrics, openapi
-from sotbus.node.http.guard import body_of
+from sotbus.node.http.body import body_of
 from sotbus.node.http.routes import EVENTS, JSON, SERVICE
 from sotbus.node.operation import ANSWER_S, HTTP, Caller
 from sotbus.node.recipients.sender import ANONYMOUS, Sender, anonymous
 from sotbus.resolve import local
 from sotbus.text import quoted
-from sotbus.wire import strict_json
 from sotbus.wire.agent_operations import MAIL, RECIPIENTS, REPLIES
 from sotbus.wire.response import refusal_payload
-from sotbus.wire.strict_json import JSONError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
@@ -45,8 +43,8 @@ MOST_WAITERS = 128
 LOOK_EVERY_S = 5.0
 """How often a request that waits looks by itself, should an arrival have been missed."""
 
-BODY_S = 30.0
-"""How long a client may take to send a body."""
+BUSY_RETRY_S = 1
+"""``Retry-After`` when the node cannot know how long it will be busy."""
 
 COMMENT_S = 15.0
 """How often an event stream without news shows that it is alive."""
@@ -86,6 +84,8 @@ class Api:
             "list": self._list,
             "replies": self._replies,
             "inbox": self._inbox,
+            "confirm": self._confirm,
+            "events": self._events,
         }
 
     async def respond(self, route: Route, request: Request) -> Response:
@@ -101,8 +101,8 @@ class Api:
             given = await self._given(route, request)
             sender = _sender(service, given)
             arguments = route.arguments(request.path_params, given)
-            if route.gives == EVENTS:
-                return await self._events(sender, request.headers.get("last-event-id", ""))
+            if request.method == "HEAD" and route.operation.request == MAIL:
+                arguments["peek"] = True
             special = self._special.get(route.operation.name)
             if special is not None:
                 return await special(sender, arguments, request)
@@ -122,16 +122,7 @@ class Api:
             return route.of_query(dict(request.query_params))
         if names:
             raise BadRequest("the arguments are in the body, and none in the query")
-        with trio.move_on_after(BODY_S):
-            data = await body_of(request)
-            try:
-                given = strict_json.parse(data)
-            except JSONError as error:
-                raise BadRequest(f"the body is {error}") from None
-            if not isinstance(given, dict):
-                raise BadRequest(f"the body is a JSON object, not {quoted(given)}")
-            return given
-        raise BadRequest(f"the body has not come within {BODY_S:g}s")
+        return await body_of(request)
 
     async def _ask(self, sender: Sender, operation: str, payload: Mapping[str, Any]) -> dict[str, Any]:
         """What the node's service returns. *Errors*: :class:`Refusal`."""
@@ -179,6 +170,12 @@ class Api:
         look = partial(self._ask, sender, MAIL, given)
         return _json(await self._until("messages", _mailbox(sender), wait_s, look, request))
 
+    async def _confirm(self, sender: Sender, given: dict[str, Any], _: Request) -> Response:
+        if not given["after"]:
+            raise BadRequest("the position is empty", hint="use the id of an event, or the position of a message")
+        await self._ask(sender, MAIL, given)
+        return _json({"confirmed": given["after"]})
+
     async def _until(
         self,
         name: str,
@@ -196,7 +193,7 @@ class Api:
         end = trio.current_time() + wait_s
         arrival = self._doors.arrivals.next(*where)
         found = await look()
-        if found[name] or not wait_s:
+        if found[name] or not wait_s or request.method == "HEAD":
             return found
         if self._doors.waiters >= MOST_WAITERS:
             raise Busy(f"{MOST_WAITERS} requests wait already", hint="ask without wait, or use /v1/events")
@@ -213,14 +210,16 @@ class Api:
             self._doors.waiters -= 1
         return found
 
-    async def _events(self, sender: Sender, after: str) -> Response:
+    async def _events(self, sender: Sender, given: dict[str, Any], request: Request) -> Response:
         """A stream of the service's mail. The first look is part of the response, so that it can still be refused."""
-        where = _mailbox(sender)
+        where, after = _mailbox(sender), request.headers.get("last-event-id", "")
         arrival = self._doors.arrivals.next(*where)
-        page = await self._ask(sender, MAIL, {"after": after})
+        page = await self._ask(sender, MAIL, {**given, "after": after})
 
         async def stream() -> AsyncIterator[bytes]:
             nonlocal after, arrival, page
+            if request.method == "HEAD":
+                return
             yield b": these are the new messages of %s\n\n" % str(sender.recipient).encode()
             while True:
                 for message in page["messages"]:
@@ -233,11 +232,12 @@ class Api:
                         yield b": nothing new\n\n"
                 arrival = self._doors.arrivals.next(*where)
                 try:
-                    page = await self._ask(sender, MAIL, {"after": after})  # what was written before counts as read
-                except Refusal:
+                    self._guard.check(request)  # the token may have been replaced
+                    page = await self._ask(sender, MAIL, {**given, "after": after})
+                except (Refusal, SotbusError):
                     return  # the client connects again, and hears why
 
-        return StreamingResponse(stream(), media_type=EVENTS, headers=SAFE)
+        return StreamingResponse(stream(), media_type=EVENTS, headers={**SAFE, "x-accel-buffering": "no"})
 
 
 SAFE = {"cache-control": "no-store", "x-content-type-options": "nosniff"}
@@ -253,6 +253,8 @@ def refusal(payload: Mapping[str, Any]) -> Response:
     made = _json(errors.body_of(payload), errors.status_of(payload))
     if made.status_code == errors.STATUSES["unauthorized"]:
         made.headers["www-authenticate"] = "Bearer"
+    if made.status_code == errors.STATUSES["busy"]:
+        made.headers["retry-after"] = str(payload.get("retry_after_s", BUSY_RETRY_S))
     return made
 
 

@@ -5,6 +5,7 @@ Security).
 from __future__ import annotations
 
 import hmac
+import re
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
@@ -21,7 +22,6 @@ VERSIONS = ("1.0", "1.1")
 
 MAX_HEADERS = 100
 MAX_BODY = MAX_FRAME_BYTES
-JSON = "application/json"
 
 OPEN_PATHS = frozenset({"/healthz"})
 """Paths that need no token."""
@@ -30,8 +30,7 @@ OPEN_PATHS = frozenset({"/healthz"})
 class Guard:
     """Lets requests of one listener through.
 
-    :param names: what its clients may call it in ``Host``.
-    :param port: which comes after that; None for a Unix socket. There an IP address is a name too.
+    :param names: what a request without a token may have in ``Host``, besides an IP address.
     :param token: returns what each request has to show, or ``""`` where the listener is for this user alone.
     :param service_of: returns the name of the service that a token holds, or None.
     """
@@ -39,12 +38,10 @@ class Guard:
     def __init__(
         self,
         names: Collection[str],
-        port: int | None,
         token: Callable[[], str],
         service_of: Callable[[str], str | None],
     ) -> None:
         self._names = frozenset(name.lower() for name in names)
-        self._port = port
         self._token = token
         self._service_of = service_of
 
@@ -59,12 +56,12 @@ class Guard:
         headers = request.headers
         if len(headers) > MAX_HEADERS:
             raise BadRequest(f"a request has at most {MAX_HEADERS} headers, and this one has {len(headers)}")
-        hosts = headers.getlist("host")
-        if len(hosts) != 1 or not self._is_own(hosts[0].lower()):
-            named = " or ".join(sorted(self._names))
-            raise Refused(f"this is not {quoted(', '.join(hosts))}", "op_denied", hint=f"ask for {named}")
+        host = headers.get("host", "localhost").lower()  # optional in HTTP/1.0; h11 refuses a second one
+        if "authorization" not in headers and not self._is_own(host):  # a token is verified below
+            hint = f"send a token, or use {', '.join(sorted(self._names))} or an IP address"
+            raise Refused(f"the host {quoted(host)} is not accepted without a token", "op_denied", hint=hint)
         origin = headers.get("origin")
-        if origin is not None and origin.lower() != f"http://{hosts[0].lower()}":
+        if origin is not None and origin.lower() not in (f"http://{host}", f"https://{host}"):
             raise Refused("another site's page may not ask here", "op_denied")
         if "transfer-encoding" in headers and "content-length" in headers:
             raise BadRequest("a request has either Content-Length or Transfer-Encoding")
@@ -75,12 +72,10 @@ class Guard:
 
     def _is_own(self, host: str) -> bool:
         """Whether a ``Host`` is this listener. A page in a browser may reach it under a name of its own (DNS
-        rebinding), but never under an IP address.
+        rebinding), but never under an IP address. The port is ignored: tunnels and proxies change it.
         """
-        name, colon, port = host.rpartition(":") if self._port is not None else (host, "", "")
-        if colon and port != str(self._port):
-            return False
-        return name in self._names or (self._port is not None and _is_ip_address(name))
+        name = re.sub(r":[0-9]*$", "", host)
+        return name.removesuffix(".") in self._names or _is_ip_address(name)
 
     def _authorized(self, request: Request) -> str | None:
         given = request.headers.getlist("authorization")
@@ -95,7 +90,7 @@ class Guard:
             if needed and hmac.compare_digest(shown.strip().encode(), needed.encode()):
                 return None
             raise Refused("that token is not valid here", "unauthorized", hint="sotbus service register NAME --token")
-        if needed and request.url.path not in OPEN_PATHS:
+        if needed and request.scope["path"] not in OPEN_PATHS:
             raise Refused("this address needs a token: Authorization: Bearer TOKEN", "unauthorized")
         return None
 
@@ -106,21 +101,3 @@ def _is_ip_address(text: str) -> bool:
     except ValueError:
         return False
     return True
-
-
-async def body_of(request: Request) -> bytes:
-    """The body of a request that has one in JSON.
-
-    *Errors*: Refused for another content type; TooLarge as soon as more has come than is allowed.
-    """
-    kind, _, charset = request.headers.get("content-type", "").partition(";")
-    if kind.strip().lower() != JSON or charset.replace(" ", "").lower().strip('"') not in ("", "charset=utf-8"):
-        raise Refused(f"the body is JSON: Content-Type: {JSON}", "unsupported_media_type")
-    parts: list[bytes] = []
-    size = 0
-    async for part in request.stream():
-        size += len(part)
-        if size > MAX_BODY:
-            raise TooLarge(f"the body has more than the {MAX_BODY} bytes that a request takes; nothing was done")
-        parts.append(part)
-    return b"".join(parts)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import sotbus
 from sotbus.node.http.errors import STATUSES
-from sotbus.node.http.routes import JSON, ROUTES, SERVICE, Route
+from sotbus.node.http.routes import EVENTS, JSON, ROUTES, SERVICE, Route
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -17,6 +17,10 @@ IN_PATH = re.compile(r"{(\w+)}")
 
 EVERYWHERE = ("bad_request", "unauthorized", "op_denied", "busy", "internal", "timeout")
 """Codes that any request may be refused with."""
+
+WITH_BODY = ("too_large", "unsupported_media_type")
+
+RETRY_AFTER = {"Retry-After": {"description": "seconds to wait before retrying", "schema": {"type": "integer"}}}
 
 REFUSAL = {
     "type": "object",
@@ -56,17 +60,24 @@ def _described(route: Route) -> dict[str, Any]:
     one, in_path = route.operation, IN_PATH.findall(route.path)
     schema = one.schema
     parameters = [
-        {"name": name, "in": "path" if name in in_path else "query", "required": name in one.needs, "schema": argument}
-        for name, argument in schema["properties"].items()
+        {
+            "name": name,
+            "in": "path" if name in in_path else "query",
+            "required": name in one.needs,
+            "schema": arg.schema,
+        }
+        for name, arg in one.arguments.items()
         if name in in_path or route.method == "GET"
     ]
+    if route.gives == EVENTS:
+        parameters.append({"name": "Last-Event-ID", "in": "header", "required": False, "schema": {"type": "string"}})
     found: dict[str, Any] = {
         "operationId": f"{route.method.lower()}_{one.name}",
         "summary": one.says,
         "parameters": parameters,
         "responses": {
             str(route.status): {"description": "done", "content": {route.gives: {"schema": one.result}}},
-            **_refusals((*EVERYWHERE, *one.errors, *(("unsupported_media_type",) if route.method == "POST" else ()))),
+            **_refusals((*EVERYWHERE, *one.errors, *(WITH_BODY if route.method == "POST" else ()))),
         },
         "security": [{"token": []}] if route.callers == SERVICE else [{}, {"token": []}],
     }
@@ -74,7 +85,7 @@ def _described(route: Route) -> dict[str, Any]:
         body = {name: argument for name, argument in schema["properties"].items() if name not in in_path}
         needed = [name for name in one.needs if name not in in_path]
         found["requestBody"] = {
-            "required": True,
+            "required": bool(needed),
             "content": {JSON: {"schema": {**schema, "properties": body, "required": needed}}},
         }
     return found
@@ -88,5 +99,6 @@ def _refusals(codes: Iterable[str]) -> dict[str, Any]:
     schema = {"schema": {"$ref": "#/components/schemas/Refusal"}}
     return {
         str(status): {"description": ", ".join(several), "content": {JSON: schema}}
+        | ({"headers": RETRY_AFTER} if status == STATUSES["busy"] else {})
         for status, several in sorted(found.items())
     }

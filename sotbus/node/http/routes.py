@@ -54,8 +54,8 @@ class Route:
 
 def _typed(operation: Operation, name: str, value: str) -> object:
     kind = operation.arguments[name].kind if name in operation.arguments else ""
-    if kind == FLAG and value in ("true", "false"):
-        return value == "true"
+    if kind == FLAG and value.lower() in ("true", "false"):
+        return value.lower() == "true"
     if kind == COUNT and value.isascii() and value.isdigit() and len(value) < 10:
         return int(value)
     if kind in (FLAG, COUNT):
@@ -74,6 +74,7 @@ def _without(operation: Operation, name: str) -> Operation:
 
 _TEXT: Schema = {"type": "string"}
 _ORIGIN = _object(kind=_TEXT, id=_TEXT, node=_TEXT, attested={"type": "boolean"})
+_ORIGIN["properties"] |= {"label": _TEXT, "proof": _TEXT}
 _OWN_MESSAGE: Schema = {
     **MESSAGE,
     "properties": {"position": _TEXT, **MESSAGE["properties"], "origin": _ORIGIN},
@@ -92,9 +93,17 @@ EVENT_STREAM = Operation(
     "Your new messages as server-sent events, each as in the inbox, as they come. The id of an event is the position "
     "of its message; with it in Last-Event-ID the stream goes on after that message.",
     "mail",
-    {},
+    {"confirm": Argument("messages stay unread until you confirm them at /v1/inbox/confirm", FLAG, field="peek")},
     (),
     _OWN_MESSAGE,
+)
+CONFIRM = Operation(
+    "confirm",
+    "Mark your messages as read, up to and including a position.",
+    "mail",
+    {"position": replace(AFTER, field="after")},
+    ("position",),
+    _object(confirmed=_TEXT),
 )
 REPLIES = Operation(
     "replies",
@@ -129,6 +138,7 @@ ROUTES = (
     Route("GET", "/v1/recipients", OPERATIONS["list"]),
     Route("GET", "/v1/resolve", OPERATIONS["resolve"]),
     Route("GET", "/v1/inbox", INBOX, 200, SERVICE),
+    Route("POST", "/v1/inbox/confirm", CONFIRM, 200, SERVICE),
     Route("GET", "/v1/events", EVENT_STREAM, 200, SERVICE, EVENTS),
     Route("GET", "/v1/node", OPERATIONS["node"]),
     Route("GET", "/healthz", HEALTH),

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, cast
 import trio
 from hypercorn.app_wrappers import ASGIWrapper
 from hypercorn.config import Config as HypercornConfig
-from hypercorn.trio.tcp_server import TCPServer
 from hypercorn.trio.worker_context import WorkerContext
 from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
@@ -21,6 +20,7 @@ from sotbus.node.http.api import Api, Doors, refusal
 from sotbus.node.http.draining import Draining
 from sotbus.node.http.guard import Guard
 from sotbus.node.http.metrics import Metrics
+from sotbus.node.http.protocol import Protocol
 from sotbus.node.http.routes import ROUTES
 from sotbus.node.http.stream import HttpStream
 from sotbus.node.http.tcp_listener import TcpListener
@@ -58,14 +58,6 @@ class HttpListening(AgentListening):
         self.path = os.path.join(os.path.dirname(self._node.path), SOCKET)
 
 
-class Protocol(TCPServer):
-    """Hypercorn's end of one connection. Hypercorn 0.18 keeps one that its client has closed for ``IDLE_S``."""
-
-    async def _read_data(self) -> None:
-        await super()._read_data()
-        await self.idle_task.stop()
-
-
 class HttpServer:
     """Serves HTTP as the config says. *Errors*: ConfigError for a token file that cannot be used."""
 
@@ -99,7 +91,7 @@ class HttpServer:
             task_status.started()
 
     async def _accept_unix(self, nursery: trio.Nursery, listener: UnixListener) -> None:
-        app = self._app(Guard(SOCKET_NAMES, None, lambda: "", self._service_of))
+        app = self._app(Guard(SOCKET_NAMES, lambda: "", self._service_of))
 
         async def serve(stream: UnixStream) -> None:
             await self._serve(app, HttpStream(stream.detach(), stream.peer))
@@ -115,7 +107,7 @@ class HttpServer:
         if not is_loopback(host):
             self._log.warning("serves other machines", address=f"{host} port {port}", hint="HTTP is not encrypted")
         names = ("localhost", self._node.setup.box.declared_host)
-        guard = Guard(names, port, lambda: read_token(path) if path is not None else "", self._service_of)
+        guard = Guard(names, lambda: read_token(path) if path is not None else "", self._service_of)
         nursery.start_soon(partial(trio.serve_listeners, partial(self._serve, self._app(guard)), [listener]))
 
     def _service_of(self, token: str) -> str | None:

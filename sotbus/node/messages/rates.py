@@ -22,6 +22,10 @@ class RateLimited(SotbusError):
     code = "rate_limited"
     exit_status = EX_TRY_AGAIN
 
+    def __init__(self, text: str, retry_after_s: int) -> None:
+        super().__init__(text, hint=f"the next one can go in {seconds(retry_after_s)}")
+        self.retry_after_s = retry_after_s
+
 
 class Rates:
     """A token bucket for each sender, which holds a minute's number and is full at first. For the trio thread.
@@ -44,7 +48,4 @@ class Rates:
             self._left.popitem(last=False)
         if left < 1:
             wait_s = math.ceil((1 - left) * 60 / self._per_minute)
-            raise RateLimited(
-                f"you have sent {self._per_minute} messages within a minute; nothing was filed",
-                hint=f"the next one can go in {seconds(wait_s)}",
-            )
+            raise RateLimited(f"you have sent {self._per_minute} messages within a minute; nothing was filed", wait_s)

@@ -270,7 +270,8 @@ class AgentService(Attested):
         if sender.kind != SERVICE:
             raise Unattested("only a service has its mail this way")
         mailbox = ServiceMailbox(self._delivery.receipts.index.clients[SERVICE], str(sender.recipient).lower())
-        return await self._in_thread(partial(mailbox.read, request.after), bound_s, self._searching)
+        work = partial(mailbox.read, request.after, peek=request.peek)
+        return await self._in_thread(work, bound_s, self._searching)
 
     async def ack(self, request: AckRequest, caller: Caller, bound_s: float) -> dict[str, Any]:
         """The caller has seen to some messages. *Durability*: synced before the response."""
