@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import ctypes
+import errno
 import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -9,6 +11,7 @@ from multiprocessing.process import BaseProcess
 from typing import Any
 
 import pytest
+from tools import skip_or_fail
 
 
 def refuse(number: int) -> Callable[..., Any]:
@@ -18,6 +21,16 @@ def refuse(number: int) -> Callable[..., Any]:
         raise OSError(number, os.strerror(number))
 
     return call
+
+
+def pidfd_open(pid: int) -> int:
+    """``os.pidfd_open``, which conda's Python lacks. Skips the test if the kernel has none."""
+    fd = ctypes.CDLL(None, use_errno=True).syscall(434, pid, 0)
+    if fd >= 0:
+        return fd
+    if ctypes.get_errno() in (errno.ENOSYS, errno.EPERM):
+        skip_or_fail("needs pidfd_open (Linux 5.3)")
+    raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
 @contextmanager

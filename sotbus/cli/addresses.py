@@ -15,7 +15,7 @@ from sotbus.comm import own_record, service_claims
 from sotbus.comm.addresses import agent_client, register_session, subject
 from sotbus.comm.service_claims import SERVICE_VARIABLE
 from sotbus.comm.state_mail import state_of
-from sotbus.errors import EX_FAILED, UsageError
+from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.machine.processes import start_ticks
 from sotbus.wire import agent_operations as ask
 
@@ -98,6 +98,11 @@ def run_service(words: list[str], box: Box | None) -> int:
     holder = subject(client)
     if given.action == "run":  # the command has the pid of this process
         holder = {"pid": os.getpid(), "start": int(start_ticks(os.getpid(), client.box.proc) or 0)}
+    elif "pid" not in holder:
+        raise SotbusError(
+            "no process can hold the service: whatever started this command has exited or is hidden",
+            hint=f"run the service's program with: sotbus service run {shlex.quote(given.name)} -- COMMAND",
+        )
     answer = node.ask(
         ask.SERVICE, {"action": "register", "name": given.name, "pid": holder["pid"], "start": holder["start"]}
     )

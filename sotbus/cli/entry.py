@@ -19,6 +19,11 @@ _HANDLED = signal.getsignal(signal.SIGINT) is not signal.SIG_IGN
 if _HANDLED:
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # an interrupted import would print a traceback
 
+try:
+    import sotbus.machine  # noqa: F401
+except ImportError as unsupported_system:
+    sys.exit(str(unsupported_system))
+
 from sotbus.cli.interrupts import interrupts  # noqa: E402
 from sotbus.cli.main import main  # noqa: E402
 

@@ -7,6 +7,7 @@ import os
 
 from sotbus.cli import options, output
 from sotbus.errors import EX_FAILED, SotbusError
+from sotbus.machine import HAS_NODE, NO_NODE
 from sotbus.node.log.sink import Sink
 from sotbus.node.sd_notify import Notifier
 
@@ -41,6 +42,8 @@ def run_serve(words: list[str], box: Box | None) -> int:
     )
     made.add_argument("--detached", metavar="LOG", help=argparse.SUPPRESS)  # how sotbus.comm.autostart runs it
     given = options.parse(made, words)
+    if not HAS_NODE:
+        raise SotbusError(NO_NODE)
     if given.check:
         return _check()
     from sotbus.node.setup import read

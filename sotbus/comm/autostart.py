@@ -14,6 +14,7 @@ import time
 from sotbus.comm.folder import make_folders
 from sotbus.errors import NeedsNode, SotbusError
 from sotbus.files import open_regular
+from sotbus.machine import HAS_NODE, NO_NODE
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -49,7 +50,7 @@ def ensure_node(client: Client, wait_s: float) -> bool:
     :param wait_s: how long to wait for a starting node, in seconds; 0 starts it without waiting.
     """
     config, path = client.settings.autostart_config, client.settings.setup_record
-    if config is None or path is None:
+    if config is None or path is None or not HAS_NODE:
         return False
     try:
         if is_up(client):
@@ -103,6 +104,8 @@ def is_stopped(record_path: str) -> bool:
 
 def start_hint(record_path: str | None) -> str:
     """What to tell a user who needs the node and has none."""
+    if not HAS_NODE:
+        return NO_NODE
     if record_path is None or not os.path.exists(record_path):
         return "start it: sotbus serve; or keep it running: sotbus setup"
     stopped = "it was stopped with 'sotbus node stop'; " if is_stopped(record_path) else ""

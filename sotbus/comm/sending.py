@@ -15,6 +15,7 @@ from sotbus.errors import (
     RegistryUnreadable,
     SotbusError,
 )
+from sotbus.machine import HAS_NODE, NO_NODE
 from sotbus.wire import message
 
 TYPE_CHECKING = False
@@ -85,7 +86,7 @@ class Outbox:
         handles.check(to)
         message.check_text(text, client.settings.max_text_bytes)
         if message_id is not None:
-            return lambda: NeedsNode("a message ID needs this box's node")
+            return lambda: NeedsNode("a message ID needs this box's node", hint="" if HAS_NODE else NO_NODE)
         entry = entry_of(self.agents, to)
         if not text_of(entry, "host"):
             if broadcast:
@@ -146,7 +147,7 @@ class Outbox:
         return NeedsNode(
             f"this folder does not list @{to}, and no other box was asked, since this box's node does not run; "
             "nothing was sent",
-            hint="sotbus serve",
+            hint="sotbus serve" if HAS_NODE else NO_NODE,
         )
 
     def _inbox(self, to: str) -> Inbox:

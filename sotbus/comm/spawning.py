@@ -12,7 +12,7 @@ from sotbus.comm import spawn_task
 from sotbus.comm.folder import make_folder, remove_quietly, replace_file
 from sotbus.comm.registry import entry_of, text_of
 from sotbus.comm.session import handles, self_file
-from sotbus.comm.session.claim import forget_unborn
+from sotbus.comm.session.claim import check_spelling, forget_unborn, other_spelling
 from sotbus.comm.session.self_file import SelfFile
 from sotbus.comm.session.session import SPAWNING
 from sotbus.errors import NotHere, SlotTaken, SotbusError
@@ -71,8 +71,10 @@ class Spawn:
                     hint=f"choose another name, or give this one back: sotbus leave --name {name}",
                 )
             self.handle = name or handles.beside(
-                handles.derive(project.root, client.box.raw_host, agents), lambda handle: handle not in agents
+                handles.derive(project.root, client.box.raw_host, agents),
+                lambda handle: handle not in agents and not other_spelling(agents, handle),
             )
+            check_spelling(agents, self.handle)
             agents[self.handle] = {
                 "host": client.box.declared_host,
                 "workspace_id": "",

@@ -8,7 +8,7 @@ import sys
 from sotbus.comm.folder import write_whole
 from sotbus.comm.session.conversation import NAMED_BY, VARIABLES
 from sotbus.comm.session.self_file import row_leaf
-from sotbus.machine.processes import ancestry
+from sotbus.machine.processes import ancestry, arguments_of
 from sotbus.wire.lean_json import Decoder
 
 TYPE_CHECKING = False
@@ -24,10 +24,10 @@ PROJECT_VARIABLE = "CLAUDE_PROJECT_DIR"
 """Names the folder that the session began in, where the harness says so."""
 
 
-MODES = {b"exec": False, b"e": False, b"review": False, b"resume": True, b"fork": True, b"--": True}
+MODES = {"exec": False, "e": False, "review": False, "resume": True, "fork": True, "--": True}
 """Whether Codex is interactive, by the first of these words in its command line."""
 
-NAMING = (b"-C", b"--cd", b"--add-dir", b"-p", b"--profile")
+NAMING = ("-C", "--cd", "--add-dir", "-p", "--profile")
 """Options of Codex whose value the user chooses, and could look like a subcommand."""
 
 
@@ -80,7 +80,7 @@ class HookCall:
         """
         if self.environ is os.environ or self.harness not in VARIABLES or self.environ == os.environ:
             return
-        fd = os.memfd_create("hook")
+        fd = _anonymous_file()
         write_whole(fd, self._data)
         os.lseek(fd, 0, os.SEEK_SET)
         os.dup2(fd, 0)
@@ -117,10 +117,20 @@ class HookCall:
         return row_leaf(named or str(os.getppid()))[:128]
 
 
-def _harness_arguments() -> list[bytes]:
+def _anonymous_file() -> int:
+    """A descriptor of a new file without a name; in memory if possible, since the disk may be full."""
+    try:
+        return os.memfd_create("hook")
+    except (AttributeError, OSError):  # conda's Python, macOS, Linux before 3.17
+        import tempfile
+
+        with tempfile.TemporaryFile() as file:
+            return os.dup(file.fileno())
+
+
+def _harness_arguments() -> list[str]:
     """The command line of the harness that runs this hook."""
     try:
-        with open(f"/proc/{ancestry(os.getpid()).layers()[0].pid}/cmdline", "rb") as file:
-            return file.read().split(b"\0")
+        return arguments_of(ancestry(os.getpid()).layers()[0].pid)
     except (IndexError, OSError):
         return []

@@ -5,6 +5,7 @@ from __future__ import annotations
 from sotbus.comm.session.conversation import NAMED_BY
 from sotbus.hook.events import BOUNDS_S
 from sotbus.hook.plugin_folder import command
+from sotbus.machine import IS_MACOS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -33,7 +34,7 @@ OWN_TOOLS = "mcp__.*sotbus.*"
 
 GATE = '[ "${XDG_CACHE_HOME:-$HOME/.cache}/sotbus/hook-$%s" -nt /proc/self ] || '
 """Begins a hook that comes with each tool use. The shell alone sees that nothing is due (:class:`Presence`), and starts
-no other program then. ``/proc/self`` is as old as the shell.
+no other program then. ``/proc/self`` is as old as the shell. macOS has no such file, so the hook always runs.
 """
 
 
@@ -57,7 +58,7 @@ def hooks_of(harness: Harness, *, has_background: bool) -> dict[str, Any]:
         if event == "subagent-tool":
             found[own] = [own_tools]
         elif event == "tool":
-            gate = GATE % NAMED_BY[harness.name] if harness.one_process_each else ""
+            gate = GATE % NAMED_BY[harness.name] if harness.one_process_each and not IS_MACOS else ""
             found[own] = [{"hooks": [hook(event, gate)]}]
         else:
             found[own] = [{"hooks": [hook(event)]}]

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import os
-import sys
 
 from sotbus.files import open_regular
+from sotbus.machine import IS_MACOS
+
+if IS_MACOS:
+    from sotbus.machine import macos
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -41,7 +44,7 @@ class Box:
 
     :param declared_host: ``$SOT_SELF_HOST`` verbatim, else the first label of the host name in lower case.
     :param raw_host: first label of the host name with its case kept; handles are derived from it.
-    :param machine_id: first line of /etc/machine-id, else the configured one, else None.
+    :param machine_id: first line of /etc/machine-id (the host UUID on macOS), else the configured one, else None.
     :param boot_id: the kernel's boot id, or None.
     :param mountinfo_path: where the mounts are listed (proc_pid_mountinfo(5)).
     :param proc: the proc file system's mount point.
@@ -81,15 +84,19 @@ class Box:
         node = environ.get("SOT_COMM_TEST_HOST") or os.uname().nodename
         raw = node.split(".", 1)[0]
         declared = environ.get("SOT_SELF_HOST") or raw.strip().lower()
-        machine = first_line("/etc/machine-id") if sys.platform == "linux" else None
+        if IS_MACOS:
+            return cls(declared, raw, macos.host_uuid() or configured_machine_id, macos.boot_uuid())
+        machine = first_line("/etc/machine-id")
         if machine == UNINITIALIZED:
             machine = None
-        boot = first_line("/proc/sys/kernel/random/boot_id") if sys.platform == "linux" else None
+        boot = first_line("/proc/sys/kernel/random/boot_id")
         return cls(declared, raw, machine or configured_machine_id, boot)
 
     def mountinfo(self) -> str | None:
         """The text of mountinfo now (a remount changes it), or None where it cannot be read."""
         try:
+            if IS_MACOS:
+                return macos.mountinfo()
             with open(self.mountinfo_path, encoding="utf-8", errors="surrogateescape") as file:
                 return file.read()
         except OSError:

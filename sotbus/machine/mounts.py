@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-LOCAL_FILE_SYSTEMS = frozenset(["ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs"])
+from sotbus.machine import IS_MACOS
+
+LOCAL_FILE_SYSTEMS = frozenset(["apfs", "hfs"] if IS_MACOS else ["ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs"])
 """File systems on a disk of this machine, whose lock every process of the machine shares (facts 4)."""
 
 ONE_MACHINE_FILE_SYSTEMS = LOCAL_FILE_SYSTEMS | {"tmpfs", "overlay"}
 """File systems that only this machine writes to, its containers included."""
 
-FRESH_FILE_SYSTEMS = LOCAL_FILE_SYSTEMS | {"tmpfs", "nfs", "nfs4"}
+FRESH_FILE_SYSTEMS = LOCAL_FILE_SYSTEMS if IS_MACOS else LOCAL_FILE_SYSTEMS | {"tmpfs", "nfs", "nfs4"}
 """File systems whose freshly opened file is fresh (facts 3.5); overlay and FUSE prove nothing."""
 
 
@@ -61,12 +63,13 @@ def mount_of(path: str, mountinfo: str) -> Mount | None:
     """The mount that the canonical ``path`` lies on: most components win, and of equals the later line (facts 4)."""
     best: Mount | None = None
     depth = -1
+    fold = str.casefold if IS_MACOS else str  # macOS finds /Volumes/lab as /volumes/Lab too
     for line in mountinfo.split("\n"):
         mount = parse_line(line)
         if mount is None:
             continue
         prefix = mount.point.rstrip("/")
-        if path != mount.point and not path.startswith(prefix + "/"):
+        if not fold(f"{path}/").startswith(fold(f"{prefix}/")):
             continue
         components = prefix.count("/")
         if components >= depth:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import select
+import signal
+from contextlib import suppress
 from functools import lru_cache, partial
 from typing import NamedTuple
 
@@ -45,12 +48,26 @@ class _Pidfd:
         os.close(self.fd)
 
 
-def _open(process: ProcessId, proc: str) -> _Pidfd:
-    """*Errors*: OSError where it does not run, and where the kernel gives no descriptor."""
-    opened = _Pidfd(os.pidfd_open(process.pid))
-    if not is_alive(process.pid, process.start, proc):  # after that, or its pid might be another one's by then
-        raise ProcessLookupError(process.pid)
+def _open(pid: int, start: int | str, proc: str = "/proc") -> _Pidfd:
+    """*Errors*: OSError if it does not run, or without pidfds: conda's Python, Linux before 5.3, a seccomp filter."""
+    if not hasattr(os, "pidfd_open"):
+        raise OSError(errno.ENOSYS, "this Python has no pidfd_open")
+    opened = _Pidfd(os.pidfd_open(pid))
+    if not is_alive(pid, start, proc):  # after that, or its pid might be another one's by then
+        raise ProcessLookupError(pid)
     return opened
+
+
+def send_signal(pid: int, start: str, number: int) -> None:
+    """Signal a process, unless it has exited or its pid was reused. *Errors*: OSError."""
+    if hasattr(signal, "pidfd_send_signal"):
+        with suppress(OSError):
+            opened = _open(pid, start)
+            signal.pidfd_send_signal(opened.fd, number)
+            return
+    if is_alive(pid, start):
+        with suppress(ProcessLookupError):
+            os.kill(pid, number)
 
 
 class Processes:
@@ -74,7 +91,8 @@ class Processes:
         if (process.pidns, process.boot) != (self.pidns, self.boot):
             return False
         try:
-            opened = self._pidfd(process)  # kept until it is polled: of two threads' first calls the cache keeps one's
+            # Held until it is polled: if two threads open it at once, the cache keeps only one descriptor.
+            opened = self._pidfd(process.pid, process.start)
             return not has_ended(opened.fd)
         except OSError:
             return is_alive(process.pid, process.start, self.proc)

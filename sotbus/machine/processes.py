@@ -2,7 +2,13 @@
 
 from __future__ import annotations
 
+import errno
 import os
+
+from sotbus.machine import IS_MACOS
+
+if IS_MACOS:
+    from sotbus.machine import macos
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -32,8 +38,8 @@ SUBCOMMANDS = ("run", "x")
 MAX_ANCESTORS = 64
 """A longer chain is refused as unreadable (facts 12)."""
 
-INITIAL_PID_NAMESPACE = "4026531836"
-"""Inode of the machine's first pid namespace (Linux ``PROC_PID_INIT_INO``)."""
+INITIAL_PID_NAMESPACE = "darwin" if IS_MACOS else "4026531836"
+"""Inode of the machine's first pid namespace (Linux ``PROC_PID_INIT_INO``); sot-comm's fixed word on macOS."""
 
 
 class Process:
@@ -61,17 +67,44 @@ class Process:
 def stat_fields(pid: int | str, proc: str = "/proc") -> list[str] | None:
     """The fields of /proc/<pid>/stat after the command's last ``)``, or None where there is no such process.
 
-    :raises OSError: the entry exists and cannot be read.
+    :raises OSError: the process exists and cannot be read; PermissionError if ``hidepid`` hides it.
     """
     try:
+        if IS_MACOS:
+            return macos.stat_fields(int(pid))
         fd = os.open(f"{proc}/{pid}/stat", os.O_RDONLY | os.O_CLOEXEC)
         try:
             data = os.read(fd, STAT_BYTES)
         finally:
             os.close(fd)
-    except (FileNotFoundError, ProcessLookupError):
+    except ProcessLookupError:
+        return None
+    except FileNotFoundError:
+        if proc == "/proc" and _is_hidden(int(pid)):
+            raise PermissionError(errno.EPERM, f"/proc hides process {pid}") from None
         return None
     return data[data.rfind(b")") + 1 :].decode("ascii", "replace").split()
+
+
+def _is_hidden(pid: int) -> bool:
+    """Whether another process exists although /proc has no entry for it (proc(5), ``hidepid=2``)."""
+    if pid <= 0 or pid == os.getpid():
+        return False
+    try:
+        os.kill(pid, 0)
+    except (ProcessLookupError, OverflowError):
+        return False
+    except PermissionError:
+        pass
+    return True
+
+
+def arguments_of(pid: int, proc: str = "/proc", max_bytes: int = -1) -> list[str]:
+    """A process's command line, without empty words. :raises OSError: it has exited or cannot be read."""
+    if IS_MACOS:
+        return [word for word in macos.arguments(pid) if word]
+    with open(f"{proc}/{pid}/cmdline", "rb") as file:
+        return [os.fsdecode(word) for word in file.read(max_bytes).split(b"\0") if word]
 
 
 def start_ticks(pid: int | str, proc: str = "/proc") -> str | None:
@@ -89,6 +122,8 @@ def start_ticks(pid: int | str, proc: str = "/proc") -> str | None:
 
 def pid_namespace(pid: int | str, proc: str = "/proc") -> str | None:
     """The digits of ``pid:[...]``, the inode of the process's pid namespace (pid_namespaces(7))."""
+    if IS_MACOS:
+        return INITIAL_PID_NAMESPACE
     try:
         link = os.readlink(f"{proc}/{pid}/ns/pid")
     except OSError:
@@ -148,11 +183,9 @@ def read_process(pid: int, proc: str = "/proc") -> Process | None:
     if fields is None or len(fields) < 20:
         return None
     try:
-        with open(f"{proc}/{pid}/cmdline", "rb") as file:
-            raw = file.read(4096)
+        argv = arguments_of(pid, proc, 4096)
     except (FileNotFoundError, ProcessLookupError):
         return None
-    argv = [os.fsdecode(word) for word in raw.split(b"\0") if word]
     name = harness_name(argv)
     wrapper = bool(name) and os.path.basename(argv[0]).lower() not in HARNESSES
     return Process(pid, int(fields[1]), int(fields[3]), fields[19], name, int(fields[4]), wrapper=wrapper)
@@ -164,6 +197,8 @@ class Ancestry:
     ``complete`` is false where an ancestor could not be read, where there are too many, or where the walk ended at the
     top of a pid namespace that is not the machine's first, so that a harness outside of it cannot be seen.
     ``readable`` is false only in the first two cases. ``terminal`` is the process's own controlling terminal.
+
+    A process that ``hidepid`` hides ends the chain, which is readable. It is complete only if that process is init.
     """
 
     __slots__ = ("chain", "complete", "readable", "terminal")
@@ -197,11 +232,14 @@ def ancestry(pid: int, proc: str = "/proc") -> Ancestry:
         while parent > 0:
             if len(chain) >= MAX_ANCESTORS:
                 return Ancestry(chain, readable=False, complete=False)
-            process = read_process(parent, proc)
+            try:
+                process = read_process(parent, proc)
+            except PermissionError:
+                break
             if process is None:
                 return Ancestry(chain, readable=False, complete=False)
             chain.append(process)
             parent = process.parent
     except (OSError, ValueError):
         return Ancestry(chain, readable=False, complete=False)
-    return Ancestry(chain, True, pid_namespace(pid, proc) == INITIAL_PID_NAMESPACE, terminal)
+    return Ancestry(chain, True, parent <= 1 and pid_namespace(pid, proc) == INITIAL_PID_NAMESPACE, terminal)

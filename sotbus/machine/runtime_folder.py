@@ -13,6 +13,7 @@ import stat
 import sys
 
 from sotbus.errors import FolderError
+from sotbus.machine import IS_MACOS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -46,11 +47,14 @@ TMP = "/tmp"
 PRIVATE = 0o700
 OTHERS = 0o077
 
-MAX_SOCKET_PATH_BYTES = 107
-"""``sun_path`` has 108 bytes, and the NUL after the path is one of them (unix(7))."""
+MAX_SOCKET_PATH_BYTES = 103 if IS_MACOS else 107
+"""``sun_path`` has 108 bytes (104 on macOS), and the NUL after the path is one of them (unix(7))."""
 
 UCRED_BYTES = 12
 """``struct ucred``: pid, uid, gid, 32 bits each (unix(7), SO_PEERCRED)."""
+
+SOL_LOCAL, LOCAL_PEERCRED, LOCAL_PEERPID, XUCRED_BYTES = 0, 1, 2, 76
+"""The same on macOS (sys/un.h). ``struct xucred`` has the uid at offset 4 and the first group at offset 12."""
 
 
 class PeerProcess:
@@ -190,10 +194,14 @@ def check_socket_path(path: str) -> None:
 def peer_of(sock: HasOptions) -> PeerProcess:
     """Who is at the other end of a connected Unix socket.
 
-    *Errors*: :class:`FolderError` on a system without ``SO_PEERCRED``, which only Linux has; OSError.
+    *Errors*: :class:`FolderError` on a system other than Linux and macOS; OSError.
     """
     import _socket
 
+    if IS_MACOS:
+        user = sock.getsockopt(SOL_LOCAL, LOCAL_PEERCRED, XUCRED_BYTES)
+        fields = sock.getsockopt(SOL_LOCAL, LOCAL_PEERPID, 4), user[4:8], user[12:16]
+        return PeerProcess(*(int.from_bytes(field, sys.byteorder) for field in fields))
     option = getattr(_socket, "SO_PEERCRED", None)
     if option is None:
         raise FolderError(f"{sys.platform} does not say which user is at the other end of a socket")

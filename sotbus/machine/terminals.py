@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import marshal
+import math
 import os
 import select
 import shutil
@@ -18,7 +19,8 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from sotbus.errors import SotbusError
-from sotbus.machine import launcher
+from sotbus.machine import IS_MACOS, launcher
+from sotbus.machine.process_id import send_signal
 from sotbus.machine.processes import is_alive, start_ticks
 
 END_S = 3.0
@@ -33,7 +35,7 @@ REPORT_S = 1.0
 POLL_S = 0.05
 """The pause between two checks of a condition, in seconds."""
 
-IN_BACKGROUND = '(setsid "$@"; echo $? >"$0/status") </dev/null >"$0/output" 2>&1 &'
+IN_BACKGROUND = '("$@"; echo $? >"$0/status") </dev/null >"$0/output" 2>&1 &'
 """Runs a command so that the caller is not its ancestor: otherwise it would count as part of the caller's session."""
 
 
@@ -165,8 +167,9 @@ class TerminalProgram(Terminal):
     def _open(self, command: list[str]) -> None:
         (self._scratch / "status").touch()
         (self._scratch / "output").touch()
-        words = ["/bin/sh", "-c", IN_BACKGROUND, str(self._scratch), self._path, "-e", *command]
-        subprocess.run(words, cwd=self._folder, env=self._environ, check=False)
+        setsid = [] if IS_MACOS else ["setsid"]  # macOS has no such command
+        words = ["/bin/sh", "-c", IN_BACKGROUND, str(self._scratch), *setsid, self._path, "-e", *command]
+        subprocess.run(words, cwd=self._folder, env=self._environ, start_new_session=True, check=False)
 
     def status(self) -> int | None:
         text = (self._scratch / "status").read_text()
@@ -183,18 +186,7 @@ def end(pid: int, start: str) -> None:
     """
     if not is_alive(pid, start):
         return
-    try:
-        process = os.pidfd_open(pid)
-    except ProcessLookupError:
-        return
-    try:
-        if not is_alive(pid, start):  # the pid may have been reused before it was opened
+    for number, wait_s in ((signal.SIGHUP, END_S), (signal.SIGKILL, math.inf)):
+        send_signal(pid, start, number)
+        if wait_until(lambda: not is_alive(pid, start), wait_s):
             return
-        ended = select.poll()
-        ended.register(process, select.POLLIN)  # readable once the process has ended (pidfd_open(2))
-        for number, wait_s in ((signal.SIGHUP, END_S), (signal.SIGKILL, None)):
-            signal.pidfd_send_signal(process, number)
-            if ended.poll(wait_s and wait_s * 1000):
-                return
-    finally:
-        os.close(process)

@@ -14,6 +14,7 @@ from sotbus.comm.state_mail import state_path
 from sotbus.config import loader
 from sotbus.config.node_name import own_user
 from sotbus.errors import ConfigError
+from sotbus.machine import HAS_NODE, NO_NODE
 from sotbus.node.setup import DATABASE
 from sotbus.node.store.database import check_folder, make_folder, network_mount
 from sotbus.setup import documents, launch, state_folder, systemd
@@ -23,6 +24,11 @@ from sotbus.setup.plan import Plan
 
 def install(plan: Plan, node: NodeControl, harnesses: Sequence[str], state: str | None) -> None:
     """:param state: the state folder that the user asked for. *Errors*: SotbusError."""
+    if not HAS_NODE:
+        if state:
+            raise ConfigError("--state has no effect without a node", hint=NO_NODE)
+        plan.notes.append(f"Idle agents are not woken, because {NO_NODE}")
+        return
     if os.environ.get("SOT_SOCKET"):
         raise ConfigError("SOT_SOCKET names another daemon", hint="unset it; for the node's socket set node.socket")
     shared = network_mount(loader.config_folder(os.environ), node.box.mountinfo()) is not None

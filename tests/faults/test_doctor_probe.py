@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 from faults.faultfs import MountedFaultFS
+from system import pidfd_open
 from world import ENTRY, World
 
 from sotbus.comm.lock import manager_record
@@ -96,7 +97,7 @@ def test_the_processes_end_with_a_probe_that_is_killed(world: World) -> None:
     with started(world) as process:
         while not (pids := workers_of(world)):
             assert process.poll() is None
-        watched = [os.pidfd_open(pid) for pid in pids]
+        watched = [pidfd_open(pid) for pid in pids]
         process.kill()
     for descriptor in watched:
         try:

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 from faults.faultfs import MountedFaultFS, is_mounted
+from system import pidfd_open
 from tools import require_module, require_tool, skip_or_fail
 
 HOLDER = """
@@ -302,7 +303,7 @@ def test_it_unmounts_itself_when_the_process_that_started_it_is_gone(tmp_path: P
         check=True,
     )
     with contextlib.suppress(ProcessLookupError):  # it has ended already
-        pidfd = os.pidfd_open(int(left.stdout))
+        pidfd = pidfd_open(int(left.stdout))
         try:
             ended, _, _ = select.select([pidfd], [], [], 10.0)
         finally:

@@ -87,7 +87,7 @@ def modules_below(module: str) -> set[str]:
 @pytest.mark.parametrize("module", [name for name in MODULES if name.partition(".")[2].split(".")[0] in COLD])
 def test_what_a_cold_send_runs_imports_only_the_standard_library(module: str) -> None:
     foreign = {top for name in imports(MODULES[module]) if (top := name.split(".")[0]) not in sys.stdlib_module_names}
-    assert foreign <= {"sotbus"}
+    assert foreign <= ({"psutil"} if module == "sotbus.machine.macos" else {"sotbus"})
 
 
 @pytest.mark.parametrize("module", MODULES)

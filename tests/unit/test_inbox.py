@@ -6,6 +6,7 @@ import errno
 import fcntl
 import os
 import subprocess
+import tempfile
 import time
 from pathlib import Path
 from typing import NamedTuple
@@ -148,7 +149,8 @@ def test_a_tail_without_its_newline_is_cut_whatever_its_size(kept: int, size: in
 @settings(max_examples=60, deadline=None)
 @given(st.binary(max_size=60), st.integers(1, 8))
 def test_the_end_of_the_last_line_is_the_byte_after_its_newline(data: bytes, block: int) -> None:
-    fd = os.memfd_create("inbox")
+    with tempfile.TemporaryFile() as file:
+        fd = os.dup(file.fileno())
     try:
         os.write(fd, data)
         with mock.patch.object(blocks, "TAIL_BLOCK_BYTES", block):
@@ -158,7 +160,8 @@ def test_the_end_of_the_last_line_is_the_byte_after_its_newline(data: bytes, blo
 
 
 def test_nothing_is_cut_on_a_guess_where_the_file_became_shorter() -> None:
-    fd = os.memfd_create("inbox")
+    with tempfile.TemporaryFile() as file:
+        fd = os.dup(file.fileno())
     try:
         os.write(fd, b"line\n")
         with pytest.raises(OSError, match="became shorter"):

@@ -11,6 +11,7 @@ from contextlib import suppress
 from unittest.mock import patch
 
 import pytest
+from system import pidfd_open
 from world import WAIT_S
 
 from sotbus.machine.box import Box
@@ -34,7 +35,7 @@ def test_a_process_runs_until_it_ends_also_where_nobody_waits_for_it(
 ) -> None:
     processes = Processes(Box.here({}))
     one = named(processes, child.pid)
-    with patch.object(os, "pidfd_open", os.pidfd_open if has_pidfds else refuse):
+    with patch.object(os, "pidfd_open", pidfd_open if has_pidfds else refuse, create=True):
         assert processes.runs(one)
         assert processes.runs(one)
         assert not processes.runs(one._replace(start=one.start + 1)), "another one had this pid"
@@ -59,6 +60,7 @@ def open_pidfds() -> int:
     return found
 
 
+@patch.object(os, "pidfd_open", pidfd_open, create=True)
 def test_only_so_many_descriptors_are_kept() -> None:
     processes = Processes(Box.here({}))
     before = open_pidfds()
@@ -77,11 +79,11 @@ def test_only_so_many_descriptors_are_kept() -> None:
 def test_two_threads_that_ask_first_both_see_that_it_runs(child: subprocess.Popen[bytes]) -> None:
     processes = Processes(Box.here({}))
     one = named(processes, child.pid)
-    both, pidfd_open = threading.Barrier(2), os.pidfd_open
+    both = threading.Barrier(2)
 
     def open_together(pid: int) -> int:
         both.wait(WAIT_S)
         return pidfd_open(pid)
 
-    with patch.object(os, "pidfd_open", open_together), ThreadPoolExecutor(2) as threads:
+    with patch.object(os, "pidfd_open", open_together, create=True), ThreadPoolExecutor(2) as threads:
         assert list(threads.map(processes.runs, [one, one])) == [True, True]

@@ -26,6 +26,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 import pytest
+from system import pidfd_open
 from tools import require_tool, skip_or_fail
 from world import ENTRY, Answer, World, entries, files
 
@@ -69,7 +70,7 @@ class Process:
 
     def __init__(self, pid: int) -> None:
         self.pid = pid
-        self._fd = os.pidfd_open(pid)
+        self._fd = pidfd_open(pid)
 
     def wait_ended(self) -> None:
         """Until it runs no more; it may be a zombie still."""
@@ -87,7 +88,8 @@ class Process:
 
     def kill(self) -> None:
         with contextlib.suppress(ProcessLookupError):
-            signal.pidfd_send_signal(self._fd, signal.SIGKILL)
+            if not select.select([self._fd], [], [], 0)[0]:
+                os.kill(self.pid, signal.SIGKILL)
         self.wait_ended()
         os.close(self._fd)
 

@@ -19,6 +19,7 @@ from sotbus.comm.lock.holder import name_in_record
 from sotbus.comm.lock.identity import folder_mount
 from sotbus.comm.lock.record_file import open_record
 from sotbus.files import sync_file
+from sotbus.machine import IS_MACOS
 from sotbus.machine.delegations import open_undelegated
 
 TYPE_CHECKING = False
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
     from sotbus.machine.box import Box
     from sotbus.machine.mounts import Mount
 
-SHARED_FILE_SYSTEMS = ("nfs", "nfs4")
+SHARED_FILE_SYSTEMS = () if IS_MACOS else ("nfs", "nfs4")
 """File systems that several machines may mount and whose lock records carry proof fields."""
 
 STAMP_S = 60.0

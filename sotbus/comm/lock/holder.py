@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 
+from sotbus.machine import IS_MACOS
 from sotbus.machine.box import UNKNOWN
 from sotbus.machine.processes import pid_namespace, start_ticks
 
@@ -121,10 +122,10 @@ def own_record(box: Box, *, fresh: bool) -> Holder:
 def _own_start(pid: int, proc: str) -> str | None:
     """This process's start tick, or None where /proc/self is not this process (a foreign or absent /proc)."""
     try:
-        with open(f"{proc}/self/stat", "rb") as file:
-            data = file.read()
-        if data.split(b" ", 1)[0] != str(pid).encode():
-            return None
+        if not IS_MACOS:
+            with open(f"{proc}/self/stat", "rb") as file:
+                if file.read().split(b" ", 1)[0] != str(pid).encode():
+                    return None
         return start_ticks(pid, proc)
     except OSError:
         return None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 
+from sotbus.machine import IS_MACOS
 from sotbus.machine.mounts import LOCAL_FILE_SYSTEMS, mount_of, stale_read_reason
 
 TYPE_CHECKING = False
@@ -20,7 +21,7 @@ NFS4 = "nfs4 "
 
 def identity_of(mount: Mount | None, machine_id: str | None) -> str:
     """``nfs4 <server>:<export>``, ``local <machine-id>``, ``none@<machine-id>``, or ``none`` (no machine id)."""
-    if mount is not None:
+    if mount is not None and not IS_MACOS:
         options = mount.super_options
         if (
             mount.fstype == "nfs4"

@@ -10,6 +10,7 @@ from sotbus.comm.session import handles, self_file
 from sotbus.comm.session.liveness import LIVE_S, is_live
 from sotbus.comm.session.session import PROCESS_FIELDS, SPAWNING, process_text
 from sotbus.errors import SlotTaken
+from sotbus.machine import IS_MACOS
 from sotbus.wire.message import shown, stamp
 
 TYPE_CHECKING = False
@@ -35,11 +36,12 @@ def choose(
 
     def free(handle: str) -> bool:
         root = text_of(entry_of(agents, handle), "root")
-        if rows.get(handle):
+        if rows.get(handle) or other_spelling(agents, handle):
             return False
         return handle not in agents or (root == project.root and not held(handle))
 
     if wanted is not None:
+        check_spelling(agents, wanted)
         if held(wanted) and not repin:
             entry = entry_of(agents, wanted) or {}
             raise SlotTaken(
@@ -48,7 +50,7 @@ def choose(
                 hint="choose another name, or take this one with --repin",
             )
         return wanted, ""
-    if handles.is_handle(previous) and not rows.get(previous) and not held(previous):
+    if handles.is_handle(previous) and not (rows.get(previous) or held(previous) or other_spelling(agents, previous)):
         last = entry_of(agents, previous)
         is_same = text_of(last, "root") == project.root or text_of(last, "instance") == harness_instance(client)
         if last is None or (is_same and "slot" in last and last.get("host") == client.box.declared_host):
@@ -65,6 +67,22 @@ def choose(
     derived = handles.derive(project.root, client.box.raw_host, agents)
     handle = handles.beside(derived, free)
     return handle, derived if handle != derived else ""
+
+
+def other_spelling(agents: Mapping[str, Any], handle: str) -> str:
+    """The listed handle whose inbox a new one would share, because macOS ignores case in file names; or ``""``."""
+    if not IS_MACOS or handle in agents:
+        return ""
+    return next((listed for listed in agents if listed.lower() == handle.lower()), "")
+
+
+def check_spelling(agents: Mapping[str, Any], handle: str) -> None:
+    """*Errors*: SlotTaken if there is an :func:`other_spelling`."""
+    if listed := other_spelling(agents, handle):
+        raise SlotTaken(
+            f"@{handle} would share the inbox of @{listed}, because macOS ignores case; nothing was written",
+            hint="choose another name",
+        )
 
 
 def owner_before(client: Client, agents: Mapping[str, Any], handle: str) -> str | None:

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from sotbus.comm.session.self_file import row_leaf
 from sotbus.errors import GateRefused
+from sotbus.machine import IS_MACOS
+from sotbus.machine.processes import arguments_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -48,12 +50,11 @@ def environ_of_daemon(harness: str, pid: int, proc: str = "/proc") -> dict[str, 
     It is that of whichever terminal came first, so a pin or a row in it belongs to none of the conversations.
     """
     try:
-        with open(f"{proc}/{pid}/cmdline", "rb") as file:
-            arguments = file.read(ENVIRON_BYTES).split(b"\0")
+        arguments = arguments_of(pid, proc)
     except OSError:
         return {}
     daemon = DAEMONS.get(harness)
-    return environ_at_start(pid, proc) if daemon and daemon.encode() in arguments else {}
+    return environ_at_start(pid, proc) if daemon in arguments else {}
 
 
 def named_above(harness: str, below: Iterable[int], proc: str = "/proc") -> str:
@@ -74,6 +75,10 @@ def named_above(harness: str, below: Iterable[int], proc: str = "/proc") -> str:
 def environ_at_start(pid: int, proc: str) -> dict[str, str]:
     """What a process was started with; empty where it has ended, or hides it (PR_SET_DUMPABLE(2const))."""
     try:
+        if IS_MACOS:
+            from sotbus.machine import macos
+
+            return macos.environ(pid)
         with open(f"{proc}/{pid}/environ", "rb") as file:
             data = file.read(ENVIRON_BYTES)
     except OSError:

@@ -12,7 +12,7 @@ from sotbus.comm.session.self_file import NOPANE, row_leaf, row_of
 from sotbus.comm.session.session import Session
 from sotbus.errors import FolderError
 from sotbus.machine.box import host_problem
-from sotbus.machine.processes import Ancestry, ancestry, pid_namespace, start_ticks
+from sotbus.machine.processes import Ancestry, ancestry, is_alive, pid_namespace, start_ticks
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -44,10 +44,13 @@ def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str
     ancestors = ancestry(os.getpid(), box.proc)
     layers = ancestors.layers()
     harness = layers[0] if layers else None
-    process, shared, conversation = (0, ""), (0, ""), ""
+    process = shared = session_leader = (0, "")
+    conversation = ""
     if harness is None:
         conversation = "" if ancestors.complete else _conversation(SHARING_HARNESSES[0], environ)
-        process = process if conversation else leader(ancestors, box.proc)
+        if not conversation:
+            session_leader = leader(ancestors, box.proc)
+            process = session_leader if is_alive(*session_leader, box.proc) else _outermost(ancestors)
     elif harness.harness in SHARING_HARNESSES:
         between = [one.pid for one in ancestors.chain[: ancestors.chain.index(harness)]]
         shared = (harness.pid, harness.start)
@@ -80,7 +83,7 @@ def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str
     if shared[0]:
         retired = f"{base}sotbus-{name}-{shared[0]}-{shared[1]}{ending}"
         return made(f"{base}sotbus-{name}-thread-{conversation}{ending}" if conversation else "", nopane, "", retired)
-    key = _key(environ, ancestors, process, conversation, box.proc)
+    key = _key(environ, ancestors, session_leader, conversation, box.proc)
     return made(f"{base}sotbus-{key}{ending}" if key else nopane, nopane, "")
 
 
@@ -97,16 +100,23 @@ def leader(ancestors: Ancestry, proc: str = "/proc") -> tuple[int, str]:
     outermost ancestor of that session stands for it.
     """
     pid = os.getsid(0)
-    if pid == 0 and ancestors.readable:
-        for process in ancestors.chain:
-            if process.session:
-                break
-            pid = process.pid
+    if pid == 0:
+        return _outermost(ancestors)
     try:
-        start = start_ticks(pid, proc) if pid > 0 else None
+        start = start_ticks(pid, proc)
     except OSError:
         start = None
     return (pid, start) if start else (0, "")
+
+
+def _outermost(ancestors: Ancestry) -> tuple[int, str]:
+    """The outermost ancestor in this process's session, or ``(0, "")``. It replaces an exited or hidden leader."""
+    found, session = (0, ""), os.getsid(0)
+    for process in ancestors.chain if ancestors.readable else ():
+        if process.session != session:
+            break
+        found = process.pid, process.start
+    return found
 
 
 def _key(

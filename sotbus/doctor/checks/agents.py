@@ -13,6 +13,7 @@ from sotbus.comm.settings import Settings
 from sotbus.comm.state_mail import FOLDERS, state_of
 from sotbus.doctor.check import Check, NotChecked, fault, ok, some
 from sotbus.hook.plugin_folder import folder_of
+from sotbus.machine import HAS_NODE
 from sotbus.plugin.harnesses import IN_TREE, harness_named
 
 if TYPE_CHECKING:
@@ -50,6 +51,8 @@ def agents(place: Place) -> Check:
     hooked = [one for one in records if one.activity and one.interactive]
     if place.node.status is None and hooked:
         names = some([_name(one.handle, one.instance) for one in hooked])
+        if not HAS_NODE:
+            return ok(f"{names} must poll: nothing wakes an idle agent on macOS")
         return fault(f"no node is running, so nothing wakes {names}", "run: sotbus setup, or: sotbus node restart")
     rows = _ask_node(place) if place.node.status is not None and place.node.serves(place.folder.root) else {}
     problems = [problem for record in hooked for problem in _of_record(place, record, rows)]

@@ -11,9 +11,10 @@ from sotbus.config.loader import setup_record
 from sotbus.doctor.check import Check, NotChecked, counted, fault, ok
 from sotbus.doctor.checks.hooks import programs_with_hooks
 from sotbus.doctor.place import Place
+from sotbus.machine import HAS_NODE, NO_NODE
 
 NONE_NEEDED = "no node runs here; none is needed"
-SERVE = "run: sotbus serve"
+SERVE = "run: sotbus serve" if HAS_NODE else NO_NODE
 ROLES = "say on one of the two boxes: sotbus keys trust NAME 'KEY' --role ROLE, then kill -HUP the node there"
 LINKS = "see: sotbus node"
 FOLDER = "see that the folder is there, and that its mount answers; the node goes on by itself then"
@@ -37,12 +38,12 @@ def node(place: Place) -> Check:
     wrong = next((link for link in view.links if link.fault), None)
     if wrong is not None:
         return fault(f"runs (pid {view.pid}), link to {wrong.node}: {wrong.fault}", LINKS)
-    if view.absent and programs_with_hooks(place):
+    if view.absent and HAS_NODE and programs_with_hooks(place):
         record = setup_record(place.environ, place.box.declared_host)
         return fault("hooks are installed and no node runs, so no idle agent is woken", start_hint(record))
     if not place.topology.configured:
         if view.absent:
-            return ok(NONE_NEEDED)
+            return ok(NONE_NEEDED if HAS_NODE else NO_NODE)
         return ok(_running(place))
     if view.strange:
         raise NotChecked(f"a daemon answers here, and tells no state: {view.strange}")

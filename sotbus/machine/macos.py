@@ -1,0 +1,96 @@
+"""The facts that Linux has in /proc and /etc/machine-id, read on macOS. No other system imports this module."""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import os
+import re
+import uuid
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import psutil
+
+DATA_VOLUME = "/System/Volumes/Data"
+"""Folders of this volume also appear in ``/``, through firmlinks, which realpath(3) does not resolve."""
+
+HOST_UUID_WAIT_S = 5
+
+
+def host_uuid() -> str | None:
+    """The hardware UUID in upper case (gethostuuid(2)), or None if it cannot be read."""
+    raw, timeout = ctypes.create_string_buffer(16), (ctypes.c_long * 2)(HOST_UUID_WAIT_S, 0)
+    if ctypes.CDLL(None).gethostuuid(raw, timeout) != 0:
+        return None
+    return str(uuid.UUID(bytes=raw.raw)).upper()
+
+
+def boot_uuid() -> str | None:
+    """The boot session UUID, or None if it cannot be read."""
+    text = ctypes.create_string_buffer(64)
+    size = ctypes.c_size_t(len(text))
+    if ctypes.CDLL(None).sysctlbyname(b"kern.bootsessionuuid", text, ctypes.byref(size), None, ctypes.c_size_t(0)) != 0:
+        return None
+    return text.value.decode("ascii", "replace") or None
+
+
+def mountinfo() -> str:
+    """The mount table in the format of proc_pid_mountinfo(5). *Errors*: OSError."""
+    lines = []
+    for mount in psutil.disk_partitions(all=True):
+        points = [mount.mountpoint]
+        if f"{mount.mountpoint}/".startswith(f"{DATA_VOLUME}/"):
+            points.append(mount.mountpoint.removeprefix(DATA_VOLUME) or "/")
+        for point in points:
+            fields = ("0", "0", "0:0", "/", point, mount.opts, "-", mount.fstype, mount.device, mount.opts)
+            lines.append(" ".join(re.sub(r"[ \n\\]", lambda match: f"\\{ord(match[0]):03o}", one) for one in fields))
+    return "\n".join(lines)
+
+
+def stat_fields(pid: int) -> list[str]:
+    """State, parent, session, terminal and start at their positions in proc_pid_stat(5). *Errors*: OSError.
+
+    The start is in whole seconds since the epoch.
+    """
+    with _process(pid) as process, process.oneshot():
+        state = "Z" if process.status() == psutil.STATUS_ZOMBIE else "S"
+        terminal = process.terminal()
+        device = os.stat(terminal).st_rdev if terminal and os.path.exists(terminal) else 0
+        return list(map(str, (state, process.ppid(), 0, os.getsid(pid), device, *[0] * 14, _start(process))))
+
+
+def arguments(pid: int) -> list[str]:
+    """A process's command line; empty for another user's, such as login(1) and launchd. *Errors*: OSError."""
+    try:
+        with _process(pid) as process:
+            return process.cmdline()
+    except PermissionError:
+        return []
+
+
+def environ(pid: int) -> dict[str, str]:
+    """The environment that a process was started with. *Errors*: OSError."""
+    with _process(pid) as process:
+        return process.environ()
+
+
+def _start(process: psutil.Process) -> int:
+    """The start as the kernel recorded it.
+
+    Recent versions of psutil shift the public value when the clock is set, so a live lock holder would look dead.
+    """
+    try:
+        return int(vars(process)["_proc"].create_time(monotonic=True))
+    except (KeyError, AttributeError, TypeError):
+        return int(process.create_time())
+
+
+@contextmanager
+def _process(pid: int) -> Iterator[psutil.Process]:
+    try:
+        yield psutil.Process(pid)
+    except (psutil.NoSuchProcess, OverflowError) as error:
+        raise ProcessLookupError(errno.ESRCH, f"there is no process {pid}") from error
+    except psutil.Error as error:
+        raise PermissionError(errno.EPERM, f"process {pid} cannot be read") from error
