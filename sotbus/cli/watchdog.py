@@ -17,11 +17,12 @@ import sys
 
 from sotbus.cli.blocked_call import SAMPLE_S, BlockedCall
 from sotbus.comm.settings import MOUNT_WAIT_S
-from sotbus.errors import EX_FAILED
+from sotbus.errors import EX_FAILED, MountHung, SotbusError
 from sotbus.wire.message import shown
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from types import TracebackType
 
     from sotbus.comm.settings import Settings
@@ -40,7 +41,7 @@ class Watchdog:
     """Watches one command's calls into the file system.
 
     As a context manager it is the lock under which a result is printed: either the command prints it, or the watchdog
-    does and ends the process. So no recipient has two.
+    does and ends the process. So no recipient has two. ``on_timeout`` gets the error just before a failed exit.
     """
 
     def __init__(self) -> None:
@@ -48,6 +49,7 @@ class Watchdog:
         self._paused = False
         self._printing = _thread.allocate_lock()
         self._stopped: _thread.LockType | None = None
+        self.on_timeout: Callable[[SotbusError], object] | None = None
 
     def __enter__(self) -> None:
         self._printing.acquire()
@@ -140,15 +142,17 @@ class Watchdog:
             if interrupted
             else f"{whose} did not answer within {self._bound_s:g}s"
         )
-        text = (
-            f"{self._prefix}{when}; {self._outcome}\n"
-            "hint: its mount hangs: see whether the server is up and the network reaches it\n"
-        )
+        hint = "its mount hangs: see whether the server is up and the network reaches it"
+        text = f"{self._prefix}{when}; {self._outcome}\nhint: {hint}\n"
         try:
             os.write(2, text.encode("utf-8", "backslashreplace"))
         except OSError:
             pass
-        os._exit(EX_INTERRUPTED if interrupted and self._prefix == USUAL_PREFIX else self._status)
+        try:
+            if self.on_timeout and self._status and not interrupted:
+                self.on_timeout(MountHung(f"{when}; {self._outcome}", hint=hint))
+        finally:
+            os._exit(EX_INTERRUPTED if interrupted and self._prefix == USUAL_PREFIX else self._status)
 
 
 watchdog = Watchdog()

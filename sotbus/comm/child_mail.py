@@ -39,7 +39,7 @@ def child_mailboxes(client: Client, named: str) -> Mailboxes:
         try:
             found = agent_client(client).ask(RESOLVE, {"to": str(wanted)})["resolution"]
         except NeedsNode as missing:
-            why = f"no mail came for the ID {quoted(wanted.child)}, and no node runs that could know it as a name"
+            why = f"no mail came for the ID {quoted(wanted.child)}, and only the node knows subagents by name"
             raise NeedsNode(why, hint=missing.hint) from missing
         if "error" in found:
             raise Refused(found["detail"], found["error"], hint=found.get("hint", ""))

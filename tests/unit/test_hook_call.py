@@ -19,5 +19,5 @@ from sotbus.hook import call
     ],
 )
 def test_the_subcommand_decides(monkeypatch, command, is_interactive):
-    monkeypatch.setattr(call, "_harness_arguments", command.encode().split)
+    monkeypatch.setattr(call, "_harness_arguments", command.split)
     assert call.HookCall("codex", {}, {}).is_interactive is is_interactive

@@ -30,6 +30,10 @@ def node(place: Place) -> Check:
     view = place.node
     if view.silent:
         return fault(view.silent, AGAIN)
+    if view.version_problem:
+        from sotbus.wire.agent_client import RESTART_HINT
+
+        return fault(view.version_problem, RESTART_HINT)
     if view.folder_trouble:
         return fault(f"runs (pid {view.pid}), with trouble in its comm folder: {view.folder_trouble}", FOLDER)
     clash = next((link for link in view.links if link.clash), None)

@@ -41,18 +41,20 @@ class Link:
 
 @dataclass(frozen=True)
 class NodeView:
-    """A node's state, or why there is none; one of the four is set.
+    """A node's state, or why there is none; one of the first four is set.
 
     :param status: what ``sotbus node --json`` shows.
     :param absent: why there is none to ask: nothing was sent.
     :param silent: why a node that runs did not answer.
     :param strange: the answer of a daemon that has no state: another program's, or a node that is ending.
+    :param version_problem: how the node's version differs from this one, if it does.
     """
 
     status: Mapping[str, Any] | None = None
     absent: str = ""
     silent: str = ""
     strange: str = ""
+    version_problem: str = ""
 
     @property
     def pid(self) -> object:
@@ -174,7 +176,9 @@ def ask_relay(environ: Mapping[str, str], host: str) -> NodeView:
 def _view(answer: Response) -> NodeView:
     status = answer.payload.get("status")
     if answer.ok and isinstance(status, dict):
-        return NodeView(status=status)
+        from sotbus.wire.agent_client import version_problem
+
+        return NodeView(status=status, version_problem=version_problem(answer.payload))
     if answer.payload:  # words of the daemon's own, though no state
         return NodeView(strange=answer.error or "it has no state to show")
     return NodeView(silent=answer.error or "it gave no answer")
