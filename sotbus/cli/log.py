@@ -10,6 +10,7 @@ from contextlib import ExitStack
 from sotbus.cli import messages, options, output
 from sotbus.cli.main import open_client
 from sotbus.comm.own_mail import merged
+from sotbus.node.messages.ids import canonical_id
 from sotbus.wire import message
 
 TYPE_CHECKING = False
@@ -56,6 +57,7 @@ def run_log(words: list[str], box: Box | None) -> int:
     number = 0
     with ExitStack() as opened:
         histories = boxes.histories(opened, output.err)
+        wanted.find_thread(histories)
         for key, new, line, value in _all(histories, wanted) if given.all else _last(histories, given.n, wanted):
             number += 1
             _show(key, new, line, value, given)
@@ -72,6 +74,11 @@ class Wanted:
         self._sender = sender
         self._since = since
         self._thread = thread
+
+    def find_thread(self, histories: Sequence[History]) -> None:
+        """Correct the case of the thread's ID to that in the mailboxes."""
+        if self._thread:
+            self._thread = canonical_id(self._thread, lambda one: any(_last(histories, 1, Wanted(None, None, "", one))))
 
     def __call__(self, value: dict[str, Any]) -> bool:
         more = value.get("sotbus")

@@ -15,6 +15,7 @@ from sotbus.comm.addresses import agent_client
 from sotbus.comm.own_mail import own_mailboxes
 from sotbus.comm.subagent_mailboxes import subagent_mailboxes
 from sotbus.errors import Refused, SotbusError
+from sotbus.node.messages.ids import canonical_id
 from sotbus.node.messages.lines import moved_id
 from sotbus.text import bounded
 from sotbus.wire.agent_operations import THREAD
@@ -36,8 +37,10 @@ def prune_message(
     own.check(client.notify, has_mail=False)
     children = subagent_mailboxes(client, own)
     known = _copies_at_node(client, message_id)
-    ids = {message_id, *(known or ()), *_both_ids(client, children, message_id)}
     boxes = [*own[:1], *(box for box in own[1:] if os.path.lexists(box.path)), *children]
+    if known is None:  # otherwise the node has settled the spelling
+        message_id = canonical_id(message_id, lambda one: any(_holds(box, one) for box in boxes))
+    ids = {message_id, *(known or ()), *_both_ids(client, children, message_id)}
     surveyed = {box: pruning.survey(box.client, box.key, progress, ids) for box in boxes}
     plans = {box: plan for box, plan in surveyed.items() if plan.found or box in own}
     obstacle = _obstacle(message_id, plans, known)
@@ -46,6 +49,10 @@ def prune_message(
             plans[box] = pruning.prune(box.client, box.key, progress, ids)
             obstacle = _obstacle(message_id, plans, {})
     return list(plans.values()), obstacle
+
+
+def _holds(box: Mailbox, message_id: str) -> bool:
+    return bool(pruning.survey(box.client, box.key, ids={message_id}).found)
 
 
 def _copies_at_node(client: Client, message_id: str) -> dict[str, str] | None:

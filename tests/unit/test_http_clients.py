@@ -218,3 +218,13 @@ def test_every_array_in_the_openapi_document_has_items(place):
     assert {"items" in one for one in objects if "array" in one.get("type", "")} == {True}
     resolution = place.anybody.get(f"/v1/resolve?to={place.name}").body["resolution"]  # validated by its schema
     assert (set(resolution["steps"][0]), resolution["destination"]["kind"]) == ({"step", "found"}, "service")
+
+
+def test_ids_in_lower_case(place, service):
+    sent = place.send(place.name)
+    path = f"/v1/messages/{sent.lower()}"
+    assert service.post(f"{path}/ack", {}).body == {"acknowledged": sent}
+    first, second = (service.post(f"{path}/replies", {"text": text}).body["id"] for text in "ab")
+    assert service.get(f"/v1/messages/{first.lower()}").body["id"] == first
+    replies = place.anybody.get(f"{path}/replies?after={first.lower()}").body["replies"]
+    assert [(one["id"], one["re"]) for one in replies] == [(second, sent)]

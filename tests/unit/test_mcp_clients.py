@@ -121,3 +121,10 @@ def test_notifications_end_at_unsubscribe(client):
         client.place.send(U)
         assert client.call("inbox")["messages"]
     assert client.notifications == [URI]
+
+
+def test_an_id_in_lower_case(client):
+    sent = client.place.send(U)
+    client.call("inbox")
+    assert client.call("ack", id=sent.lower()) == {"acknowledged": sent}
+    assert client.call("message", id=sent.lower())["id"] == sent

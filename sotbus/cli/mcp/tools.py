@@ -110,8 +110,8 @@ def _acknowledge(call: Call, messages: dict[str, Any]) -> None:
 def _ack(call: Call) -> dict[str, Any]:
     given = dict(call.given)
     message_id = given.pop("id")
-    _acknowledge(call, {"ids": [message_id], **given, "child": call.child})
-    return {"acknowledged": message_id}
+    done = agent_client(call.client).ask(ask.ACK, {"ids": [message_id], **given, "child": call.child})
+    return {"acknowledged": done.get("ids", [message_id])[0]}  # older nodes return no IDs
 
 
 def _message(call: Call) -> dict[str, Any]:

@@ -107,7 +107,7 @@ class Api:
             if special is not None:
                 return await special(sender, arguments, request)
             found = await self._ask(sender, route.operation.request, _fields(route, arguments))
-            return _json(_result(route, found, arguments), route.status)
+            return _json(_result(route, found), route.status)
         except Refusal as refused:
             return refusal(refused.payload)
         except SotbusError as error:
@@ -283,5 +283,5 @@ def _fields(route: Route, arguments: dict[str, Any]) -> dict[str, Any]:
     return arguments
 
 
-def _result(route: Route, found: dict[str, Any], arguments: dict[str, Any]) -> dict[str, Any]:
-    return {"acknowledged": arguments["id"]} if route.operation.name == "ack" else found
+def _result(route: Route, found: dict[str, Any]) -> dict[str, Any]:
+    return {"acknowledged": found["ids"][0]} if route.operation.name == "ack" else found

@@ -12,6 +12,7 @@ from sotbus.bus.values import message_of
 from sotbus.comm.own_mail import filed_at
 from sotbus.comm.state_mail import FOLDERS
 from sotbus.errors import BadRequest, Refused
+from sotbus.node.messages.ids import canonical_id
 from sotbus.node.messages.receipts import FILED, MAX_NOTE, state_of
 from sotbus.resolve.errors import NotFound
 from sotbus.resolve.local import SUBAGENT
@@ -64,6 +65,11 @@ class Messages:
     def __init__(self, receipts: Receipts) -> None:
         self.receipts = receipts
         self._index = receipts.index
+
+    def canonical(self, typed: str) -> str:
+        """The ID of the message that was meant: :func:`canonical_id`."""
+        lookups = (self.receipts.recent.find, self.receipts.kept_reply, self._index.find)
+        return canonical_id(typed, lambda message_id: any(find(message_id) for find in lookups))
 
     def got(self, party: Party, message_id: str) -> Indexed:
         """A message that this party has got, as it was sent: what it replies to, or has seen to."""
@@ -127,6 +133,7 @@ class Messages:
         found = [reply for line in lines if (reply := message_of(line, "")) is not None]
         found.sort(key=lambda reply: filed_at(reply.raw))
         ids = [reply.id for reply in found]
+        after = canonical_id(after, ids.__contains__)
         if after and after not in ids:
             raise NotFound(f"{bounded(after)} is no reply to {bounded(message_id)}")
         now = message.stamp(time.time())

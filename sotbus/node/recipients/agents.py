@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -10,6 +11,7 @@ import trio
 
 from sotbus.comm.session.conversation import VARIABLES
 from sotbus.errors import BadRequest, SotbusError
+from sotbus.node.messages.ids import ULID
 from sotbus.node.messages.messages import Messages
 from sotbus.node.messages.service_mailbox import ServiceMailbox
 from sotbus.node.messages.waiting import waiting
@@ -211,6 +213,7 @@ class AgentService(Attested):
                 sender = await self._sender(caller, bound_s, request.child, request.tool)
                 replied_to = None
                 if request.re:
+                    request = replace(request, re=await self._canonical(request.re, bound_s))
                     got = partial(self._messages.got, self._party(sender, caller), request.re)
                     is_recent = self._delivery.receipts.recent.find(request.re) is not None  # so that it does no I/O
                     replied_to = got() if is_recent else await self._in_thread(got, bound_s, self._searching)
@@ -249,6 +252,7 @@ class AgentService(Attested):
     async def message(self, request: MessageRequest, caller: Caller, bound_s: float) -> dict[str, Any]:
         """What became of a message: its state, and each fact that shows it."""
         party = self._party(await self._sender(caller, bound_s), caller)
+        request = replace(request, id=await self._canonical(request.id, bound_s))
         found = await self._in_thread(partial(self._messages.facts, party, request.id), bound_s, self._searching)
         if found is None:  # it is being written, or another node files it, or nobody has
             state, address = await self._delivery.message(request.id, trio.current_time() + bound_s)
@@ -258,7 +262,7 @@ class AgentService(Attested):
     async def replies(self, request: RepliesRequest, caller: Caller, bound_s: float) -> dict[str, Any]:
         """The replies to a message that the caller has sent, oldest first."""
         party = self._party(await self._sender(caller, bound_s), caller)
-        work = partial(self._messages.replies, party, request.id, request.after)
+        work = partial(self._messages.replies, party, await self._canonical(request.id, bound_s), request.after)
         return {"replies": await self._in_thread(work, bound_s, self._searching)}
 
     async def mail(self, request: MailRequest, caller: Caller, bound_s: float) -> dict[str, Any]:
@@ -276,15 +280,21 @@ class AgentService(Attested):
     async def ack(self, request: AckRequest, caller: Caller, bound_s: float) -> dict[str, Any]:
         """The caller has seen to some messages. *Durability*: synced before the response."""
         party = self._party(await self._sender(caller, bound_s, request.child), caller)
-        await self._in_thread(partial(self._messages.ack, party, request.ids, request.note), bound_s, self._searching)
-        return {}
+        ids = [await self._canonical(one, bound_s) for one in request.ids]
+        await self._in_thread(partial(self._messages.ack, party, ids, request.note), bound_s, self._searching)
+        return {"ids": ids}
 
     async def thread(self, request: ThreadRequest, caller: Caller, bound_s: float) -> dict[str, Any]:
         """The lines of a thread, in pages."""
         party = self._party(await self._sender(caller, bound_s), caller)
-        return await self._in_thread(
-            partial(self._messages.thread, party, request.id, request.skip), bound_s, self._searching
-        )
+        work = partial(self._messages.thread, party, await self._canonical(request.id, bound_s), request.skip)
+        return await self._in_thread(work, bound_s, self._searching)
+
+    async def _canonical(self, typed: str, bound_s: float) -> str:
+        """The message ID that the caller means. The usual spellings need no search."""
+        if typed == typed.upper() or not ULID.fullmatch(typed):
+            return typed
+        return await self._in_thread(partial(self._messages.canonical, typed), bound_s, self._searching)
 
     async def mute(self, request: MuteRequest, caller: Caller, bound_s: float) -> dict[str, Any]:
         """From whom the caller takes no mail. *Durability*: a change is synced before the response."""
