@@ -27,21 +27,9 @@ def bounded(text: str) -> str:
     return shown if whole else f"{shown}..."
 
 
-UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
-"""What may stand behind a length of time, in seconds."""
-
-
 def seconds(length_s: float) -> str:
     """A length of time for a person: ``4.6s`` for 4.599983."""
     return f"{round(length_s, 1 if length_s >= 1 else 2):g}s"
-
-
-def seconds_of(text: str) -> int:
-    """The seconds of a length of time: ``90``, ``90s``, ``10m``, ``2h``, ``3d``. *Errors*: ValueError."""
-    number, unit = (text[:-1], UNITS[text[-1]]) if text[-1:] in UNITS else (text, 1)
-    if not (number.isascii() and number.isdigit() and len(number) < 10 and int(number)):
-        raise ValueError(f"{quoted(text)} is no length of time, such as 90s, 10m, 2h or 3d")
-    return int(number) * unit
 
 
 def ago(length_s: int) -> str:

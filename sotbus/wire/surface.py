@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from sotbus.errors import BadRequest
-from sotbus.text import quoted, seconds_of
+from sotbus.text import quoted
+from sotbus.times import whole_seconds
 from sotbus.wire import agent_operations as ask
 from sotbus.wire.message import MAX_ID_BYTES
 
@@ -54,7 +55,7 @@ class Argument:
             raise BadRequest(f"{operation} takes {name} as {words}, not {quoted(value)}")
         if self.kind == DURATION:
             try:
-                return seconds_of(str(value))
+                return whole_seconds(str(value))
             except ValueError as error:
                 raise BadRequest(f"{operation} takes {name} as a length of time: {error}") from None
         return value

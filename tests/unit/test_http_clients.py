@@ -196,6 +196,11 @@ def test_null_is_the_same_as_a_missing_field(place, service):
     assert texts(service.get("/v1/inbox")) == ["hi"]
 
 
+def test_an_expiry_too_far_away_is_refused(place, service):
+    body = {"to": place.name, "text": "x", "expires": "999999999999d"}
+    assert service.post("/v1/messages", body).error == (400, "bad_request")
+
+
 def test_a_rate_limit_says_when_to_retry(place):
     _, refused = (place.anybody.post("/v1/messages", {"to": place.name, "text": "x"}) for _ in range(2))
     assert refused.error == (429, "rate_limited")

@@ -89,7 +89,7 @@ def test_a_failure_says_what_to_do(one: Parent, two: Parent) -> None:
     assert argument.startswith('bad_request: send has no argument "from"')
     assert missing == "bad_request: reply needs text"
     assert kind.startswith("bad_request: send takes quiet as true or false")
-    assert "no length of time" in late
+    assert "not a duration" in late
     assert poll(two) == "No new messages.\n"
 
 

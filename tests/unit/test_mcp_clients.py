@@ -98,7 +98,7 @@ def test_a_long_reply_to_ask_comes_whole(client):
 def test_null_is_the_same_as_a_missing_argument(client):
     name, _ = client.place.service()
     schemas = {tool["name"]: tool["inputSchema"] for tool in client.request("tools/list")["result"]["tools"]}
-    arguments = dict.fromkeys(schemas["send"]["properties"]) | {"to": name, "text": "hi"}
+    arguments = dict.fromkeys(schemas["send"]["properties"]) | {"to": name, "text": "hi", "expires": "1h30m"}
     jsonschema.validate(arguments, schemas["send"])
     assert client.call("send", **arguments)["outcome"] == "delivered"
     assert client.call("inbox", **dict.fromkeys(schemas["inbox"]["properties"])) == {"messages": [], "more": False}

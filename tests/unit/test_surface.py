@@ -43,8 +43,8 @@ def test_the_page_about_tools_names_each_one_and_its_arguments() -> None:
 
 def test_arguments_that_an_operation_does_not_take_are_named() -> None:
     send = OPERATIONS["send"]
-    assert send.payload({"to": "a", "text": "b", "expires": "2h", "as": "c"}) == {
-        "to": "a", "text": "b", "expires_s": 7200, "child": "c",
+    assert send.payload({"to": "a", "text": "b", "expires": "1h30m", "as": "c"}) == {
+        "to": "a", "text": "b", "expires_s": 5400, "child": "c",
     }  # fmt: skip
     for given, said in (
         ({"to": "a"}, "send needs text"),
