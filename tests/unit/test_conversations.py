@@ -338,7 +338,7 @@ def test_the_history_is_searched_and_written_to_a_file(one: Parent, two: Parent,
     assert two.run("log", "--from", "one", "--since", "1h")[1].count("\n") == 2
     assert two.run("log", "--thread", first)[1].count("\n") == 1
     assert two.run("log", "--from", "two") == (0, "No messages.\n", "")
-    for words, why in ((("--grep", "("), "no regular expression"), (("--since", "noon"), "nor is it a time")):
+    for words, why in ((("--grep", "("), "no regular expression"), (("--since", "noon"), "is not a time")):
         status, _, errors = two.run("log", *words)
         assert (status, why in errors) == (2, True)
     path = tmp_path / "mail.jsonl"
