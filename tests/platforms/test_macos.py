@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import psutil
 import pytest
 from agent_program import install_program
+from tools import require_module
 from world import WAIT_S
 
 from sotbus.machine import NO_NODE, runtime_folder
@@ -86,6 +87,26 @@ def test_a_python_program_waits_for_mail(mac):
     """
     with python(mac, "-c", code) as program:
         assert program.communicate()[0] == "ann hello\n"
+
+
+def test_the_mcp_tools_send_and_read_by_handle(mac):
+    require_module("mcp", "sotbus[mcp]")
+    bob = {"SOT_COMM_SELF_FILE": str(mac.path / "bob")}
+    mac.run("join", "--name", "ann")
+    mac.run("join", "--name", "bob", **bob)
+    mac.run("send", "@ann", "ping", **bob)
+    with python(mac, "-m", "sotbus", "mcp") as server:
+
+        def ask(number, method, **params):
+            request = {"jsonrpc": "2.0", "id": number, "method": method, "params": params}
+            print(json.dumps(request), file=server.stdin, flush=True)
+            return json.loads(server.stdout.readline())["result"]
+
+        ask(1, "initialize", protocolVersion="2025-06-18", capabilities={}, clientInfo={"name": "t", "version": "1"})
+        assert "ping" in str(ask(2, "tools/call", name="inbox", arguments={}))
+        sent = ask(3, "tools/call", name="send", arguments={"to": "@bob", "text": "pong"})
+        assert sent["structuredContent"]["outcome"] == "delivered"
+    assert mac.run("poll", **bob).endswith("] pong\n")
 
 
 @pytest.mark.spec("S30")

@@ -11,6 +11,8 @@ from sotbus.bus.recipients import listed
 from sotbus.cli.mcp import mail
 from sotbus.comm import own_record
 from sotbus.comm.addresses import agent_client
+from sotbus.comm.sending import Outbox, touch
+from sotbus.machine import HAS_NODE
 from sotbus.wire import agent_operations as ask
 from sotbus.wire.surface import OPERATIONS
 
@@ -58,6 +60,11 @@ class Call:
 
     def send(self) -> dict[str, Any]:
         """Send the text that was given. *Errors*: SotbusError."""
+        if not HAS_NODE and self.given.keys() == {"to", "text"} and self.given["to"].startswith("@"):
+            outbox, to = Outbox(self.client), self.given["to"]
+            outbox.send(to[1:], self.given["text"])
+            touch(self.client, outbox.sender.handle)
+            return {"outcome": "delivered", "id": "", "to": {"kind": "handle", "address": to, "live": True}}
         use = {"tool": self.tool} if self.tool else {}
         sent = agent_client(self.client).ask(ask.SEND, {"to": "", **self.given, **use})
         return {name: sent[name] for name in ("outcome", "id", "to", "waits") if name in sent}
