@@ -20,7 +20,7 @@ from sotbus.wire import message
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterator, Mapping
     from typing import Any
 
     from sotbus.comm.client import Client
@@ -76,6 +76,16 @@ class Outbox:
             return True
         self.hand_over(to, text, alone, broadcast=broadcast, message_id=message_id)
         return False
+
+    def broadcast(self, text: str) -> Iterator[tuple[str, SotbusError | None]]:
+        """File a copy for every other handle; yield each handle with its error, or None."""
+        for to in self.others():
+            try:
+                self.send(to, text, broadcast=True)
+            except SotbusError as error:
+                yield to, error
+            else:
+                yield to, None
 
     def file_here(self, to: str, text: str, *, broadcast: bool = False, message_id: str | None = None) -> Alone | None:
         """File one line where this process may do so itself, and answer None; see :meth:`send`.

@@ -69,13 +69,14 @@ class Settings:
         self.autostart_config = autostart_config
 
     @classmethod
-    def of(cls, environ: Mapping[str, str], **configured: Any) -> Settings:
+    def of(cls, environ: Mapping[str, str], max_text_bytes: int = MAX_TEXT_BYTES, **configured: Any) -> Settings:
         """The environment's waits, else the configured values, else the defaults.
 
         :param configured: as of the constructor; None for a value that is not configured.
 
         A variable whose text is no number of seconds is ignored (facts 14).
         """
+        configured["max_text_bytes"] = max_text_bytes
         values = {name: value for name, value in configured.items() if value is not None}
         for name, variable in WAIT_VARIABLES.items():
             wait_s = seconds(environ.get(variable, ""))

@@ -13,6 +13,7 @@ from sotbus.comm.lock.gate import WriterGate
 from sotbus.comm.lock.managers import inbox_lock_manager
 from sotbus.comm.message_ids import append_once
 from sotbus.comm.session import handles
+from sotbus.comm.topology import NO_TOPOLOGY, Topology
 from sotbus.errors import BadRequest, FilingFailed, NoThread
 from sotbus.machine.box import Box
 from sotbus.plugin.protocols import BoxFacts, Destination, Filing, Inbound, LockManager, Receipt
@@ -23,8 +24,6 @@ from sotbus.wire import message
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
-
-    from sotbus.comm.topology import Topology
 
 DELIVERED = "delivered"
 
@@ -57,7 +56,7 @@ class FolderDelivery:
         self._max_text_bytes = max_text_bytes
 
     @classmethod
-    def of(cls, facts: BoxFacts, kind: str, topology: Topology | None = None) -> FolderDelivery | None:
+    def of(cls, facts: BoxFacts, kind: str, topology: Topology = NO_TOPOLOGY) -> FolderDelivery | None:
         """The delivery into this box's comm folder, where its lock manager's identity begins with ``kind``.
 
         None for a folder on another kind of mount, and for one that is not made yet.
@@ -69,7 +68,7 @@ class FolderDelivery:
         manager = inbox_lock_manager(folder.inboxes, box)
         if manager is None or not manager.identity.startswith(kind):
             return None
-        gate = WriterGate(folder, box, topology or facts.topology)
+        gate = WriterGate(folder, box, facts.topology if topology is NO_TOPOLOGY else topology)
         return cls(folder, facts.name, gate.manager)
 
     def reaches(self, destination: Destination) -> bool:

@@ -1,13 +1,32 @@
 """Fixtures of the compatibility tests, which 'make compat' runs."""
 
+from functools import cache
+
 import pytest
 from compat.machine import Machine
 from compat.releases import RELEASES, install_release
 
 
-@pytest.fixture(scope="session", params=RELEASES)
-def release(request, tmp_path_factory):
-    return install_release(request.param, tmp_path_factory.mktemp("release"))
+def pytest_configure(config):
+    config.addinivalue_line("markers", "since(commit): the first release that has what the test checks")
+
+
+def pytest_collection_modifyitems(items):
+    def applies(item):
+        since = item.get_closest_marker("since")
+        return not since or item.callspec.params["release"] in RELEASES[RELEASES.index(*since.args) :]
+
+    items[:] = filter(applies, items)
+
+
+@pytest.fixture(scope="session")
+def installed(tmp_path_factory):
+    return cache(lambda commit: install_release(commit, tmp_path_factory.mktemp("release")))
+
+
+@pytest.fixture(scope="module", params=RELEASES)
+def release(request, installed):
+    return installed(request.param)
 
 
 @pytest.fixture

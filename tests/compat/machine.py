@@ -11,7 +11,7 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
-from compat.releases import WORKING_TREE
+from compat.releases import FIRST, WORKING_TREE
 from world import WAIT_S, World
 
 LAUNCHER = """\
@@ -20,8 +20,23 @@ import sys
 sys.path.insert(0, {packages!r})
 import sotbus
 assert sotbus.__file__.startswith({packages!r})
-exec(open({entry!r}).read())
+import importlib, os
+runtime_folder = importlib.import_module("{machine}.runtime_folder")
+runtime_folder.RUN_USER, runtime_folder.TMP = os.environ["TEST_RUN_USER"], os.environ["TEST_TMP"]
+Box = importlib.import_module("{machine}.box").Box
+def here(*arguments, read=Box.here):
+    box = read(*arguments)
+    box.mountinfo_path, box.machine_id = os.environ["TEST_MOUNTINFO"], os.environ["TEST_MACHINE_ID"]
+    return box
+Box.here = here
+{program}
 """
+"""Runs a program with one version of sotbus, on a machine whose mounts and id the test gives."""
+
+PROGRAMS = {
+    "sotbus": "from sotbus.cli.main import main; sys.exit(main())",
+    "python-with-sotbus": "exec(sys.argv.pop(1))",
+}
 
 SHELL = """\
 import json, subprocess, sys
@@ -64,10 +79,14 @@ class Machine(ExitStack):
 
     def install(self, version):
         self.version = version
-        entry = str(version.source / "tests" / "sotbus_command.py")
-        self.add_program(
-            "sotbus", LAUNCHER.format(python=self.bin / "python", packages=str(version.packages), entry=entry)
-        )
+        machine = "sotbus.comm" if version.commit == FIRST else "sotbus.machine"
+        for name, program in PROGRAMS.items():
+            self.add_program(
+                name,
+                LAUNCHER.format(
+                    python=self.bin / "python", packages=str(version.packages), machine=machine, program=program
+                ),
+            )
 
     def upgrade(self, node):
         """Install the working tree. :param node: one of ``NODES``."""
@@ -87,12 +106,12 @@ class Machine(ExitStack):
         self.callback(kill, process)
         return process
 
-    def serve(self):
+    def serve(self, **options):
         path = self.runtime / "notify"
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify:
             notify.bind(str(path))
             notify.settimeout(WAIT_S)
-            self.node = self.start(["sotbus", "serve"], {"NOTIFY_SOCKET": str(path)})
+            self.node = self.start(["sotbus", "serve"], {"NOTIFY_SOCKET": str(path)}, **options)
             while b"READY=1" not in notify.recv(4096):
                 pass
         path.unlink()

@@ -7,8 +7,11 @@ from pathlib import Path
 
 from installed import install
 
-RELEASES = ["3c96f41"]
-"""Released commits. Every test in this folder runs once for each."""
+FIRST = "992cb32"
+"""It had mail by handle, the node and links, but no addresses, agent hooks, HTTP or MCP."""
+
+RELEASES = [FIRST, "3c96f41"]
+"""Released commits, oldest first. Every test in this folder runs once for each, unless it is marked ``since``."""
 
 ROOT = Path(__file__).parents[2]
 
@@ -17,6 +20,7 @@ ROOT = Path(__file__).parents[2]
 class Version:
     source: Path
     packages: Path
+    commit: str = ""
 
 
 WORKING_TREE = Version(ROOT, ROOT)
@@ -24,7 +28,7 @@ WORKING_TREE = Version(ROOT, ROOT)
 
 def install_release(commit, folder):
     """Build and install a commit without a network. It uses the dependencies of this environment."""
-    release = Version(folder / "source", folder / "packages")
+    release = Version(folder / "source", folder / "packages", commit)
     archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=False)
     assert archive.returncode == 0, f"{archive.stderr.decode()}Release {commit} is missing: run 'git fetch --unshallow'"
     release.source.mkdir()

@@ -11,9 +11,13 @@ from http_client import HttpClient
 CONVERSATION = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 
 JSON_COMMANDS = [
-    "whoami", "list", "unread", "log", "poll", "inbox --for reviewer", "recipients", "resolve api-vm", "message {id}",
-    "thread {id}", "status working tests", "node", "plugins", "doctor", "prune", "keys show", "config show",
-    "config check", "config path",
+    "whoami", "list", "unread", "log", "poll", "status working tests", "node", "plugins", "doctor", "prune",
+    "keys show", "config show", "config check", "config path",
+]  # fmt: skip
+
+ADDRESS_COMMANDS = [
+    "whoami", "list", "log", "poll", "node", "inbox --for reviewer", "recipients", "resolve api-vm", "message {id}",
+    "thread {id}",
 ]  # fmt: skip
 
 HELP = """\
@@ -35,8 +39,7 @@ for plugin in importlib.metadata.entry_points(group="sotbus"):
 
 def python(session, code, *words):
     """Run code with the machine's version of sotbus."""
-    env = session.env | {"PYTHONPATH": str(session.machine.version.packages)}
-    session.begin(shlex.join(["python", "-c", code, *words]), env=env)
+    session.begin(shlex.join(["python-with-sotbus", code, *words]))
     return session.output()
 
 
@@ -70,19 +73,32 @@ def fields(value, path):
 
 
 def json_fields(machine):
+    session = Session(machine, "terminal")
+    session("join", "--expertise", "tests")
+    session("keys", "new")
+    session("keys", "trust", "bob.box", "0" * 39 + "1", "--address", "tcp://127.0.0.1:1")
+    session("send", "--id", "once", "@terminal-vm", "by handle")
+    return output_fields(session, [f"{one} --json" for one in JSON_COMMANDS])
+
+
+def address_json_fields(machine):
     agent = Session(machine, "api", "claude", CONVERSATION)
     sender = Session(machine, "web")
     agent.hook("start", source="startup")
     agent.hook("subagent-start", agent_id="a1", agent_type="reviewer")
     sender("join")
-    sender("keys", "new")
     sender("send", "@api-vm", "by handle")
     sender("send", f"{CONVERSATION}/reviewer", "for the subagent")
     [sent] = sender.json("send", CONVERSATION, "by ID")
-    found = fields(sent, "send")
-    for command in [*(f"{one} --json" for one in JSON_COMMANDS), "send --json nobody hello"]:
-        agent.begin(f"sotbus {command.format(id=sent['id'])}")
-        _, out, errors = agent.result()
+    commands = [*(f"{one} --json" for one in ADDRESS_COMMANDS), "send --json nobody hello"]
+    return fields(sent, "send") | output_fields(agent, commands, id=sent["id"])
+
+
+def output_fields(session, commands, **values):
+    found = set()
+    for command in commands:
+        session.begin(f"sotbus {command.format(**values)}")
+        _, out, errors = session.result()
         assert out, f"{command}: {errors}"
         found |= fields([json.loads(line) for line in out.splitlines()], command)
     # The keys of this counter are data: the operations that the commands above happened to use.

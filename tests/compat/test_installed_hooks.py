@@ -6,6 +6,8 @@ import pytest
 from compat.machine import NODES, Session
 from world import until
 
+pytestmark = pytest.mark.since("3c96f41")
+
 CONVERSATION = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 
 AGENT = '#!/bin/sh\necho "$*" >>"$HOME/calls"\ncase "$*" in *--json*) echo "[]";; esac\n'

@@ -3,13 +3,58 @@
 import json
 
 import pytest
-from compat.machine import Machine, Session
-from compat.releases import WORKING_TREE
+from compat import surface
+from compat.machine import NODES, Machine, Session
+from compat.releases import FIRST, WORKING_TREE
 from http_client import HttpClient
-from world import until
+from world import WAIT_S, until
 from zmq_ends import reserved
 
 
+@pytest.mark.parametrize("node", NODES)
+def test_handles_cursors_and_message_ids_survive(machine, node):
+    machine.serve()
+    api = Session(machine, "api", "claude", "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90")
+    web = Session(machine, "web")
+    script = Session(machine, "script", SOT_COMM_SELF_FILE=str(machine.base / "pin.txt"))
+    for session in (api, web, script):
+        session("join")
+    web("send", "@api-vm", "read")
+    api("poll")
+    web("send", "--id", "once", "@api-vm", "unread")
+
+    machine.upgrade(node)
+
+    if machine.node:
+        web("send", "--id", "once", "@api-vm", "unread")
+    script("send", "@api-vm", "new")
+    assert [(one["from"], one["msg"]) for one in api.json("poll")] == [("web-vm", "unread"), ("script-vm", "new")]
+    assert len(api.json("log")) == 3
+    if node == "new node":
+        [question] = web.json("send", "api-vm", "by address")
+        api("reply", question["id"], "it works")
+        assert [one["msg"] for one in web.json("poll")] == ["it works"]
+
+
+def test_commands_ask_for_a_restart_of_an_old_node(release, machine):
+    machine.serve()
+    machine.upgrade("old node")
+    api = Session(machine, "api")
+    api("join")
+    statuses = {"node": 0, "node --json": 0, "doctor": 1}
+    if release.commit == FIRST:
+        statuses |= dict.fromkeys(["recipients", "send api-vm hello", "service", "resolve --json api-vm"], 1)
+    for command, expected in statuses.items():
+        api.begin(f"sotbus {command}")
+        status, out, errors = api.result()
+        assert (status, "restart the node" in out + errors) == (expected, True), out + errors
+    api("node", "stop")
+    assert machine.node.wait(WAIT_S) == 0
+    machine.serve()
+    assert api.json("send", "api-vm", "hello")[0]["outcome"] == "delivered"
+
+
+@pytest.mark.since("3c96f41")
 def test_threads_receipts_idempotency_keys_mutes_and_tokens_survive(machine):
     machine.config.write_text("[http]\nsocket = true\n")
     machine.serve()
@@ -44,7 +89,8 @@ def test_mail_crosses_a_link_between_an_old_and_a_new_node(release, tmp_path, up
         Machine(tmp_path / "laptop", release, "laptop") as laptop,
     ):
         config = 'plugins = ["filesystem", "zmq"]\n[topology]\nhub = "hub"\n'
-        hub.config.write_text(f'{config}[plugin.zmq]\nlisten = "{address}"\n')
+        key_file = ("" if release.commit == FIRST else "[node]\n") + 'key_file = "~/elsewhere.key"\n'
+        hub.config.write_text(f'{config}[plugin.zmq]\nlisten = "{address}"\n{key_file}')
         laptop.config.write_text(f'{config}folder = "own"\n')
         api, web = Session(hub, "api"), Session(laptop, "web")
         for own, other, options in (
@@ -62,3 +108,11 @@ def test_mail_crosses_a_link_between_an_old_and_a_new_node(release, tmp_path, up
         for sender, recipient in ((api, web), (web, api)):
             sender("send", f"@{recipient.folder.name}", "over the link")
             assert [message["msg"] for message in recipient.json("poll")] == ["over the link"]
+        old, new = (
+            surface.output_fields(one, ["node --json"]) for one in ((web, api) if upgraded == "hub" else (api, web))
+        )
+        assert {
+            field for field in old - new if ":" not in field and (".links" in field or ".peers[]" in field)
+        } == set()
+        if upgraded == "hub":
+            assert json.loads(api("keys", "show", "--json"))["listen"] == address

@@ -6,6 +6,8 @@ from types import SimpleNamespace
 import pytest
 from compat.machine import NODES, Machine, Session, kill
 
+pytestmark = pytest.mark.since("3c96f41")
+
 CLAUDE, CODEX, CODEX_2, REGISTERED, PARKED, PARENT = (f"3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a9{n}" for n in range(6))
 JOINED = ["terminal", "script", "claude", "fork", "codex", "codex-2"]
 
