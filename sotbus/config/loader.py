@@ -43,95 +43,91 @@ class Config:
     name, as it is in the file; ``given`` names the settings that are in it.
     """
 
-    plugins = setting("plugins", key.plugin_names, DEFAULT_PLUGINS, "the plugins to load, in this order")
-    hub = setting("topology.hub", key.host, None, "the host name of the box that owns the shared comm folder")
+    plugins = setting("plugins", key.plugin_names, DEFAULT_PLUGINS, "plugins to load, in order")
+    hub = setting("topology.hub", key.host, None, "host name of the machine that owns the shared comm folder")
     own_folder = setting(
-        "topology.folder", key.own_folder, False, "this box owns its comm folder, whatever file system it is on"
+        "topology.folder", key.own_folder, False, "treat the comm folder as owned by this machine on any file system"
     )
-    machine_id = setting("box.machine_id", key.machine_id, None, "32 lower-case hex digits that no other box has")
-    comm_home = setting("comm.home", key.absolute_path, None, "the comm folder")
+    machine_id = setting("box.machine_id", key.machine_id, None, "a unique ID of 32 lower-case hex digits")
+    comm_home = setting(
+        "comm.home", key.absolute_path, None, "the comm folder, which holds the registry and the inboxes"
+    )
     trust_owner = setting(
-        "comm.trust_owner", key.user, None, "another user, by name or uid, whose comm folder may be used"
+        "comm.trust_owner", key.user, None, "name or uid of another user whose comm folder may be used"
     )
     lock_wait_s = setting(
-        "comm.lock_wait_s", key.seconds, LOCK_WAIT_S, "seconds that `join` and `leave` wait for the registry"
+        "comm.lock_wait_s", key.seconds, LOCK_WAIT_S, "how long `join` and `leave` wait for the registry lock"
     )
     inbox_lock_wait_s = setting(
         "comm.inbox_lock_wait_s",
         key.seconds,
         INBOX_LOCK_WAIT_S,
-        "seconds that `send` waits for the recipient's mailbox",
+        "how long `send` waits for a mailbox lock",
     )
     inbox_read_wait_s = setting(
         "comm.inbox_read_wait_s",
         key.seconds,
         INBOX_READ_WAIT_S,
-        "seconds that `poll` waits for a mailbox that is being written",
+        "how long `poll` waits for a mailbox lock",
     )
     mount_wait_s = setting(
         "comm.mount_wait_s",
         key.seconds,
         MOUNT_WAIT_S,
-        "seconds that the file system may take to answer, besides those waits",
+        "additional time for the file system to respond",
     )
     max_text_bytes = setting(
-        "message.max_bytes", key.number_of_bytes, MAX_TEXT_BYTES, "the largest text of one message, in bytes of UTF-8"
+        "message.max_bytes", key.number_of_bytes, MAX_TEXT_BYTES, "maximum size of a message text, in bytes of UTF-8"
     )
-    node_state = setting("node.state", key.absolute_path, None, "where the node keeps its data")
-    node_socket = setting("node.socket", key.absolute_path, None, "the socket where the node listens")
+    node_state = setting("node.state", key.absolute_path, None, "folder for the node's data")
+    node_socket = setting("node.socket", key.absolute_path, None, "the node's main socket")
     max_unread = setting(
         "mail.max_unread",
         key.number,
         MAX_UNREAD,
-        "how many unread messages the mailbox of an instance or a service takes",
+        "maximum number of unread messages for a session ID or service",
     )
     max_unread_bytes = setting(
-        "mail.max_bytes", key.number_of_bytes, MAX_UNREAD_BYTES, "how many bytes of unread messages it takes"
+        "mail.max_bytes", key.number_of_bytes, MAX_UNREAD_BYTES, "maximum size of those unread messages, in bytes"
     )
-    receipts_days = setting(
-        "mail.receipts_days", key.number, 30, "for how many days the node knows what became of a message"
-    )
+    receipts_days = setting("mail.receipts_days", key.number, 30, "how many days delivery receipts are kept")
     sender_per_min = setting(
         "limits.sender_per_min",
         key.number,
         600,
-        "how many messages a minute a session or a service may send to addresses",
+        "messages per minute that a session or service may send to addresses",
     )
     anonymous_per_min = setting(
         "limits.anonymous_per_min",
         key.number,
         60,
-        "how many messages a minute senders without a token may send over HTTP under one name",
+        "messages per minute for each anonymous HTTP sender name",
     )
     peer_per_min = setting(
-        "limits.peer_per_min", key.number, 6000, "how many requests a minute a node of role `peer` may make"
+        "limits.peer_per_min", key.number, 6000, "requests per minute from a node with the role `peer`"
     )
-    http_socket = setting("http.socket", key.flag, False, "whether the node serves HTTP on `http.sock`")
-    http_listen = setting(
-        "http.listen", key.tcp_address, None, "the TCP address where the node serves HTTP, such as `127.0.0.1:8765`"
-    )
+    http_socket = setting("http.socket", key.flag, False, "serve HTTP on the Unix socket `http.sock`")
+    http_listen = setting("http.listen", key.tcp_address, None, "serve HTTP on this TCP address")
     http_token_file = setting(
-        "http.token_file", key.absolute_path, None, "a file with the token that each request over TCP has to show"
+        "http.token_file", key.absolute_path, None, "file with the bearer token for requests over TCP"
     )
-    wake_hook = setting("wake.hook", key.flag, True, "whether an idle session is woken by its own hook")
+    wake_hook = setting("wake.hook", key.flag, True, "wake idle agents through their hooks")
     wake_command = setting(
-        "wake.command", key.absolute_path, None, "a program that is run for an idle session that nothing else wakes"
+        "wake.command", key.absolute_path, None, "program to run when nothing else can wake a session"
     )
     spawn_terminal = setting(
-        "spawn.terminal", key.absolute_path, None, "the terminal program for new sessions where there is no tmux"
+        "spawn.terminal", key.absolute_path, None, "terminal program for spawned sessions outside tmux"
     )
-    remember_days = setting(
-        "node.remember_days", key.number, 90, "for how many days a session is remembered after it was last seen"
-    )
+    remember_days = setting("node.remember_days", key.number, 90, "how many days an inactive session is remembered")
     node_autostart = setting(
-        "node.autostart", key.flag, False, "whether hooks and commands start the node that `sotbus setup` recorded"
+        "node.autostart", key.flag, False, "let hooks and commands start the node that `sotbus setup` configured"
     )
     node_agent_socket = setting(
-        "node.agent_socket", key.absolute_path, None, "the socket where the node takes what is sent to addresses"
+        "node.agent_socket", key.absolute_path, None, "the socket for requests that use addresses"
     )
-    node_user = setting("node.user", key.node_user, None, "the user in the node's name")
+    node_user = setting("node.user", key.node_user, None, "the user part of the node name")
     node_key_file = setting(
-        "node.key_file", key.absolute_path, None, "the key pair that identifies this node to others"
+        "node.key_file", key.absolute_path, None, "the key pair that identifies this node to its peers"
     )
 
     def __init__(self, path: str | None = None) -> None:
