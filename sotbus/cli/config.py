@@ -18,6 +18,7 @@ from sotbus.config.schema import FORMER_NAMES, PLUGIN
 from sotbus.config.table import Problem, is_secret, quoted, shown
 from sotbus.config.toml_lines import line_of
 from sotbus.errors import EX_FAILED, ConfigError, FolderError, PluginError, SotbusError
+from sotbus.machine import IS_MACOS
 from sotbus.machine.box import Box as ThisBox
 
 TYPE_CHECKING = False
@@ -156,11 +157,14 @@ def _problems(file: str) -> list[Problem]:
         text = f"{error}; {error.hint}" if error.hint else str(error)
         problems.append(Problem(file, line_of(("plugins",), config.lines), text))
 
+    plugins = Plugins(report)
     for name in config.plugins:
         try:
-            problems += Plugins.load([name], report).read_settings(config)
+            plugins.add_installed(name)
         except PluginError as error:
             report(error)
+    for found in plugins.read_settings(config).values():
+        problems += found
     return sorted(problems, key=lambda problem: (problem.line is None, problem.line))
 
 
@@ -215,7 +219,7 @@ def _own_folder(row: Row, config: Config, _here: Box, _environ: Mapping[str, str
 def _machine_id(row: Row, config: Config, here: Box, _environ: Mapping[str, str]) -> Row:
     if here.machine_id is not None:
         note = f"{row.origin()} is used only where there is none" if row.source == FILE else ""
-        return Row(row.setting, here.machine_id, MACHINE, "/etc/machine-id", note=note)
+        return Row(row.setting, here.machine_id, MACHINE, "host UUID" if IS_MACOS else "/etc/machine-id", note=note)
     if config.machine_id is None:
         row.note = "this machine has none, so it can file no mail; 'sotbus init' says what to do"
     return row

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 from sotbus.bus import conversation
 from sotbus.cli import messages, options, output, send_address
-from sotbus.cli.main import open_client
-from sotbus.cli.send import options_of_address, text_after
+from sotbus.cli.main import open_client, options_of_address
+from sotbus.cli.send import text_after
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.addresses import agent_client
 from sotbus.errors import EX_FAILED, EX_TRY_AGAIN, Refused, SotbusError, UsageError

@@ -98,6 +98,9 @@ LOCK_WAITS = {"send": "inbox_lock_wait_s", **dict.fromkeys(("poll", "unread", "i
 TEXT_COMMANDS = ("send",)
 """Commands whose words are text from the first one that is no option: ``--config`` counts only before it."""
 
+ADDRESS_OPTIONS = {"--json": 1, "--quiet": 1, **dict.fromkeys(("--id", "--key", "--as", "--expires", "--wait"), 2)}
+"""Options before an address, and how many words each is."""
+
 _as_script = False
 """Whether this process's command was called as ``sotbus comm``, which speaks in the words of sot-comm's scripts."""
 
@@ -166,6 +169,11 @@ def main(argv: Sequence[str] | None = None, box: Box | None = None) -> int:
             raise _unknown(name, program, commands)
         words, nearer = _take_config(words[1:], leading=name in TEXT_COMMANDS)
         as_json = as_json and _wants_json(name, words)
+        watchdog.on_timeout = None
+        if as_json:
+            from sotbus.cli import output
+
+            watchdog.on_timeout = output.json_error
         _as_script = program == "sotbus comm"
         if _as_script:
             from sotbus.cli.script_words import as_sotbus
@@ -183,11 +191,17 @@ def main(argv: Sequence[str] | None = None, box: Box | None = None) -> int:
         interrupts.end()
 
 
+def options_of_address(words: list[str]) -> int:
+    """How many words are the options before an address."""
+    at = 0
+    while at < len(words) and (name := words[at].partition("=")[0]) in ADDRESS_OPTIONS:
+        at += ADDRESS_OPTIONS[name] if name == words[at] else 1
+    return at
+
+
 def _wants_json(name: str, words: list[str]) -> bool:
     """Whether ``--json`` is among a command's options. Known before they are parsed, since parsing may fail."""
     if name in ("send", "ask", "reply"):
-        from sotbus.cli.send import options_of_address
-
         at = options_of_address(words)
         if not "".join(words[at : at + 1]).startswith("-"):  # else an unknown option hides where the text begins
             words = words[:at]

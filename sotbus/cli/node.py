@@ -7,6 +7,7 @@ import os
 
 from sotbus.cli import options, output
 from sotbus.errors import NeedsNode, SotbusError
+from sotbus.machine import HAS_NODE, NO_NODE
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -64,6 +65,8 @@ def _control(action: str, box: Box) -> int:
     from sotbus.cli.watchdog import watchdog
     from sotbus.setup.control import NodeControl
 
+    if action == "restart" and not HAS_NODE:
+        raise SotbusError(NO_NODE)
     node = NodeControl(box)
     watchdog.stop()  # stopping and starting have their own deadlines
     if action == "restart" and not node.is_recorded:

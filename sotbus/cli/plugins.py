@@ -64,23 +64,23 @@ def run_plugins(words: list[str], box: Box | None) -> int:
 
 def _named(config: configuration.Config) -> tuple[list[dict[str, Any]], list[SotbusError]]:
     """A row for each plugin of the config, and what is wrong with them."""
-    rows: list[dict[str, Any]] = []
+    rows: dict[str, dict[str, Any]] = {}
     errors: list[SotbusError] = []
+    plugins = Plugins(errors.append)
     for name in config.plugins:
-        own: list[SotbusError] = []
         try:
-            plugins = Plugins.load([name], own.append)
+            plugins.add_installed(name)
         except PluginError as error:
             errors.append(error)
             offers = [row for row in _installed() if row["name"] == name]
-            rows.append((offers[0] if len(offers) == 1 else _row(name)) | {"error": str(error)})
+            rows[name] = (offers[0] if len(offers) == 1 else _row(name)) | {"error": str(error)}
         else:
-            (one,) = plugins.loaded
-            own += [ConfigError(str(problem)) for problem in plugins.read_settings(config)]
-            errors += own
-            found = _row(name, one.distribution, one.version, one.module)
-            rows.append(found | {"loaded": True, "hooks": _hooks(one), "error": "; ".join(map(str, own)) or None})
-    return rows, errors
+            one = plugins.loaded[-1]
+            rows[name] = _row(name, one.distribution, one.version, one.module) | {"loaded": True, "hooks": _hooks(one)}
+    for name, problems in plugins.read_settings(config).items():
+        errors += [ConfigError(str(problem)) for problem in problems]
+        rows[name]["error"] = str(problems[0])
+    return list(rows.values()), errors
 
 
 def _hooks(one: Loaded) -> list[str]:

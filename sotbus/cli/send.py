@@ -6,7 +6,7 @@ import os
 import sys
 
 from sotbus.cli import output
-from sotbus.cli.main import is_script, open_client
+from sotbus.cli.main import ADDRESS_OPTIONS, is_script, open_client, options_of_address
 from sotbus.cli.results import NOTHING_SENT, Results
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.sending import Outbox, touch
@@ -49,9 +49,6 @@ examples:
   sotbus send --broadcast 'rebooting in five minutes'
 
 exit status: 0 filed (a broadcast: to every live handle), 1 FAILED or refused, 2 --id with --broadcast"""
-
-ADDRESS_OPTIONS = {"--json": 1, "--quiet": 1, **dict.fromkeys(("--id", "--key", "--as", "--expires", "--wait"), 2)}
-"""Options before an address, and how many words each is."""
 
 NAMED_AT_MOST = 20
 """Rows that a broadcast left out, in the line that names them."""
@@ -105,14 +102,6 @@ def names_address(words: list[str]) -> bool:
     """
     at = options_of_address(words)
     return len(words) > at + 1 and not words[at].startswith(("@", "-")) and not is_script()
-
-
-def options_of_address(words: list[str]) -> int:
-    """How many words are the options before an address."""
-    at = 0
-    while at < len(words) and (name := words[at].partition("=")[0]) in ADDRESS_OPTIONS:
-        at += ADDRESS_OPTIONS[name] if name == words[at] else 1
-    return at
 
 
 def text_after(address: str, rest: list[str], max_bytes: int) -> str:

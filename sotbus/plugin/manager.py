@@ -82,7 +82,7 @@ class Plugins:
         """
         plugins = cls(report)
         for name in names:
-            plugins._add(name)
+            plugins.add_installed(name)
         return plugins
 
     @classmethod
@@ -108,15 +108,16 @@ class Plugins:
         *Errors*: as :meth:`load`; :class:`ConfigError` for the first problem of :meth:`read_settings`.
         """
         plugins = cls.load(config.plugins, report)
-        if problems := plugins.read_settings(config):
+        for problems in plugins.read_settings(config).values():
             raise ConfigError(str(problems[0]))
         return plugins
 
-    def read_settings(self, config: Config) -> list[Problem]:
-        """Read the tables of the loaded plugins into ``settings``, and return everything that is wrong with them."""
+    def read_settings(self, config: Config) -> dict[str, list[Problem]]:
+        """Read the tables of the loaded plugins into ``settings``, and return the problems of the invalid ones."""
         types = self.settings_types()
-        reader = Reader(config.path or "the config", lambda: config.lines)
+        problems = {}
         for one in self.loaded:
+            reader = Reader(config.path or "the config", lambda: config.lines)
             name, table = one.name, config.plugin_tables.get(one.name)
             if name in types:
                 try:
@@ -125,9 +126,12 @@ class Plugins:
                     reader.wrong((PLUGIN, name), f"{one.described}: its settings type raised {_cause(error)}")
             elif table is not None:
                 reader.wrong((PLUGIN, name), f"[plugin.{name}] belongs to a plugin that has no settings")
-        return reader.by_line()
+            if reader.problems:
+                problems[name] = reader.by_line()
+        return problems
 
-    def _add(self, name: str) -> None:
+    def add_installed(self, name: str) -> None:
+        """Load one plugin from its entry point. *Errors*: as :meth:`load`."""
         installed = entry_points()
         declared = bool(offers(name, LOCK_GROUP, installed))
         point = _only(name, GROUP if offers(name, GROUP, installed) or not declared else LOCK_GROUP, installed)

@@ -328,13 +328,14 @@ def test_every_word_behind_an_address_is_text(bench: Bench) -> None:
         (["see", "--help"], "see --help"),
         (["a", "--id", "b", "--", "c"], "a --id b -- c"),
         (["--", "-"], "-"),
+        (["- a list item"], "- a list item"),
         (["--", "--json", "x"], "--json x"),
     ):
         assert agent.run("send", "one", *words) == (0, f"delivered -> one@{NODE}\n", "")
         assert bench.nodes.lines("one")[-1]["msg"] == text
-    for word in ("--json", "--", "-x"):
+    for word in ("--json", "--"):
         assert agent.run("send", "one", word)[0] == 1
-    assert len(bench.nodes.lines("one")) == 5
+    assert len(bench.nodes.lines("one")) == 6
 
 
 def test_a_call_that_belongs_to_no_session_may_look_and_not_send(bench: Bench) -> None:

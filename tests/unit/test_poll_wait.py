@@ -100,7 +100,7 @@ async def test_a_wait_keeps_the_handle_live_from_its_start_and_again_and_again(
         while last_seen(world) == OLD:
             time.sleep(0.01)
         sender.send("b", "hello")
-        trio.from_thread.run_sync(mock_clock.jump, HEARTBEAT_S + 1)
+        trio.from_thread.run_sync(setattr, mock_clock, "rate", 1)  # a jump would time out the stamp being written
 
     assert await when_waiting(monkeypatch, world, later)
 
