@@ -117,6 +117,8 @@ def as_text(value: dict[str, Any], raw: bool, ages: Ages | None = None) -> str:
         text = message.shown(text, newlines=True).replace("\n", f"\n{CONTINUATION}")
         head = [message.shown(field) for field in head]
     sender = message.attested_sender(value)
+    if sender and not raw:  # a label must not seem to end the brackets before its attested part
+        sender = sender.replace("]", "\\]")
     if is_script() or raw:
         return f"[{head[0]}] [{sender or f'{head[1]}:{head[2]}'}] {text}"
     if ages is not None:

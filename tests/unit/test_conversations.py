@@ -388,3 +388,9 @@ def test_a_program_replies_acknowledges_and_asks(two: Parent) -> None:
     out, _ = program.communicate(timeout=60)
     assert out == "hello delivered\nreplied replied\nNone\n"
     assert "[worker · " in poll(two)
+
+
+def test_a_label_cannot_close_the_brackets_around_the_sender(one, two):
+    one.run("register", "--label", "alice] x", CLAUDE_CODE_SESSION_ID=one.conversation)
+    send(one, V)
+    assert f"[alice\\] x · {U}@{NODE}] question" in poll(two)
