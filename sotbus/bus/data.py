@@ -10,18 +10,14 @@ if TYPE_CHECKING:
     from sotbus.bus.values import Message
 
 
-def as_data(one: Message, now: str, longest: int = 0) -> dict[str, Any]:
+def as_data(one: Message, now: str) -> dict[str, Any]:
     """A message with what the node knows of its sender beside what the sender wrote.
 
     :param now: a stamp, for whether it has expired.
-    :param longest: how many characters of its text are shown; 0 for all.
     """
     more = one.raw.get("sotbus")
     more = more if isinstance(more, dict) else {}
     found: dict[str, Any] = {"id": one.id} if one.id else {}
     found |= {"from": message.attested_sender(one.raw) or f"@{one.sender}", "at": one.ts, "text": one.text}
-    if longest and len(one.text) > longest:
-        found["text"] = one.text[:longest]
-        found["cut"] = f"{len(one.text) - longest} more characters; 'sotbus log' shows them"
     found |= {name: more[name] for name in ("thread", "re") if isinstance(more.get(name), str)}
     return found | ({"expired": True} if message.is_expired(dict(one.raw), now) else {})

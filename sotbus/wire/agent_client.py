@@ -105,6 +105,9 @@ class AgentClient:
 
     def _version_problem(self, timeout_s: float) -> str:
         try:
-            return version_problem(self._own().ask(STATUS, {}, timeout_s).payload)
+            daemon = self._own()
+            if not any(os.path.exists(f"{path}.lock") for path in daemon.candidates()):
+                return ""  # no node has served here; do not ask another product's daemon
+            return version_problem(daemon.ask(STATUS, {}, timeout_s).payload)
         except NoDaemonError:
             return ""

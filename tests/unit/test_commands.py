@@ -699,7 +699,7 @@ def test_help_of_no_command_and_a_command_that_comm_has_not_are_exit_2(world: Wo
 def test_a_wait_of_the_doctor_that_is_no_number_of_seconds_is_said_in_plain_words(world: World, given: str) -> None:
     done = world.run("doctor", "--peer", f"--wait={given}", cwd=world.base)
     assert (done.returncode, done.stdout) == (2, "")
-    said = f"sotbus doctor: argument --wait: {given!r} is no number of seconds above 0, such as 60 or 0.5"
+    said = f'sotbus doctor: argument --wait: "{given}" is not a duration above 0, such as 90s, 10m, 1h30m or 3d'
     assert done.stderr.splitlines()[-1] == said
 
 

@@ -82,7 +82,7 @@ def test_the_command_says_what_would_go_and_removes_it_only_with_yes(world: Worl
     ("words", "said"),
     [
         (["--older", "30"], "--older is for rows, so it needs --rows"),
-        (["--rows", "--older", "0"], "'0' is no number of days above 0, such as 7 or 0.5"),
+        (["--rows", "--older", "0"], "is not a duration above 0"),
         (["--rows", "--all"], "not allowed with argument --rows"),
     ],
 )

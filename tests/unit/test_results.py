@@ -207,3 +207,16 @@ def test_a_filing_that_hangs_is_unknown_and_the_rest_of_a_broadcast_was_not_sent
     assert err.startswith("FAILED -> @b-vm: the file system of ")
     assert "; the outcome is unknown, and nothing was sent to the 1 after it\n" in err
     assert [json.loads(line)["msg"] for line in three.inbox("c-vm").read_bytes().splitlines()] == []
+
+
+def test_a_hung_file_system_is_a_json_error_with_json(three, tmp_path):
+    os.mkfifo(tmp_path / "hangs")
+    config = tmp_path / "config.toml"
+    config.write_text("[comm]\nmount_wait_s = 0.1\nlock_wait_s = 0.1\n")
+    code = (
+        "import os; from sotbus.comm.client import Client\n"
+        f"Client.entries = lambda _: os.open({str(tmp_path / 'hangs')!r}, os.O_RDONLY)"
+    )
+    process = started(three, "a", "--config", str(config), "list", "--json", code=code)
+    out, _ = process.communicate(timeout=20)
+    assert (process.returncode, json.loads(out)["error"]) == (1, "timeout")
