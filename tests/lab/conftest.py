@@ -23,7 +23,7 @@ def lab_tools() -> None:
 
 @pytest.fixture(scope="session")
 def booted_lab(lab_tools: None) -> Iterator[Lab]:
-    """One guest for the whole run; tests take `lab`."""
+    """One guest for each pytest worker; tests take `lab`."""
     with Lab() as lab:
         yield lab
 
