@@ -34,6 +34,8 @@ LAST_S = 253402300799
 
 _PART = r"(\d+(?:\.\d+)?|\.\d+) *([a-z]+) *"
 _DATE = r"(\d{4}-\d\d-\d\d|(?:19|20)\d{6})(?:[T ](\d[\d:.,]*) ?(Z|[+-][\d:]+)?)?"
+_DATE_LIKE = r"\d{10,}|\d+\.\d+|0\d{5}|([0-3]\d[0-3]\d)?20[23]\d|20[23]\d(0[1-9]|1[0-2])"
+"""Numbers that hardly mean seconds ago: Unix time, 5.1, 050127, 05012027, 2027 and 202701."""
 
 
 def duration_s(text: str, bare_s: int = 1) -> float:
@@ -69,22 +71,22 @@ def time_s(text: str, now_s: float) -> float:
     from datetime import datetime, timedelta
 
     word = text.strip()
-    expected = "expected a time such as 2h, yesterday, 2027-01-05, 2027-01-05T17:00:00+01:00 or @1799164800"
+    examples = "a time such as 2h, yesterday, 2027-01-05, 2027-01-05T17:00:00+01:00 or @1799164800"
     if date := re.fullmatch(_DATE, word.upper().replace("UTC", "Z")):
         try:
             found_s = datetime.fromisoformat(f"{date[1]}T{date[2] or '00'}{date[3] or ''}").timestamp()
         except (ValueError, OverflowError) as error:
-            raise ValueError(f"{quoted(text)} is not a valid date ({error}); {expected}") from None
+            raise ValueError(f"{quoted(text)} is not a valid date ({error}); expected {examples}") from None
     elif word in ("today", "yesterday"):
         midnight = datetime.fromtimestamp(now_s).replace(hour=0, minute=0, second=0, microsecond=0)
         found_s = (midnight - timedelta(days=word == "yesterday")).timestamp()
     elif re.fullmatch(r"@\d{1,11}(\.\d+)?", word):
         found_s = float(word[1:])
-    elif re.fullmatch(r"\d{10,}|\d+\.\d+", word):  # a timestamp, or a date such as 5.1
-        raise ValueError(f"{quoted(text)} is ambiguous; {expected}")
+    elif re.fullmatch(_DATE_LIKE, word):
+        raise ValueError(f"{quoted(text)} is ambiguous; add the unit s for seconds ago, or give {examples}")
     else:
         try:
             found_s = now_s - duration_s(word.removesuffix(" ago"))
         except ValueError:
-            raise ValueError(f"{quoted(text)} is not a time; {expected}") from None
+            raise ValueError(f"{quoted(text)} is not a time; expected {examples}") from None
     return min(max(found_s, 0), LAST_S)

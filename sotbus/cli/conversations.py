@@ -132,6 +132,7 @@ def _parse(made: ArgumentParser, words: list[str], name: str, metavar: str) -> t
     """The options, the word after them, and what returns the text behind that. *Errors*: UsageError, SystemExit."""
     send_address.add_options(made)
     made.add_argument(name, metavar=metavar)
+    made.add_argument("text", nargs="*", metavar="TEXT", help="the message; '-' reads standard input")
     at = options_of_address(words)
     if len(words) <= at + 1 or words[at].startswith("-"):
         if "--help" in words or "-h" in words:

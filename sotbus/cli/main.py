@@ -310,6 +310,8 @@ def _unknown(name: str, program: str, commands: Sequence[str]) -> UsageError:
     close = get_close_matches(name, commands, n=1)
     if name in COMMANDS:
         hint = f"it is 'sotbus {name}'"
+    elif name == "--json":
+        hint = "put it after the command"
     else:
         hint = f"did you mean '{close[0]}'?" if close else f"'{program} --help' lists the commands"
     what = "option" if name.startswith("-") else "command"

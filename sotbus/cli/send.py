@@ -112,6 +112,7 @@ def text_after(address: str, rest: list[str], max_bytes: int) -> str:
         raise _usage(f"there is no text for {address}")
     if rest[0] == "--":
         return " ".join(rest[1:])
+    _note_options(rest, address)
     return " ".join(rest) if rest != ["-"] else _from_stdin(max_bytes)
 
 
@@ -157,8 +158,8 @@ def _parse(words: list[str]) -> tuple[str, str | None, str | None]:
     to = target or "--broadcast"
     if not rest:
         raise _usage(f"there is no text for {to}", f"sotbus send {to} TEXT; '-' reads the text from standard input")
-    if not literal and (name := _option_in(rest[0])):
-        output.err(f"note: {name} is sent as text; options go before {output.shown(to)}")
+    if not literal:
+        _note_options(rest, to)
     return to, message_id, " ".join(rest) if literal or rest != ["-"] else None
 
 
@@ -167,6 +168,11 @@ def _usage(text: str, hint: str = "sotbus send --help") -> UsageError:
     error = UsageError(f"{text}; nothing was sent", hint=hint)
     error.exit_status = EX_FAILED
     return error
+
+
+def _note_options(text: list[str], to: str) -> None:
+    if name := next(filter(None, map(_option_in, text)), ""):
+        output.err(f"note: {name} is sent as text; options go before {output.shown(to)}")
 
 
 def _option_in(word: str) -> str:

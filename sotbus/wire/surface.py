@@ -51,7 +51,7 @@ class Argument:
     def read(self, operation: str, name: str, value: object) -> Any:
         """The value as it is sent. *Errors*: BadRequest."""
         kind, words, _ = _KINDS[self.kind]
-        if type(value) is not kind:
+        if type(value) is not kind and not (self.kind == DURATION and type(value) in (int, float)):
             raise BadRequest(f"{operation} takes {name} as {words}, not {quoted(value)}")
         if self.kind == DURATION:
             try:

@@ -331,7 +331,9 @@ def test_every_word_behind_an_address_is_text(bench: Bench) -> None:
         (["- a list item"], "- a list item"),
         (["--", "--json", "x"], "--json x"),
     ):
-        assert agent.run("send", "one", *words) == (0, f"delivered -> one@{NODE}\n", "")
+        status, out, errors = agent.run("send", "one", *words)
+        assert (status, out) == (0, f"delivered -> one@{NODE}\n")
+        assert ("is sent as text" in errors) == (not words[0].startswith("-"))
         assert bench.nodes.lines("one")[-1]["msg"] == text
     for word in ("--json", "--"):
         assert agent.run("send", "one", word)[0] == 1

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from sotbus import times
-from sotbus.wire import message
+from sotbus.wire import message, surface
 
 NOW = 1799164800  # 2027-01-05T16:00:00Z
 
@@ -42,6 +42,11 @@ def test_invalid_duration(text):
 
 def test_a_bare_number_has_the_unit_of_its_option():
     assert [times.duration_s(text, times.DAY_S) for text in ("2", "2h")] == [172800, 7200]
+
+
+def test_http_and_mcp_take_a_duration_as_text_or_as_a_number():
+    argument = surface.Argument("", surface.DURATION)
+    assert [argument.read("send", "expires", value) for value in ("1h30m", 60, 0.5)] == [5400, 60, 1]
 
 
 def test_whole_seconds_never_round_to_zero_which_means_no_limit():
@@ -80,10 +85,22 @@ def test_time(central_europe, text, stamp):
 
 @pytest.mark.parametrize(
     "text",
-    ["2027-25-01T00:00:00Z", "20272501", "2027-02-30", "2027-01-05+02:00", "01/05/2027", "5.1", "1799164800", ""],
+    [
+        "2027-25-01T00:00:00Z",
+        "20272501",
+        "2027-02-30",
+        "2027-01-05+02:00",
+        "01/05/2027",
+        "5.1",
+        "1799164800",
+        "01052027",
+        "2027",
+        "202701",
+        "",
+    ],
 )
 def test_invalid_or_ambiguous_time(text):
-    with pytest.raises(ValueError, match="expected a time such as"):
+    with pytest.raises(ValueError, match="a time such as"):
         times.time_s(text, NOW)
 
 
