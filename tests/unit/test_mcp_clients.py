@@ -111,6 +111,10 @@ def test_an_unknown_resource_is_not_found(client, method):
     assert (error["code"], error["data"]) == (-32002, {"uri": "sotbus://other"})
 
 
+def test_there_are_no_resource_templates(client):
+    assert client.request("resources/templates/list")["result"]["resourceTemplates"] == []
+
+
 def test_notifications_end_at_unsubscribe(client):
     for _ in range(2):
         client.request("resources/subscribe", uri=URI)

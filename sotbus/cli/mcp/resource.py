@@ -50,6 +50,9 @@ class MailResource:
         one = types.Resource(uri=URI, name="unread mail", description=says, mime_type="application/json")
         return types.ListResourcesResult(resources=[one])
 
+    async def templates(self, _context: object, _params: object) -> types.ListResourceTemplatesResult:
+        return types.ListResourceTemplatesResult(resource_templates=[])
+
     async def read(
         self, context: ServerRequestContext[Any, Any], params: types.ReadResourceRequestParams
     ) -> types.ReadResourceResult:

@@ -177,6 +177,7 @@ async def serve(*, reply_only: bool = False) -> None:
             on_list_tools=own.list_tools,
             on_call_tool=own.call_tool,
             on_list_resources=resource.list,
+            on_list_resource_templates=resource.templates,
             on_read_resource=resource.read,
             on_subscribe_resource=resource.subscribe,
             on_unsubscribe_resource=resource.unsubscribe,
