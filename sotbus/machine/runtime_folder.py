@@ -179,6 +179,11 @@ def check_private_folder(path: str) -> None:
         )
 
 
+def lock_path(socket: str) -> str:
+    """The lock file that a node keeps beside its socket."""
+    return socket.removesuffix(".sock") + LOCK_ENDING
+
+
 def check_socket_path(path: str) -> None:
     """Refuse a path that no socket can have. *Errors*: :class:`FolderError` naming both lengths."""
     size = len(os.fsencode(path))

@@ -14,11 +14,11 @@ from sotbus.comm.topology import GUEST, HUB, LINKED
 from sotbus.config.loader import config_folder
 from sotbus.config.peers import BOTH_LINKED
 from sotbus.errors import RegistryUnreadable, SotbusError
-from sotbus.machine.runtime_folder import sockets_of
+from sotbus.machine.runtime_folder import lock_path, sockets_of
 from sotbus.node.conditions import CLAIMS, CONDITIONS
 from sotbus.node.setup import read
 from sotbus.node.sockets.listening import LOOK_S
-from sotbus.node.sockets.node_lock import NodeRunsError, is_locked, lock_path, read_running
+from sotbus.node.sockets.node_lock import NodeRunsError, is_locked, read_running
 from sotbus.node.sockets.unix_listener import is_listening
 from sotbus.wire.client import DaemonClient
 

@@ -17,9 +17,10 @@ from urllib.parse import quote
 from sotbus.comm.folder import MADE_FOLDERS
 from sotbus.errors import FolderError
 from sotbus.files import is_there, open_regular
-from sotbus.machine.runtime_folder import check_private_folder, check_socket_path
+from sotbus.machine.runtime_folder import check_private_folder, check_socket_path, lock_path
+from sotbus.node.http.settings import check_http
 from sotbus.node.setup import own_lock
-from sotbus.node.sockets.node_lock import check_unlocked, folder_lock_paths, lock_path
+from sotbus.node.sockets.node_lock import check_unlocked, folder_lock_paths
 from sotbus.node.sockets.unix_listener import check_listener, is_left_over
 from sotbus.node.store import schema
 from sotbus.node.store.database import StoreError, check_folder, check_unheld
@@ -84,6 +85,7 @@ CONDITIONS: Sequence[tuple[str, Callable[[Setup], str]]] = (
     ("folder", comm_folder),
     ("socket", socket),
     ("state", state),
+    ("http", lambda setup: check_http(setup.config)),
 )
 """Name and condition, in the order in which a start needs them."""
 

@@ -19,8 +19,7 @@ import trio
 
 import sotbus
 from sotbus.comm.lock.gate import WriterGate
-from sotbus.errors import ConfigError, FilingFailed, NoThread, SotbusError
-from sotbus.machine.installation import install_hint
+from sotbus.errors import FilingFailed, NoThread, SotbusError
 from sotbus.node import conditions
 from sotbus.node import setup as setups
 from sotbus.node.background import keep_running
@@ -52,7 +51,6 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
     from sotbus.comm.client import Client
-    from sotbus.node.http.server import HttpServer
     from sotbus.node.log.log import EventLog
     from sotbus.node.sd_notify import Notifier
     from sotbus.node.setup import Setup
@@ -191,7 +189,9 @@ class Node:
             async with trio.open_nursery() as front:
                 sockets = Clients(self.wire, self.log, front)
                 if setup.config.http_socket or setup.config.http_listen is not None:
-                    await front.start(_http_server(self).run)
+                    from sotbus.node.http.server import HttpServer  # an optional extra
+
+                    await front.start(HttpServer(self).run)
                 await sockets.start(self.listening, self.agent_listening)  # last, since programs wait for these
                 for task in (
                     self._forget_old_ids,
@@ -325,17 +325,6 @@ class Node:
         while True:
             self.notifier.watchdog()
             await trio.sleep(watchdog_s / 2)
-
-
-def _http_server(node: Node) -> HttpServer:
-    """*Errors*: ConfigError, also where the packages for it are missing."""
-    try:
-        from sotbus.node.http.server import HttpServer
-    except ModuleNotFoundError as missing:
-        if missing.name is None or missing.name.startswith("sotbus"):
-            raise
-        raise ConfigError(f"the config has [http], which needs {missing.name}", hint=install_hint("http")) from missing
-    return HttpServer(node)
 
 
 async def _bounded(work: Callable[[], object]) -> bool:

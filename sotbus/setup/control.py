@@ -15,8 +15,8 @@ from sotbus.comm.folder import remove_quietly
 from sotbus.config import loader
 from sotbus.errors import SotbusError
 from sotbus.machine.box import Box
-from sotbus.machine.runtime_folder import peer_of
-from sotbus.node.sockets.node_lock import is_locked, lock_path, read_running
+from sotbus.machine.runtime_folder import lock_path, peer_of
+from sotbus.node.sockets.node_lock import is_locked, read_running
 from sotbus.plugin.assembly import assemble
 from sotbus.setup import systemd
 from sotbus.setup.record import Record

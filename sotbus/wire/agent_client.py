@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from sotbus import __version__
 from sotbus.errors import Busy, NeedsNode, Refused
+from sotbus.machine.runtime_folder import lock_path
 from sotbus.text import bounded
 from sotbus.wire.client import RESPONSE_WAIT_S, DaemonClient, NoDaemonError
 from sotbus.wire.operations import STATUS
@@ -106,7 +107,7 @@ class AgentClient:
     def _version_problem(self, timeout_s: float) -> str:
         try:
             daemon = self._own()
-            if not any(os.path.exists(f"{path}.lock") for path in daemon.candidates()):
+            if not any(os.path.exists(lock_path(path)) for path in daemon.candidates()):
                 return ""  # no node has served here; do not ask another product's daemon
             return version_problem(daemon.ask(STATUS, {}, timeout_s).payload)
         except NoDaemonError:

@@ -166,7 +166,7 @@ class Setup:
     socket, runtime, store = (sys.argv[1] + path for path in ("/s/n.sock", "/r", "/state/node.db"))
 
 os.seteuid(65534)
-for name, condition in conditions.CONDITIONS:
+for name, condition in conditions.CONDITIONS[:3]:  # those about folders
     try:
         print(name, condition(Setup))
     except SotbusError as error:

@@ -381,12 +381,17 @@ def test_an_address_with_a_token_is_for_whoever_shows_it(nodes: NodeWorld) -> No
     file.write_text(f"[http]\n{config}")
     refused = nodes.command("serve")
     assert (refused.returncode, "is open to other users" in refused.stderr) == (1, True)
+    checked = nodes.command("serve", "--check")
+    assert (checked.returncode, f"chmod 600 {token}" in checked.stdout + checked.stderr) == (1, True)
     file.write_text(f'[http]\nlisten = "0.0.0.0:{port}"\n')
     assert "has to show a token" in nodes.command("serve").stderr
     token.chmod(0o600)
     place = Place(nodes, config)
     assert place.node.events("serves other machines")
     where = {"host": f"127.0.0.1:{port}"}
+    proxied = {**where, "origin": "https://proxy.example"}
+    for bearer, status in (("0123456789abcdef", 200), ("wrong", 401), ("", 403)):
+        assert HttpClient(port, bearer).exchange("GET", "/v1/recipients", None, **proxied).status == status
     assert HttpClient(port).exchange("GET", "/v1/recipients", None, **where).error == (401, "unauthorized")
     assert HttpClient(port).exchange("GET", "/healthz", None, **where).status == 200
     assert HttpClient(port, "0123456789abcdef").get("/v1/recipients", **where).status == 200

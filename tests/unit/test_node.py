@@ -204,7 +204,7 @@ def test_check_says_what_a_start_would_find_and_makes_nothing(nodes: NodeWorld) 
     checked = nodes.command("serve", "--check")
     assert (checked.returncode, checked.stderr) == (0, "")
     said = dict(line.split(maxsplit=1) for line in checked.stdout.splitlines())
-    assert list(said) == ["node", "config", "plugins", "folder", "record", "socket", "state", "peers"]
+    assert list(said) == ["node", "config", "plugins", "folder", "record", "socket", "state", "http", "peers"]
     assert said["folder"] == f"{nodes.home} (will be made)"
     assert said["socket"] == str(nodes.socket)
     assert not nodes.home.exists()

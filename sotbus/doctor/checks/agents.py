@@ -75,7 +75,7 @@ def _ask_node(place: Place) -> dict[str, Mapping[str, Any]]:
     except NoDaemonError as error:
         raise NotChecked("the node has stopped during the checks") from error
     if response.code == "unknown_op":
-        raise NotChecked(f"the running node is too old to tell; {RESTART}")
+        raise NotChecked("the running node is too old to tell")
     response.check()
     return {row["id"]: row for row in response.payload.get("sessions", ())}
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import stat
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
@@ -15,13 +14,13 @@ from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
 from starlette.routing import Route as StarletteRoute
 
-from sotbus.errors import ConfigError
 from sotbus.node.http.api import Api, Doors, refusal
 from sotbus.node.http.draining import Draining
 from sotbus.node.http.guard import Guard
 from sotbus.node.http.metrics import Metrics
 from sotbus.node.http.protocol import Protocol
 from sotbus.node.http.routes import ROUTES
+from sotbus.node.http.settings import is_loopback, read_token
 from sotbus.node.http.stream import HttpStream
 from sotbus.node.http.tcp_listener import TcpListener
 from sotbus.node.sockets.listening import AgentListening
@@ -59,7 +58,7 @@ class HttpListening(AgentListening):
 
 
 class HttpServer:
-    """Serves HTTP as the config says. *Errors*: ConfigError for a token file that cannot be used."""
+    """Serves HTTP as the config says."""
 
     def __init__(self, node: Node) -> None:
         config = node.setup.config
@@ -70,13 +69,6 @@ class HttpServer:
         self._context = WorkerContext(None)
         self._token_file = config.http_token_file
         self._listen = config.http_listen
-        if self._token_file is not None:
-            read_token(self._token_file)
-        elif self._listen is not None and not is_loopback(self._listen[0]):
-            raise ConfigError(
-                f"other machines reach {self._listen[0]}, so that each request has to show a token",
-                hint="name a file with one in the config: [http] token_file",
-            )
         service = node.service
         self._doors = Doors(service, node.addresses.arrivals, Metrics(service.status_now, service.outcomes), node.log)
 
@@ -165,26 +157,3 @@ def _hypercorn_config() -> HypercornConfig:
     config.keep_alive_timeout = IDLE_S
     config.h11_max_incomplete_size = MAX_HEAD
     return config
-
-
-def read_token(path: str) -> str:
-    """The token in a file that nobody else can read. *Errors*: ConfigError."""
-    try:
-        with open(path, encoding="ascii") as file:
-            mode = os.fstat(file.fileno()).st_mode
-            token = file.read(1024).strip()
-    except (OSError, ValueError) as error:
-        why = error.strerror if isinstance(error, OSError) else "it is not ASCII"
-        raise ConfigError(f"the token file {path} cannot be read: {why}") from error
-    if stat.S_IMODE(mode) & 0o077:
-        raise ConfigError(f"the token file {path} is open to other users", hint=f"chmod 600 {path}")
-    if len(token) < 16:
-        raise ConfigError(f"the token file {path} has no token of 16 characters or more")
-    return token
-
-
-def is_loopback(host: str) -> bool:
-    """Whether only this machine's processes reach an address."""
-    from ipaddress import ip_address
-
-    return ip_address(host).is_loopback

@@ -17,7 +17,7 @@ from dataclasses import asdict, dataclass, replace
 from sotbus.comm.folder import close_quietly, make_folder, remove_quietly
 from sotbus.errors import FolderError, SotbusError
 from sotbus.files import open_regular
-from sotbus.machine.runtime_folder import check_socket_path, make_private_folder
+from sotbus.machine.runtime_folder import check_socket_path, lock_path, make_private_folder
 from sotbus.wire import message
 
 PRIVATE_FILE = 0o600
@@ -156,11 +156,6 @@ class NodeLock:
             os.pwrite(fd, data, 0)
         except OSError as error:
             raise FolderError(f"the lock file {path} cannot be written ({error.strerror})") from error
-
-
-def lock_path(socket_path: str) -> str:
-    """The lock file beside a socket."""
-    return socket_path.removesuffix(".sock") + ".lock"
 
 
 def folder_lock_paths(runtime_folder: str, comm_home: str) -> list[str]:

@@ -1,0 +1,58 @@
+"""Validates the ``[http]`` settings, without importing the web server."""
+
+from __future__ import annotations
+
+import os
+import stat
+from importlib.util import find_spec
+from typing import TYPE_CHECKING
+
+from sotbus.errors import ConfigError
+from sotbus.machine.installation import install_hint
+
+if TYPE_CHECKING:
+    from sotbus.config.loader import Config
+
+PACKAGES = ("hypercorn", "starlette", "prometheus_client")
+
+
+def check_http(config: Config) -> str:
+    """Describe where the node would serve HTTP. *Errors*: ConfigError if it could not."""
+    listen = config.http_listen
+    places = ["http.sock"] * config.http_socket + ([f"{listen[0]} port {listen[1]}"] if listen else [])
+    if not places:
+        return "off"
+    for package in PACKAGES:
+        if find_spec(package) is None:
+            raise ConfigError(f"the config has [http], which needs {package}", hint=install_hint("http"))
+    if config.http_token_file is not None:
+        read_token(config.http_token_file)
+    elif listen is not None and not is_loopback(listen[0]):
+        raise ConfigError(
+            f"other machines can reach {listen[0]}, so each request has to show a token",
+            hint="set [http] token_file in the config",
+        )
+    return ", ".join(places)
+
+
+def read_token(path: str) -> str:
+    """The token in a file that nobody else can read. *Errors*: ConfigError."""
+    try:
+        with open(path, encoding="ascii") as file:
+            mode = os.fstat(file.fileno()).st_mode
+            token = file.read(1024).strip()
+    except (OSError, ValueError) as error:
+        why = error.strerror if isinstance(error, OSError) else "it is not ASCII"
+        raise ConfigError(f"the token file {path} cannot be read: {why}") from error
+    if stat.S_IMODE(mode) & 0o077:
+        raise ConfigError(f"the token file {path} is open to other users", hint=f"chmod 600 {path}")
+    if len(token) < 16:
+        raise ConfigError(f"the token file {path} has no token of 16 characters or more")
+    return token
+
+
+def is_loopback(host: str) -> bool:
+    """Whether only this machine's processes reach an address."""
+    from ipaddress import ip_address
+
+    return ip_address(host).is_loopback
