@@ -57,12 +57,11 @@ class Guard:
         if len(headers) > MAX_HEADERS:
             raise BadRequest(f"a request has at most {MAX_HEADERS} headers, and this one has {len(headers)}")
         host = headers.get("host", "localhost").lower()  # optional in HTTP/1.0; h11 refuses a second one
-        has_token = "authorization" in headers  # verified below; a browser never adds one by itself
-        if not has_token and not self._is_own(host):
+        if "authorization" not in headers and not self._is_own(host):  # a token is verified below
             hint = f"send a token, or use {', '.join(sorted(self._names))} or an IP address"
             raise Refused(f"the host {quoted(host)} is not accepted without a token", "op_denied", hint=hint)
         origin = headers.get("origin")
-        if not has_token and origin is not None and origin.lower() not in (f"http://{host}", f"https://{host}"):
+        if origin is not None and origin.lower() not in (f"http://{host}", f"https://{host}"):
             raise Refused("another site's page may not ask here", "op_denied")
         if "transfer-encoding" in headers and "content-length" in headers:
             raise BadRequest("a request has either Content-Length or Transfer-Encoding")
