@@ -17,7 +17,6 @@ from tools import require_root
 from sotbus.errors import SotbusError
 from sotbus.node import conditions, setup
 from sotbus.node.checking import FAULT, Line, check
-from sotbus.node.conditions import CONDITIONS
 
 HOST = "vm"
 
@@ -184,7 +183,7 @@ def test_what_this_user_may_not_write_is_refused(start: Start, closed: bool) -> 
         [sys.executable, "-c", AS_ANOTHER, str(start.runtime)], capture_output=True, text=True, check=True, timeout=60
     )
     lines = done.stdout.splitlines()
-    assert ["refused" in line.split() for line in lines] == [closed] * len(CONDITIONS), lines
+    assert ["refused" in line.split() for line in lines] == [closed] * 3, lines
     assert all(str(start.runtime) in line for line in lines)
     assert stat.S_IMODE(os.stat(start.runtime).st_mode) == (0o755 if closed else 0o777)
 
