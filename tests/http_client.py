@@ -13,6 +13,8 @@ from typing import Any
 import jsonschema
 from world import WAIT_S
 
+from sotbus.node.http import openapi
+
 JSON = "application/json"
 
 DOCUMENT: dict[str, Any] = {}
@@ -68,7 +70,7 @@ class HttpClient:
         """One request; ``_`` in a header's name is ``-``."""
         found = self.exchange(method, path, body, **headers)
         if not DOCUMENT:
-            DOCUMENT.update(HttpClient(self.at).exchange("GET", "/v1/openapi.json", None).body)
+            DOCUMENT.update(json.loads(json.dumps(openapi.document())))
         self.check(method, path, found)
         return found
 

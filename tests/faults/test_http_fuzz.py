@@ -9,7 +9,7 @@ from urllib.parse import quote, urlencode
 
 import pytest
 from http_client import DOCUMENT, HttpClient
-from hypothesis import HealthCheck, Phase, given, settings
+from hypothesis import HealthCheck, Phase, example, given, seed, settings
 from hypothesis import strategies as st
 from hypothesis_jsonschema import from_schema
 from node_world import NodeWorld, nodes
@@ -70,6 +70,7 @@ def test_no_request_is_a_fault_of_the_node(nodes: NodeWorld) -> None:
         phases=[Phase.generate],
         suppress_health_check=list(HealthCheck),
     )
+    @example(("POST", "/v1/messages", json.dumps({"to": name, "text": "valid"}).encode()), "")
     @given(requests(DOCUMENT["paths"], name), st.sampled_from(["", guard.token, "x"]))
     def ask(request: tuple[str, str, bytes | None], token: str) -> None:
         method, path, body = request
@@ -78,7 +79,7 @@ def test_no_request_is_a_fault_of_the_node(nodes: NodeWorld) -> None:
         assert found.status != 500, found
 
     while time.monotonic() < end:
-        ask()
+        seed(sum(seen.values()))(ask)()  # else hypothesis repeats the same examples under CI
     print(f"{sum(seen.values())} requests, by status: {dict(sorted(seen.items()))}")
     assert place.anybody.get(f"/v1/messages/{asked}").status == 200
     assert not place.node.events("request failed")
