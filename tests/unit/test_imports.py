@@ -48,15 +48,15 @@ def imports(path: Path) -> set[str]:
 LAYERS = (
     ("errors", "text", "files", "address", "label", "times"),
     ("machine", "resolve"),
-    ("wire",),
+    ("wire", "client"),
     ("comm",),
     ("config",),
     ("runtime",),
     ("plugin",),
-    ("bus", "api", "hook"),
+    ("bus", "sync", "aio", "api", "hook"),
     ("node",),
     ("setup",),
-    ("doctor", "testing"),
+    ("doctor", "testing", "mcp"),
     ("cli", "__main__", "__init__"),
 )
 """What lies below what in ``sotbus``, lowest first. A module imports its own layer and those below."""
