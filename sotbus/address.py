@@ -12,6 +12,9 @@ from dataclasses import dataclass
 from sotbus.errors import BadRequest
 from sotbus.text import quoted
 
+SEPARATOR = " · "
+"""Between a sender's label and its address."""
+
 MAX_SERVICE = 32
 """Longest name of a service, in characters (Addressing & Resolution)."""
 
@@ -85,6 +88,33 @@ class Address:
 
     def __str__(self) -> str:
         return f"{self.recipient}@{self.node}" if self.node else str(self.recipient)
+
+
+@dataclass(frozen=True)
+class AtHandle:
+    """``@name``: a handle on any linked box, routed by sot-comm's rules. Whoever routes it validates the name."""
+
+    name: str
+
+    def __str__(self) -> str:
+        return f"@{self.name}"
+
+
+Target = Address | AtHandle
+
+
+def parse_target(text: str) -> Target:
+    """Parse ``@name``, an address, or a pasted ``label · id@node``. *Errors*: BadRequest."""
+    return AtHandle(text[1:]) if text.startswith("@") else parse(without_label(text))
+
+
+def without_label(text: str) -> str:
+    """The address in a pasted ``label · id@node``, with or without ``poll``'s brackets; other text is unchanged."""
+    label, separator, address = text.partition(SEPARATOR)
+    in_childs_name = UUID.match(label) and "/" in label and not UUID.match(address)
+    if not separator or in_childs_name:
+        return text
+    return (address.removesuffix("]") if label.startswith("[") else address).replace("\\]", "]")
 
 
 def parse(text: str) -> Address:

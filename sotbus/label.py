@@ -6,11 +6,15 @@ label has ``@`` or ``·``, what follows the last ``·`` is always the attested p
 
 from __future__ import annotations
 
-from sotbus.address import is_control
+from sotbus.address import SEPARATOR, is_control, without_label
 from sotbus.errors import SotbusError
 from sotbus.text import quoted
 
-SEPARATOR = " · "
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from typing import Any
+
 MAX_LABEL = 64
 """Longest label, in characters. The attested part after it is never cut."""
 
@@ -53,3 +57,29 @@ def shown(label: str | None, attested: str) -> str:
     :param attested: the address of the sender, never cut: ``id@node``, ``name@node``, ``anon@node``.
     """
     return f"{label}{SEPARATOR}{attested}" if label else attested
+
+
+def is_from(line: Mapping[str, Any], named: str) -> bool:
+    """Whether a parsed mailbox line is from a sender that is named in any form that sotbus prints.
+
+    These are a handle (also ``@handle`` and ``handle:repo``), a label, an ID, a service, ``name@node`` and
+    ``label · id@node``. A line without an origin names no node, so it matches ``handle@node`` for any node.
+    """
+    more = line.get("sotbus")
+    origin = more.get("origin") if isinstance(more, dict) else None
+    origin = origin if isinstance(origin, dict) else {}
+    sender, label, identity = line.get("from"), origin.get("label"), str(origin.get("id", ""))
+    named = named.removeprefix("@")
+    if named in (sender, f"{sender}:{line.get('repo')}"):
+        return True
+    address = without_label(named)
+    name, _, node = address.partition("@")
+    if node and origin and not f".{origin.get('node')}".lower().endswith(f".{node.lower()}"):
+        return False
+    head, slash, child = name.partition("/")
+    own_head, own_slash, own_child = identity.partition("/")
+    is_same = bool(origin) and (head.lower(), slash) == (own_head.lower(), own_slash) and child in (own_child, label)
+    if address != named:  # only the attested part counts, but anonymous senders differ by their labels alone
+        pasted = named.partition(SEPARATOR)[0].replace("\\]", "]")
+        return is_same and (name != ANONYMOUS or pasted in (label, f"[{label}"))
+    return is_same or name in (sender, label)
