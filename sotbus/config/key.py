@@ -27,7 +27,7 @@ NAME_CHARACTERS = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz012345678
 """A plugin's name is 1 to 64 of these: it is also part of table headers and messages."""
 
 WORD = NAME_CHARACTERS.replace(".", "")
-"""The words of a node's name consist of these, with dots between them (decisions, Addressing 7)."""
+"""The words of a node's name consist of these, with dots between them."""
 
 
 class Key:

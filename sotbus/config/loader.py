@@ -30,7 +30,7 @@ COMMON_LEAF = "config.toml"
 """The name of the common file, which every box with this home reads that has no file of its own."""
 
 MAX_UNREAD, MAX_UNREAD_BYTES = 10_000, 64 << 20
-"""Bounds of a mailbox of the state folder (decisions, Bounds of a state mailbox)."""
+"""Limits of a mailbox in the state folder, so that mail for a parked conversation cannot fill the disk."""
 
 _TEXT = bytes([0x09, 0x0A, *range(0x20, 0x7F), *range(0x80, 0x100)])
 """The bytes that may be in a TOML comment, and newline."""

@@ -7,7 +7,7 @@
     address = "tcp://labhost:7710"        # of a form that a plugin dials; absent: it dials us
 
 ``sotbus keys trust`` writes it (:mod:`.peers_edit`), and a person may edit it. Each box has its own file, also where
-several boxes share a home. Source: decisions, One bus out of two systems and Addressing 7.
+several boxes share a home.
 """
 
 from __future__ import annotations

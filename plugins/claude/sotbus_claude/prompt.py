@@ -1,4 +1,4 @@
-"""What Claude Code's screen shows of its input box (facts 13 of sot-comm)."""
+"""What Claude Code's screen shows of its input box."""
 
 from __future__ import annotations
 

@@ -56,7 +56,7 @@ class Codex:
         return harness_name(argv) == self.name
 
     def prompt(self, screen: Screen) -> Prompt | None:
-        """Never: nothing is typed into Codex (facts 13 of sot-comm)."""
+        """Never: Codex is woken through its daemon, not by keystrokes."""
         return None
 
     def is_free_prompt(self, screen: Screen) -> bool:

@@ -1,4 +1,4 @@
-"""The page's own way to wake a session: one fixed line and Enter into a free prompt (sot-comm v1, Waking; facts 13)."""
+"""Wake a session as the sot-comm specification does: type one fixed line and Enter into a free prompt."""
 
 from __future__ import annotations
 

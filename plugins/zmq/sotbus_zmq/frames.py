@@ -20,7 +20,7 @@ from typing import NamedTuple
 VERSION = 1
 
 MAX_BODY_BYTES = (1 << 20) + (64 << 10)
-"""Longest body: the page's longest frame, and room for what an op's envelope adds to it."""
+"""Longest body: sot-comm's longest frame, and room for what an op's envelope adds to it."""
 
 _HEADER = struct.Struct("!BBQ")
 

@@ -33,7 +33,7 @@ class PeerBook:
         return iter(self._by_key.values())
 
     def find(self, node: str) -> PeerState | None:
-        """The peer with this name; host parts compare without case (decisions, Addressing 7). No I/O."""
+        """The peer with this name; host parts compare without case, as in DNS. No I/O."""
         return next((state for state in self._by_name.get(node.lower(), ()) if state.peer.is_called(node)), None)
 
     def of_key(self, public_key: str) -> PeerState | None:

@@ -317,7 +317,7 @@ class ZmqTransport:
         return valid
 
     def _check_listener(self) -> None:
-        """No listener without a key and somebody who may come (decisions, Security). *Errors*: BadRequest."""
+        """Open a port only with a key and at least one trusted peer. *Errors*: BadRequest."""
         if self.settings.listen is None:
             return
         if self._key is None:
