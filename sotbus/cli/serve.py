@@ -70,13 +70,12 @@ def _serve(setup: Setup, sink: Sink | None, level: str, notifier: Notifier) -> i
 
     import trio
 
-    from sotbus.node.log.library_log import library_events
     from sotbus.node.log.log import EventLog
     from sotbus.node.log.repeats import Repeats
     from sotbus.node.node import Node
 
     _allow_open_files()
-    with EventLog(sink, level=level, repeats=Repeats()) as log, library_events(log, level):
+    with EventLog(sink, level=level, repeats=Repeats()) as log:
         node = Node(setup, log, notifier)
         gc.freeze()  # the program itself is never garbage
         gc.set_threshold(GC_OBJECTS)

@@ -12,7 +12,6 @@ from typing import Any
 from node_world import NodeWorld, nodes
 from world import Clock, until
 
-from sotbus.node.log.library_log import library_events
 from sotbus.node.log.log import EventLog
 from sotbus.node.log.repeats import MOST_OF_ALL, MOST_OF_ONE, PERIOD_S, Repeats
 from sotbus.node.log.sink import Sink
@@ -35,11 +34,11 @@ def test_what_goes_on_and_on_is_one_line_a_minute_with_a_count() -> None:
     left_out = 12 - MOST_OF_ONE
     assert repeats.due() == [("warning", "filing failed", {"handle": "a", "error": "x", "repeated": left_out})]
     assert repeats.due(now=True) == []
-    assert repeats.wait_s() is None
     assert written(repeats, "filing failed", 3, handle="a") == 0, "it has had its line"
     clock.now += PERIOD_S
     assert [fields["repeated"] for _, _, fields in repeats.due()] == [3]
     clock.now += PERIOD_S
+    assert repeats.wait_s() is None
     assert written(repeats, "filing failed", 1, handle="a") == 1, "after a quiet minute it is news again"
 
 
@@ -62,10 +61,22 @@ def test_a_log_tells_at_its_end_what_it_left_out(tmp_path: Path) -> None:
     assert lines[-1]["repeated"] == 20 - MOST_OF_ONE
 
 
+def test_the_count_is_written_after_the_period_without_a_further_event(tmp_path, monkeypatch):
+    monkeypatch.setattr("sotbus.node.log.repeats.PERIOD_S", 0.01)
+    path, clock = tmp_path / "node.log", Clock()
+    with EventLog(Sink(str(path)), repeats=Repeats(clock)) as log:
+        log.error("accept failed")
+        until(lambda: log.written)
+        log.error("accept failed")
+        clock.now += 1
+        until(lambda: log.written == 2)
+        assert [json.loads(line).get("repeated") for line in path.read_text().splitlines()] == [None, 1]
+
+
 def test_what_a_plugin_logs_is_an_event_without_the_text_of_its_exception(tmp_path: Path) -> None:
     path = tmp_path / "node.log"
     plugin = logging.getLogger("stranger.spool")
-    with EventLog(Sink(str(path))) as log, library_events(log, "info"):
+    with EventLog(Sink(str(path))):
         plugin.debug("not at this level")
         plugin.info("%d files", 3)
         wrong = plugin.makeRecord(plugin.name, logging.WARNING, "spool.py", 7, "%d files", ("no number",), None)

@@ -75,8 +75,9 @@ class Repeats:
         return False
 
     def wait_s(self) -> float | None:
-        """Seconds until :meth:`due` returns something; None where nothing was left out."""
-        return max(0.0, self._since + PERIOD_S - self._clock()) if self.left_out else None
+        """Seconds until :meth:`due` may return something; None if it cannot before another event is admitted."""
+        left_s = max(0.0, self._since + PERIOD_S - self._clock())
+        return left_s if left_s or self.left_out else None
 
     def due(self, *, now: bool = False) -> list[Event]:
         """An event for each kind that was left out, if the period is over, or ``now``."""
