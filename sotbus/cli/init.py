@@ -1,9 +1,8 @@
-"""``sotbus init``: make this box ready once, and print everything that was done (decisions, sot-comm 2 and 14)."""
+"""``sotbus init``: make this box ready once, and print everything that was done."""
 
 from __future__ import annotations
 
 import os
-import re
 
 import sotbus
 from sotbus.cli import options, output
@@ -23,10 +22,6 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.comm.client import Client
     from sotbus.machine.box import Box
-
-_COMMENTED_ID = re.compile(r'^#[ \t]*machine_id[ \t]*=[ \t]*"[0-9a-f]{32}"', re.MULTILINE)
-_BOX_HEADER = re.compile(r"^[ \t]*\[[ \t]*box[ \t]*\][^\r\n]*", re.MULTILINE)
-"""Where a config file may take a machine id: as the commented example, or after the table's header."""
 
 
 def run_init(words: list[str], box: Box | None) -> int:
@@ -120,8 +115,7 @@ def _write_record(client: Client) -> int:
 def _write_config(client: Client) -> None:
     """Write a missing config file, with a new machine id where this machine has no id.
 
-    A file that other boxes with this home may read too is kept as it is: an id goes into the file of this host alone
-    (decisions, A shared home).
+    A file that other boxes with this home may read too is kept as it is: an id goes into the file of this host alone.
     """
     own = configuration.host_file(os.environ, client.box.declared_host)
     path = configuration.find(os.environ, client.box.declared_host) or own
@@ -137,7 +131,7 @@ def _write_config(client: Client) -> None:
         if for_path:
             _propose(for_path, f"put this into {path}")
     else:
-        text = template("single-box.toml")
+        text = template("reference.toml")
         if path == own and client.box.machine_id:
             text += (
                 f"\n# By this machine's id it is found when the host has got another name: {client.box.machine_id}\n"
@@ -171,23 +165,13 @@ def _write_own(client: Client, new_id: str, path: str, own: str) -> None:
 
 
 def _with_machine_id(text: str, new_id: str) -> str | None:
-    """A config file's text with a machine id added and nothing else changed; None where no added line does that."""
-    import tomli
+    """A config file's text with a machine id added and nothing else changed; None if its layout prevents that."""
+    from sotbus.config import documents
 
-    wanted = tomli.loads(text)
-    wanted.setdefault("box", {})["machine_id"] = new_id
-    line = f'machine_id = "{new_id}"'
-    for changed in (
-        _COMMENTED_ID.sub(line, text, count=1),
-        _BOX_HEADER.sub(lambda header: f"{header[0]}\n{line}", text, count=1),
-        f"{text}\n[box]\n{line}\n",
-    ):
-        try:
-            if tomli.loads(changed) == wanted:
-                return changed
-        except tomli.TOMLDecodeError:
-            continue
-    return None
+    try:
+        return documents.edit_toml(text, lambda config: documents.put(config, ("box", "machine_id"), new_id))[0]
+    except ValueError:
+        return None
 
 
 def _propose(new_id: str, what: str) -> None:

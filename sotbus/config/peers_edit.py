@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-import json
 import os
+from typing import Any
 
-from sotbus.comm.folder import remove_quietly, sync_folder, write_whole
+import tomli
+import tomlkit
+from tomlkit.items import Table
+
 from sotbus.comm.lock.flock import FileLock, LockTimeoutError
 from sotbus.comm.lock.lock_file import acquire
-from sotbus.config.peers import KEYS, TABLE, Peer, header, read_bytes, validate
+from sotbus.config import documents
+from sotbus.config.peers import KEYS, TABLE, Peer, read_bytes, validate
+from sotbus.config.toml_lines import comments_of
 from sotbus.errors import ConfigError
-from sotbus.files import sync_file
 
 LOCK_WAIT_S = 5.0
 """How long a change of the file waits for another one, which takes milliseconds."""
@@ -23,96 +27,73 @@ def put(path: str, peer: Peer) -> Peer | None:
     *Errors*: :class:`ConfigError`, also for a peer that could not be read again, and a file that is invalid already;
     the old file is unchanged then.
     """
-    with _locked(path):
-        text, peers = _read(path)
-        old = next((one for one in peers if one.is_called(peer.name)), None)
-        wanted = [peer if one is old else one for one in peers] + ([] if old else [peer])
-        _put(path, _edited(text, old, _table(peer), wanted))
-    return old
+    return _replace(path, peer.name, peer)
 
 
 def remove(path: str, name: str) -> Peer | None:
     """Remove a peer and return it; None where it is not there. Otherwise as :func:`put`."""
+    return _replace(path, name, None)
+
+
+def _replace(path: str, name: str, new: Peer | None) -> Peer | None:
     with _locked(path):
-        text, peers = _read(path)
+        data = read_bytes(path)
+        peers, problems = validate(path, data)
+        if problems:
+            raise ConfigError(str(problems[0]), hint="fix the file first; nothing was changed")
         old = next((one for one in peers if one.is_called(name)), None)
-        if old is not None:
-            _put(path, _edited(text, old, "", [one for one in peers if one is not old]))
+        if old is None and new is None:
+            return None
+        text = _edited(data.decode("utf-8-sig"), old, new)
+        if problems := validate(path, text.encode("utf-8", "replace"))[1]:
+            raise ConfigError(f"{problems[0].text}; nothing was changed")
+        try:
+            documents.write(path, text)
+        except OSError as error:
+            raise ConfigError(f"{path}: cannot be written: {error.strerror or error}; nothing was changed") from error
     return old
 
 
-def _read(path: str) -> tuple[str, tuple[Peer, ...]]:
-    """The file's text and its peers. *Errors*: ConfigError, also for a file that is invalid already."""
-    data = read_bytes(path)
-    peers, problems = validate(path, data)
-    if problems:
-        raise ConfigError(str(problems[0]), hint="fix the file first; nothing was changed")
-    return data.decode("utf-8-sig"), peers
+def _edited(text: str, old: Peer | None, new: Peer | None) -> str:
+    def change(document: Any) -> None:
+        if old is not None and (new is None or new.name != old.name):
+            _delete(document, old.name)
+        if new is not None:
+            values = {key: value for key in KEYS if (value := getattr(new, key)) is not None}
+            if not documents.put(document, (TABLE, new.name), values):
+                _update(document[TABLE][new.name], values)
 
-
-def _table(peer: Peer) -> str:
-    """A peer as the file has it: a key each that has a value. A value in JSON is one in TOML."""
-    values = {name: getattr(peer, name) for name in KEYS}
-    lines = [f"{name} = {json.dumps(value)}\n" for name, value in values.items() if value is not None]
-    return f"\n{header(peer.name)}\n{''.join(lines)}"
-
-
-def _edited(text: str, old: Peer | None, table: str, wanted: list[Peer]) -> str:
-    """The text with one peer's table instead of the old one, or at the end.
-
-    A file whose peers are not tables with a header each is rewritten, with its comments at the top.
-    """
-    from sotbus.config.toml_lines import comments_of, lines_of
-
-    changed = text if not text or text.endswith("\n") else f"{text}\n"
-    rows = [f"{row}\n" for row in changed.split("\n")[:-1]]  # TOML ends a line here alone, str.splitlines at U+0085 too
-    if old is None:
-        rows.append(table if rows else table.lstrip("\n"))
-    else:
-        lines = lines_of(changed)
-        begin = lines.get((TABLE, old.name))
-        mine = [line for at, line in lines.items() if at[:2] == (TABLE, old.name)]
-        if begin is not None:
-            rows[begin - 1 : max(mine)] = [table.lstrip("\n")]
-            if not table and begin > 1 and not rows[begin - 2].strip():
-                rows[begin - 2] = ""
-    changed = "".join(rows)
-    if not table:
-        changed = changed.lstrip("\n")
-    peers, problems = validate("", changed.encode("utf-8"))
-    if not problems and sorted(peers, key=_by_name) == sorted(wanted, key=_by_name):
-        return changed
-    kept = "".join(f"{comment}\n" for comment in comments_of(text))
-    return (kept + "".join(_table(peer) for peer in wanted)).lstrip("\n")
-
-
-def _by_name(peer: Peer) -> str:
-    return peer.name
-
-
-def _put(path: str, text: str) -> None:
-    """Replace the file by a rename. *Errors*: ConfigError."""
-    problems = validate(path, text.encode("utf-8"))[1]
-    if problems:
-        raise ConfigError(f"{problems[0].text}; nothing was changed")
-    where = os.path.realpath(path)
-    temp = f"{where}.tmp.{os.getpid()}.{os.urandom(4).hex()}"  # other boxes have the same pids
     try:
-        os.makedirs(os.path.dirname(where), 0o700, exist_ok=True)
-        fd = os.open(temp, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
-        try:
-            try:
-                write_whole(fd, text.encode("utf-8"))
-                sync_file(fd)
-            finally:
-                os.close(fd)
-            os.rename(temp, where)
-        except BaseException:
-            remove_quietly(temp)
-            raise
-        sync_folder(os.path.dirname(where))
-    except OSError as error:
-        raise ConfigError(f"{path}: cannot be written: {error.strerror or error}; nothing was changed") from error
+        return documents.edit_toml(text, change)[0]
+    except ValueError:  # tomlkit cannot edit every layout of dotted keys; write the file anew, comments first
+        plain = tomli.loads(text)
+        change(plain)
+        return "".join(f"{comment}\n" for comment in comments_of(text)) + tomlkit.dumps(plain)
+
+
+def _update(table: Any, values: dict[str, Any]) -> None:
+    """Give a peer exactly these values. New keys go above the comments that introduce the next peer."""
+    body, comments = table.value.body if isinstance(table, Table) else [], []
+    while body and body[-1][0] is None:
+        comments.append(body.pop())
+    table.update(values)
+    body.extend(reversed(comments))
+    for key in table.keys() - values.keys():
+        del table[key]
+
+
+def _delete(document: Any, name: str) -> None:
+    """Delete a peer but keep its comment lines: tomlkit counts those above the next peer as part of this one."""
+    names = list(document[TABLE])
+    following = [document[TABLE][other] for other in names[names.index(name) + 1 :]]
+    table = document[TABLE].pop(name)
+    if isinstance(table, Table):
+        table.clear()
+        comments = table.as_string().lstrip("\r\n")
+        if following and isinstance(following[0], Table):
+            following[0].trivia.indent += comments
+        elif comments:
+            document.add(tomlkit.ws(comments))
 
 
 def _locked(path: str) -> FileLock:

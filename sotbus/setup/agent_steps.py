@@ -9,9 +9,9 @@ from collections.abc import Sequence
 from functools import partial
 from importlib.util import find_spec
 
+from sotbus.config import documents
 from sotbus.hook.program import CODEX_REVIEW, PROGRAMS, Program, reviewed_hooks
 from sotbus.machine import installation
-from sotbus.setup import documents
 from sotbus.setup.agent_plugin import AgentPlugin
 from sotbus.setup.permissions import RULES
 from sotbus.setup.plan import Plan

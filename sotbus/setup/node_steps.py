@@ -11,13 +11,13 @@ from typing import Any
 
 from sotbus.comm.session.conversation import environ_at_start
 from sotbus.comm.state_mail import state_path
-from sotbus.config import loader
+from sotbus.config import documents, loader
 from sotbus.config.node_name import own_user
 from sotbus.errors import ConfigError
 from sotbus.machine import HAS_NODE, NO_NODE
 from sotbus.node.setup import DATABASE
 from sotbus.node.store.database import check_folder, make_folder, network_mount
-from sotbus.setup import documents, launch, state_folder, systemd
+from sotbus.setup import launch, state_folder, systemd
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import Plan
 

@@ -10,9 +10,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from sotbus.config.documents import put
 from sotbus.hook.plugin_folder import NAME
 from sotbus.hook.program import PLUGIN
-from sotbus.setup.documents import put
 
 COMMANDS = (
     *("poll", "inbox", "unread", "log", "thread", "message"),

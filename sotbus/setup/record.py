@@ -7,8 +7,8 @@ from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from sotbus.comm.autostart import read_record
+from sotbus.config import documents
 from sotbus.errors import ConfigError
-from sotbus.setup import documents
 
 
 @dataclass

@@ -9,9 +9,9 @@ import subprocess
 from collections.abc import Mapping
 from typing import Any
 
+from sotbus.config import documents
 from sotbus.config.loader import config_folder
 from sotbus.errors import SotbusError
-from sotbus.setup import documents
 
 MARK = "# Written by sotbus setup, which overwrites it. Add your own settings with: systemctl --user edit"
 

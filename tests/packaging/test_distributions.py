@@ -213,9 +213,8 @@ def test_the_declared_dependencies_are_all_that_its_modules_need(installed: Inst
 def test_init_finds_its_template_and_mail_goes_from_one_session_to_another(installed: Installed) -> None:
     installed.sotbus("init")
     config = installed.home / ".config" / "sotbus" / "vm.toml"
-    theirs, ours = config.read_text(), (ROOT / "conf" / "single-box.toml").read_text()
-    blank = re.compile(r'^#? ?machine_id = "[0-9a-f]{32}"', re.MULTILINE)
-    assert blank.sub("machine_id", theirs).startswith(blank.sub("machine_id", ours))
+    theirs, ours = config.read_text(), (ROOT / "conf" / "reference.toml").read_text()
+    assert set(theirs.splitlines()) >= set(ours.splitlines())
     installed.sotbus("join", session="alpha")
     installed.sotbus("join", session="beta")
     assert installed.sotbus("send", "@beta-vm", "hello from afar", session="alpha") == "  filed -> @beta-vm\n"

@@ -7,7 +7,7 @@ import os
 import re
 import subprocess
 import sys
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +16,8 @@ import tomli
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from plugin_settings import settings_of
+from sotbus_claude.settings import Settings as ClaudeSettings
+from sotbus_zmq.settings import Settings as ZmqSettings
 from world import World, held
 
 import sotbus
@@ -226,37 +228,33 @@ def test_every_file_of_conf_loads(path: Path) -> None:
     assert config.read(str(path))[1] == []
 
 
-def uncommented(path: Path) -> str:
-    """The file with every commented key, ``# key = value``, as a key."""
-    return re.sub(r"^# ([a-z_]+ = .+)$", r"\1", path.read_text(), flags=re.MULTILINE)
-
-
-@pytest.mark.parametrize("path", sorted(CONF.glob("*.toml")), ids=lambda path: path.name)
-def test_every_commented_key_of_conf_is_sound(path: Path, file: Path) -> None:
-    assert problems(file, uncommented(path)) == []
-
-
-@pytest.mark.parametrize(("name", "without"), [("single-box.toml", {"topology"}), ("shared-home.toml", set())])
-def test_a_file_of_conf_has_every_key_and_shows_the_defaults(name: str, without: set[str], file: Path) -> None:
-    made = read(file, uncommented(CONF / name))
-    stand = {path for path in made.lines if len(path) == 2 or path == ("plugins",)}
-    wanted = {tuple(key.path.split(".")) for key in config.KEYS if key.table not in without}
-    assert stand == wanted
-    default = Config()
-    assert (made.plugins, made.max_text_bytes, made.machine_id) == (default.plugins, default.max_text_bytes, ID)
-    waits = ("lock_wait_s", "inbox_lock_wait_s", "inbox_read_wait_s")
-    assert [getattr(made, name) for name in waits] == [getattr(Settings(), name) for name in waits]
+@pytest.mark.parametrize("examples", [True, False])
+def test_the_reference_file_has_every_key_and_shows_the_defaults(file, examples):
+    text = re.sub(r"^# ([a-z_]+ = .+|\[.+\])$", r"\1", (CONF / "reference.toml").read_text(), flags=re.MULTILINE)
+    text = text if examples else re.sub(r".*# example\n", "", text)
+    made, default = read(file, text.replace("plugins = [", 'plugins = ["zmq", ')), Config()
+    for name, kind in (("zmq", ZmqSettings), ("claude", ClaudeSettings)):
+        if examples:
+            assert set(made.plugin_tables[name]) == {field.name for field in fields(kind)} - {"key_file"}
+        else:
+            assert kind(**made.plugin_tables[name]) == kind()
+    if examples:
+        assert set(made.given) >= {key.attribute for key in config.KEYS}
+        return
+    assert made.plugins[1:] == default.plugins
     assert Folder.of({}, made.comm_home).root == Folder.of({}).root
+    for name in set(made.given) - {"plugins", "plugin_tables", "comm_home"}:
+        assert getattr(made, name) == getattr(default, name), name
 
 
-def test_the_single_box_file_is_read_without_a_toml_parser(file: Path) -> None:
+def test_the_reference_file_is_read_without_a_toml_parser(file: Path) -> None:
     code = (
         "import sys\nfrom sotbus.config import loader\nloader.load(sys.argv[1])\n"
         "slow = {'tomli', 'typing', 'dataclasses', 'difflib', 'sotbus.config.table', 'sotbus.config.toml_lines'}\n"
         "print(sorted(slow & set(sys.modules)))"
     )
     done = subprocess.run(
-        [sys.executable, "-S", "-c", code, str(CONF / "single-box.toml")],
+        [sys.executable, "-S", "-c", code, str(CONF / "reference.toml")],
         env={"PYTHONPATH": str(CONF.parent)},
         capture_output=True,
         text=True,
@@ -735,7 +733,7 @@ def test_show_says_where_the_node_is_and_which_of_its_sources_counts(world: Worl
 
 @pytest.mark.parametrize("path", sorted(CONF.glob("*.toml")), ids=lambda path: path.name)
 def test_the_steps_of_a_file_of_conf_trust_peers_before_they_serve(path: Path) -> None:
-    head = path.read_text().partition("\n\n")[0].partition("A line that is commented out")[0]
+    head = path.read_text().partition("\n\n")[0]
     serve = re.search(r"sotbus serve\b", head)
     if serve is not None:
         assert 0 < head.rindex("sotbus keys trust") < serve.start()

@@ -8,9 +8,10 @@ import subprocess
 from pathlib import Path
 
 import pytest
+import tomli
 from world import EXT4, LOCAL, MACHINE, NFS, NFS3_MOUNT, NFS4_MOUNT, OTHER, World
 
-from sotbus.cli.init import _with_machine_id, template
+from sotbus.cli.init import template
 from sotbus.cli.wrappers import MARK
 from sotbus.config import loader as config
 
@@ -102,10 +103,7 @@ def test_a_machine_id_never_goes_into_the_common_file_but_into_a_copy_for_this_h
     for host, machine in made.items():
         loaded = home.loaded(f"{host}.toml")
         assert (loaded.machine_id, loaded.hub) == (machine, "one")
-        changed = zip(before["config.toml"].splitlines(), home.files()[f"{host}.toml"].splitlines(), strict=True)
-        assert [(old, new) for old, new in changed if old != new] == [
-            ('# machine_id = "0123456789abcdef0123456789abcdef"', f'machine_id = "{machine}"')
-        ]
+        assert home.files()[f"{host}.toml"].startswith(before["config.toml"])
     assert home.record.read_text() == f"local {made['one']}\n{made['one']}\n"
 
 
@@ -127,24 +125,12 @@ def test_the_copy_is_said_to_go_before_the_common_file_and_is_read_from_then_on(
     assert again.stdout.startswith(f"config   {own} (kept)\nfolder ")
 
 
-def test_a_common_file_that_takes_no_added_line_is_copied_by_the_person(home: Home) -> None:
-    common = home.write("config.toml", "box = {}\n")
-    done = home.init(machine="")
-    assert set(home.files()) == {"config.toml"}
-    assert re.sub("[0-9a-f]{32}", "ID", done.stderr).startswith(
-        f"hint: this machine has no machine id, so no mail can be filed here; other boxes may read {common} too, so "
-        f'put this into {home.config}/vm.toml, and let this box read that one:\n[box]\nmachine_id = "ID"\n'
-    )
-    assert done.returncode == 1
-    assert not home.record.exists()
-
-
 @pytest.mark.parametrize("name", ["config.toml", "far.toml"])
 @pytest.mark.parametrize("there", [True, False])
 def test_a_named_file_of_the_home_that_is_not_this_hosts_gets_no_id(name: str, there: bool, home: Home) -> None:
     path = home.write(name, "") if there else home.config / name
     done = home.init(machine="", SOTBUS_CONFIG=str(path))
-    assert home.files() == {name: "" if there else template("single-box.toml")}
+    assert home.files() == {name: "" if there else template("reference.toml")}
     assert f"put this into {home.config}/vm.toml, and let this box read that one:" in done.stderr
     assert "machine  " not in done.stdout
 
@@ -181,22 +167,13 @@ def test_a_host_whose_own_file_is_the_common_one_gets_no_id(home: Home) -> None:
     assert home.init("config").returncode == 0
 
 
-@pytest.mark.parametrize(
-    ("text", "changed"),
-    [
-        ("", "\n[box]\nmachine_id = ID\n"),
-        ("[box]", "[box]\nmachine_id = ID"),
-        ("[box] # b\r\n[comm]\r\n", "[box] # b\nmachine_id = ID\r\n[comm]\r\n"),
-        ('x = """\n[box]\n"""\n', 'x = """\n[box]\n"""\n\n[box]\nmachine_id = ID\n'),
-        (f'[comm]\n# machine_id = "{OTHER}"\n', f'[comm]\n# machine_id = "{OTHER}"\n\n[box]\nmachine_id = ID\n'),
-        (f'[box]\n#machine_id="{OTHER}" # x\n[comm]\n', "[box]\nmachine_id = ID # x\n[comm]\n"),
-        ("[comm]\nlock_wait_s = 1", "[comm]\nlock_wait_s = 1\n[box]\nmachine_id = ID\n"),
-        ("box = {}\n", None),
-    ],
-)
-def test_a_machine_id_is_added_and_nothing_else_is_changed(text: str, changed: str | None) -> None:
-    made = _with_machine_id(text, MACHINE)
-    assert made == (changed and changed.replace("ID", f'"{MACHINE}"'))
+@pytest.mark.parametrize("text", ["[box]", "[box] # b\r\n[comm]\r\n", "box = {} # b\n", "# b\ncomm.lock_wait_s = 1"])
+def test_a_machine_id_is_added_and_nothing_else_is_changed(home, text):
+    home.write("config.toml", text)
+    machine = made_id(home.init(machine=""))
+    made = home.files()["vm.toml"]
+    assert tomli.loads(made) == tomli.loads(text) | {"box": {"machine_id": machine}}
+    assert made.count("# b") == text.count("# b")
 
 
 # The record

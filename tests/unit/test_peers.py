@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import random
 import stat
 import threading
 from pathlib import Path
@@ -279,11 +280,12 @@ def test_a_new_peer_is_put_at_the_end_and_the_rest_stays_as_it_is(path: Path) ->
 
 
 def test_a_changed_peer_takes_the_place_of_the_old_one_and_comments_stay(path: Path) -> None:
-    new = Peer("ann", "LabHost", "0" * 40, PEER)
+    new = Peer("ann", "labhost", "0" * 40, PEER)
     assert peers_edit.put(written(path, FILE), new) == PEERS[0]
     assert peers.read(str(path))[0] == new
     text = path.read_text()
-    assert text.startswith('# who this box talks to\n[peers."ann.LabHost"]\n')
+    assert text.startswith('# who this box talks to\n[peers."ann.labhost"]\n')
+    assert "# from her letter" in text
     assert "\n# the laptop\n[peers." in text
     assert ONE not in text
 
@@ -292,7 +294,7 @@ def test_a_changed_peer_takes_the_place_of_the_old_one_and_comments_stay(path: P
 def test_a_removed_peer_is_gone_and_comments_stay(path: Path, name: str) -> None:
     assert peers_edit.remove(written(path, FILE), name) == PEERS[0]
     assert [peer.name for peer in peers.read(str(path))] == ["bob.smith.box2"]
-    assert path.read_text().startswith("# who this box talks to\n")
+    assert path.read_text() == "# who this box talks to\n" + FILE[FILE.index("# the laptop") :]
     assert peers_edit.remove(str(path), "ann.labhost") is None
 
 
@@ -301,9 +303,10 @@ DOTTED = f'[peers]\n"ann.labhost".public_key = "{ONE}"\n"bob.box".public_key = "
 
 
 @pytest.mark.parametrize("text", [INLINE, DOTTED, FILE.rstrip("\n").replace("bob.smith.box2", "bob.smith.box")])
-def test_a_file_in_any_form_of_toml_is_changed_to_what_was_wanted(path: Path, text: str) -> None:
+@pytest.mark.parametrize("host", ["labhost", "LabHost"])
+def test_a_file_in_any_form_of_toml_is_changed_to_what_was_wanted(path: Path, text: str, host: str) -> None:
     other = peers.read(written(path, text))[1]
-    new = Peer("ann", "labhost", "0" * 40, HUB, "tcp://[::1]:1")
+    new = Peer("ann", host, "0" * 40, HUB, "tcp://[::1]:1")
     peers_edit.put(str(path), new)
     assert set(peers.read(str(path))) == {new, other}
     third = Peer("c", "box3", "1" * 40)
@@ -326,11 +329,20 @@ def test_comments_stay_whatever_characters_are_in_them(path: Path, odd: str) -> 
     assert path.read_text() == text[: text.index('[peers."bob')]
 
 
-def test_the_comments_of_a_file_that_has_to_be_written_anew_stay_at_its_top(path: Path) -> None:
-    text = f'# don\'t lose "this"\n{INLINE}'.replace(" }\n", " }  # hers\n", 1)
-    peers_edit.put(written(path, text), Peer("ann", "labhost", "0#" + "0" * 38))
-    assert path.read_text().startswith('# don\'t lose "this"\n# hers\n\n[peers."ann.labhost"]\n')
-    assert path.read_text().count("# ") == 2
+@pytest.mark.parametrize("text", ["", INLINE, DOTTED, FILE, FILE.replace("\n", "\r\n"), "peers = {}\n"])
+def test_any_series_of_edits_keeps_the_other_peers_and_every_comment_line(path, text):
+    draw = random.Random(1)
+    expected = {peer.name: peer for peer in peers.read(written(path, f"# first\n{text}# last\n"))}
+    for number in range(25):
+        user, host = draw.choice([("ann", "labhost"), ("bob", "box"), ("bob.smith", "box2")])
+        peer = Peer(user, host, f"0#{number:038}", PEER, draw.choice([None, "tcp://h:1"]))
+        if draw.random() < 0.5:
+            assert peers_edit.remove(str(path), peer.name) == expected.pop(peer.name, None)
+        else:
+            assert peers_edit.put(str(path), peer) == expected.get(peer.name)
+            expected[peer.name] = peer
+        assert set(peers.read(str(path))) == set(expected.values())
+        assert {"# first", "# last"} <= set(path.read_text().splitlines())
 
 
 def test_a_file_that_is_wrong_is_not_changed(path: Path) -> None:

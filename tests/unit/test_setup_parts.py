@@ -9,9 +9,10 @@ import tomli
 
 from sotbus.cli.completion import OPTIONS
 from sotbus.cli.mcp.tools import TOOLS
+from sotbus.config import documents
 from sotbus.errors import ConfigError
 from sotbus.machine import installation
-from sotbus.setup import documents, launch, permissions, systemd
+from sotbus.setup import launch, permissions, systemd
 
 
 def test_the_allowed_commands_have_only_reviewed_options():

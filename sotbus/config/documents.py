@@ -15,7 +15,7 @@ import tomli
 import tomlkit
 from tomlkit.exceptions import TOMLKitError
 
-from sotbus.comm.folder import remove_quietly
+from sotbus.comm.folder import remove_quietly, sync_folder
 from sotbus.errors import ConfigError
 from sotbus.files import sync_file
 
@@ -29,12 +29,12 @@ def edit(path: str, change: Callable[[Any], T], *, dry_run: bool = False) -> T:
     """
     try:
         old = read(path)
-        new, result = (_edit_json if path.endswith(".json") else _edit_toml)(old, change)
+        new, result = (_edit_json if path.endswith(".json") else edit_toml)(old, change)
         if new != old and not dry_run:
             write(path, new)
     except OSError as error:
         raise ConfigError(f"{path} cannot be edited: {error.strerror}", hint="fix that and try again") from error
-    except (ValueError, TypeError, AttributeError, TOMLKitError) as error:
+    except (ValueError, TypeError, AttributeError) as error:
         raise ConfigError(f"{path} has unexpected content: {error}", hint="fix the file and try again") from error
     return result
 
@@ -48,14 +48,20 @@ def _edit_json(text: str, change: Callable[[Any], T]) -> tuple[str, T]:
     return json.dumps(document, indent=indent[0] if indent else 2, ensure_ascii=False) + "\n", result
 
 
-def _edit_toml(text: str, change: Callable[[Any], T]) -> tuple[str, T]:
-    """The same change is made to plain data, to verify what tomlkit writes."""
+def edit_toml(text: str, change: Callable[[Any], T]) -> tuple[str, T]:
+    """Return the changed text and the call's result. The change is also made to plain data, to verify tomlkit's output.
+
+    *Errors*: ValueError.
+    """
     expected = tomli.loads(text)
     result = change(expected)
     if expected == tomli.loads(text):
         return text, result
     document = tomlkit.parse(text)
-    change(document)
+    try:
+        change(document)
+    except TOMLKitError as error:
+        raise ValueError(error) from error
     new = document.as_string()
     if _without_empty(tomli.loads(new)) != _without_empty(expected):
         raise ValueError("editing it would change other settings; write its tables with [headers]")
@@ -102,3 +108,4 @@ def write(path: str, text: str) -> None:
         os.replace(temporary, target)
     finally:
         remove_quietly(temporary)
+    sync_folder(str(target.parent))
