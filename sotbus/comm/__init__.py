@@ -1,4 +1,4 @@
-"""sot-comm v1 on disk: what the spec page says of the comm folder, synchronous, standard library only.
+"""sot-comm v1 on disk: the comm folder. Synchronous, and standard library only.
 
 ``__all__`` is public: a :class:`Client` of a folder takes part as one session (:func:`join`, :func:`leave`), sends
 through an :class:`Outbox`, and reads with :func:`look_at` and :func:`advance`. The modules below are private.
@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from sotbus.comm.session.membership import join as join
     from sotbus.comm.session.membership import leave as leave
     from sotbus.comm.settings import Settings as Settings
+    from sotbus.comm.topology import Topology as Topology
+    from sotbus.machine.box import Box as Box
 
 __all__, __getattr__, __dir__ = public_names(
     __name__,
@@ -34,5 +36,7 @@ __all__, __getattr__, __dir__ = public_names(
         "sotbus.comm.sending": "Outbox",
         "sotbus.comm.session.membership": "join leave",
         "sotbus.comm.settings": "Settings",
+        "sotbus.comm.topology": "Topology",
+        "sotbus.machine.box": "Box",
     },
 )

@@ -10,7 +10,7 @@ import stat
 
 from sotbus import files
 from sotbus.errors import FolderError
-from sotbus.files import reason_of, sync_file
+from sotbus.files import name_of, reason_of, sync_file
 from sotbus.machine.delegations import open_undelegated
 from sotbus.text import quoted
 
@@ -125,9 +125,7 @@ class Folder:
             else:
                 suspect = found.st_uid != uid or not stat.S_ISDIR(found.st_mode)
             if suspect:
-                from sotbus.comm.session.ownership import check
-
-                check(path, self)
+                _check_owner(path, self)
 
     def tighten(self) -> str | None:
         """Remove the permissions of group and others from the protocol's files; answers a warning, or None.
@@ -256,6 +254,36 @@ def write_whole(fd: int, data: bytes) -> None:
         view = view[os.write(fd, view) :]
 
 
+def read_file(path: str) -> bytes:
+    """A file's bytes through a new descriptor. *Errors*: OSError."""
+    fd = open_regular(path)
+    try:
+        parts = []
+        while part := os.read(fd, 1 << 20):
+            parts.append(part)
+        return b"".join(parts)
+    finally:
+        os.close(fd)
+
+
+def write_synced(path: str, data: bytes) -> None:
+    """Write a new private file in the place of another one or a link, and sync it.
+
+    *Errors*: OSError; the file is removed then.
+    """
+    remove_quietly(path)
+    fd = create_file(path)
+    try:
+        try:
+            write_whole(fd, data)
+            sync_file(fd)
+        finally:
+            os.close(fd)
+    except BaseException:
+        remove_quietly(path)
+        raise
+
+
 def replace_file(path: str, data: bytes) -> None:
     """Put a small file in place by a rename, so that no reader sees half of one.
 
@@ -347,3 +375,66 @@ def _close(path: str) -> None:
             os.chmod(path, mode & ~OTHERS)
     except OSError:
         return
+
+
+def _check_owner(path: str, folder: Folder) -> None:
+    """Refuse a comm folder, or its inbox folder, that is another user's or a link that may lead anywhere.
+
+    The comm folder may be a link of this user's own. Anything else needs ``folder.trusted`` to name the owner. Root
+    makes no comm folder in another user's folder either: that user could not open it. A folder that cannot be
+    examined is not refused here.
+
+    *Errors*: :class:`FolderError`.
+    """
+    what = f"the {'comm' if path == folder.root else 'inbox'} folder {path}"
+    uid = os.geteuid()
+    try:
+        found = os.lstat(path)
+        if stat.S_ISLNK(found.st_mode):
+            if (found.st_uid != uid or path != folder.root) and not _is_trusted(found.st_uid, folder):
+                raise _refusal(f"{what} is a symbolic link of {name_of(found.st_uid)}", found.st_uid)
+            found = os.stat(path)
+    except OSError:
+        if uid != 0 or path != folder.root:
+            return
+        found = _nearest_above(path)
+        what = f"the folder in which {path} would be made"
+    if found.st_uid != uid and not _is_trusted(found.st_uid, folder):
+        raise _refusal(f"{what} belongs to {name_of(found.st_uid)}, not to {name_of(uid)}", found.st_uid)
+
+
+def _refusal(text: str, owner: int) -> FolderError:
+    """The refusal, with what a person can do about it."""
+    if owner == os.geteuid():
+        hint = "put the folder itself there"
+    elif os.geteuid() == 0:
+        hint = f"run this as that user: sudo -u '#{owner}' sotbus ..., or docker exec --user {owner} ..."
+    else:
+        hint = "name a folder of your own with SOT_COMM_HOME or comm.home in the config"
+    return FolderError(
+        f"FAILED: {text}, so it is not used",
+        hint=f"{hint}; or, to trust that user: trust_owner = {owner} in the table [comm] of the config",
+    )
+
+
+def _is_trusted(uid: int, folder: Folder) -> bool:
+    """Whether the config names this user, by name or by number."""
+    if not isinstance(folder.trusted, str):
+        return folder.trusted == uid
+    import pwd
+
+    try:
+        return pwd.getpwnam(folder.trusted).pw_uid == uid
+    except KeyError:
+        return False
+
+
+def _nearest_above(path: str) -> os.stat_result:
+    """The nearest folder above a path that is there."""
+    while True:
+        path = os.path.dirname(path)
+        try:
+            return os.stat(path)
+        except OSError:
+            if path == "/":
+                raise

@@ -11,9 +11,9 @@ import re
 import time
 from json.encoder import encode_basestring
 
-from sotbus.comm.batch import write_where_told
 from sotbus.comm.blocks import end_of_last_line, read_block
 from sotbus.comm.folder import close_quietly, open_regular
+from sotbus.comm.inbox import write_where_told
 from sotbus.errors import Conflict, FilingFailed
 from sotbus.files import sync_file
 from sotbus.wire import message

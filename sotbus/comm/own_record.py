@@ -13,16 +13,30 @@ from sotbus.errors import RegistryUnreadable
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
+    from typing import Any, Protocol
 
-    from sotbus.comm.client import Client
+    from sotbus.comm.registry import Registry
+    from sotbus.comm.session.project import Project
+    from sotbus.comm.session.session import Session
+    from sotbus.comm.state_mail import Located
+
+    class Caller(Located, Protocol):
+        """A client whose handle may not be known yet: it needs the record to find that."""
+
+        registry: Registry
+        project: Project
+        bus_name: str
+        edited: Record | None
+
+        @property
+        def session(self) -> Session: ...
 
 
-def path_of(client: Client) -> str:
+def path_of(client: Caller) -> str:
     return Records(client.folder, client.box).path(client.session.key)
 
 
-def load(client: Client) -> Record:
+def load(client: Caller) -> Record:
     """This session's record; a blank one if it has never joined or registered."""
     return client.edited or records.read(path_of(client)) or _derived(client)
 
@@ -33,7 +47,7 @@ class Editing:
     Nested uses with one client share the record. *Errors*: OSError.
     """
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Caller) -> None:
         self._client = client
         self._is_outermost = client.edited is None
 
@@ -60,7 +74,7 @@ class Editing:
                 records.write(Records(client.folder, client.box).path_of_id(record.instance), record)
 
 
-def _derived(client: Client) -> Record:
+def _derived(client: Caller) -> Record:
     """The record of a session that has none on disk, from its registry entries and the notes of release 0.1.0."""
     session, record = client.session, Record()
     describe_process(client, record)
@@ -80,7 +94,7 @@ def _derived(client: Client) -> Record:
     return record
 
 
-def _old_note(client: Client, what: str) -> str:
+def _old_note(client: Caller, what: str) -> str:
     try:
         with open(f"{state_of(client)[0]}/mail/self/{client.session.slot}.{what}", encoding="utf-8") as file:
             return file.read()
@@ -88,7 +102,7 @@ def _old_note(client: Client, what: str) -> str:
         return ""
 
 
-def describe_process(client: Client, record: Record) -> None:
+def describe_process(client: Caller, record: Record) -> None:
     """Put the session's process into a record. What the hooks of another process reported no longer applies."""
     session = client.session
     pid, start = session.running_in
@@ -99,19 +113,19 @@ def describe_process(client: Client, record: Record) -> None:
     record.shared = bool(client.bus_name or (pid and not session.process[0]))
 
 
-def conversation_of(client: Client) -> str:
+def conversation_of(client: Caller) -> str:
     """The harness's ID of the session's conversation, ``""`` where it names none."""
     session = client.session
     return client.environ.get("CLAUDE_CODE_SESSION_ID", "") if session.harness == "claude" else session.conversation
 
 
-def harness_instance(client: Client) -> str:
+def harness_instance(client: Caller) -> str:
     """The ID that the harness gave this conversation, where that is a UUID; else ``""``."""
     digits = conversation_of(client).replace("-", "").lower()
     return _uuid(digits) if len(digits) == 32 and not digits.strip("0123456789abcdef") else ""
 
 
-def is_current(client: Client, record: Record) -> bool:
+def is_current(client: Caller, record: Record) -> bool:
     """Whether a record's ID belongs to the conversation and the process that are calling."""
     session = client.session
     if not record.instance or record.ended or (session.harness and record.process != session.running_in):
@@ -119,7 +133,7 @@ def is_current(client: Client, record: Record) -> bool:
     return conversation_of(client).lower() in ("", record.conversation, record.instance.partition("~")[0])
 
 
-def previous_handle(client: Client) -> str:
+def previous_handle(client: Caller) -> str:
     """The handle that a resumed conversation had before; empty if this session is not resuming one."""
     named = harness_instance(client)
     if not named or is_current(client, load(client)):
@@ -128,7 +142,7 @@ def previous_handle(client: Client) -> str:
     return before.handles.get(before.root_for(client.project.root), "") if before else ""
 
 
-def choose_id(client: Client, agents: dict[str, Any]) -> str:
+def choose_id(client: Caller, agents: dict[str, Any]) -> str:
     """The session's ID, unless a node assigns another one.
 
     An ID names a mailbox, so no two running sessions may share one. A second process on a conversation therefore gets

@@ -7,13 +7,24 @@ import os
 import time
 
 from sotbus.comm import registry_json
-from sotbus.comm.folder import refresh_folder, remove_quietly, touch_folder
+from sotbus.comm.folder import (
+    ROOT_FILES,
+    ROOT_PREFIXES,
+    read_file,
+    refresh_folder,
+    remove_left_temps,
+    remove_quietly,
+    sync_folder,
+    touch_folder,
+    write_synced,
+)
 from sotbus.comm.lock.boots import REMEDY
+from sotbus.comm.lock.identity import folder_mount
 from sotbus.comm.lock.registry_lock import RegistryLock
-from sotbus.comm.registry_file import read_file, rename_checked, write_synced
 from sotbus.comm.session.handles import check, is_handle
 from sotbus.errors import RegistryUnreadable, RegistryWriteFailed
-from sotbus.files import is_there
+from sotbus.files import is_there, reason_of
+from sotbus.machine.mounts import LOCAL_FILE_SYSTEMS
 from sotbus.wire.message import shown
 
 TYPE_CHECKING = False
@@ -23,6 +34,9 @@ if TYPE_CHECKING:
 
     from sotbus.comm.folder import Folder
     from sotbus.machine.box import Box
+
+PROGRAMS_FILES = (*ROOT_PREFIXES, "VERSION", ".nfs")
+"""Prefixes of further files in the root that programs make; ``.nfs`` is a removed file that is still open."""
 
 READ_PAUSES_S = (0.0, 0.1, 0.1)
 """Pauses before the further tries of a read that failed: up to 3 in about 200 ms (facts 2.3)."""
@@ -46,10 +60,31 @@ class Registry:
         *Durability*: it is synced before it is linked, the folder after.
         *Errors*: :class:`RegistryWriteFailed`.
         """
-        if self._is_missing():
-            from sotbus.comm.registry_creation import create
-
-            create(self.folder, self.box, self._is_missing)
+        path = self.folder.registry
+        if not self._is_missing() or _finish_cut_off_write(self.folder, self.box):
+            return
+        temp = f"{path}.new.{os.getpid()}.{int.from_bytes(os.urandom(4), 'big')}"
+        try:
+            write_synced(temp, registry_json.SKELETON)
+            try:
+                os.link(temp, path)
+            except OSError:
+                if self._is_missing():
+                    raise
+            finally:
+                remove_quietly(temp)
+        except OSError as error:
+            raise RegistryWriteFailed(
+                f"FAILED: the registry could not be created ({reason_of(error)}), so nothing was written"
+            ) from error
+        try:
+            sync_folder(self.folder.root)
+        except OSError as error:
+            raise RegistryWriteFailed(
+                f"FAILED: the registry was created, but its folder could not be synced ({reason_of(error)}); "
+                "run the command again"
+            ) from error
+        remove_left_temps(path, f"{path}.new.")
 
     def _drop_cut_off_write(self) -> None:
         """Remove a killed writer's temp file, which could replace a registry that is moved aside later.
@@ -239,6 +274,58 @@ class Registry:
             remove_quietly(temp)
             raise
         self._text = text
+
+
+def rename_checked(temp: str, path: str) -> None:
+    """Rename; an error does not count where ``path`` is the new file by then (a retransmission on NFS).
+
+    *Errors*: OSError.
+    """
+    inode = os.lstat(temp).st_ino
+    try:
+        os.rename(temp, path)
+    except OSError:
+        refresh_folder(os.path.dirname(path))
+        if os.path.lexists(temp) or os.lstat(path).st_ino != inode:
+            raise
+
+
+def _finish_cut_off_write(folder: Folder, box: Box) -> bool:
+    """Link the whole document of a killed writer into place; answers whether there is a registry now.
+
+    Only an NFS client that is killed in the middle of a rename leaves no registry (see ``Registry._is_missing``). Where
+    a person moved the registry aside, an empty one replaces it (sot-comm v1, registry.json).
+    """
+    temp = folder.registry + ".tmp"
+    try:
+        registry_json.parse(read_file(temp))
+        if _was_moved_aside(folder, box, os.lstat(temp).st_ctime):
+            return False
+        os.link(temp, folder.registry)
+    except FileExistsError:
+        return True
+    except (OSError, registry_json.NotARegistryError):
+        return False
+    return True
+
+
+def _was_moved_aside(folder: Folder, box: Box, since_s: float) -> bool:
+    """Whether the registry is missing because a person moved it. *Errors*: OSError.
+
+    That is so on a machine's own disk, where a rename is one step, and where the folder has a person's file that is
+    newer than the last write.
+    """
+    mount = folder_mount(folder.root, box)
+    if mount is not None and mount.fstype in (*LOCAL_FILE_SYSTEMS, "tmpfs"):
+        return True
+    with os.scandir(folder.root) as entries:
+        return any(
+            entry.is_file(follow_symlinks=False)
+            and entry.name not in ROOT_FILES
+            and not entry.name.startswith(PROGRAMS_FILES)
+            and entry.stat(follow_symlinks=False).st_ctime > since_s
+            for entry in entries
+        )
 
 
 def _change_entry(agents: Mapping[str, Any], handle: str, change: Callable[[dict[str, Any]], bool]) -> bool:

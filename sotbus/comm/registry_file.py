@@ -1,12 +1,11 @@
-"""registry.json as a file: read whole, replaced by a synced one, and whether it has changed since."""
+"""Detects changes of registry.json without reading it, for long-running processes."""
 
 from __future__ import annotations
 
 import os
 import time
 
-from sotbus.comm.folder import create_file, open_regular, refresh_folder, remove_quietly, write_whole
-from sotbus.files import sync_file
+from sotbus.comm.folder import open_regular, refresh_folder
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -50,47 +49,3 @@ class RegistryFile:
         if abs(time.time() - now.st_mtime) < RACY_S:
             return None
         return now.st_dev, now.st_ino, now.st_size, now.st_mtime_ns, now.st_ctime_ns
-
-
-def rename_checked(temp: str, path: str) -> None:
-    """Rename; an error does not count where ``path`` is the new file by then (a retransmission on NFS).
-
-    *Errors*: OSError.
-    """
-    inode = os.lstat(temp).st_ino
-    try:
-        os.rename(temp, path)
-    except OSError:
-        refresh_folder(os.path.dirname(path))
-        if os.path.lexists(temp) or os.lstat(path).st_ino != inode:
-            raise
-
-
-def read_file(path: str) -> bytes:
-    """A file's bytes through a new descriptor. *Errors*: OSError."""
-    fd = open_regular(path)
-    try:
-        parts = []
-        while part := os.read(fd, 1 << 20):
-            parts.append(part)
-        return b"".join(parts)
-    finally:
-        os.close(fd)
-
-
-def write_synced(path: str, data: bytes) -> None:
-    """Write a new private file in the place of another one or a link, and sync it.
-
-    *Errors*: OSError; the file is removed then.
-    """
-    remove_quietly(path)
-    fd = create_file(path)
-    try:
-        try:
-            write_whole(fd, data)
-            sync_file(fd)
-        finally:
-            os.close(fd)
-    except BaseException:
-        remove_quietly(path)
-        raise

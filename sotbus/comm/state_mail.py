@@ -17,8 +17,18 @@ from sotbus.files import reason_of
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
+    from typing import Protocol
 
-    from sotbus.comm.client import Client
+    from sotbus.comm.settings import Settings
+    from sotbus.machine.box import Box
+
+    class Located(Protocol):
+        """The part of a client that determines its state folder."""
+
+        folder: Folder
+        box: Box
+        environ: Mapping[str, str]
+        settings: Settings
 
 
 def state_path(environ: Mapping[str, str], configured: str | None) -> str:
@@ -36,14 +46,14 @@ def state_path(environ: Mapping[str, str], configured: str | None) -> str:
     return os.path.join(base, "sotbus")
 
 
-def announce_state(client: Client, state: str) -> None:
+def announce_state(client: Located, state: str) -> None:
     """Tell readers which state folder the node uses; their environment may suggest another. *Errors*: OSError."""
     if state_of(client) != (state, True):
         make_folders(client.folder.state)
         replace_file(_announcement(client), os.fsencode(state))
 
 
-def state_of(client: Client) -> tuple[str, bool]:
+def state_of(client: Located) -> tuple[str, bool]:
     """The state folder of this box's node, and whether a node has announced it. Until then the config decides."""
     try:
         with open(open_regular(_announcement(client)), "rb") as file:
@@ -55,7 +65,7 @@ def state_of(client: Client) -> tuple[str, bool]:
     return state_path(client.environ, client.settings.node_state), False
 
 
-def _announcement(client: Client) -> str:
+def _announcement(client: Located) -> str:
     return f"{client.folder.state}/state-folder.{client.box.declared_host}"
 
 

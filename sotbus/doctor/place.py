@@ -9,11 +9,10 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from sotbus.comm import registry_json
-from sotbus.comm.folder import Folder
+from sotbus.comm.folder import Folder, read_file
 from sotbus.comm.lock.boots import Boots
 from sotbus.comm.lock.managers import inbox_lock_manager
 from sotbus.comm.registry import Registry
-from sotbus.comm.registry_file import read_file
 from sotbus.comm.session.handles import is_handle
 from sotbus.comm.topology import NO_TOPOLOGY, Topology
 from sotbus.config import loader as configuration

@@ -23,9 +23,8 @@ from lab.driver import note
 from sotbus import open_bus
 from sotbus.cli.main import COMMANDS, main
 from sotbus.cli.watchdog import watchdog
-from sotbus.comm.batch import Batch
 from sotbus.comm.client import Client
-from sotbus.comm.inbox import Inbox
+from sotbus.comm.inbox import Batch, Inbox
 from sotbus.comm.lock.managers import FlockManager
 from sotbus.comm.reading import look_at
 from sotbus.comm.sending import Outbox, touch

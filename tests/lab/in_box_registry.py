@@ -16,7 +16,7 @@ from unittest.mock import patch
 from lab.in_box_mutants import MUTANTS
 from lab.in_box_sharing import Notes, client_of, told
 
-from sotbus.comm import registry, registry_file, sending
+from sotbus.comm import registry, sending
 from sotbus.comm.folder import close_quietly
 from sotbus.comm.registry import Registry
 from sotbus.comm.session.membership import join, leave
@@ -31,7 +31,7 @@ SHOWN_FAULTS = 10
 def count_read_errors() -> Counter[str]:
     """From now on, what each single read of the registry's file meets: "reads", "empty", and names of errnos."""
     met: Counter[str] = Counter()
-    read_file = registry_file.read_file
+    read_file = registry.read_file
 
     def counted(path: str) -> bytes:
         met["reads"] += 1

@@ -13,9 +13,8 @@ import pytest
 from world import LOCAL, World
 
 from sotbus.comm import cursor
-from sotbus.comm.batch import Batch
 from sotbus.comm.cursor import Cursor
-from sotbus.comm.inbox import Inbox
+from sotbus.comm.inbox import Batch, Inbox
 from sotbus.comm.lock import flock, lock_file
 from sotbus.comm.lock.managers import FlockManager
 from sotbus.comm.snapshot import snapshot_of

@@ -21,14 +21,14 @@ import pytest
 from world import ENTRY, World, until
 
 from sotbus.api import FlockManager
-from sotbus.comm import registry_file
+from sotbus.comm.folder import read_file
 from sotbus.comm.lock import manager_record
 from sotbus.doctor.check import FAULT, OK, SKIPPED, Check, NotProved
 from sotbus.doctor.place import Place
 from sotbus.doctor.prove import pair, party, peer, probe, proofs
 from sotbus.doctor.prove.contender import counted_lines, line
-from sotbus.doctor.prove.pair import PEER_FILES, Pair
-from sotbus.doctor.prove.party import Party, party_here
+from sotbus.doctor.prove.pair import PEER_FILES, Pair, Party
+from sotbus.doctor.prove.party import party_here
 
 NFS4 = "21 1 0:2 / / rw,relatime - nfs4 srv:/x rw,vers=4.2,local_lock=none\n"
 A, B, C = "a" * 32, "b" * 32, "c" * 32
@@ -335,7 +335,7 @@ def test_a_name_that_was_asked_for_before_must_be_found_and_a_stale_one_is_opene
         if "/name-" in path and failed.count(key) < times:
             failed.append(key)
             raise OSError(number, os.strerror(number))
-        return registry_file.read_file(path)
+        return read_file(path)
 
     only(monkeypatch, "peer-rename")
     monkeypatch.setattr(proofs, "read_file", opened)

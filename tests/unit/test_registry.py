@@ -23,8 +23,8 @@ from world import EXT4, World
 
 from sotbus.comm import registry as module
 from sotbus.comm import registry_json
+from sotbus.comm.folder import read_file
 from sotbus.comm.registry import Registry, entry_of, text_of
-from sotbus.comm.registry_file import read_file
 from sotbus.comm.sending import touch
 from sotbus.errors import RegistryUnreadable, RegistryWriteFailed
 

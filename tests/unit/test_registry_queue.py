@@ -16,7 +16,7 @@ import pytest
 from system import running
 from world import World
 
-from sotbus.comm.lock import queue, registry_lock
+from sotbus.comm.lock import registry_lock
 from sotbus.comm.lock.registry_lock import RegistryLock
 from sotbus.errors import RegistryLockFailed
 
@@ -86,7 +86,7 @@ def test_whoever_was_stopped_at_the_head_keeps_nobody_from_a_free_lock(
     with head_of_queue(lock):
         lock.hold(0).release()
         lock.hold(0.01).release()
-        monkeypatch.setattr(queue, "STALLED_S", 0.05)
+        monkeypatch.setattr(registry_lock, "STALLED_S", 0.05)
         lock.hold(3600).release()
 
 

@@ -13,8 +13,7 @@ from pathlib import Path
 import pytest
 from world import MACHINE, World
 
-from sotbus.comm.batch import Batch
-from sotbus.comm.inbox import Inbox
+from sotbus.comm.inbox import Batch, Inbox
 from sotbus.comm.lock.flock import LockTimeoutError
 from sotbus.comm.lock.lock_file import acquire
 from sotbus.comm.lock.managers import FlockManager

@@ -7,11 +7,10 @@ from __future__ import annotations
 
 import os
 
-from sotbus.comm.folder import remove_left_temps, remove_quietly, touch_folder
+from sotbus.comm.folder import read_file, remove_left_temps, remove_quietly, touch_folder, write_synced
 from sotbus.comm.lock.boots import REMEDY, clone_in
 from sotbus.comm.lock.identity import NFS4, NONE
 from sotbus.comm.lock.managers import inbox_lock_manager
-from sotbus.comm.registry_file import read_file, write_synced
 from sotbus.comm.topology import GUEST, HUB, NO_TOPOLOGY, OWN_DISK
 from sotbus.errors import CannotAppend, FilingFailed
 from sotbus.files import is_there, reason_of

@@ -12,10 +12,10 @@ import time
 
 from sotbus.comm.folder import close_quietly, remove_quietly
 from sotbus.comm.lock.boots import Boots
-from sotbus.comm.lock.flock import FileLock
+from sotbus.comm.lock.flock import FileLock, LockTimeoutError, open_folder
 from sotbus.comm.lock.holder import Holder, own_record
 from sotbus.comm.lock.identity import folder_mount
-from sotbus.comm.lock.queue import wait_for_head
+from sotbus.comm.lock.lock_file import acquire
 from sotbus.comm.lock.record_file import first_line_of, link_record, open_record
 from sotbus.errors import RegistryLockFailed
 from sotbus.files import reason_of
@@ -34,6 +34,12 @@ RETRY_S = 0.05
 
 SETTLE_S = 1.0
 """How long a reclaimer waits between its marker and its second read of the lock (sot-comm v1, Reclaim)."""
+
+STALLED_S = 3.0
+"""How long, in seconds, the comm folder stays unchanged before a waiter leaves the queue and tries the lock.
+
+Each process that takes the lock changes the folder. One that was stopped (SIGSTOP) at the head of the queue does not.
+"""
 
 NO_DESCRIPTOR = (errno.EMFILE, errno.ENFILE)
 
@@ -242,3 +248,27 @@ class Lease:
             return first_line_of(fd) == str(self.record)
         finally:
             close_quietly(fd)
+
+
+def wait_for_head(folder: str, deadline: float) -> FileLock:
+    """Queue for the registry lock among this machine's processes; release the result to leave the queue.
+
+    The queue is a flock on the comm folder, so the kernel wakes one waiter at a time and a killed one leaves nothing
+    behind. It excludes nobody: other programs and other machines take the registry lock without it.
+
+    :param folder: the comm folder.
+    :param deadline: by ``time.monotonic``.
+
+    Past the deadline, and where the queue stalls or cannot be used, the answer holds nothing.
+    """
+    folder = os.path.realpath(folder)
+    while True:
+        left = deadline - time.monotonic()
+        try:
+            return acquire(folder, exclusive=True, bound_s=min(left, STALLED_S), polling=False, opener=open_folder)
+        except LockTimeoutError:
+            if left <= STALLED_S or abs(time.time() - os.stat(folder).st_mtime) > STALLED_S:
+                break
+        except OSError:
+            break
+    return FileLock(-1)

@@ -15,20 +15,17 @@ import subprocess
 import time
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, suppress
+from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from sotbus.comm.folder import Folder, make_folder, remove_quietly
-from sotbus.comm.registry_file import read_file
+from sotbus.comm.folder import Folder, make_folder, read_file, remove_quietly
 from sotbus.doctor import signals
 from sotbus.doctor.check import Check, NotChecked, NotProved, reason_of
 from sotbus.doctor.place import PROBE_FILES, Place
 from sotbus.doctor.prove.contender import FREE_S, Contender
 from sotbus.runtime.daemon_thread import start_daemon_thread
-
-if TYPE_CHECKING:
-    from sotbus.doctor.prove.party import Party
 
 PEER_FILES = f"{PROBE_FILES}peer-"
 """How the folders of runs that look for another box begin."""
@@ -54,6 +51,27 @@ NO_LOCK = (
     "do not let two sessions send into this folder: put it on a local disk or an NFS v4 mount (comm.home, or "
     "SOT_COMM_HOME), or fix the mount's locking"
 )
+
+
+@dataclass(frozen=True)
+class Party:
+    """One box, as it describes itself to the other. A text that is not known is empty.
+
+    ``lock_manager`` is the identity of its lock manager for ``inbox/``, ``client`` the name by which its NFS client
+    goes, ``faults`` what its own checks found that bears on sharing the folder: name, text, remedy, whether it is
+    proved.
+    """
+
+    version: str
+    host: str
+    machine: str
+    boot: str
+    lock_manager: str
+    fstype: str
+    source: str
+    point: str
+    client: str
+    faults: list[tuple[str, str, str, bool]]
 
 
 class Pair:

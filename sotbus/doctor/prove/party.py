@@ -4,18 +4,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 import sotbus
 from sotbus.comm.lock.identity import NFS4, NONE
 from sotbus.doctor.check import FAULT, Check, NotChecked, NotProved, fault, ok
+from sotbus.doctor.place import Place
+from sotbus.doctor.prove.pair import Pair, Party
 from sotbus.machine.box import first_line
 from sotbus.machine.mounts import LOCAL_FILE_SYSTEMS, Mount
-
-if TYPE_CHECKING:
-    from sotbus.doctor.place import Place
-    from sotbus.doctor.prove.pair import Pair
 
 UNIQUIFIERS = ("/sys/fs/nfs/net/nfs_client/identifier", "/sys/module/nfs/parameters/nfs4_unique_id")
 """What an NFS client adds to its host name, so that a server can tell it from others of that name; usually nothing."""
@@ -24,27 +20,6 @@ BEARING = ("mount", "nfs-recovery", "probe-exclusion", "probe-readers", "probe-a
 """A box's own checks whose fault makes it unfit to share the folder, whatever the two of them prove."""
 
 NFS_OPTIONS = "vers=4.2,local_lock=none"
-
-
-@dataclass(frozen=True)
-class Party:
-    """One box, as it describes itself to the other. A text that is not known is empty.
-
-    ``lock_manager`` is the identity of its lock manager for ``inbox/``, ``client`` the name by which its NFS client
-    goes, ``faults`` what its own checks found that bears on sharing the folder: name, text, remedy, whether it is
-    proved.
-    """
-
-    version: str
-    host: str
-    machine: str
-    boot: str
-    lock_manager: str
-    fstype: str
-    source: str
-    point: str
-    client: str
-    faults: list[tuple[str, str, str, bool]]
 
 
 def party_here(place: Place, own: Sequence[Check]) -> Party:

@@ -13,8 +13,8 @@ from dataclasses import asdict
 from sotbus.doctor.check import FAULT, OK, Check, NotProved, ok
 from sotbus.doctor.place import Place
 from sotbus.doctor.prove import party, proofs
-from sotbus.doctor.prove.pair import PEER_FILES, Pair
-from sotbus.doctor.prove.party import Party, party_here
+from sotbus.doctor.prove.pair import PEER_FILES, Pair, Party
+from sotbus.doctor.prove.party import party_here
 from sotbus.doctor.prove.probe import Steps, prove_all
 
 WAIT_S = 60.0

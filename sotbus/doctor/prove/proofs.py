@@ -13,8 +13,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 
 import sotbus
-from sotbus.comm.folder import touch_folder
-from sotbus.comm.registry_file import read_file, write_synced
+from sotbus.comm.folder import read_file, touch_folder, write_synced
 from sotbus.doctor.check import Check, NotProved, fault, ok
 from sotbus.doctor.checks.registry import SKEW_S
 from sotbus.doctor.prove.contender import FREE_S, Contender, counted_lines, line

@@ -7,8 +7,7 @@ import time
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from sotbus.comm.batch import Batch
-from sotbus.comm.inbox import Inbox
+from sotbus.comm.inbox import Batch, Inbox
 from sotbus.errors import Conflict, FilingFailed, InboxLockHeld, SotbusError
 from sotbus.node.filing.queue import DECIDED, TAKEN, Limits
 from sotbus.node.filing.settling import ids_on_disk, line_hash, settle
