@@ -19,7 +19,7 @@ demo: $(VENV)/.run        ## two sessions ask, wake and reply through a node
 
 test: $(VENV)/.dev        ## the whole suite but for what is marked lab and slow
 	@# pytest rewrites a test file once and keeps it; else each worker would do so for itself, at the same time.
-	@ls tests/*/test_*.py | xargs -P $$(nproc) -n 70 $(PYTEST) --collect-only --quiet >/dev/null || true
+	@find tests/unit tests/integration -name 'test_*.py' | xargs -P $$(nproc) -n 70 $(PYTEST) --collect-only --quiet >/dev/null || true
 	$(PYTEST) -m "not lab and not slow" -n $(WORKERS) --dist worksteal --durations 15
 
 compat: $(VENV)/.dev      ## check the working tree against each release, installed from git history
@@ -43,7 +43,7 @@ spec-map: $(VENV)/.dev    ## each statement of the spec, and the tests that show
 
 versions: $(VENV)/.dev    ## the wheel, the sdist and the mcp extra; and some tests with the oldest dependencies and the newest Python
 	$(PYTEST) -q tests/packaging
-	$(PYTEST) -q -n $(WORKERS) tests/unit/test_mcp.py tests/unit/test_doors.py
+	$(PYTEST) -q -n $(WORKERS) tests/integration/mcp/test_mcp.py tests/integration/mcp/test_doors.py
 	$(BIN)/python demo/doors.py >/dev/null
 	$(BIN)/python tests/versions.py
 

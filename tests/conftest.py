@@ -8,7 +8,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from world import World
+from support.agents import bench
+from support.conversations import one, two
+from support.node_world import nodes
+from support.subagents import parent
+from support.world import World
+
+__all__ = ["bench", "nodes", "one", "parent", "two"]
 
 
 def pytest_configure() -> None:

@@ -20,14 +20,15 @@ import tomli
 ROOT = Path(__file__).parents[1]
 
 TESTS = (
-    "docs/test_plugins_page.py",
-    "unit/test_bus.py",
-    "unit/test_guards.py",
-    "unit/test_peers.py",
-    "unit/test_threads.py",
-    "unit/test_unix_stream.py",
-    "unit/test_zmq_contract.py",
-    "unit/test_zmq_update.py",
+    "integration/docs/test_plugins_page.py",
+    "unit/bus/test_bus.py",
+    "integration/bus/test_bus.py",
+    "unit/plugin/test_guards.py",
+    "unit/config/test_peers.py",
+    "integration/runtime/test_threads.py",
+    "unit/node/test_unix_stream.py",
+    "unit/plugins/zmq/test_zmq_contract.py",
+    "unit/plugins/zmq/test_zmq_update.py",
 )
 
 Version = tuple[int, ...]

@@ -12,7 +12,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from compat.releases import FIRST, WORKING_TREE
-from world import WAIT_S, World
+from support.world import WAIT_S, World
 
 LAUNCHER = """\
 #!{python}

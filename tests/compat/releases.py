@@ -5,7 +5,7 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
-from installed import install
+from support.installed import install
 
 FIRST = "992cb32"
 """It had mail by handle, the node and links, but no addresses, agent hooks, HTTP or MCP."""

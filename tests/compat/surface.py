@@ -6,7 +6,7 @@ import shlex
 import subprocess
 
 from compat.machine import Session
-from http_client import HttpClient
+from support.http_client import HttpClient
 
 CONVERSATION = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 

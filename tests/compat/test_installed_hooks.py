@@ -4,7 +4,7 @@ import json
 
 import pytest
 from compat.machine import NODES, Session
-from world import until
+from support.world import until
 
 pytestmark = pytest.mark.since("3c96f41")
 

@@ -6,9 +6,9 @@ import pytest
 from compat import surface
 from compat.machine import NODES, Machine, Session
 from compat.releases import FIRST, WORKING_TREE
-from http_client import HttpClient
-from world import WAIT_S, until
-from zmq_ends import reserved
+from support.http_client import HttpClient
+from support.world import WAIT_S, until
+from support.zmq_ends import reserved
 
 
 @pytest.mark.parametrize("node", NODES)

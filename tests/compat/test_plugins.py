@@ -5,9 +5,9 @@ import signal
 import pytest
 from compat.machine import Machine, Session
 from compat.releases import WORKING_TREE
-from installed import install, run
-from unit.test_lock_managers import lay_out
-from world import MACHINE, until
+from support.distributions import lay_out
+from support.installed import install, run
+from support.world import MACHINE, until
 
 MINIMAL = """\
 import pytest, trio

@@ -9,8 +9,8 @@ import pytest
 from compat import surface
 from compat.machine import Machine, Session
 from compat.releases import FIRST, ROOT, WORKING_TREE
-from installed import run
 from packaging.version import Version
+from support.installed import run
 
 import sotbus
 

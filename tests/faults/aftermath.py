@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from world import World
+from support.world import World
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from faults.faultfs import MountedFaultFS, is_mounted
-from tools import require_module, require_root, require_tool, skip_or_fail
+from support.tools import require_module, require_root, require_tool, skip_or_fail
 
 NEEDS = "needs /dev/fuse, fuse3 and mfusepy"
 

@@ -23,8 +23,8 @@ from typing import NamedTuple
 
 import pytest
 from faults.faultfs import MountedFaultFS
-from tools import require_module, require_tool
-from world import MACHINE, World
+from support.tools import require_module, require_tool
+from support.world import MACHINE, World
 
 from sotbus.comm import reading, sending
 from sotbus.comm.registry import Registry

@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 from faults.faultfs import MountedFaultFS
-from system import pidfd_open
-from world import ENTRY, World
+from support.system import pidfd_open
+from support.world import ENTRY, World
 
 from sotbus.comm.lock import manager_record
 from sotbus.doctor.check import FAULT, OK, SKIPPED, Check

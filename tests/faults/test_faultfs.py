@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 from faults.faultfs import MountedFaultFS, is_mounted
-from system import pidfd_open
-from tools import require_module, require_tool, skip_or_fail
+from support.system import pidfd_open
+from support.tools import require_module, require_tool, skip_or_fail
 
 HOLDER = """
 import fcntl, os, sys

@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 
 import pytest
-from world import MACHINE, World
+from support.world import MACHINE, World
 
 from sotbus.comm import cursor
 from sotbus.comm.cursor import Cursor

@@ -8,12 +8,12 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 import pytest
-from http_client import DOCUMENT, HttpClient
 from hypothesis import HealthCheck, Phase, example, given, seed, settings
 from hypothesis import strategies as st
 from hypothesis_jsonschema import from_schema
-from node_world import NodeWorld, nodes
-from unit.test_http import Place
+from support.http_client import DOCUMENT, HttpClient
+from support.http_node import Place
+from support.node_world import NodeWorld, nodes
 
 __all__ = ["nodes"]
 

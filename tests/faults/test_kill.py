@@ -26,7 +26,7 @@ import pytest
 from faults.aftermath import by_another_process, check_what_is_left, in_order
 from faults.aftermath import world as world
 from faults.killpoints import KillPoint, answer, kill_at_each_call
-from world import LOCAL, MACHINE, World
+from support.world import LOCAL, MACHINE, World
 
 from sotbus.cli.main import main
 from sotbus.comm import cursor, offset_hint, reading, registry_json, sending

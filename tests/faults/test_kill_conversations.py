@@ -10,12 +10,12 @@ import shutil
 from collections.abc import Callable
 
 import pytest
-from address_node import AddressNode
 from faults.aftermath import by_another_process
 from faults.aftermath import world as world
 from faults.killpoints import KillPoint, answer
-from faults.test_kill_filing import survive
-from world import World
+from faults.survival import survive
+from support.address_node import AddressNode
+from support.world import World
 
 from sotbus.errors import Refused
 

@@ -17,8 +17,9 @@ import pytest
 import trio
 from faults.aftermath import by_another_process, in_order
 from faults.aftermath import world as world
-from faults.killpoints import KillPoint, answer, kill_at_each_call
-from world import MACHINE, World
+from faults.killpoints import KillPoint, answer
+from faults.survival import survive
+from support.world import MACHINE, World
 
 from sotbus.comm.lock.gate import WriterGate
 from sotbus.comm.lock.managers import FlockManager
@@ -139,16 +140,6 @@ def check(world: World, old: list[str], point: KillPoint) -> None:
     assert after[: len(stand)] == stand
     assert sorted(after) == sorted([*old, *FILINGS])
     assert world.inbox("b-vm").read_bytes().endswith(b"\n")
-
-
-def survive(
-    name: str, operation: Callable[[], object], prepare: Callable[[], None], check: Callable[[KillPoint], None]
-) -> list[str]:
-    """Kill the operation at each of its calls and print how often that was; answers the calls."""
-    points = kill_at_each_call(operation, prepare=prepare, check=check, limit=3000)
-    killed = sum(point.killed for point in points)
-    print(f"\n{name:<56} | {killed:>11} | {killed:>8}", end=" ", flush=True)
-    return [point.call.removesuffix("at") for point in points]
 
 
 OF_A_BATCH = {"flock", "open", "ftruncate", "fdatasync", "write", "answer"}

@@ -11,9 +11,9 @@ from collections import Counter
 from functools import partial
 
 import pytest
-from node_world import NodeWorld, nodes
-from unit.test_http import Place
-from world import until
+from support.http_node import Place
+from support.node_world import NodeWorld, nodes
+from support.world import until
 
 __all__ = ["nodes"]
 

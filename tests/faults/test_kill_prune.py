@@ -10,12 +10,13 @@ import subprocess
 from pathlib import Path
 
 import pytest
-import tools
 from faults.aftermath import check_what_is_left, in_order
 from faults.aftermath import world as world
 from faults.faultfs import MountedFaultFS
 from faults.killpoints import KillPoint, kill_at_each_call
-from world import LOCAL, MACHINE, World
+from support import tools
+from support.paths import SUPPORT
+from support.world import LOCAL, MACHINE, World
 
 from sotbus.comm import cursor, offset_hint, pruning, reading
 from sotbus.comm.client import Client
@@ -31,7 +32,7 @@ pytestmark = [pytest.mark.faults, pytest.mark.slow]
 importlib.import_module("datetime")  # which a prune imports when it runs: no kill is to fall into an import
 
 NOW = 1_800_000_000.0
-FOREIGN = Path(__file__).parents[1] / "interop" / "foreign_comm.sh"
+FOREIGN = SUPPORT / "foreign_comm.sh"
 FOREIGN_TOOLS = {"bash": "bash", "jq": "jq", "flock": "util-linux", "cksum": "coreutils"}
 
 KNOWN_NAMES = re.compile(

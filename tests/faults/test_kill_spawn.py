@@ -10,8 +10,8 @@ import pytest
 from faults.aftermath import by_another_process
 from faults.aftermath import world as world
 from faults.killpoints import KillPoint, answer
-from faults.test_kill_filing import survive
-from world import World, entries
+from faults.survival import survive
+from support.world import World, entries
 
 from sotbus.comm import reading
 from sotbus.comm.session import membership

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from faults import killpoints
 from faults.killpoints import KillPoint, answer, kill_at_each_call
-from tools import require_tool
+from support.tools import require_tool
 
 
 def children() -> set[str]:

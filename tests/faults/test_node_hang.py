@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 import trio
 from faults.faultfs import MountedFaultFS
-from node_hub import ask_to_file, make_hub
-from node_world import NodeWorld
-from zmq_ends import Node, reserved, serving, until_up
+from support.node_hub import ask_to_file, make_hub
+from support.node_world import NodeWorld
+from support.zmq_ends import Node, reserved, serving, until_up
 
 from sotbus.comm.folder import Folder
 from sotbus.config.peers import Peer

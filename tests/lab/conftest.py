@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 from lab import registers
 from lab.lab import Lab
-from tools import require_tool
+from support.tools import require_tool
 
 TOOLS = {"linux.uml": "user-mode-linux", "modprobe": "kmod", "mkfs.ext4": "e2fsprogs", "ip": "iproute2"}
 

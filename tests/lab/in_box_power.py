@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 from unittest.mock import patch
 
-from world import World
+from support.world import World
 
 from sotbus.comm import cursor, reading
 from sotbus.comm.client import Client

@@ -13,7 +13,7 @@ from lab.lab import Lab
 from lab.machine import LabError
 from lab.node_box import wait_until
 from lab.power import PowerBox
-from tools import require_tool
+from support.tools import require_tool
 
 pytestmark = pytest.mark.lab
 

@@ -20,7 +20,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from world import ENTRY
+from support.world import ENTRY
 
 from sotbus.wire.client import DaemonClient, NoDaemonError
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from tools import require_root, require_tool
+from support.tools import require_root, require_tool
 
 TOOLS = {"ip": "iproute2", "nft": "nftables", "nsenter": "util-linux", "unshare": "util-linux"}
 

@@ -14,14 +14,14 @@ from typing import Any
 import pytest
 import trio
 import zmq
-from hostile import dealer, garbage, random_message, random_request
-from node_hub import ask_to_file, make_hub
-from node_world import NodeWorld, Wire
-from node_world import nodes as nodes
 from sotbus_zmq import frames
 from sotbus_zmq.frames import Kind
-from world import until
-from zmq_ends import Node, reserved, serving, until_up
+from support.hostile import dealer, garbage, random_message, random_request
+from support.node_hub import ask_to_file, make_hub
+from support.node_world import NodeWorld, Wire
+from support.node_world import nodes as nodes
+from support.world import until
+from support.zmq_ends import Node, reserved, serving, until_up
 
 from sotbus.config.key_file import KeyPair
 

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 import trio
-from node_hub import ask_to_file, make_hub
-from node_world import NodeProcess, NodeWorld, Wire
-from node_world import nodes as nodes
-from world import until
-from zmq_ends import Node, reserved, serving, until_up
+from support.node_hub import ask_to_file, make_hub
+from support.node_world import NodeProcess, NodeWorld, Wire
+from support.node_world import nodes as nodes
+from support.world import until
+from support.zmq_ends import Node, reserved, serving, until_up
 
 pytestmark = pytest.mark.lab
 

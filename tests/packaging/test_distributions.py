@@ -20,9 +20,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from once import made_once
 from packaging.requirements import Requirement
-from tools import require_module, skip_or_fail
+from support.once import made_once
+from support.tools import require_module, skip_or_fail
 
 import sotbus
 

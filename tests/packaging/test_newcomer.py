@@ -13,13 +13,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from tools import require_tool
-from world import until
+from support.tools import require_tool
+from support.world import until
 
 pytestmark = pytest.mark.slow  # make versions runs it
 
 ROOT = Path(__file__).parents[2]
-PROGRAM = ROOT / "tests/prompt_program.py"
+PROGRAM = ROOT / "tests/support/prompt_program.py"
 CONFIG = 'plugins = ["tmux"]\n\n[wake]\nhook = false\n'
 
 

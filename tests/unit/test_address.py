@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import json
-from pathlib import Path
 from typing import Any
 
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
+from support.paths import VECTORS
 
 from sotbus.address import Address, Instance, Name, Subagent, is_service, parse
 from sotbus.errors import BadRequest
 from sotbus.label import BadSender, clean, clean_from, shown
 
-VECTORS = Path(__file__).parents[1] / "vectors"
 U = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 
 

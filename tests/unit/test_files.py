@@ -12,8 +12,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from tools import require_root
-from world import MACHINE, World
+from support.tools import require_root
+from support.world import MACHINE, World
 
 from sotbus import files
 from sotbus.comm.inbox import Inbox

@@ -1,0 +1,224 @@
+"""The bound on a command's calls into its file system: which call is held against it, and which time is not."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+from support.world import Clock
+
+from sotbus.cli.blocked_call import SAMPLE_S, BlockedCall
+
+SOON_S = 5.0
+
+
+class Watched:
+    """A thread that does ``work`` again and again, and its call as another thread sees it, by a clock of the test's."""
+
+    def __init__(self, work: Callable[[], object]) -> None:
+        self.clock = Clock(0.0)
+        self.rounds = 0
+        self.over = False
+        self._calls: list[BlockedCall] = []
+        self._work = work
+        self._thread = threading.Thread(target=self._run, daemon=True)
+        self._thread.start()
+        self.wait_until(lambda: bool(self._calls))
+        self.call = self._calls[0]
+        self.call._clock = self.clock
+        self.call._at = 0.0
+
+    def _run(self) -> None:
+        self._calls.append(BlockedCall())
+        while not self.over:
+            self._work()
+            self.rounds += 1
+
+    def wait_until(self, condition: Callable[[], bool]) -> None:
+        deadline = time.monotonic() + SOON_S
+        while not condition():
+            assert time.monotonic() < deadline
+            time.sleep(0.001)
+
+    def sample_after(self, seconds: float) -> float:
+        self.clock.now += seconds
+        return self.call.sample()
+
+    def settle(self) -> None:
+        """Wait until two samples in a row see one call, which is the one that blocks; then begin at 0 again."""
+        self.wait_until(lambda: self.sample_after(SAMPLE_S) > 0)
+        self.call.forget()
+        assert self.sample_after(SAMPLE_S) == 0
+
+    def end(self) -> None:
+        self.over = True
+        self._thread.join(SOON_S)
+        assert not self._thread.is_alive()
+
+
+@pytest.fixture
+def pipe() -> Iterator[tuple[int, int]]:
+    ends = os.pipe()
+    yield ends
+    for fd in ends:
+        os.close(fd)
+
+
+def test_a_call_that_has_not_returned_counts_from_the_sample_that_first_saw_it(pipe: tuple[int, int]) -> None:
+    watched = Watched(lambda: os.read(pipe[0], 1))
+    watched.settle()
+    assert [watched.sample_after(SAMPLE_S) for _ in range(4)] == [SAMPLE_S * n for n in (1, 2, 3, 4)]
+    assert watched.call.still()
+    watched.over = True
+    os.write(pipe[1], b"x")
+    watched.end()
+
+
+def test_a_call_that_returned_counts_from_0_again_though_the_next_one_is_the_same(pipe: tuple[int, int]) -> None:
+    watched = Watched(lambda: os.read(pipe[0], 1))
+    watched.settle()
+    for rounds in (1, 2, 3):
+        assert watched.sample_after(SAMPLE_S) > 0
+        os.write(pipe[1], b"x")
+        watched.wait_until(lambda rounds=rounds: watched.rounds == rounds)  # type: ignore[misc]
+        assert not watched.call.still()
+        assert watched.sample_after(SAMPLE_S) == 0
+        watched.settle()
+    watched.over = True
+    os.write(pipe[1], b"x")
+    watched.end()
+
+
+def test_work_of_the_thread_itself_is_no_call() -> None:
+    watched = Watched(lambda: sum(range(1000)))
+    for _ in range(20):
+        before = watched.rounds
+        watched.wait_until(lambda before=before: watched.rounds > before)  # type: ignore[misc]
+        assert watched.sample_after(SAMPLE_S) == 0
+    watched.end()
+
+
+def test_time_in_which_the_process_did_not_run_is_not_counted(pipe: tuple[int, int]) -> None:
+    """Another thread of a stopped process takes no samples, so the time of it lies between two of them."""
+    watched = Watched(lambda: os.read(pipe[0], 1))
+    watched.settle()
+    assert watched.sample_after(3600) == 2 * SAMPLE_S
+    assert watched.sample_after(3600) == 4 * SAMPLE_S
+    watched.over = True
+    os.write(pipe[1], b"x")
+    watched.end()
+
+
+COMMAND = """\
+import os, sys, time
+from sotbus.cli.watchdog import Watchdog, watchdog
+from sotbus.comm.settings import Settings
+
+watchdog.start("lock_wait_s")
+watchdog.bound(Settings(lock_wait_s=0, touch_wait_s=0.2, mount_wait_s=0.4), "/folder")
+fifo = sys.argv[1]
+
+def blocks():
+    os.close(os.open(fifo, os.O_RDONLY))
+
+def works():
+    end = time.monotonic() + 1.3
+    while time.monotonic() < end:
+        sorted(range(10_000), key=str)
+
+def reads():
+    fd = os.open(fifo, os.O_RDWR)
+    os.write(2, b"ready")
+    for _ in range(6):
+        os.read(fd, 1)
+"""
+"""A command whose bound is 0.6 s, and what it does then."""
+
+
+def start(tmp_path: Path, then: str) -> tuple[subprocess.Popen[bytes], Path]:
+    fifo = tmp_path / "fifo"
+    os.mkfifo(fifo)
+    command = [sys.executable, "-c", COMMAND + then, str(fifo)]
+    return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE), fifo
+
+
+def test_a_command_in_a_call_that_does_not_return_is_ended_and_says_so(tmp_path: Path) -> None:
+    process, _ = start(tmp_path, "watchdog.expect('all is said', 'note: ', 3)\nblocks()")
+    out, err = process.communicate(timeout=20)
+    assert (process.returncode, out) == (3, b"")
+    assert err.decode() == (
+        "note: the file system of /folder did not answer within 0.6s; all is said\n"
+        "hint: its mount hangs: see whether the server is up and the network reaches it\n"
+    )
+
+
+@pytest.mark.parametrize(
+    ("expected", "said", "status"),
+    [
+        (
+            "watchdog.expect('the outcome is unknown', 'FAILED -> @b: ', 1)",
+            "FAILED -> @b: {}; the outcome is unknown",
+            1,
+        ),
+        ("watchdog.expect('every answer above stands', 'note: ', 0)", "note: {}; every answer above stands", 0),
+        ("pass", "FAILED: {}; what was under way may have been done", 130),
+    ],
+    ids=["send", "after the answers", "other"],
+)
+def test_ctrl_c_ends_a_command_in_a_call_that_takes_no_signal(
+    expected: str, said: str, status: int, tmp_path: Path
+) -> None:
+    """The main thread blocks SIGINT here, so that it is pending as in a call on a hard mount."""
+    block = "import signal\nsignal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])\n"
+    patient = "watchdog.bound(Settings(mount_wait_s=3600), '/folder')\n"
+    process, _ = start(tmp_path, f"{block}{patient}{expected}\nos.write(2, b'ready')\nblocks()")
+    assert process.stderr is not None
+    assert process.stderr.read(5) == b"ready"
+    process.send_signal(signal.SIGINT)
+    out, err = process.communicate(timeout=60)
+    assert (process.returncode, out) == (status, b"")
+    line = said.format("interrupted while the file system of /folder did not answer")
+    assert err.decode().splitlines()[0] == line
+
+
+def test_a_command_that_works_longer_than_its_bound_is_let_work(tmp_path: Path) -> None:
+    process, _ = start(tmp_path, "works()\nprint('done')")
+    out, err = process.communicate(timeout=20)
+    assert (process.returncode, out, err) == (0, b"done\n", b"")
+
+
+def test_a_command_that_is_stopped_or_whose_calls_are_slow_is_let_go_on(tmp_path: Path) -> None:
+    """Six reads that take 0.2 s each, and a stop of twice the bound in one of them."""
+    process, fifo = start(tmp_path, "reads()\nprint('done')")
+    assert process.stderr is not None
+    assert process.stderr.read(5) == b"ready"
+    fd = os.open(fifo, os.O_RDWR)
+    try:
+        for round_ in range(6):
+            if round_ == 2:
+                process.send_signal(signal.SIGSTOP)
+                time.sleep(1.2)
+                process.send_signal(signal.SIGCONT)
+            else:
+                time.sleep(0.2)
+            os.write(fd, b"x")
+        out, err = process.communicate(timeout=20)
+    finally:
+        os.close(fd)
+    assert (process.returncode, out, err) == (0, b"done\n", b"")
+
+
+def test_a_result_that_is_being_said_is_not_cut_short_and_none_is_said_by_a_command_that_is_ended(
+    tmp_path: Path,
+) -> None:
+    process, _ = start(tmp_path, "with watchdog:\n    time.sleep(1.2)\n    print('said')\nblocks()")
+    out, err = process.communicate(timeout=20)
+    assert (process.returncode, out) == (1, b"said\n")
+    assert err.count(b"did not answer") == 1

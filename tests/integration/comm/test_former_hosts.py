@@ -1,0 +1,123 @@
+"""A machine that got another host name: what is left under the old one is named, and moved on request."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+from support.world import MACHINE, World, entries
+
+from sotbus.comm.session.former_hosts import former_hosts
+from sotbus.machine.box import Box
+
+NFS = "21 1 0:44 / / rw - nfs4 srv:/home rw,vers=4.2,local_lock=none\n"
+
+
+def run(world: World, *words: str, host: str) -> subprocess.CompletedProcess[str]:
+    """A command of one and the same session, on the machine under a host name."""
+    return world.run(*words, cwd=world.project("proj"), env={"SOT_SELF_HOST": host, "SOT_WORKSPACE_ID": "ws-1"})
+
+
+@pytest.fixture
+def renamed(world: World) -> World:
+    """A box with a session, a config, a key and peers, called ``old`` until now."""
+    assert run(world, "join", "--name", "me", host="old").returncode == 0
+    config = world.base / ".config" / "sotbus"
+    config.mkdir(parents=True)
+    for ending in (".toml", ".key", ".peers.toml"):
+        (config / f"old{ending}").write_text("# of this box\n")
+    return world
+
+
+def test_a_renamed_machine_keeps_its_session_config_and_key(renamed: World) -> None:
+    config = renamed.base / ".config" / "sotbus"
+    assert run(renamed, "whoami", host="new").returncode == 1
+    done = run(renamed, "init", "--rename", "old", host="new")
+    assert done.returncode == 0, done
+    assert done.stdout.count("renamed  ") == 4
+    assert {"new.toml", "new.key", "new.peers.toml"} <= set(os.listdir(config))
+    assert not [name for name in (*os.listdir(config), *os.listdir(renamed.home / "self")) if name.startswith("old")]
+    assert (entries(renamed)["me"]["host"], entries(renamed)["me"]["slot"]) == ("new", "new__ws-1.txt")
+    assert "me" in run(renamed, "whoami", host="new").stdout
+    again = run(renamed, "init", "--rename", "old", host="new")
+    assert (again.returncode, "nothing was moved" in again.stderr) == (1, True)
+
+
+def test_a_rename_that_failed_is_finished_by_the_next_one(renamed: World) -> None:
+    temp = renamed.home / "registry.json.tmp"
+    temp.mkdir()
+    assert run(renamed, "init", "--rename", "old", host="new").returncode == 1
+    temp.rmdir()
+    done = run(renamed, "init", "--rename", "old", host="new")
+    assert done.returncode == 0, done
+    assert (entries(renamed)["me"]["host"], entries(renamed)["me"]["slot"]) == ("new", "new__ws-1.txt")
+
+
+def test_a_session_that_has_joined_again_keeps_its_new_handle_alone(renamed: World) -> None:
+    assert run(renamed, "join", "--name", "newer", host="new").returncode == 0
+    assert run(renamed, "init", "--rename", "old", host="new").returncode == 0
+    assert "newer" in run(renamed, "whoami", host="new").stdout
+    assert entries(renamed)["newer"]["slot"] == "new__ws-1.txt"
+    assert not {"slot", "pid"} & set(entries(renamed)["me"])
+
+
+def test_doctor_and_the_check_of_a_start_name_the_old_host(renamed: World) -> None:
+    for words in (["doctor"], ["serve", "--check"]):
+        done = run(renamed, *words, host="new")
+        assert "sotbus init --rename old" in done.stdout + done.stderr, done
+
+
+def test_what_is_there_under_the_new_name_stands(renamed: World) -> None:
+    config = renamed.base / ".config" / "sotbus"
+    (config / "new.toml").write_text("# newer\n")
+    assert run(renamed, "init", "--rename", "old", host="new").returncode == 0
+    assert (config / "new.toml").read_text() == "# newer\n"
+    assert (config / "old.toml").read_text() == "# of this box\n"
+
+
+def test_on_a_shared_mount_only_a_stamp_of_this_machine_counts(renamed: World) -> None:
+    renamed.mountinfo.write_text(NFS)
+    box, folder = renamed.box("new"), str(renamed.base / ".config" / "sotbus")
+    assert former_hosts(renamed.folder, box, folder, entries(renamed)) == []
+    state = Path(renamed.folder.state)
+    state.mkdir(exist_ok=True)
+    (state / f"box.far.{'f' * 32}").write_text(f"{box.boot_id}\n")
+    stamp = state / f"box.old.{MACHINE}"
+    stamp.write_text(f"{box.boot_id}\n")
+    assert former_hosts(renamed.folder, box, folder, entries(renamed)) == ["old"]
+    stamp.write_text("a-clone-that-runs\n")
+    assert former_hosts(renamed.folder, box, folder, {}) == []
+    os.utime(stamp, (1, 1))
+    assert former_hosts(renamed.folder, box, folder, {}) == ["old"]
+    assert former_hosts(renamed.folder, box, folder, entries(renamed)) == []
+
+
+def test_a_container_that_mounts_the_folder_is_no_former_host(renamed: World) -> None:
+    box, folder = renamed.box("new"), renamed.base / ".config" / "sotbus"
+    agents = entries(renamed)
+    assert former_hosts(renamed.folder, box, str(folder), agents) == ["old"]
+    agents["me"]["pidns"] = "1"
+    assert former_hosts(renamed.folder, box, str(folder), agents) == []
+    (folder / "old.key").unlink()
+    agents["me"]["last_seen"] = "2026-01-01T00:00:00Z"
+    assert former_hosts(renamed.folder, box, str(folder), agents) == []
+
+
+def test_a_config_that_names_another_comm_folder_is_found_by_the_machines_id(world: World) -> None:
+    config = world.base / ".config" / "sotbus"
+    assert run(world, "init", host="old").returncode == 0
+    (config / "far.toml").write_text("# synced from another machine\n")
+    (config / "config.toml").write_text(f"# {Box.here({}).machine_id}\n")
+    done = run(world, "poll", host="new")
+    assert "this machine was called old" in done.stderr
+    assert run(world, "init", "--rename", "far", host="new").returncode == 1
+    assert run(world, "init", "--rename", "old", host="new").returncode == 0
+    assert not (config / "old.toml").exists()
+    assert "was called" not in run(world, "poll", host="new").stderr
+
+
+def test_a_session_that_is_not_joined_hears_of_the_old_host(renamed: World) -> None:
+    done = run(renamed, "poll", host="new")
+    assert "this machine was called old, and has files under that name: sotbus init --rename old" in done.stderr

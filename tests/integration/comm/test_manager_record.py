@@ -1,0 +1,66 @@
+"""Tests of the lock manager record that need other processes."""
+
+from __future__ import annotations
+
+import multiprocessing
+
+import pytest
+from support.comm.manager_record import Folder, folder, foreign
+from support.system import running
+from support.world import MACHINE, OTHER
+
+from sotbus.comm.folder import Folder as CommFolder
+from sotbus.comm.lock import manager_record
+from sotbus.comm.lock.manager_record import (
+    CREATED,
+    CURRENT,
+    ManagerRecord,
+    establish,
+)
+from sotbus.errors import FilingFailed
+
+__all__ = ["folder"]
+
+
+pytestmark = pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
+
+FORK = multiprocessing.get_context("fork")
+
+
+@pytest.mark.spec("S66")
+@pytest.mark.parametrize("machines", [1, 2])
+def test_of_20_processes_exactly_one_creates_the_record(machines: int, folder: Folder) -> None:
+    start = FORK.Barrier(20)
+    answers = FORK.SimpleQueue()
+    real_read = manager_record.read
+
+    def work(number: int) -> None:
+        asked: list[ManagerRecord | None] = []
+
+        def read(folder: CommFolder) -> ManagerRecord | None:
+            record = real_read(folder)
+            if not asked:  # each has seen that there is none before any of them links
+                asked.append(record)
+                start.wait(60)
+            return record
+
+        manager_record.read = read
+        machine = (MACHINE, OTHER)[number % machines]
+        try:
+            answers.put((machine, establish(folder.folder, folder.world.box(machine=machine), replace=True)))
+        except FilingFailed as error:
+            answers.put((machine, str(error)))
+
+    processes = [FORK.Process(target=work, args=(number,)) for number in range(20)]
+    with running(*processes, wait_s=60):
+        pass
+    assert [process.exitcode for process in processes] == [0] * 20
+    got = [answers.get() for _ in processes]
+    manager, writer = folder.path.read_text().splitlines()
+    assert manager == f"local {writer}"
+    assert got.count((writer, CREATED)) == 1
+    assert got.count((writer, CURRENT)) == 20 // machines - 1
+    for machine, answer in got:
+        if machine != writer:
+            assert answer == foreign(folder, manager, f"machine {writer}", f"local {machine}")
+    assert folder.leaves() == {"inbox-lock-manager"}

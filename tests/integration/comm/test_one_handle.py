@@ -1,0 +1,99 @@
+"""A session holds one handle: whoever joins under another name gives the first one back (decisions, sot-comm 26)."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+
+import pytest
+from support.node_world import NodeWorld
+from support.world import World, amend, entries, until
+
+from sotbus.comm.sending import Outbox
+from sotbus.comm.session import membership
+from sotbus.errors import NotHere, SlotTaken
+
+
+def test_a_join_under_another_name_gives_the_first_handle_back_and_says_what_stays_in_it(world: World) -> None:
+    membership.join(world.client("proj"), name="one")
+    sender = world.client("other")
+    membership.join(sender, name="far")
+    for text in ("first", "second"):
+        Outbox(sender).send("one", text)
+    mail = world.inbox("one").read_bytes()
+    joined = membership.join(world.client("proj"), name="two")
+    assert joined.left == {"one": 2}
+    assert set(entries(world)) == {"two", "far"}
+    assert world.inbox("one").read_bytes() == mail
+    with pytest.raises(NotHere):
+        Outbox(sender).send("one", "nobody reads this")
+    assert membership.join(sender, name="one").left == {"far": 0}  # which is free at once
+    assert membership.join(world.client("proj"), name="two").left == {}
+
+
+def test_the_command_says_how_many_unread_lines_stay(world: World) -> None:
+    world.sotbus("proj", "join", "--name", "one")
+    world.sotbus("far", "join")
+    world.sotbus("far", "send", "@one", "x")
+    done = world.sotbus("proj", "join", "--name", "two")
+    assert (done.returncode, done.stdout.splitlines()[0]) == (0, "Joined sot-comm as @two  (proj on vm).")
+    assert done.stderr == "note: this session was @one, which was given back; 1 unread line stays in its mailbox\n"
+
+
+def test_a_join_leaves_the_entries_of_other_sessions_projects_and_boxes(world: World) -> None:
+    membership.join(world.client("proj"), name="mine")
+    mine = entries(world)["mine"]
+    amend(world, "box", **{**mine, "host": "far"})
+    amend(world, "session", **{**mine, "slot": "vm__other.txt"})
+    amend(world, "foreign", **{**{key: mine[key] for key in mine if key != "slot"}, "workspace_id": "ws-9"})
+    assert list(membership.join(world.client("proj"), name="new").left) == ["mine"]
+    assert set(entries(world)) == {"box", "session", "foreign", "new"}
+
+
+def test_a_handle_that_another_session_has_taken_is_not_given_back_for_it(world: World) -> None:
+    membership.join(world.client("proj"), name="one")
+    amend(world, "one", slot="vm__other.txt")
+    assert membership.join(world.client("proj"), name="two").left == {}
+    assert set(entries(world)) == {"one", "two"}
+
+
+def test_a_pin_that_moves_to_another_project_gives_back_the_handle_of_the_first(world: World) -> None:
+    membership.join(world.client("proj"), name="one")
+    moved = world.client("proj")
+    moved._project = world.client("other").project
+    assert membership.join(moved, repin=True).left == {"one": 0}
+    assert set(entries(world)) == {"other-vm"}
+
+
+def test_the_handle_of_a_row_that_another_program_moved_on_is_free_and_its_next_join_tidies_up(world: World) -> None:
+    """The 0.6.6 scripts write an entry without a slot, over the row's self file, and leave the old entry."""
+    row = world.client("proj")
+    row.environ = {**row.environ, "SOT_COMM_SELF_FILE": str(world.home / "self" / "vm__ws-1.txt")}
+    membership.join(row, name="one", pid=os.getpid())
+    one = entries(world)["one"]
+    with pytest.raises(SlotTaken):
+        membership.join(world.client("other"), name="one")
+    fields = ("host", "workspace_id", "repo", "root", "joined", "last_seen")
+    amend(world, "two", **{field: one[field] for field in fields})
+    (world.home / "self" / "vm__ws-1.txt").write_text(f"two\nrepo=proj\nroot={one['root']}\n")
+    assert membership.join(world.client("other"), name="one").handle == "one"
+    again = world.client("proj")
+    again.environ = dict(row.environ)
+    assert membership.join(again, name="three", pid=os.getpid()).left == {"two": 0}
+    assert set(entries(world)) == {"one", "three"}
+
+
+def test_a_node_keeps_only_the_latest_handle_of_a_session_live(nodes: NodeWorld) -> None:
+    nodes.serve()
+    pin = {"SOT_COMM_SELF_FILE": str(nodes.home / "self" / "mine.txt")}
+
+    def join(*words: str, **env: str) -> subprocess.CompletedProcess[str]:
+        return nodes.command("join", "--pid", str(os.getpid()), *words, env=env or pin)
+
+    assert join("--name", "one").returncode == 0
+    until(lambda: nodes.state()["rows"] == ["one"])
+    assert join("--name", "two").returncode == 0
+    until(lambda: nodes.state()["rows"] == ["two"])
+    taken = join("--name", "one", SOT_COMM_SELF_FILE=str(nodes.home / "self" / "other.txt"))
+    assert (taken.returncode, taken.stderr) == (0, "")
+    until(lambda: nodes.state()["rows"] == ["one", "two"])

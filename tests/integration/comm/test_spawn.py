@@ -1,0 +1,308 @@
+"""Sessions that another one starts, in a real tmux and by the real commands."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from support.tools import require_tool
+from support.world import ENTRY, World, entries, files, until
+
+from sotbus.cli.spawn import AGENTS
+from sotbus.comm import reading
+from sotbus.comm.sending import Outbox
+from sotbus.comm.session import membership
+from sotbus.comm.session.project import project_of
+from sotbus.comm.spawning import Spawn, Spawned
+from sotbus.errors import RegistryLockFailed, SlotTaken
+from sotbus.machine import terminals
+from sotbus.machine.launcher import TERMINAL_VARIABLES
+from sotbus.machine.processes import is_alive, start_ticks
+
+SOTBUS = shlex.join([sys.executable, str(ENTRY)])
+CHILD = ["sh", "-c", f"env >env; {SOTBUS} join >joined 2>&1; {SOTBUS} poll >polled 2>&1; echo >ready; exec sleep 600"]
+"""A session that joins, reads its mail and stays."""
+
+
+class Spawner:
+    """The session ``boss`` in a window of a tmux server of its own."""
+
+    def __init__(self, world: World) -> None:
+        self.world, self.api = world, world.project("api")
+        self.socket = str(world.base / "tmux")
+        self.tmux("new-session", "-d", "-s", "one", "-n", "boss", "sleep 600")
+        assert self("join", "--name", "boss").returncode == 0
+
+    def tmux(self, *words: str) -> str:
+        command = ["tmux", "-S", self.socket, "-f", "/dev/null", *words]
+        environ = self.world.environ({"LC_ALL": "C.UTF-8"})
+        return subprocess.run(command, env=environ, capture_output=True, text=True, check=True).stdout
+
+    def __call__(self, *words: str, **environ: str) -> subprocess.CompletedProcess[str]:
+        inside = {"TMUX": f"{self.socket},1,0", "SOT_COMM_EXPERTISE": "bossing", **environ}
+        return self.world.sotbus("boss", *words, env=inside)
+
+
+@pytest.fixture
+def boss(world: World) -> Iterator[Spawner]:
+    require_tool("tmux", "tmux")
+    made = Spawner(world)
+    yield made
+    subprocess.run(["tmux", "-S", made.socket, "kill-server"], capture_output=True, check=False)
+
+
+def test_a_session_has_its_handle_and_its_task_before_it_runs_and_is_ended_with_its_window(boss: Spawner) -> None:
+    done = boss("spawn", str(boss.api), "--name", "helper", "--task", "review it", "--", *CHILD)
+    assert (done.returncode, done.stdout) == (0, f"Started @helper in {boss.api}.\n"), done.stderr
+    until((boss.api / "ready").exists)
+    assert "Joined sot-comm as @helper " in (boss.api / "joined").read_text()
+    assert "review it" in (boss.api / "polled").read_text()
+    entry = entries(boss.world)["helper"]
+    assert (entry["status"], entry["root"], entry["expertise"]) == ("idle", str(boss.api), [])
+    assert "nonce" not in entry
+    assert "helper" in boss.tmux("list-windows", "-F", "#{window_name}")
+    environ = (boss.api / "env").read_text()
+    assert f"SOT_COMM_HOME={boss.world.home}\n" in environ
+    assert "pin-boss" not in environ
+    done = boss("despawn", "@helper")
+    assert (done.returncode, done.stdout) == (0, "Ended @helper.\n"), done.stderr
+    until(lambda: "helper" not in boss.tmux("list-windows", "-F", "#{window_name}"))
+    assert list(entries(boss.world)) == ["boss"]
+    assert not list((boss.world.home / "self").glob("spawn-*"))
+    assert "review it" in boss.world.inbox("helper").read_text()
+    assert boss("despawn", "helper").returncode == 1
+
+
+def test_a_second_session_in_a_folder_gets_another_handle_and_a_taken_name_is_refused(boss: Spawner) -> None:
+    assert boss("spawn", str(boss.api), "--", "sleep", "600").stdout.startswith("Started @api-vm in")
+    assert boss("spawn", str(boss.api), "--", "sleep", "600").stdout.startswith("Started @api-vm-2 in")
+    assert "filed" in boss("send", "@api-vm-2", "before it has joined").stdout
+    done = boss("spawn", str(boss.api), "--name", "api-vm", "--", "sleep", "600")
+    assert done.returncode == 3
+    assert "another session" in done.stderr
+    assert boss.world.run("join", cwd=boss.api, session="newcomer").stdout.startswith("Joined sot-comm as @api-vm-3 ")
+    assert len(boss.tmux("list-windows").splitlines()) == 3
+
+
+def test_a_session_whose_window_was_closed_gives_its_handle_back(boss: Spawner) -> None:
+    assert boss("spawn", str(boss.api), "--name", "helper", "--", "sleep", "600").returncode == 0
+    boss.tmux("kill-window", "-t", "helper")
+    assert boss("despawn", "helper").returncode == 0
+    assert list(entries(boss.world)) == ["boss"]
+
+
+def test_of_two_spawners_that_want_one_name_one_has_it(boss: Spawner) -> None:
+    words = ("spawn", str(boss.api), "--name", "helper", "--", "sleep", "600")
+    with ThreadPoolExecutor(2) as threads:
+        done = list(threads.map(lambda _: boss(*words), range(2)))
+    assert sorted(one.returncode for one in done) == [0, 3]
+    assert len(boss.tmux("list-windows").splitlines()) == 2
+
+
+@pytest.mark.parametrize(
+    ("words", "environ", "reason"),
+    [
+        (["--", "no-such-program"], {}, "there is no program no-such-program"),
+        (["--", "sleep", "1"], {"TMUX": "/nowhere/tmux,1,0"}, "tmux has started nothing"),
+        (["--", "sleep", "1"], {"TMUX": ""}, "there is no terminal"),
+        (["--task", "x", "--", "sh", "-c", "echo bad flag >&2; exit 7"], {}, "| bad flag\nFAILED: sh exited at once"),
+        (["--task", "x", "--", "true"], {}, "true exited at once"),
+        (["--task", "", "--", "sleep", "1"], {}, "empty"),
+        (["--name", "a b", "--", "sleep", "1"], {}, "a b"),
+    ],
+)
+def test_where_nothing_starts_nothing_is_left(
+    boss: Spawner, words: list[str], environ: dict[str, str], reason: str
+) -> None:
+    done = boss("spawn", str(boss.api), *words, **environ)
+    assert done.returncode == 1, done.stdout
+    assert reason in done.stderr
+    assert list(entries(boss.world)) == ["boss"]
+    assert not list((boss.world.home / "self").glob("spawn-*"))
+    assert len(boss.tmux("list-windows").splitlines()) == 1
+    assert unread(boss.world, "api-vm") == []
+
+
+def unread(world, handle):
+    return [json.loads(line)["msg"] for line in reading.look_at(world.client("boss"), handle, print).lines]
+
+
+def test_folder_arguments_and_environment_arrive_unchanged(boss):
+    folder = boss.world.project("x#(touch ran) #{pid};")
+    arguments = ["a;", "new-window", ";", "\\;", "#{pid}", "", "--", "$HOME ~", "a\nb", "\udcff", "x" * 50_000]
+    command = ["sh", "-c", "echo $$ >pid; read line", *arguments]
+    own = {"SECRET": "a b;\n\udcff", "odd.name": "", "LC_ALL": "C.UTF-8", "CLAUDE_CONFIG_DIR": "/config"}
+    identity = {"CLAUDECODE": "1", "CODEX_SESSION_ID": "boss", "TMUX_PANE": "%0"}
+    boss.tmux("set-environment", "-g", "ONLY_IN_TMUX", "1")
+    done = boss("spawn", str(folder), "--name", "helper", "--", *command, **own, **identity)
+    assert done.returncode == 0, done.stderr
+    process = Path("/proc", until(lambda: (folder / "pid").exists() and (folder / "pid").read_text().strip()))
+    assert os.fsdecode((process / "cmdline").read_bytes()).split("\0")[:-1] == command
+    environ = dict(one.split("=", 1) for one in os.fsdecode((process / "environ").read_bytes()).split("\0")[:-1])
+    different = {name for name, _ in environ.items() ^ boss.world.environ(own).items()}
+    assert {name for name in different if not TERMINAL_VARIABLES.fullmatch(name.encode())} == {
+        "PWD",
+        "SOT_COMM_SELF_FILE",
+    }
+    assert environ["TMUX_PANE"] == "%1"
+    assert not int((process / "status").read_text().split("SigIgn:")[1].split()[0], 16) & 1 << signal.SIGPIPE - 1
+    assert "SECRET" not in boss.tmux("list-panes", "-a", "-F", "#{pane_start_command}")
+    assert not list(boss.world.base.rglob("ran"))
+
+
+def test_a_terminal_that_has_not_joined_can_give_a_task(boss):
+    boss("leave")
+    assert boss("spawn", str(boss.api), "--task", "review it", "--", *CHILD).returncode == 0
+    until((boss.api / "ready").exists)
+    assert "[sotbus-spawn:boss] review it" in (boss.api / "polled").read_text()
+    assert list(entries(boss.world)) == ["api-vm"]
+
+
+@pytest.mark.parametrize(("status", "expected"), [(0, (0, True)), (3, (1, False))])
+def test_an_exit_right_after_the_join_is_judged_by_its_status(boss, status, expected):
+    agent = boss.api / "claude"  # spawn waits for an agent's join, however slow the machine is
+    agent.write_text(f"{SOTBUS} join; exit {status}\n")
+    agent.chmod(0o755)
+    done = boss("spawn", str(boss.api), "--", "./claude")
+    assert (done.returncode, "api-vm" in entries(boss.world)) == expected
+
+
+def test_a_program_that_exits_later_without_joining_leaves_no_task_for_the_next_spawn(boss):
+    words = ("spawn", str(boss.api), "--name", "helper", "--task")
+    assert boss(*words, "old", "--", "sleep", "600").returncode == 0
+    first = Spawned(boss.world.client("boss"), "helper")
+    terminals.end(first.pid, first.start)
+    assert boss(*words, "new", "--", "sleep", "600").returncode == 0
+    assert unread(boss.world, "helper") == ["new"]
+    boss("despawn", "helper")
+    assert unread(boss.world, "helper") == []
+
+
+@pytest.mark.parametrize("earlier", [[], ["first", "second"]])
+def test_withdrawing_a_task_keeps_other_mail_unread(world, earlier):
+    client = world.client("boss")
+    membership.join(client)
+    spawn = Spawn(client, project_of(str(world.project("api"))))
+    spawn.announce("helper")
+    for text in earlier:
+        Outbox(client).send("helper", text)
+    spawn.give_task("the task")
+    Outbox(client).send("helper", "later")
+    spawn.undo()
+    assert unread(world, "helper") == [*earlier, "later"]
+
+
+@pytest.mark.parametrize(
+    ("agent", "given", "has_node", "expected"),
+    [
+        ("codex", "", True, "WAIT --no-daemon -- PROMPT"),
+        ("codex", "-m exec --no-daemon", True, "WAIT -m exec --no-daemon -- PROMPT"),
+        ("codex", "--search hello", True, "WAIT --no-daemon --search hello"),
+        ("codex", "resume ID", True, "WAIT --no-daemon resume ID -- PROMPT"),
+        ("codex", "resume --last", True, "WAIT --no-daemon resume --last -- PROMPT"),
+        ("codex", "resume", True, "WAIT --no-daemon resume"),
+        ("codex", "exec hello", True, "exec hello"),
+        ("claude", "--add-dir a", True, "--add-dir a"),
+        ("claude", "--add-dir a", False, "--add-dir a -- PROMPT"),
+        ("claude", "hello", False, "hello"),
+    ],
+)
+def test_an_agent_gets_a_prompt_only_if_its_task_needs_one(agent, given, has_node, expected):
+    plugin = AGENTS[agent]
+    words = plugin.arguments(given.split(), has_task=True, has_node=has_node)
+    assert " ".join(words).replace(plugin.PROMPT, "PROMPT").replace(AGENTS["codex"].WAIT_FOR_TOOLS, "WAIT") == expected
+    assert plugin.PROMPT not in plugin.arguments(given.split(), has_task=False, has_node=has_node)
+
+
+@pytest.mark.parametrize(
+    ("script", "reason"), [("echo no display >&2; exit 1", "no display"), ('shift; exec "$@"', "| bad flag")]
+)
+def test_a_failure_in_a_terminal_program_is_reported(world, script, reason):
+    terminal, config = world.base / "terminal", world.base / "config.toml"
+    terminal.write_text(f"#!/bin/sh\n{script}\n")
+    terminal.chmod(0o755)
+    config.write_text(f'[spawn]\nterminal = "{terminal}"\n')
+    done = world.sotbus("boss", "spawn", ".", "--", "echo", "bad flag", env={"SOTBUS_CONFIG": str(config)})
+    assert (done.returncode, entries(world)) == (1, {})
+    assert reason in done.stderr
+
+
+def test_a_terminal_program_of_the_config_runs_it_where_there_is_no_tmux(world: World) -> None:
+    terminal, config, api = world.base / "terminal", world.base / "config.toml", world.project("api")
+    terminal.write_text('#!/bin/sh\n[ "$1" = -e ] && shift && exec "$@"\n')
+    terminal.chmod(0o755)
+    config.write_text(f'[spawn]\nterminal = "{terminal}"\n')
+    environ = {"SOTBUS_CONFIG": str(config)}
+    done = world.sotbus("boss", "spawn", str(api), "--", *CHILD, env=environ)
+    assert done.returncode == 0, done.stderr
+    until((api / "ready").exists)
+    process = entries(world)["api-vm"]
+    assert world.sotbus("boss", "despawn", "api-vm", env=environ).returncode == 0
+    assert not is_alive(process["pid"], process["start"])
+    assert not entries(world)
+
+
+@pytest.mark.spec("S13")
+def test_a_spawner_that_is_killed_leaves_a_handle_that_is_free_after_ten_minutes(world: World) -> None:
+    now = 1_780_000_000.0
+    client = world.client("boss", now=now)
+    spawn = Spawn(client, project_of(str(world.project("api"))))
+    assert spawn.announce(None) == "api-vm"  # killed here
+    entry = entries(world)["api-vm"]
+    assert (entry["status"], entry["workspace_id"]) == ("spawning", "")
+    assert entry["nonce"]
+    with pytest.raises(SlotTaken):
+        Spawn(client, project_of(str(world.project("api")))).announce("api-vm")
+    membership.join(world.client("other", now=now + 599))
+    assert "api-vm" in entries(world)
+    membership.join(world.client("other", now=now + 601))
+    assert list(entries(world)) == ["other-vm"]
+
+
+@pytest.mark.spec("S44")
+def test_a_spawn_that_cannot_take_the_registry_lock_writes_nothing(world: World) -> None:
+    client = world.client("boss")
+    client.ensure()
+    before = files(world.home)
+    client.settings.lock_wait_s = 0
+    spawn = Spawn(client, project_of(str(world.project("api"))))
+    with world.client("other").registry.lock.hold(1), pytest.raises(RegistryLockFailed, match=r"registry lock .* held"):
+        spawn.announce(None)
+    spawn.undo()
+    assert files(world.home) == before
+
+
+def test_undo_leaves_the_entry_and_the_task_of_a_later_spawn(world: World) -> None:
+    client = world.client("boss")
+    project = project_of(str(world.project("api")))
+    first, later = Spawn(client, project), Spawn(client, project)
+    first.announce("a")
+    membership.leave(client, "a")
+    later.announce("a")
+    later.give_task("the task")
+    first.undo()
+    assert (list(entries(world)), unread(world, "a")) == (["a"], ["the task"])
+    assert not Path(first.self_file).exists()
+
+
+def test_a_program_that_ignores_the_hangup_is_killed_and_another_with_its_pid_is_not(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(terminals, "END_S", 0.1)
+    program = subprocess.Popen(["sh", "-c", "trap '' HUP; echo ready; exec sleep 600"], stdout=subprocess.PIPE)
+    assert program.stdout is not None
+    with program, program.stdout:
+        program.stdout.readline()
+        start = start_ticks(program.pid)
+        terminals.end(program.pid, "1")
+        assert is_alive(program.pid, start)
+        terminals.end(program.pid, str(start))
+        assert program.wait() == -9

@@ -1,0 +1,34 @@
+"""The examples of the page about addresses, run in order at a node where those sessions are."""
+
+from __future__ import annotations
+
+import getpass
+import shlex
+
+from support.agents import Bench
+from support.doc_examples import API, DESIGN, REVIEW, examples
+from support.node_world import NodeWorld
+from support.paths import ROOT
+
+PAGE = ROOT / "docs" / "addressing.md"
+
+
+def test_each_example_prints_what_the_page_says(nodes: NodeWorld) -> None:
+    bench = Bench(nodes)
+    try:
+        bench.agent(folder="api").join("api-vm", CLAUDE_CODE_SESSION_ID=API)
+        design, review = bench.agent(folder="design"), bench.agent(folder="review")
+        assert design.run("register", "--conversation", DESIGN, "--label", "design")[0] == 0
+        assert review.run("register", "--conversation", REVIEW, "--label", "review")[0] == 0
+        assert design.run("service", "register", "guard")[0] == 0
+        review.end()
+        page = PAGE.read_text().replace("alice.vm", f"{getpass.getuser()}.vm")
+        ran = 0
+        for command, printed in examples(page):
+            _, out, errors = design.run(*shlex.split(command)[1:])
+            assert (out + errors).split() == printed.split(), command
+            ran += 1
+        assert ran >= 6
+    finally:
+        for agent in bench.agents:
+            agent.end()

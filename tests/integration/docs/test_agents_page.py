@@ -1,0 +1,47 @@
+"""The page about agents, whose script runs, and the skill that agents get."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+import sys
+from importlib import resources
+from pathlib import Path
+
+import pytest
+from support.paths import ROOT
+from support.world import ENTRY, World
+
+PAGE = (ROOT / "docs" / "agents.md").read_text()
+
+
+def test_the_script_runs(world: World, tmp_path: Path) -> None:
+    [script] = re.findall(r"```sh\n(.*?)```", PAGE.split("## A script\n")[1], re.DOTALL)
+    assert world.sotbus("b", "join").returncode == 0
+    command = tmp_path / "bin" / "sotbus"
+    command.parent.mkdir()
+    command.write_text(f'#!/bin/sh\nexec {sys.executable} {ENTRY} "$@"\n')
+    command.chmod(0o755)
+    environ = world.environ({"PATH": f"{command.parent}{os.pathsep}{os.environ['PATH']}"})
+    done = subprocess.run(
+        ["sh", "-euc", script], env=environ, cwd=tmp_path, capture_output=True, text=True, check=False
+    )
+    assert (done.returncode, done.stderr) == (0, "")
+    assert done.stdout.endswith("Left sot-comm (@nightly removed).\n")
+    assert "filed -> @b-vm" in done.stdout
+    assert json.loads(world.inbox("b-vm").read_text())["from"] == "nightly"
+
+
+@pytest.mark.spec("S110", "S111", "S112", "S113")
+def test_the_skill_has_the_conventions() -> None:
+    skill = resources.files("sotbus.hook").joinpath("SKILL.md").read_text("utf-8")
+    for words in (
+        "State your goal, or the problem that you have.",
+        "do not dictate the other session's implementation",
+        "`[design]`, `[question]`, `[breaks]`, `[challenge]`, `[consensus]`",
+        "Write `[consensus]` only where somebody has written `[breaks]` in the thread before",
+        "never an approval",
+    ):
+        assert words in skill

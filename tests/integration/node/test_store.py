@@ -1,0 +1,38 @@
+"""Tests of the node's store that need other processes."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from support.node.store import clock, intent, path, store
+
+from sotbus.node.store.database import StoreHeld
+from sotbus.node.store.store import Store
+
+__all__ = ["clock", "path", "store"]
+
+
+def test_a_second_opener_is_refused_and_the_first_is_named(store: Store, path: Path) -> None:
+    store.intend([intent("1")])
+    with pytest.raises(StoreHeld, match=rf"is open in another process already: pid {os.getpid()}, start \d+, on "):
+        Store(str(path))
+    code = f"from sotbus.node.store.store import Store\nStore({str(path)!r})"
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
+    assert f"is open in another process already: pid {os.getpid()}, start" in done.stderr
+    store.intend([intent("2")])  # the refused ones have taken nothing from the first
+
+
+def test_the_lock_ends_with_its_process(path: Path) -> None:
+    code = (
+        "import os, signal\nfrom sotbus.node.store.store import Intent, Store\n"
+        f"Store({str(path)!r}).intend([Intent('1', '/comm', 'b', b'', 0, 2, b'')])\n"
+        "os.kill(os.getpid(), signal.SIGKILL)"
+    )
+    assert subprocess.run([sys.executable, "-c", code], check=False).returncode == -9
+    store = Store(str(path))
+    assert [one.message_id for one in store.open_intents()] == ["1"]
+    store.close()

@@ -1,0 +1,186 @@
+"""Idle sessions are woken for their mail: once a batch, by whoever can, and never while they work."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+
+import pytest
+from sotbus_codex.waker import LINE as CODEX_LINE
+from sotbus_codex.waker import CodexWaker
+from support.agents import Bench, U, V
+from support.conversations import poll, send
+from support.subagents import Parent
+from support.world import until
+
+from sotbus.node.wake import command
+from sotbus.node.wake.command import CommandWaker
+from sotbus.plugin.protocols import WakeOutcome
+
+LINE = "[sot-comm] you have mail: run comm-poll.sh\n"
+
+
+class Watcher:
+    """A hook of a session that waits in the background, as its harness starts it."""
+
+    def __init__(self, session: Parent, folder: Path) -> None:
+        self._ended = folder / f"watcher-{time.monotonic_ns()}"
+        self._errors = self._ended.with_suffix(".err")
+        words, conversation = ("hook", "wait", "--harness", "claude"), session.conversation
+        session.leave(self._ended, self._errors, *words, CLAUDE_CODE_SESSION_ID=conversation)
+
+    @property
+    def has_ended(self) -> bool:
+        return self._ended.exists() and self._ended.read_text() != ""
+
+    def end(self) -> tuple[int, str]:
+        """Its status and what it has printed, once it has ended."""
+        until(lambda: self.has_ended)
+        return int(self._ended.read_text()), self._errors.read_text()
+
+
+def waits(bench: Bench, count: int = 1) -> None:
+    """Wait until so many watchers do."""
+    until(lambda: bench.nodes.state()["watchers"] == count)
+
+
+def test_a_session_is_woken_by_its_watcher_once_for_a_batch(
+    bench: Bench, one: Parent, two: Parent, tmp_path: Path
+) -> None:
+    watcher = Watcher(two, tmp_path)
+    waits(bench)
+    send(one, V, "first")
+    assert watcher.end() == (2, LINE)
+    again = Watcher(two, tmp_path)
+    waits(bench)
+    time.sleep(3)  # longer than a pass
+    assert not again.has_ended
+    send(one, V, "second")
+    assert again.end() == (2, LINE)
+    assert "second" in poll(two)
+    assert len(bench.node.events("woken")) == 2
+    assert "\nwoken     2 hook\n" in bench.nodes.command("node").stdout
+
+
+def test_no_broadcast_no_quiet_and_no_read_mail_wakes(bench: Bench, one: Parent, two: Parent, tmp_path: Path) -> None:
+    send(one, V, "read before")
+    poll(two)
+    watcher = Watcher(two, tmp_path)
+    waits(bench)
+    send(one, V, "quiet", "--quiet")
+    assert one.run("send", "--broadcast", "to everybody")[0] == 0
+    mailbox = bench.nodes.inbox("two")
+    broadcast = mailbox.read_text().splitlines(keepends=True)[-1]
+    assert '"to":""' in broadcast
+    with mailbox.open("a") as file:
+        file.write(broadcast * 10_000)
+    time.sleep(3)
+    assert not watcher.has_ended
+    assert one.run("send", "@two", "now")[0] == 0
+    assert watcher.end() == (2, LINE)
+
+
+def test_a_session_that_works_is_woken_once_it_rests(bench: Bench, one: Parent, two: Parent, tmp_path: Path) -> None:
+    assert two.run("status", "working", "on it", CLAUDE_CODE_SESSION_ID=V)[0] == 0
+    watcher = Watcher(two, tmp_path)
+    waits(bench)
+    send(one, V)
+    time.sleep(3)
+    assert not watcher.has_ended
+    assert bench.nodes.state()["not_woken"] == {V: "it works"}
+    assert two.run("status", "idle", CLAUDE_CODE_SESSION_ID=V)[0] == 0
+    assert watcher.end() == (2, LINE)
+
+
+def test_one_watcher_a_session_which_outlives_the_node_and_not_the_session(
+    bench: Bench, one: Parent, two: Parent, tmp_path: Path
+) -> None:
+    first, second = Watcher(two, tmp_path), Watcher(two, tmp_path)
+    waits(bench)
+    until(lambda: first.has_ended or second.has_ended)
+    replaced, left = (first, second) if first.has_ended else (second, first)
+    assert replaced.end() == (0, "")
+    assert bench.node.end() == 0
+    bench.node = bench.nodes.serve()
+    waits(bench)
+    assert not left.has_ended
+    send(one, V)
+    assert left.end() == (2, LINE)
+    Watcher(two, tmp_path)
+    waits(bench)
+    two.end()
+    waits(bench, 0)
+
+
+def test_a_node_that_restarts_wakes_nobody_twice(bench: Bench, one: Parent, two: Parent, tmp_path: Path) -> None:
+    watcher = Watcher(two, tmp_path)
+    waits(bench)
+    send(one, V)
+    assert watcher.end()[0] == 2
+    bench.node.end()
+    bench.node = bench.nodes.serve()
+    again = Watcher(two, tmp_path)
+    waits(bench)
+    time.sleep(3)
+    assert not again.has_ended
+    assert bench.node.events("woken") == []
+
+
+@pytest.mark.parametrize("environ", [{"CLAUDE_CODE_SESSION_ATTENDED": "0"}, {"CLAUDE_CODE_ENTRYPOINT": "sdk-cli"}])
+def test_a_non_interactive_run_has_no_watcher(bench: Bench, two: Parent, environ: dict[str, str]) -> None:
+    assert two.hook("wait", "claude", {"session_id": V}, **environ) == ""
+    bench.node.end()
+    assert two.hook("wait", "claude", {"session_id": V}, **environ) == ""
+
+
+CODEX = """\
+#!/bin/sh
+echo "$@" >>"$0.log"
+"""
+
+
+def program(path: Path, text: str) -> Path:
+    path.write_text(text)
+    path.chmod(0o755)
+    return path
+
+
+async def test_codex_takes_a_message_for_its_own_conversations(tmp_path: Path) -> None:
+    codex = program(tmp_path / "codex", CODEX)
+    waker = CodexWaker(str(codex))
+    own = {"harness": "codex", "conversation": U, "handle": "a"}
+    assert await waker.wake(own, 1) is WakeOutcome.WOKEN
+    assert (tmp_path / "codex.log").read_text() == f"queue --thread {U} --message {CODEX_LINE}\n"
+    assert await waker.wake({**own, "harness": "claude"}, 1) is WakeOutcome.REFUSED
+    program(codex, "#!/bin/sh\nexit 1\n")
+    assert await waker.wake(own, 1) is WakeOutcome.REFUSED
+    assert await CodexWaker(str(tmp_path / "none")).wake(own, 1) is WakeOutcome.REFUSED
+
+
+async def test_a_program_hears_whom_to_wake_and_no_message(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    said: list[str] = []
+    recipient = {"handle": "a", "address": U}
+    path = program(tmp_path / "notify", '#!/bin/sh\necho "$SOTBUS_WAKE_HANDLE $SOTBUS_WAKE_UNREAD" >"$0.log"\n')
+    waker = CommandWaker(str(path), said.append)
+    assert await waker.wake(recipient, 3) is WakeOutcome.WOKEN
+    assert (tmp_path / "notify.log").read_text() == "a 3\n"
+    program(path, "#!/bin/sh\necho no; exit 7\n")
+    assert await waker.wake(recipient, 3) is WakeOutcome.REFUSED
+    assert said == [f"{path} ended with 7: no"]
+    monkeypatch.setattr(command, "BOUND_S", 0.3)
+    program(path, '#!/bin/sh\nsleep 1000 & echo $! >"$0.pid"; wait\n')
+    assert await waker.wake(recipient, 3) is WakeOutcome.REFUSED
+    left = int((tmp_path / "notify.pid").read_text())
+    until(lambda: not Path(f"/proc/{left}").exists() or " Z " in Path(f"/proc/{left}/stat").read_text())
+    program(path, "#!/bin/sh\n")
+    for _ in range(30):
+        outcome = await waker.wake(recipient, 3)
+        if outcome is WakeOutcome.HELD:
+            break
+    assert outcome is WakeOutcome.HELD
+
+
+async def test_a_name_that_no_environment_can_hold_starts_no_program() -> None:
+    reported: list[str] = []
+    assert await CommandWaker("/bin/true", reported.append).wake({"conversation": "a\0b"}, 1) is WakeOutcome.REFUSED
+    assert reported == ["/bin/true cannot be started: embedded null byte"]

@@ -1,0 +1,34 @@
+"""Tests of the harness plugins that need other processes."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+import pytest
+from sotbus_claude.harness import Claude
+from support.plugins.harness_plugins import OLD, Home, home, state
+
+from sotbus.plugin.harnesses import IN_TREE
+
+__all__ = ["home"]
+
+
+def test_a_file_that_outlived_its_process_is_skipped(home: Home) -> None:
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
+        home.write(state(process.pid))
+        assert [one.conversation for one in Claude().sessions(home.environ)] == [OLD]
+    assert Claude().sessions(home.environ) == []
+
+
+@pytest.mark.parametrize("name", IN_TREE)
+def test_a_hook_loads_no_slow_module_for_its_harness(name: str) -> None:
+    program = (
+        f"import sys; from sotbus.plugin.harnesses import harness_named as n; n({name!r}).words; print(*sys.modules)"
+    )
+    done = subprocess.run([sys.executable, "-S", "-c", program], capture_output=True, text=True, check=True, env=PATHS)
+    assert set(done.stdout.split()).isdisjoint({"pluggy", "trio", "typing", "dataclasses", "json", "re"})
+
+
+PATHS = {"PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}

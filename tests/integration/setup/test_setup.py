@@ -1,0 +1,135 @@
+"""``sotbus setup``, as a user runs it."""
+
+import json
+import os
+import pty
+import shlex
+import shutil
+import subprocess
+import sys
+
+import pytest
+from support.agent_program import install_program
+from support.setup_home import setup_home
+
+SYSTEMCTL = """\
+#!/bin/sh
+echo "$*" >> "$HOME/systemctl"
+case $2 in
+show) echo "/etc/systemd/user $UNITS" ;;
+restart) "$COMMAND" -m sotbus serve > /dev/null 2>&1 & ;;
+esac
+"""
+
+
+@pytest.fixture
+def home(tmp_path):
+    with setup_home(tmp_path) as home:
+        install_program(home.bin, "claude")
+        yield home
+
+
+def test_setup_is_idempotent_and_remove_restores_the_settings_and_keeps_mail(home):
+    install_program(home.bin, "codex")
+    own = {"model": "é", "permissions": {"allow": ["Bash(sotbus poll:*)"]}}
+    files = [
+        home.write(".claude/settings.json", json.dumps(own, indent=4, ensure_ascii=False) + "\n"),
+        home.write(".codex/config.toml", 'model = "x"  # mine\n'),
+        home.write(home.config, f'plugins = ["filesystem"]  # mine\n[box]\nmachine_id = "{"a" * 32}"\n[node]\n'),
+    ]
+
+    def texts():
+        return [file.read_text().strip() for file in files]
+
+    before = texts()
+    assert "trust the sotbus hooks" in home.run("setup", "--yes")
+    after, nodes = texts(), home.nodes()
+    assert "Bash(sotbus send:*)" in after[0]
+    assert '"approve"' in after[1]
+    assert '"claude", "codex"]  # mine' in after[2]
+    assert home.run("setup", "--yes", XDG_STATE_HOME=str(home.path / "other")).count("up to date") == 5
+    assert (texts(), home.nodes()) == (after, nodes)
+    home.run("join", "--name", "a")
+    home.run("join", "--name", "b", SOT_COMM_SELF_FILE=str(home.path / "b"))
+    imports = home.run("send", "@b", "keep this", PYTHONPROFILEIMPORTTIME="1")
+    assert "tomli" not in imports
+    assert "autostart" not in imports
+
+    home.run("setup", "--remove", "--yes")
+    assert texts() == before
+    assert "keep this" in home.run("log", "b")
+    assert (home.state / "node.db").exists()
+    assert not home.nodes()
+    assert home.run("setup", "--remove") == "Nothing to remove.\n"
+
+
+def test_doctor_names_what_setup_repairs(home):
+    home.run("setup", "--yes")
+    nodes, plugin = home.nodes(), home.path / ".local/share/sotbus/plugins/claude/sotbus"
+    (plugin / "hooks/hooks.json").write_text("{}")
+    assert "outdated" in home.check("hooks")["text"]
+    home.config.write_text('plugins = ["filesystem"]\n' + home.config.read_text())
+    assert "missing from plugins" in home.check("hooks")["text"]
+    (plugin / "bin/comm-poll.sh").write_text("#!/bin/sh\nexec '/old place/sotbus' poll")
+    assert "/old place/sotbus" in home.check("hooks")["text"]
+    assert "restarted" in home.run("setup", "--yes")
+    assert home.nodes() != nodes
+    assert subprocess.check_output([plugin / "bin/sotbus", "--version"]).startswith(b"sotbus ")
+    home.run("node", "stop")
+    assert home.check("hooks")["status"] == "ok"
+
+
+def test_a_stale_cached_copy_is_reinstalled(home):
+    home.run("hooks", "install", "claude", "--yes")
+    cache = home.path / ".claude/plugins/cache/sotbus/sotbus/1"
+    shutil.copytree(home.path / ".local/share/sotbus/plugins/claude/sotbus", cache)
+    (cache / "hooks/hooks.json").write_text("{}")
+    home.run("hooks", "install", "claude", "--yes")
+    assert "plugin uninstall" in (home.path / "calls").read_text()
+
+
+def answer(home, text, status):
+    ours, theirs = pty.openpty()
+    try:
+        os.write(ours, text)
+        return home.run("setup", stdin=theirs, status=status)
+    finally:
+        os.close(ours)
+        os.close(theirs)
+
+
+def test_nothing_changes_without_consent(home):
+    assert "allow without a dialog" in answer(home, b"\n", 1)
+    assert "--yes" in home.run("setup", status=2)
+    assert sorted(os.listdir(home.path)) == ["bin", "calls"]
+
+
+def test_declined_rules_stay_declined(home):
+    answer(home, b"w\n", 0)
+    home.run("setup", "--yes")
+    assert not (home.path / ".claude/settings.json").exists()
+
+
+def test_invalid_settings_stop_setup_before_any_change(home):
+    home.write(".claude/settings.json", "{,")
+    assert "settings.json has unexpected content" in home.run("setup", "--yes", status=1)
+    assert not home.config.exists()
+
+
+def test_a_new_state_folder_does_not_leave_mail_behind(home):
+    home.write(home.state / "node.db", "")
+    assert "move that to" in home.run("setup", "--state", "/no/such/folder", status=1)
+
+
+def test_systemd_is_used_where_its_manager_reads_this_home(home):
+    unit = home.path / ".config/systemd/user/sotbus.service"
+    home.write("bin/systemctl", SYSTEMCTL).chmod(0o755)
+    assert "systemd user unit" not in home.run("setup", status=2)
+    home.environ |= {"UNITS": shlex.quote(str(unit.parent)), "COMMAND": sys.executable}
+    home.run("setup", "--yes")
+    assert r"a 'b\x22 $(c) %%h \xc3\xa9/bin:/bin:/usr/bin" in unit.read_text()
+    assert "--user enable sotbus.service" in (home.path / "systemctl").read_text()
+    assert "\nautostart" not in home.config.read_text()
+    home.run("setup", "--remove", "--yes")
+    assert not unit.exists()
+    assert not home.nodes()

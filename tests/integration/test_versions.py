@@ -1,0 +1,64 @@
+"""Which versions ``make versions`` takes, and what is said of a dependency that is too old."""
+
+from __future__ import annotations
+
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+import tomli
+import trio
+import versions
+from support.world import World
+
+from sotbus.runtime.threads import OLDEST_TRIO
+
+PROJECT = tomli.loads((versions.ROOT / "pyproject.toml").read_text())["project"]
+
+
+def test_every_dependency_says_its_oldest_version_and_the_code_the_same_of_trio() -> None:
+    pins = dict(pin.split("==", 1) for pin in versions.oldest(PROJECT["dependencies"]))
+    assert pins.keys() == {"pluggy", "psutil", "pyzmq", "tomli", "tomlkit", "trio"}
+    assert pins["trio"] == ".".join(map(str, OLDEST_TRIO))
+    with pytest.raises(ValueError, match="'trio' in pyproject"):
+        versions.oldest(["trio"])
+
+
+def interpreter(path: Path, says: str) -> None:
+    path.parent.mkdir(parents=True)
+    path.write_text(f"#!/bin/sh\n{says}\n")
+    path.chmod(0o755)
+
+
+def test_the_newest_python_is_the_highest_version_that_runs(tmp_path: Path) -> None:
+    environ = {"PATH": str(tmp_path / "bin"), "HOME": str(tmp_path)}
+    interpreter(tmp_path / "bin" / "python3.19", "exit 127")  # a shim of pyenv
+    interpreter(tmp_path / ".pyenv/versions/3.11.9/bin/python3", "echo 3 11 9")
+    assert versions.newest_python(environ, (3, 11)) is None
+    for version in ("3 9 18", "3 12 1", "3 13 0"):
+        interpreter(tmp_path / f".pyenv/versions/{version.replace(' ', '.')}/bin/python3", f"echo {version}")
+    assert versions.newest_python(environ, (3, 11)) == (f"{tmp_path}/.pyenv/versions/3.13.0/bin/python3", (3, 13, 0))
+
+
+def test_without_a_newer_python_it_says_which_is_missing(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    ran: list[tuple[str, str]] = []
+    monkeypatch.setattr(versions, "run", lambda title, python, _pins=(): ran.append((title, python)))
+    monkeypatch.setattr(versions, "newest_python", lambda _environ, _above: None)
+    assert versions.main() == 0
+    assert ran == [("oldest", sys.executable)]
+    assert f"has Python 3.{sys.version_info[1] + 1} or newer" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("words", [("serve",), ("serve", "--check"), ("watch",)], ids=" ".join)
+def test_an_old_trio_in_the_path_is_named_in_a_sentence(world: World, tmp_path: Path, words: tuple[str, ...]) -> None:
+    old = tmp_path / "old" / "trio"
+    shutil.copytree(Path(trio.__file__).parent, old, ignore=shutil.ignore_patterns("_tests", "__pycache__"))
+    (old / "_version.py").write_text('__version__ = "0.26.2"\n')
+    world.sotbus("a", "join")
+    done = world.run(*words, cwd=world.project("a"), env={"PYTHONPATH": str(old.parent)})
+    assert done.returncode == 1
+    assert f"trio 0.26.2 in {old} is too old; sotbus needs 0.27 or newer\nhint: " in done.stderr
+    assert "Traceback" not in done.stderr

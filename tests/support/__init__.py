@@ -1,0 +1,1 @@
+"""Helpers that several test modules share. Test modules import these, and never each other."""

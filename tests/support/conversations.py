@@ -1,0 +1,39 @@
+"""Two joined agents, and the commands of a conversation between them."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from support.agents import Agent, Bench, V
+from support.subagents import Parent, parent
+
+
+@pytest.fixture
+def one(bench: Bench) -> Parent:
+    return parent(bench)
+
+
+@pytest.fixture
+def two(bench: Bench) -> Parent:
+    return parent(bench, "two", V)
+
+
+def send(sender: Agent, to: str, text: str = "question", *options: str) -> str:
+    """The ID of a message that was sent."""
+    status, out, errors = sender.run("send", "--json", *options, to, text)
+    assert status == 0, (out, errors)
+    return str(json.loads(out)["id"])
+
+
+def poll(reader: Parent, *words: str) -> str:
+    status, out, errors = reader.run(*(words or ("poll",)), CLAUDE_CODE_SESSION_ID=reader.conversation)
+    assert status == 0, errors
+    return out
+
+
+def states(asker: Agent, message_id: str) -> list[str]:
+    status, out, errors = asker.run("message", message_id, "--json")
+    assert status == 0, errors
+    return [fact["state"] for fact in json.loads(out)["facts"]]

@@ -1,0 +1,76 @@
+"""Helpers for the unit and integration tests of a node's sockets and locks."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from sotbus.machine import runtime_folder
+from sotbus.node.sockets.node_lock import (
+    NodeLock,
+    NodeRunsError,
+    RunningNode,
+)
+from sotbus.node.sockets.unix_stream import UnixStream
+
+UID = os.geteuid()
+STAMP = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ"
+
+
+@pytest.fixture
+def base(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    """A folder with a path short enough for sockets, in which every runtime folder lies."""
+    path = Path(tempfile.mkdtemp(prefix="sotbus-"))
+    monkeypatch.setattr(runtime_folder, "RUN_USER", str(path / "user"))
+    monkeypatch.setattr(runtime_folder, "TMP", str(path / "tmp"))
+    (path / "tmp").mkdir()
+    yield path
+    shutil.rmtree(path)
+
+
+class Place:
+    """A box with a runtime folder and comm folders, and nodes that want a place on it."""
+
+    def __init__(self, base: Path) -> None:
+        self.runtime = base / "sotbus"
+        self.socket = self.runtime / "sotbus.sock"
+        self.comm = base / "comm"
+        self.comm.mkdir()
+
+    def take(self, *, socket: Path | None = None, comm: Path | None = None) -> NodeLock:
+        return NodeLock.take(str(socket or self.socket), str(comm or self.comm), str(self.runtime), "vm")
+
+    def locks(self) -> list[str]:
+        return sorted(path.name for path in self.runtime.glob("*.lock"))
+
+
+@pytest.fixture
+def place(base: Path) -> Place:
+    return Place(base)
+
+
+# A second node
+
+
+def running(error: NodeRunsError) -> RunningNode:
+    assert error.node is not None
+    return error.node
+
+
+# The listener
+
+
+async def echo(stream: UnixStream) -> None:
+    async for data in stream:
+        await stream.send_all(data)
+
+
+@pytest.fixture
+def path(base: Path) -> Path:
+    (base / "run").mkdir(mode=0o700)
+    return base / "run" / "sotbus.sock"

@@ -1,0 +1,214 @@
+"""The index of a node's messages says what the mailboxes say, whatever became of it."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+from support.address_node import AddressNode
+
+from sotbus.comm import cursor
+from sotbus.errors import Refused
+from sotbus.machine.box import Box
+from sotbus.node.messages.index import FILE, MessageIndex
+from sotbus.node.messages.lines import Indexed
+from sotbus.node.messages.mutes import Mutes
+from sotbus.node.messages.rates import RateLimited, Rates
+from sotbus.node.messages.receipts import Receipts, state_of
+
+U = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
+V = "018f6d2a-77c1-7b3e-9d40-5a1c2b3d4e5f"
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[AddressNode]:
+    tmp_path.chmod(0o700)
+    made = AddressNode(str(tmp_path), Box.here({}))
+    made.register(U)
+    made.register(V, os.getppid())
+    yield made
+    made.store.close()
+
+
+def inbox(node: AddressNode) -> Path:
+    return Path(node.targets["instance"].folder.inbox(U))
+
+
+def found(index: MessageIndex, message_id: str) -> Indexed:
+    one = index.find(message_id)
+    assert one is not None
+    return one
+
+
+def again(node: AddressNode) -> MessageIndex:
+    """The index of the next node."""
+    node.receipts.index.close()
+    return MessageIndex(node.state, node.receipts.index.clients)
+
+
+@pytest.mark.parametrize(
+    "spoil",
+    [
+        os.stat,
+        os.unlink,
+        lambda path: Path(path).write_bytes(b""),
+        lambda path: Path(path).write_bytes(b"no database" * 1000),
+        lambda path: os.truncate(path, 5000),
+    ],
+    ids=["whole", "gone", "empty", "garbage", "cut"],
+)
+def test_an_index_that_was_lost_is_made_again(node: AddressNode, spoil: Callable[[str], object]) -> None:
+    sent = [node.send(V, U, f"text {number}").message_id for number in range(3)]
+    assert node.receipts.index.find(sent[0]) is not None
+    index = again(node)
+    spoil(f"{node.state}/{FILE}")
+    assert [found(index, message_id).number for message_id in sent] == [1, 2, 3]
+
+
+def test_only_what_was_filed_is_found(node: AddressNode) -> None:
+    first = node.send(V, U).message_id
+    line = inbox(node).read_bytes()
+    with inbox(node).open("ab") as file:
+        file.write(line.replace(first.encode(), b"torn")[:-1])
+    assert node.receipts.index.find("torn") is None
+    assert node.receipts.index.find(first) is not None
+    with inbox(node).open("ab") as file:
+        file.write(b"\n")
+    found = node.receipts.index.find("torn")
+    assert found is not None
+    assert found.number == 2
+
+
+def test_the_first_message_with_an_id_keeps_it(node: AddressNode) -> None:
+    first = node.send(V, U).message_id
+    line = inbox(node).read_bytes()
+    with inbox(node).open("ab") as file:
+        file.write(line.replace(V.encode(), b"another"))
+    assert found(node.receipts.index, first).sender == V
+
+
+def test_a_mailbox_that_was_made_again_is_read_from_its_start(node: AddressNode) -> None:
+    first, second = node.send(V, U, "one").message_id, node.send(V, U, "two").message_id
+    old = node.receipts.index.find(first)
+    assert old is not None
+    lines = inbox(node).read_bytes().splitlines(keepends=True)
+    inbox(node).with_name("new").write_bytes(b"\n" + lines[1])
+    inbox(node).with_name("new").rename(inbox(node))
+    node.receipts.index.update()
+    assert node.receipts.index.line_of(old) is None
+    found = node.receipts.index.find(second)
+    assert found is not None
+    assert (found.number, node.receipts.index.line_of(found)) == (2, lines[1][:-1])
+
+
+def test_a_state_is_never_guessed(node: AddressNode) -> None:
+    asked = node.receipts.index.find(node.send(V, U).message_id)
+    assert asked is not None
+    path = Path(node.targets["instance"].folder.cursor(U))
+
+    def state() -> str:
+        node.receipts.index.update()
+        return state_of(node.receipts.of(asked))
+
+    assert state() == "filed"
+    for text in (b"7", b"2026-01-01T00:00:00Z"):
+        path.write_bytes(text)
+        assert state() == "unknown"
+    path.write_bytes(cursor.written_form(1, inbox(node).read_bytes()[:-1]))
+    assert state() == "shown"
+    path.unlink()
+    path.mkdir()
+    assert state() == "unknown"
+
+
+def test_what_is_old_and_pruned_is_forgotten(node: AddressNode) -> None:
+    first, second = node.send(V, U, "one").message_id, node.send(V, U, "two").message_id
+    node.receipts.ack([first], "done")
+    node.receipts.expire(time.time() - 60)
+    assert node.store.read("SELECT count(*) FROM acks") == [(1,)]
+    node.receipts.expire(time.time() + 60)
+    assert node.store.read("SELECT count(*) FROM acks") == [(0,)]
+    node.receipts.index.close()
+    index = MessageIndex(node.state, node.receipts.index.clients, 60, lambda: time.time() + 120)
+    assert index.find(first) is not None
+    lines = inbox(node).read_bytes().splitlines(keepends=True)
+    inbox(node).with_name("new").write_bytes(b"\n" + lines[1])
+    inbox(node).with_name("new").rename(inbox(node))
+    index.update()
+    assert [index.known(message_id) is None for message_id in (first, second)] == [True, False]
+
+
+def test_a_file_with_an_odd_name_is_no_mailbox(node: AddressNode) -> None:
+    message_id = node.send(V, U).message_id
+    Path(os.fsdecode(os.fsencode(inbox(node).parent) + b"/\xff.jsonl")).write_text("{}\n")
+    assert node.receipts.index.find(message_id) is not None
+
+
+def test_a_line_in_the_place_of_one_that_was_cut_back_is_not_shown(node: AddressNode) -> None:
+    first, second = node.send(V, U, "one").message_id, node.send(V, U, "two").message_id
+    lines = inbox(node).read_bytes().splitlines(keepends=True)
+    Path(node.targets["instance"].folder.cursor(U)).write_bytes(cursor.written_form(2, lines[1][:-1]))
+    os.truncate(inbox(node), len(lines[0]))
+    third = node.send(V, U, "three").message_id
+    node.receipts.index.update()
+    found = [node.receipts.index.find(message_id) for message_id in (first, second, third)]
+    assert [state_of(node.receipts.of(one)) for one in (found[0], found[2]) if one is not None] == ["shown", "filed"]
+
+
+def test_a_reply_that_reaches_nobody_is_kept_once_and_not_without_end(node: AddressNode) -> None:
+    for number in (1, 1, *range(2, 101)):
+        assert node.receipts.keep(f"r{number}", "m", "t", b"line")
+    assert not node.receipts.keep("r101", "m", "t", b"line")
+    assert len(node.receipts.kept("t")) == 100
+
+
+def test_a_mute_ends_by_itself_and_outlives_a_node(node: AddressNode) -> None:
+    now = 1000.0
+    mutes = Mutes(node.store, lambda: now)
+    mutes.add(U, V, 60)
+    mutes.add(U, "guard")
+    mutes = Mutes(node.store, lambda: now)
+    mutes.load()
+    for sender in (V, f"{V}/a1", "guard"):
+        with pytest.raises(Refused, match="takes nothing from you"):
+            mutes.check(U, sender)
+    mutes.check(V, "guard")
+    now += 60
+    mutes.check(U, V)
+    mutes.expire()
+    assert mutes.of(U) == [("guard", 0.0)]
+    assert (mutes.remove(U, V), mutes.remove(U, "guard"), mutes.of(U)) == (False, True, [])
+
+
+@given(st.lists(st.tuples(st.sampled_from("ab"), st.floats(0, 30)), max_size=200), st.integers(1, 20))
+@settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+def test_no_sender_gets_more_than_its_rate(sends: list[tuple[str, float]], per_minute: int) -> None:
+    now = 0.0
+    rates = Rates(per_minute, lambda: now)
+    taken: dict[str, list[float]] = {"a": [], "b": []}
+    for sender, pause in sends:
+        now += pause
+        with suppress(RateLimited):
+            rates.take(sender)
+            taken[sender].append(now)
+    for times in taken.values():
+        for at, first in enumerate(times):
+            for later, last in enumerate(times[at:], 1):
+                assert later <= per_minute + (last - first) * per_minute / 60 + 1e-6
+
+
+def test_receipts_are_of_this_message_alone(node: AddressNode) -> None:
+    one, other = (node.receipts.index.find(node.send(V, U, text).message_id) for text in ("one", "other"))
+    assert one is not None
+    assert other is not None
+    node.receipts.ack([one.message_id], "first")
+    node.receipts.ack([one.message_id], "")
+    receipts: Receipts = node.receipts
+    assert [(fact.state, fact.shown_by) for fact in receipts.of(one)][1:] == [("acked", "first")]
+    assert state_of(receipts.of(other)) == "filed"

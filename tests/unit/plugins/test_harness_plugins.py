@@ -1,0 +1,253 @@
+"""Claude Code's and Codex's sessions: whose a call is, which are live, what a hook prints, what is a free prompt.
+
+The session files are a recorded one of Claude Code; their processes are this test's own.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from sotbus_claude.harness import INPUT_KEY, VARIABLE, Claude
+from sotbus_codex.harness import VARIABLES as CODEX_VARIABLES
+from sotbus_codex.harness import Codex
+from support.plugins.harness_plugins import NEW, OLD, Home, home, state
+
+from sotbus.api import Harness, HarnessSession, Screen
+from sotbus.comm.session import conversation, key
+from sotbus.machine.processes import HARNESSES, start_ticks
+from sotbus.plugin.entry_points import WITHOUT
+from sotbus.plugin.harnesses import IN_TREE, harness_named
+from sotbus.plugin.manager import Plugins
+from sotbus.resolve.directory import PARKABLE
+from sotbus.testing import HarnessCall, HarnessContract, HarnessExamples
+
+__all__ = ["home"]
+
+RULE = "─" * 80
+
+
+# ---- Claude Code
+
+
+def prompt(text: str = "❯\xa0", *below: str, column: int = 2, lower: str = RULE, **more: Any) -> Screen:
+    """A screen of Claude Code whose prompt has this text."""
+    return Screen(["● Done.", "", RULE, text, lower, *below], 3, column, 80, **more)
+
+
+PANEL = ("  ● main", "  ◯ review  reads the tests")
+SUGGESTION = "❯\xa0run the tests"
+
+FREE = {
+    "empty": prompt(),
+    "cursor beside the glyph": prompt(column=1),
+    "label in the border": prompt(lower="─" * 60 + " design " + "─" * 12),
+    "suggestion": prompt(SUGGESTION, dim=frozenset((3, column) for column in range(1, len(SUGGESTION)))),
+    "hints below": prompt("❯\xa0", "  ? for shortcuts"),
+    "panel of agents": prompt("❯\xa0", *PANEL),
+}
+NOT_FREE = {
+    "typed": prompt("❯\xa0half a line", column=13),
+    "typed, cursor at the start": prompt("❯\xa0half a line"),
+    "partly dim": prompt(SUGGESTION, dim=frozenset((3, column) for column in range(6, len(SUGGESTION)))),
+    "a menu": prompt("❯ 1. Yes"),
+    "no glyph": prompt("  "),
+    "shell mode": prompt("!\xa0"),
+    "two lines": Screen([RULE, "❯\xa0", "", RULE], 1, 2, 80),
+    "no border above": Screen(["", "❯\xa0", RULE], 1, 2, 80),
+    "border with two labels": prompt(lower="─── a ─── b ───"),
+    "cursor elsewhere": prompt(column=5),
+    "another agent's prompt": prompt("❯\xa0", "  ◯ main", "  ● review  reads the tests"),
+    "panel in use": prompt("❯\xa0", "❯ ● main", "  ◯ review"),
+    "last line": Screen([RULE, "❯\xa0"], 1, 2, 80),
+}
+
+
+class TestClaude(HarnessContract):
+    @pytest.fixture
+    def harness(self) -> Harness:
+        return harness_named("claude")
+
+    @pytest.fixture
+    def examples(self, home: Home) -> HarnessExamples:
+        home.write(state(os.getpid(), NEW))
+        ticks = str(start_ticks(os.getpid()))
+        return HarnessExamples(
+            commands=[["claude"], ["/usr/bin/node", "/n/node_modules/@anthropic-ai/claude-code/cli.js", "--resume"]],
+            other_commands=[["codex"], ["vim", "claude"], ["node", "-e", "claude"]],
+            free=list(FREE.values()),
+            not_free=list(NOT_FREE.values()),
+            calls=[
+                HarnessCall({VARIABLE: OLD}, {}, OLD),
+                HarnessCall({VARIABLE: OLD}, {INPUT_KEY: NEW, "source": "clear"}, NEW),
+            ],
+            environ=home.environ,
+            live=[HarnessSession(NEW, os.getpid(), ticks, "project-37", busy=True, pane="%0")],
+        )
+
+
+@pytest.mark.parametrize("screen", FREE.values(), ids=FREE)
+def test_a_line_may_be_typed_into_an_empty_prompt_of_claude(screen: Screen) -> None:
+    found = Claude().prompt(screen)
+    assert found is not None
+    assert (found.text, found.columns) == ("", 76)
+
+
+@pytest.mark.parametrize("screen", NOT_FREE.values(), ids=NOT_FREE)
+def test_nothing_is_typed_on_any_other_screen_of_claude(screen: Screen) -> None:
+    found = Claude().prompt(screen)
+    assert found is None or found.text
+
+
+ROWS = [row for screen in (*FREE.values(), *NOT_FREE.values()) for row in screen.lines]
+
+
+@st.composite
+def screens(draw: st.DrawFn) -> Screen:
+    """Rows of its screens in any order, or a screen with a free prompt, with some cells changed."""
+    known = draw(st.sampled_from([*FREE.values()]))
+    lines = draw(st.one_of(st.just(list(known.lines)), st.lists(st.sampled_from(ROWS), min_size=1, max_size=8)))
+    row = min(known.row, len(lines) - 1) if draw(st.booleans()) else draw(st.integers(0, len(lines) - 1))
+    for _ in range(draw(st.integers(0, 3))):
+        changed, column = draw(st.integers(0, len(lines) - 1)), draw(st.integers(0, 79))
+        text = lines[changed].ljust(80)
+        lines[changed] = text[:column] + draw(st.sampled_from(" \xa0❯>─●◯│x1")) + text[column + 1 :]
+    dim = draw(st.sampled_from([known.dim, frozenset[tuple[int, int]]()]))
+    return Screen(lines, row, draw(st.sampled_from([known.column, 0, 1, 2, 3, 40])), 80, dim)
+
+
+@settings(max_examples=1200, deadline=None)
+@given(screens())
+def test_a_prompt_that_seems_free_has_the_cursor_and_nothing_typed_between_two_borders(screen: Screen) -> None:
+    found = Claude().prompt(screen)
+    if found is None or found.text:
+        return
+    above, box, below = screen.lines[screen.row - 1 : screen.row + 2]
+    assert all(line.strip()[0] == line.strip()[-1] == "─" for line in (above, below))
+    typed = [
+        column for column, cell in enumerate(box) if cell not in " \xa0" and (screen.row, column) not in screen.dim
+    ]
+    assert [box[column] for column in typed] == ["❯"]
+    assert screen.column - typed[0] in (1, 2)
+    assert not any("●" in line and line.rstrip() != "  ● main" for line in screen.lines[screen.row + 2 :])
+
+
+def test_the_file_of_the_calling_process_wins_over_the_variable_and_the_hooks_input_over_both(home: Home) -> None:
+    environ = {**home.environ, VARIABLE: "inherited"}
+    assert Claude().conversation(environ, {}) == "inherited"
+    home.write(state(os.getppid(), OLD))
+    assert Claude().conversation(environ, {}) == OLD
+    assert Claude().conversation(environ, {INPUT_KEY: NEW}) == NEW
+
+
+def test_the_config_folder_may_be_elsewhere(home: Home) -> None:
+    home.write(state(os.getppid()))
+    environ = {"HOME": "/nonexistent", "CLAUDE_CONFIG_DIR": str(home.folder.parent)}
+    assert Claude().conversation(environ, {}) == OLD
+    assert [one.pid for one in Claude().sessions(environ)] == [os.getppid()]
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"procStart": "17"},
+        {"procStart": None},
+        {"pidDomain": "linux:0123456789abcdef0123456789abcdef:pid:[4026531836]"},
+        {"pidDomain": None},
+        {"sessionId": ""},
+        {"sessionId": 7},
+        {"pid": "7"},
+    ],
+    ids=str,
+)
+def test_a_file_that_may_be_of_another_process_is_skipped(home: Home, change: dict[str, object]) -> None:
+    pid = os.getppid()
+    (home.folder / f"{pid}.json").write_text(json.dumps(state(pid) | change))
+    assert Claude().sessions(home.environ) == []
+    assert Claude().conversation({**home.environ, VARIABLE: NEW}, {}) == NEW
+
+
+@pytest.mark.parametrize(("status", "busy"), [("waiting", True), ("shell", False)])
+def test_a_dialog_is_busy_and_a_background_command_is_not(home, status, busy):
+    home.write(state(os.getpid(), status=status))
+    assert [one.busy for one in Claude().sessions(home.environ)] == [busy]
+
+
+def test_broken_files_hide_no_other_session(home: Home) -> None:
+    home.write(state(os.getpid(), status="unknown", tmux=None, name=None))
+    for pid, content in ((1, ""), (2, "{"), (3, "[]"), (4, "[" * 60_000), (5, "\ud800")):
+        (home.folder / f"{pid}.json").write_bytes(content.encode("utf-8", "surrogatepass"))
+    os.mkfifo(home.folder / "6.json")
+    (home.folder / "7.json").mkdir()
+    (home.folder / f"{os.getpid()}.0af3.key").write_text("{}")
+    (home.folder / "x.json").write_text(json.dumps(state(os.getppid())))
+    ticks = str(start_ticks(os.getpid()))
+    assert Claude().sessions(home.environ) == [HarnessSession(OLD, os.getpid(), ticks)]
+
+
+# ---- Codex
+
+
+class TestCodex(HarnessContract):
+    @pytest.fixture
+    def harness(self) -> Harness:
+        return harness_named("codex")
+
+    @pytest.fixture
+    def examples(self) -> HarnessExamples:
+        thread, session = CODEX_VARIABLES
+        return HarnessExamples(
+            commands=[["/opt/codex", "app-server"], ["node", "/n/node_modules/@openai/codex/bin/codex.js"]],
+            other_commands=[["claude"], ["codexes"]],
+            free=[],
+            not_free=[prompt(), Screen(["› "], 0, 2, 80)],
+            calls=[
+                HarnessCall({thread: OLD}, {}, OLD),
+                HarnessCall({session: OLD}, {}, OLD),
+                HarnessCall({thread: OLD}, {"session_id": NEW}, NEW),
+            ],
+        )
+
+
+def test_a_hook_of_codex_never_believes_the_variables_of_whoever_started_the_daemon() -> None:
+    assert Codex().conversation({CODEX_VARIABLES[0]: OLD}, {"hook_event_name": "Stop"}) is None
+
+
+# ---- both
+
+
+@pytest.mark.parametrize("name", IN_TREE)
+def test_a_hook_prints_what_the_harness_reads_and_no_other_key(name: str) -> None:
+    harness = harness_named(name)
+    assert harness.answer("turn-end", "mail — @a") == '{"decision":"block","reason":"mail — @a"}'
+    assert json.loads(harness.answer("start", "you are @a")) == {
+        "hookSpecificOutput": {"hookEventName": "SessionStart", "additionalContext": "you are @a"}
+    }
+
+
+@pytest.mark.parametrize("name", IN_TREE)
+def test_what_commands_know_of_a_harness_is_what_its_plugin_says(name: str) -> None:
+    harness = harness_named(name)
+    assert harness.name == name
+    assert name in HARNESSES
+    assert name in WITHOUT
+    assert (name in PARKABLE) is harness.parkable
+    assert (name in conversation.VARIABLES) is (name in key.SHARING_HARNESSES) is not harness.one_process_each
+    variables = conversation.VARIABLES.get(name, (conversation.NAMED_BY[name],))
+    assert variables[0] == conversation.NAMED_BY[name]
+    ids = {variable: variable for variable in variables}
+    for variable in variables:
+        assert harness.conversation(ids, {}) == variable
+        del ids[variable]
+
+
+def test_the_facade_has_them_too() -> None:
+    plugins = Plugins.load(IN_TREE, lambda error: pytest.fail(str(error)))
+    assert [(name, type(harness.inner)) for name, harness in plugins.harnesses()] == [  # type: ignore[attr-defined]
+        ("claude", Claude),
+        ("codex", Codex),
+    ]

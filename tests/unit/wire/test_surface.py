@@ -1,0 +1,57 @@
+"""The table of what every door offers fits the requests of ``agent.sock`` and the pages that describe it."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import fields
+
+import pytest
+from support.paths import ROOT
+
+from sotbus.errors import BadRequest
+from sotbus.node.service import OPERATIONS as REQUESTS
+from sotbus.wire import agent_operations
+from sotbus.wire.surface import COUNT, DURATION, FLAG, OPERATIONS, TEXT
+
+PAGE = ROOT / "docs" / "mcp.md"
+
+KINDS = {TEXT: ("str", "str | None"), FLAG: ("bool",), DURATION: ("int",), COUNT: ("int",)}
+
+ELSEWHERE = {("ack", "id"): "ids"}
+"""Arguments that become a field of another form."""
+
+
+@pytest.mark.parametrize("name", [name for name, one in OPERATIONS.items() if one.request])
+def test_each_argument_is_a_field_of_its_request(name: str) -> None:
+    operation = OPERATIONS[name]
+    assert operation.request in REQUESTS
+    request = getattr(agent_operations, f"{operation.request.title()}Request")
+    known = {field.name: field.type for field in fields(request)}
+    for argument, one in operation.arguments.items():
+        if (name, argument) not in ELSEWHERE:
+            assert known[one.field or argument] in KINDS[one.kind], argument
+
+
+def test_the_page_about_tools_names_each_one_and_its_arguments() -> None:
+    page = PAGE.read_text()
+    rows = dict(re.findall(r"^\| `(\w+)` \| (.*)$", page, re.MULTILINE))
+    assert list(rows) == list(OPERATIONS)
+    for name, operation in OPERATIONS.items():
+        for argument in set(operation.arguments) - set(operation.needs):
+            assert f"`{argument}`" in rows[name] + page.partition("`send`, `ask` and `reply` also take")[2], argument
+
+
+def test_arguments_that_an_operation_does_not_take_are_named() -> None:
+    send = OPERATIONS["send"]
+    assert send.payload({"to": "a", "text": "b", "expires": "1h30m", "as": "c"}) == {
+        "to": "a", "text": "b", "expires_s": 5400, "child": "c",
+    }  # fmt: skip
+    for given, said in (
+        ({"to": "a"}, "send needs text"),
+        ({"to": "a", "text": 1}, "send takes text as text, not 1"),
+        ({"to": "a", "text": "b", "quiet": "yes"}, 'send takes quiet as true or false, not "yes"'),
+        ({"to": "a", "text": "b", "expires": "later"}, "send takes expires as a length of time"),
+        ({"to": "a", "text": "b", "from": "c"}, 'send has no argument "from"; it has to, text'),
+    ):
+        with pytest.raises(BadRequest, match=re.escape(said)):
+            send.payload(given)
