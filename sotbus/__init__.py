@@ -11,8 +11,10 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from sotbus import aio as aio
     from sotbus import api as api
     from sotbus import errors as errors
+    from sotbus import sync as sync
     from sotbus.bus.bus import Bus as Bus
     from sotbus.bus.bus import open_bus as open_bus
     from sotbus.bus.values import Agent as Agent
@@ -50,7 +52,7 @@ def public_names(
 __all__, __getattr__, __dir__ = public_names(
     __name__,
     {
-        "sotbus": "__version__ api errors",
+        "sotbus": "__version__ aio api errors sync",
         "sotbus.bus.bus": "Bus open_bus",
         "sotbus.bus.values": "Agent Message MessageReceipt Receipt Recipient Sent",
         "sotbus.errors": "SotbusError",

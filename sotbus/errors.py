@@ -1,7 +1,6 @@
 """All errors, each with a ``code``, an ``exit_status`` and a text.
 
-The text is the page's own where the page has one. A further remedy is in ``hint``, for a line of its own (decisions,
-sot-comm 20).
+Scripts match the texts that the sot-comm specification prescribes, so a remedy goes into ``hint``, for its own line.
 """
 
 from __future__ import annotations

@@ -12,20 +12,20 @@ keeps the handle live. ``docs/python-api.md`` has the details.
 from __future__ import annotations
 
 import logging
+import math
 import weakref
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.bus.correspondence import Correspondence
 from sotbus.bus.mail import Mail
-from sotbus.bus.node_connection import NodeClient
 from sotbus.bus.program import client_maker
-from sotbus.bus.values import Agent, Message, Sent, agent_of
+from sotbus.bus.values import Agent, Message, MessageReceipt, Recipient, Sent, agent_of, message_of
 from sotbus.bus.workers import Reader, Sender, keep_live
+from sotbus.client.kept import KeptConnections, wait_for_reply
 from sotbus.comm import addresses, own_daemon
 from sotbus.comm.own_mail import Mailboxes, mailboxes, merged
 from sotbus.comm.sending import touch
@@ -34,9 +34,12 @@ from sotbus.errors import BadRequest, FolderError, MountHung, SotbusError
 from sotbus.runtime.mount_limits import DISK_S, Worker, limiter_of
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.watch import MailWatch, Watches
+from sotbus.times import MAX_WHOLE_S
+from sotbus.wire.message import check_text, stamp
+from sotbus.wire.operations import AckRequest, FileRequest, MessageRequest, SendRequest
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Sequence
+    from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
     from contextlib import AbstractAsyncContextManager
 
     from sotbus.comm.client import Client
@@ -51,9 +54,9 @@ TOUCH_EVERY_S = 5.0
 HEARTBEAT_S = 120.0
 """How often an idle bus stamps its handle: well within the 600 s for which a stamp keeps it live."""
 
-NOT_TRIO = (
-    "sotbus is trio-native: call it from a trio task; docs/python-api.md, 'Beside asyncio', shows how to run it there"
-)
+NOT_TRIO = "sotbus.open_bus needs trio; use sotbus.aio.open_bus with asyncio, or sotbus.sync.open_bus without either"
+
+CLOSED = "this bus is closed; open a new one"
 
 log = logging.getLogger("sotbus.bus")
 
@@ -136,6 +139,23 @@ def _check_texts(**texts: object) -> None:
             raise TypeError(f"{name} is {type(value).__name__}; expected str; nothing was sent")
 
 
+def _check_wait(wait_s: float) -> None:
+    if not isinstance(wait_s, (int, float)):
+        raise TypeError(f"wait_s is {type(wait_s).__name__}; expected seconds, or math.inf for no limit")
+    if not wait_s >= 0:
+        raise ValueError(f"wait_s must be 0 or more, not {wait_s}")
+
+
+def _request(to: str, text: str, id: str | None, key: str | None, expires_s: float | None, quiet: bool) -> SendRequest:
+    """*Errors*: TypeError, ValueError."""
+    _check_texts(to=to, text=text, id="" if id is None else id, key="" if key is None else key)
+    if not isinstance(expires_s, int | float | None):
+        raise TypeError(f"expires_s is {type(expires_s).__name__}; expected seconds; nothing was sent")
+    if expires_s is not None and not 0 < expires_s <= MAX_WHOLE_S:
+        raise ValueError(f"expires_s must be above 0 and at most {MAX_WHOLE_S}, or None; nothing was sent")
+    return SendRequest(to, text, id, key, expires_s=math.ceil(expires_s or 0), quiet=bool(quiet))
+
+
 def _enter(client: Client, join: str | None, expertise: Sequence[str]) -> str:
     """In a thread: the folder, the handle, the first stamp."""
     client.ensure()
@@ -150,7 +170,7 @@ def _enter(client: Client, join: str | None, expertise: Sequence[str]) -> str:
     return handle
 
 
-class Bus(Correspondence):
+class Bus:
     """An open bus; :func:`open_bus` makes it. ``handle`` is this program's, without the ``@``.
 
     Any task of the trio run may call it. Sends wait for each other, and so do reads. Messages that the node has to file
@@ -175,7 +195,8 @@ class Bus(Correspondence):
             return Worker(limiter, wait_s + DISK_S, wait_s + settings.mount_wait_s)
 
         self._send_worker = worker(settings.inbox_lock_wait_s)
-        self._node = NodeClient(self._sender, self._send_worker)
+        self._node = own_daemon.node_of(sending, handle)
+        self._kept = KeptConnections(self._node, self._send_worker.run)
         self._read_worker = worker(settings.inbox_read_wait_s)
         self._keep_worker = worker(settings.touch_wait_s)
         self._polling = trio.Lock()
@@ -187,14 +208,27 @@ class Bus(Correspondence):
         state = "" if self._open else " (closed)"
         return f"<Bus @{self.handle} in {self._reading.folder.root}{state}>"
 
-    async def send(self, to: str, text: str) -> Sent:
+    async def send(
+        self,
+        to: str,
+        text: str,
+        *,
+        id: str | None = None,
+        key: str | None = None,
+        expires_s: float | None = None,
+        quiet: bool = False,
+    ) -> Sent:
         """File a message in a session's mailbox.
 
-        :param to: ``@`` and the recipient's handle.
+        :param to: ``@handle``, or an address. An address, and each of the options, needs the node.
+        :param id: the message's ID. A repeat with the same ID files nothing and returns the first outcome.
+        :param key: the same, for a key that need only be unique for this sender and target.
+        :param expires_s: mark the message as expired after this many seconds, rounded up.
+        :param quiet: do not wake the recipient.
 
         *Durability*: when this returns, the line is on disk.
         *Errors*: BadRequest, TooLarge, BadHandle; NotHere, NoLiveSession; NotJoined where the handle is no longer this
-        session's; InboxLockHeld past ``inbox_lock_wait_s`` (2 s); FilingFailed; NeedsNode for an address (no ``@``);
+        session's; InboxLockHeld past ``inbox_lock_wait_s`` (2 s); FilingFailed; NeedsNode;
         Refused by the node. In each case nothing was filed, unless the error says ``outcome_unknown``.
         *Cancellation*: a send that has not begun files nothing. One that has begun is waited for, and this returns its
         result. Only where the mount hangs for longer than the lock's bound and 5 s is Cancelled raised; the message may
@@ -202,9 +236,9 @@ class Bus(Correspondence):
         """
         self._check_open()
         _check_texts(to=to, text=text)
+        if not to.startswith("@") or quiet or (id, key, expires_s) != (None, None, None):
+            return await self._send(_request(to, text, id, key, expires_s, quiet))
         try:
-            if not to.startswith("@"):
-                return await self._send_worker.run(partial(self._sender.send_to_address, to, text))
             return await self._file(to[1:], text)
         finally:
             self._used.set()
@@ -216,8 +250,78 @@ class Bus(Correspondence):
             found = await self._send_worker.run(partial(self._sender.send, to, text, broadcast=broadcast))
         receipt, alone = found
         if alone is not None:
-            await self._node.file(to, text, alone, broadcast=broadcast)
+            hand_over = partial(self._sender.hand_over, to, text, alone, broadcast=broadcast)
+            await self._kept.call(FileRequest(self.handle, to, text, broadcast), hand_over)
         return receipt
+
+    async def _send(self, request: SendRequest) -> Sent:
+        check_text(request.text, self._reading.settings.max_text_bytes)
+        ts = stamp(self._reading.clock())
+        self._used.set()
+        sent = await self._kept.call(request)
+        return Sent(sent.to.address, ts, sent.outcome, sent.id)
+
+    async def ask(self, address: str, text: str, wait_s: float = math.inf) -> Message | None:
+        """Send a message and return the first reply; None if there is none within ``wait_s`` seconds.
+
+        It needs the node, even for ``@handle``. The reply is also ordinary mail, for :meth:`poll` or :meth:`messages`.
+
+        *Errors*: as :meth:`send`.
+        *Cancellation*: a message that was sent stays sent, and its reply arrives in the mailbox.
+        """
+        self._check_open()
+        _check_texts(address=address, text=text)
+        _check_wait(wait_s)
+        sent = await self._send(SendRequest(address, text))
+        line = await wait_for_reply(self._node, self._read_worker.run, sent.id, wait_s)
+        reply = message_of(line.encode(), "") if line else None
+        return reply and replace(reply, bus=self)
+
+    async def reply(self, message: Message, text: str) -> Sent:
+        """Write to the session that sent a message; to the sender's handle if the message has no ID.
+
+        *Durability*, *Errors* and *Cancellation*: as :meth:`send`. Also Refused with ``not_recipient`` for another
+        session's message, and with ``gone``, in which case the reply is kept with the message.
+        """
+        if not message.id:
+            return await self.send(f"@{message.sender}", text)
+        self._check_open()
+        _check_texts(text=text)
+        return await self._send(SendRequest("", text, re=message.id))
+
+    async def ack(self, message: Message, note: str = "") -> None:
+        """Acknowledge a message. Its sender sees that in the receipt, and gets no mail.
+
+        *Durability*: on disk when this returns.
+        *Errors*: BadRequest for a message without an ID; NeedsNode; Refused.
+        """
+        self._check_open()
+        if not message.id:
+            raise BadRequest("only a message to an address can be acknowledged; this one came to a handle")
+        await self._kept.call(AckRequest([message.id], note))
+
+    async def receipt(self, message_id: str) -> MessageReceipt:
+        """The state of a message that this session has sent or received. *Errors*: NeedsNode; Refused."""
+        self._check_open()
+        found = await self._kept.call(MessageRequest(message_id))
+        facts = tuple((fact.state, fact.at, fact.by) for fact in found.facts)
+        return MessageReceipt(found.id, found.state, found.address, facts)
+
+    async def recipients(self) -> tuple[Recipient, ...]:
+        """Everybody who has an address at this box's node. *Errors*: NeedsNode; Refused."""
+        self._check_open()
+        listed = await self._read_worker.run(self._node.recipients)
+        return tuple(Recipient(one.kind, one.address, one.live, one.label) for one in listed)
+
+    async def resolve(self, address: str) -> Recipient:
+        """The recipient that an address or ``@handle`` names; nothing is sent.
+
+        *Errors*: NeedsNode; Refused if it names nobody, or several, whose addresses are its ``candidates``.
+        """
+        self._check_open()
+        _check_texts(address=address)
+        found = await self._read_worker.run(partial(self._node.resolve, address))
+        return Recipient(found.kind, found.address, found.live)
 
     async def broadcast(self, text: str) -> Filings:
         """File a copy for every other handle. Returns each handle with None, or with the error of its copy.
@@ -241,8 +345,10 @@ class Bus(Correspondence):
         return filings
 
     @asynccontextmanager
-    async def poll(self) -> AsyncIterator[Sequence[Message]]:
-        """The new messages, oldest first, for the block of an ``async with``; does not wait for any.
+    async def poll(self, wait_s: float = 0) -> AsyncIterator[Sequence[Message]]:
+        """The new messages, oldest first, for the block of an ``async with``.
+
+        :param wait_s: how long to wait for a message if there is none.
 
         The cursor moves past them when the block ends without an exception. Otherwise the messages come again: each is
         handled at least once.
@@ -251,25 +357,38 @@ class Bus(Correspondence):
         be read or, at the end of the block, the cursor cannot be written.
         *Cancellation*: the cursor does not move.
         """
-        self._check_open()
+        await self._wait_for_mail(wait_s)
         async with self._polling:
-            readers = self._readers()
-            try:
-                read = [await self._read_worker.run(reader.read) for reader in readers]
-                found = list(merged((messages for _, messages in read), lambda message: message.raw))
-                if self._boxes.missing:  # the state folder may be back
-                    self._boxes.missing = (
-                        await self._read_worker.run(partial(mailboxes, self._reading, self.handle))
-                    ).missing
-                    self._boxes.check(self._reading.notify, has_mail=bool(found))
-                yield [replace(message, bus=self) for message in found]
-                for reader, (seen, _) in zip(readers, read, strict=True):
-                    await self._read_worker.run(partial(reader.advance, seen))
-            finally:
-                self._used.set()
+            messages, confirm = await self._unread()
+            yield messages
+            await confirm()
 
-    def messages(self) -> Mail:
-        """The new messages and those still to come, one by one, without end: ``async for m in bus.messages()``.
+    async def _wait_for_mail(self, wait_s: float) -> None:
+        self._check_open()
+        if wait_s != 0:
+            with closing(self.messages(wait_s)) as mail:
+                await anext(mail, None)  # it stays unread
+
+    async def _unread(self) -> tuple[Sequence[Message], Callable[[], Awaitable[None]]]:
+        """The new messages, and a function that marks them as read."""
+        self._used.set()
+        readers, run = self._readers(), self._read_worker.run
+        read = [await run(reader.read) for reader in readers]
+        found = list(merged((messages for _, messages in read), lambda message: message.raw))
+        if self._boxes.missing:  # the state folder may be back
+            self._boxes.missing = (await run(partial(mailboxes, self._reading, self.handle))).missing
+            self._boxes.check(self._reading.notify, has_mail=bool(found))
+
+        async def confirm() -> None:
+            for reader, (seen, _) in zip(readers, read, strict=True):
+                await run(partial(reader.advance, seen))
+
+        return [replace(message, bus=self) for message in found], confirm
+
+    def messages(self, wait_s: float = math.inf) -> Mail:
+        """The new messages and those still to come, one by one: ``async for m in bus.messages()``.
+
+        :param wait_s: end the iteration if the next message takes longer than this.
 
         The cursor moves past a message when the next one is asked for. A program that dies, raises or leaves the loop
         while it handles a message gets that one again, and only that one: each is handled at least once.
@@ -279,10 +398,11 @@ class Bus(Correspondence):
         *Cancellation*: the message that is being handled, or the next one, comes again.
         """
         self._check_open()
+        _check_wait(wait_s)
         self._boxes.check(self._reading.notify, has_mail=True)
         worker = self._read_worker
         watch = Watches([MailWatch(box.client.folder, box.key, box.client.box, worker) for box in self._boxes])
-        mail = Mail(self, self._readers(), worker, watch, lambda: self._used.set())
+        mail = Mail(self, self._readers(), worker, watch, lambda: self._used.set(), wait_s)
         self._mail.add(mail)
         return mail
 
@@ -308,11 +428,11 @@ class Bus(Correspondence):
     def _check_open(self) -> None:
         _check_trio()
         if not self._open:
-            raise BadRequest("this bus is closed: its 'async with' block was left")
+            raise BadRequest(CLOSED)
 
     def _close(self) -> None:
         self._open = False
-        self._node.close()
+        self._kept.close()
         for mail in self._mail:
             mail.close()
 

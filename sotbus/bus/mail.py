@@ -1,23 +1,31 @@
-"""The messages of a session's mailboxes as one asynchronous iterator."""
+"""Waiting for mail: an iterator over a session's mailboxes, and a follower that leaves their cursors alone."""
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
-from sotbus.comm.own_mail import merged
+from sotbus.bus.workers import Follower
+from sotbus.comm.own_mail import merged, merged_lines
 from sotbus.errors import InboxBusy
+from sotbus.runtime.mount_limits import DISK_S, Worker, limiter_of
+from sotbus.runtime.watch import MailWatch, Watches
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from sotbus.bus.correspondence import Correspondence
-    from sotbus.bus.values import Message
+    from sotbus.bus.values import Message, Replies
     from sotbus.bus.workers import Reader
-    from sotbus.runtime.mount_limits import Worker
-    from sotbus.runtime.watch import Watches
+    from sotbus.comm.client import Client
+    from sotbus.comm.own_mail import Mailbox
+
+T = TypeVar("T")
+
+IDLE_S = 1.0
+"""How often :func:`follow` calls ``idle`` while no mail comes."""
 
 BUSY_PAUSE_S = 0.2
 """Pause before reading an inbox again whose lock was held past its bound; a release makes no event to wait for."""
@@ -27,39 +35,48 @@ class Mail:
     """The asynchronous iterator of :meth:`Bus.messages`; for one task at a time. It ends when its bus is closed."""
 
     def __init__(
-        self, bus: Correspondence, readers: Sequence[Reader], worker: Worker, watch: Watches, used: Callable[[], None]
+        self,
+        bus: Replies,
+        readers: Sequence[Reader],
+        worker: Worker,
+        watch: Watches,
+        used: Callable[[], None],
+        wait_s: float,
     ) -> None:
         self._bus = bus
         self._readers = readers
         self._worker = worker
         self._watch = watch
         self._used = used
+        self._wait_s = wait_s
 
     def __aiter__(self) -> Mail:
         return self
 
     async def __anext__(self) -> Message:
-        busy = False
+        deadline, first = trio.current_time() + self._wait_s, self._readers[0]
         while not self._watch.closed:
             try:
-                await self._worker.run(self._step)
-            except InboxBusy as error:
-                if not busy:
-                    self._readers[0].client.notify(f"note: {error}")
-                busy = True
-                await trio.sleep(BUSY_PAUSE_S)
-                continue
-            ready = [reader for reader in self._readers if reader.queue]
-            if ready:
-                reader = next(merged(([one] for one in ready), lambda one: one.queue[0].message.raw))
+                await self._worker.run(self._step)  # once even if no time is left
+            except InboxBusy:
+                with trio.move_on_at(deadline):
+                    await read_when_free(self._worker, first.client, first.key, self._step)
+            if ready := [[reader] for reader in self._readers if reader.queue]:
+                reader = next(merged(ready, lambda one: one.queue[0].message.raw))
                 reader.shown = reader.queue.popleft()
                 self._used()
                 return replace(reader.shown.message, bus=self._bus)
-            try:
-                await self._watch.wait()
-            except trio.ClosedResourceError:
+            if trio.current_time() >= deadline:
                 break
+            with trio.move_on_at(deadline), suppress(trio.ClosedResourceError):
+                await self._watch.wait()
         raise StopAsyncIteration
+
+    async def confirm(self) -> None:
+        """Mark the message that was returned last as read, as asking for the next one would. *Errors*: SotbusError."""
+        for reader in self._readers:
+            if reader.shown is not None:
+                await self._worker.run(reader.confirm)
 
     def _step(self) -> None:
         for reader in self._readers:
@@ -68,3 +85,56 @@ class Mail:
     def close(self) -> None:
         """End the iteration; the message that is being handled will come again."""
         self._watch.close()
+
+
+async def worker_of(client: Client) -> Worker:
+    """The worker that reads the mailbox. *Errors*: OSError."""
+    grace_s = client.settings.inbox_read_wait_s + DISK_S
+    return Worker(await limiter_of(client.folder.root), grace_s, reads=True)
+
+
+async def follow(
+    boxes: Sequence[Mailbox],
+    show: Callable[[bytes], None],
+    *,
+    unread: bool = False,
+    idle: Callable[[], None] = lambda: None,
+    worker: Worker | None = None,
+) -> None:
+    """Hand each stored line of these mailboxes to ``show`` as it is filed; never returns.
+
+    :param unread: begin with the lines after the cursor; else with those that are filed from now on.
+    :param idle: called about every second while nothing comes.
+    :param worker: reads the mailbox; a new one by default.
+
+    *Errors*: SotbusError where the inbox cannot be read; whatever ``show`` and ``idle`` raise.
+    *Cancellation*: leaves nothing behind.
+    """
+    worker = worker or await worker_of(boxes[0].client)
+    followers = [Follower(box.client, box.key, unread=unread, is_ours=box.is_ours) for box in boxes]
+    watch = Watches([MailWatch(box.client.folder, box.key, box.client.box, worker) for box in boxes])
+    try:
+        while True:
+            with trio.move_on_after(IDLE_S) as pause:
+                await watch.wait()
+            if pause.cancelled_caught:
+                idle()
+                continue
+            new = [await read_when_free(worker, one.client, one.handle, one.lines) for one in followers]
+            for line in merged_lines(new):
+                show(line)
+    finally:
+        watch.close()
+
+
+async def read_when_free(worker: Worker, client: Client, handle: str, read: Callable[[], T]) -> T:
+    """What ``read`` returns in its thread; tried again for as long as the inbox is being written."""
+    is_noted = False
+    while True:
+        try:
+            return await worker.run(read)
+        except InboxBusy:
+            if not is_noted:
+                client.notify(f"note: the inbox of @{handle} is being written; waiting for its lock")
+            is_noted = True
+            await trio.sleep(BUSY_PAUSE_S)

@@ -73,7 +73,7 @@ class ProgramClient(Client):
 
 
 def self_leaf(host: str, name: str) -> str:
-    """The self file of a program's name. It has no ``__``, which would make part of it a row (facts 9)."""
+    """The self file of a program's name. It has no ``__``, which sot-comm reads as the start of a row ID."""
     return f"{host}.program.{name}".replace("_", "%") + ".txt"
 
 

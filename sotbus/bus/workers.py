@@ -11,31 +11,24 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.bus.values import Message, Sent, message_of
 from sotbus.comm import cursor, reading
-from sotbus.comm.addresses import agent_client
+from sotbus.comm.child_mail import child_mailboxes
 from sotbus.comm.cursor import Cursor
 from sotbus.comm.lock.gate import RECENT_S
 from sotbus.comm.offset_hint import Hint
-from sotbus.comm.own_daemon import own_daemon
+from sotbus.comm.own_mail import own_mailboxes
 from sotbus.comm.position import Position
 from sotbus.comm.registry_file import RegistryFile
 from sotbus.comm.sending import Outbox, touch
 from sotbus.comm.snapshot import Snapshot, snapshot_of
 from sotbus.errors import FilingFailed, NotJoined, RegistryUnreadable, SotbusError
 from sotbus.wire import message
-from sotbus.wire.agent_operations import SEND
-from sotbus.wire.client import NoDaemonError
 
 if TYPE_CHECKING:
-    from _socket import socket
     from collections.abc import Callable, Iterator
 
     from sotbus.comm.client import Client
     from sotbus.comm.own_mail import Mailbox
     from sotbus.comm.sending import Alone
-    from sotbus.wire.client import DaemonClient
-
-CONNECT_S = 1.0
-"""How long a node may take to accept a connection that is to be kept, in seconds; a running one does so at once."""
 
 
 class Sender:
@@ -76,27 +69,9 @@ class Sender:
         message.check_text(text, self.client.settings.max_text_bytes)
         return Sent(to, message.stamp(self._clock())), alone
 
-    def send_to_address(self, to: str, text: str) -> Sent:
-        """Have this box's node find the recipient of an address, and file the text there.
-
-        *Errors*: NeedsNode where none runs; Refused in the node's words.
-        """
-        message.check_text(text, self.client.settings.max_text_bytes)
-        ts = message.stamp(self._clock())
-        answer = agent_client(self.client).ask(SEND, {"to": to, "text": text})
-        return Sent(str(answer["to"]["address"]), ts, str(answer["outcome"]), str(answer["id"]))
-
     def hand_over(self, to: str, text: str, alone: Alone, *, broadcast: bool = False) -> None:
         """Have a daemon file one line, over a connection of its own; see :meth:`Outbox.hand_over`."""
         self._verified().hand_over(to, text, alone, broadcast=broadcast)
-
-    def connect(self) -> tuple[DaemonClient, socket] | None:
-        """A new connection to this box's node; None where no node accepts one."""
-        node = own_daemon(self.client, self.handle)
-        try:
-            return None if node is None else (node, node.connect(CONNECT_S))
-        except NoDaemonError:
-            return None
 
     def others(self, text: str) -> list[str]:
         """Every other handle, for a broadcast of a text that can be sent. *Errors*: as :meth:`send`'s."""
@@ -162,14 +137,18 @@ class Reader:
         """Move the cursor past a snapshot. *Errors*: SotbusError: its messages will be shown again."""
         reading.advance(self.client, self.key, seen)
 
+    def confirm(self) -> None:
+        """Move the cursor past what was shown. *Errors*: as :meth:`advance`."""
+        if self.shown is not None:
+            self.advance(self.shown.seen)
+            self.shown = None
+
     def step(self) -> None:
         """Move the cursor past what was shown, and fill an empty queue with what is new.
 
         *Errors*: as :meth:`read` and :meth:`advance`; the next step begins where this one failed.
         """
-        if self.shown is not None:
-            self.advance(self.shown.seen)
-            self.shown = None
+        self.confirm()
         if not self.queue:
             seen = self._snapshot()
             self.queue.extend(parts(seen, self.key))
@@ -216,6 +195,17 @@ def parts(seen: Snapshot, handle: str) -> Iterator[Part]:
         group.append(line)
     if shown is not None:
         yield part(shown)
+
+
+def pass_over(client: Client, line: str, child: str = "") -> None:
+    """Move the cursor past a reply that was shown, if it is the next line of its mailbox. *Errors*: SotbusError."""
+    shown = message_of(line.encode(), "")
+    if shown is None or not shown.id:
+        return
+    for box in child_mailboxes(client, child) if child else own_mailboxes(client):
+        part = next(parts(box.read(client.notify), box.key), None)
+        if part is not None and part.message.id == shown.id:
+            reading.advance(box.client, box.key, part.seen)
 
 
 class Follower:

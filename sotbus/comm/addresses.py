@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from sotbus.comm import own_record
-from sotbus.comm.own_daemon import WAIT_S, own_daemon
+from sotbus.comm.own_daemon import WAIT_S, has_socket, node_of
 from sotbus.comm.registry import entry_of
 from sotbus.comm.session.conversation import VARIABLES
 from sotbus.errors import GateRefused, NeedsNode, NotJoined, SotbusError
@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from sotbus.comm.client import Client
     from sotbus.comm.session.record import Record
     from sotbus.wire.agent_client import AgentClient
+    from sotbus.wire.operations import RegisterRequest
 
 
 def agent_client(client: Client) -> AgentClient:
@@ -48,12 +49,29 @@ def subject(client: Client) -> dict[str, Any]:
     return {**found, "pid": pid, "start": int(start)} if pid else found
 
 
+def _registration(client: Client, handle: str, conversation: str) -> RegisterRequest:
+    """The request that registers this session's process. *Errors*: FolderError, GateRefused."""
+    from sotbus.wire.operations import RegisterRequest
+
+    session = client.session
+    session.check_named()
+    pid, start = session.running_in
+    return RegisterRequest(
+        session.harness,
+        "" if session.conversation else conversation,  # the node reads it from the call's environment
+        handle=handle or None,
+        cwd=client.project.root,
+        pid=pid,
+        start=int(start) if pid else 0,
+    )
+
+
 def register(client: Client, handle: str) -> None:
     """Record who a joined session is, and tell the node if one runs. A node that starts later reads the record.
 
     The handle is its label, unless it has another. A failure is a warning only: the session has its handle.
     """
-    has_node = own_daemon(client) is not None
+    has_node = has_socket(client)
     needs_record = has_node or client.session.harness or client.bus_name or client.edited
     if not (needs_record or os.path.exists(own_record.path_of(client))):
         return  # the registry entry says all there is to say
@@ -73,25 +91,21 @@ def register(client: Client, handle: str) -> None:
 
 def _ask_for_id(client: Client, handle: str, proposed: str) -> str:
     """The ID that the node assigns; the proposed one if no node responds. *Errors*: Refused."""
-    from sotbus.wire.agent_operations import REGISTER
-
     conversation = own_record.harness_instance(client) or proposed.partition("~")[0]
-    named = {} if client.session.conversation else {"conversation": conversation}
-    request = {**subject(client), **named, "handle": handle, "cwd": client.project.root}
     try:
-        return str(agent_client(client).ask(REGISTER, request, WAIT_S)["id"])
+        return node_of(client).call(_registration(client, handle, conversation), WAIT_S).id
     except NeedsNode:
         return proposed
 
 
 def sync(client: Client) -> None:
     """Make the node read this session's record now, instead of at its next pass. *Errors*: Refused."""
-    if own_daemon(client) is None:
+    if not has_socket(client):
         return
-    from sotbus.wire.agent_operations import SYNC
+    from sotbus.wire.operations import SyncRequest
 
     try:
-        agent_client(client).ask(SYNC, {"key": client.session.key}, WAIT_S)
+        node_of(client).call(SyncRequest(client.session.key), WAIT_S)
     except NeedsNode:
         return
 
@@ -146,16 +160,11 @@ def register_session(client: Client, **named: str) -> str:
 
     *Errors*: NeedsNode; Refused; OSError; the registry's.
     """
-    from sotbus.wire.agent_operations import REGISTER
-
-    if "conversation" not in named and "harness" not in named and not client.session.conversation:
-        own = own_record.conversation_of(client)  # else the node finds it out
-        named |= {"conversation": own} if own else {}
+    conversation = "" if "harness" in named else own_record.conversation_of(client)
     handle = own_handle(client)
-    known_as = {"handle": handle} if handle else {}
-    found = agent_client(client).ask(REGISTER, {**subject(client), "cwd": client.project.root, **known_as, **named})
+    found = node_of(client).call(_registration(client, handle, conversation).replace(**named))
     with own_record.Editing(client) as record:
-        _keep_id(client, record, str(found["id"]), handle, own_record.conversation_of(client))
+        _keep_id(client, record, found.id, handle, own_record.conversation_of(client))
         record.harness = record.harness if record.shared else named.get("harness") or record.harness
         record.label = named.get("label", record.label)
-    return str(found["address"])
+    return found.address

@@ -12,6 +12,7 @@ import os
 import time
 
 from sotbus.comm.folder import make_folders
+from sotbus.comm.session.conversation import VARIABLES
 from sotbus.errors import NeedsNode, SotbusError
 from sotbus.files import open_regular
 from sotbus.machine import HAS_NODE, NO_NODE
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from typing import Any
 
+    from sotbus.client.node import NodeClient
     from sotbus.comm.client import Client
 
 START_S = 10.0
@@ -39,6 +41,25 @@ LOG_BYTES = 1 << 20
 
 DETACH = 'exec 3<&0; "$@" <&3 3<&- &'
 """The shell exits at once, so the node is no descendant of the caller. A plain ``&`` would replace standard input."""
+
+
+def node_of(client: Client, name: str = "") -> NodeClient:
+    """The client of this box's node, which starts it on demand. :param name: the caller's handle."""
+    from sotbus.client.node import NodeClient
+
+    settings = client.settings
+    named = (client.environ.get(variable, "") for several in VARIABLES.values() for variable in several)
+    return NodeClient(
+        client.environ,
+        client.box.declared_host,
+        socket=settings.node_socket,
+        agent_socket=settings.agent_socket,
+        comm_home=client.folder.root,
+        name=name,
+        conversation=f"@{client.bus_name}" if client.bus_name else next(filter(None, named), ""),
+        start=lambda wait_s: ensure_node(client, wait_s),
+        start_hint=lambda: start_hint(settings.setup_record),
+    )
 
 
 def ensure_node(client: Client, wait_s: float) -> bool:
@@ -114,17 +135,8 @@ def start_hint(record_path: str | None) -> str:
 
 def is_up(client: Client) -> bool:
     """Whether the node accepts connections from agents."""
-    from sotbus.wire.agent_client import AgentClient
-
-    settings = client.settings
     try:
-        AgentClient(
-            client.environ,
-            client.box.declared_host,
-            client.folder.root,
-            configured=settings.agent_socket,
-            node_socket=settings.node_socket,
-        ).probe()
+        node_of(client).connect(0, for_agents=True).close()
     except NeedsNode:
         return False
     return True

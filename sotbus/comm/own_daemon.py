@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 
+from sotbus.comm.autostart import node_of as node_of
 from sotbus.errors import NeedsNode, SotbusError
 from sotbus.machine.runtime_folder import socket_path, sockets_of
 from sotbus.wire.message import shown
@@ -38,57 +39,53 @@ def own_daemon(client: Client, name: str = "") -> DaemonClient | None:
         return None
 
 
+def has_socket(client: Client) -> bool:
+    """Whether a daemon may be running. Cheaper than importing the client to find out."""
+    environ = client.environ
+    named = environ.get("SOT_SOCKET") or client.settings.node_socket
+    return bool(named) or os.path.exists(socket_path(environ)) or any(sockets_of(environ, client.folder.root))
+
+
 def held_by_row(client: Client, handle: str) -> str:
     """The daemon's refusal where a row of this box holds a handle, else ``""``; a failure is a warning.
 
     A session outside any row asks with ``agent.join`` and an empty ``workspace_id``.
     """
-    daemon = own_daemon(client)
-    if daemon is None:
+    if not has_socket(client):
         return ""
-    from sotbus.wire.operations import JOIN, JoinRequest
+    from sotbus.wire.operations import JoinRequest
 
     try:
-        answer = daemon.ask(JOIN, JoinRequest("", handle, client.session.row).payload(), WAIT_S)
-    except NeedsNode:
-        return ""
+        node_of(client).call(JoinRequest("", handle, client.session.row), WAIT_S)
     except SotbusError as error:
-        client.notify(f"warning: the daemon of this box was not asked about @{handle}: {shown(str(error))}")
-        return ""
-    if answer.code == HELD:
-        return answer.error or HELD
-    if not answer.ok and answer.code not in NO_ANSWER and not str(answer.error).startswith("unknown op"):
-        client.notify(
-            f"warning: the daemon of this box does not say whether a row holds @{handle}: {shown(str(answer.error))}"
-        )
+        if error.code == HELD:
+            return str(error) or HELD
+        if not (isinstance(error, NeedsNode) or error.code in NO_ANSWER or str(error).startswith("unknown op")):
+            why = shown(str(error))
+            client.notify(f"warning: the daemon of this box does not say whether a row holds @{handle}: {why}")
     return ""
 
 
 def watch(client: Client, process: tuple[int, str]) -> str:
-    """Have the node watch a process and keep its handle live; answers the row's workspace id, or ``""``."""
-    node = own_daemon(client)
-    if node is None:
+    """Have the node watch a process and keep its handle live; returns the row's workspace ID, or ``""``."""
+    if not has_socket(client):
         return ""
-    from sotbus.wire.operations import ROW, RowRequest
+    from sotbus.wire.operations import RowRequest
 
     try:
-        answer = node.ask(ROW, RowRequest(process[0], int(process[1])).payload(), WAIT_S)
+        return node_of(client).call(RowRequest(process[0], int(process[1])), WAIT_S).workspace_id
     except SotbusError:
         return ""
-    row = answer.payload.get("workspace_id") if answer.ok else ""
-    return row if isinstance(row, str) else ""
 
 
 def declare(client: Client, handle: str) -> None:
-    """Report the row's handle to the daemon (``agent.join``); a failure is a warning (facts 8.4)."""
-    row = client.session.row
-    node = own_daemon(client) if row else None
-    if node is None:
+    """Report the row's handle to the daemon. A failure is only a warning, because the join has succeeded."""
+    if not (client.session.row and has_socket(client)):
         return
-    from sotbus.wire.operations import JOIN, JoinRequest
+    from sotbus.wire.operations import JoinRequest
 
     try:
-        node.ask(JOIN, JoinRequest(row, handle).payload(), WAIT_S).check()
+        node_of(client).call(JoinRequest(client.session.row, handle), WAIT_S)
     except NeedsNode:
         return
     except SotbusError as error:

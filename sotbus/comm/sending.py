@@ -1,4 +1,4 @@
-"""Send: file one line in one recipient's inbox, here or by a daemon (sot-comm v1, The inbox; facts 8.2)."""
+"""Send: file one line in one recipient's inbox, here or by a daemon (sot-comm v1, The inbox)."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ class Outbox:
         """File one line, here (True) or by a daemon (False).
 
         A daemon files what this process may not append itself, or this folder does not list: this box's, else the hub's
-        (``$SOT_RELAY_ENDPOINT``). There is no second try (sot-comm v1, The wire; facts 4.1).
+        (``$SOT_RELAY_ENDPOINT``). There is no second try (sot-comm v1, The wire).
 
         :param to: the recipient's handle.
         :param broadcast: file a broadcast copy, whose ``to`` is empty.
@@ -125,30 +125,21 @@ class Outbox:
         self, to: str, text: str, alone: Alone, *, broadcast: bool = False, message_id: str | None = None
     ) -> None:
         """Have a daemon file it. *Errors*: the daemon's; that of ``alone`` where none can be reached."""
-        from sotbus.comm.autostart import START_S, ensure_node
-        from sotbus.wire.client import DaemonClient, NoDaemonError
-        from sotbus.wire.operations import FILE, FileRequest
+        from sotbus.client.node import NodeClient
+        from sotbus.comm.autostart import START_S, ensure_node, node_of
+        from sotbus.wire.operations import FileRequest
 
         client, sender = self.client, self.sender.handle
-        host, environ = client.box.declared_host, client.environ
-        payload = FileRequest(sender, to, text, broadcast, message_id).payload()
         if message_id is not None or client.has_others():  # a mistyped handle on a lone box needs no node
             ensure_node(client, START_S)
-        try:
-            daemon: DaemonClient | None = DaemonClient.own(
-                environ, host, name=sender, configured=client.settings.node_socket, comm_home=client.folder.root
-            )
-            assert daemon is not None
-            answer = daemon.ask(FILE, payload)
-        except NoDaemonError as none:
+        relay = NodeClient.relay(client.environ, client.box.declared_host, name=sender)
+        for node in filter(None, (node_of(client, sender), relay)):
             try:
-                daemon = DaemonClient.relay(environ, host, name=sender)
-                if daemon is None:
-                    raise alone() from none
-                answer = daemon.ask(FILE, payload)
-            except NoDaemonError as none_there:
-                raise alone() from none_there
-        answer.check()
+                node.call(FileRequest(sender, to, text, broadcast, message_id))
+                return
+            except NeedsNode as error:
+                missing = error
+        raise alone() from missing
 
     def _not_listed(self, to: str) -> SotbusError:
         """The error for a handle that this folder does not list, where there is no daemon."""

@@ -1,5 +1,5 @@
 """A session that another one starts: it has a handle before its program runs, so that mail can wait for it
-(sot-comm v1, spawn; facts 8.7; decisions, sot-comm 21).
+(docs/spawn.md).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""One call of a hook: what the harness wrote to its standard input, and whose conversation it is (facts 8.8)."""
+"""One call of a hook: what the harness wrote to its standard input, and whose conversation it is."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ class HookCall:
 
     @property
     def key(self) -> str:
-        """What tells this session's files in ``state/`` from others', by the page's rule (facts 8.8)."""
+        """What tells this session's files in ``state/`` from others', as sot-comm's own hooks name them."""
         transcript = os.path.basename(self.text("transcript_path")).partition(".")[0]
         named = self.environ.get(NAMED_BY.get(self.harness, "")) or self.environ.get("SOT_WORKSPACE_ID") or transcript
         return row_leaf(named or str(os.getppid()))[:128]

@@ -100,17 +100,17 @@ def _sync(event: str, call: HookCall, client: Client) -> None:
 
 def _tell_older_node(event: str, call: HookCall, client: Client) -> None:
     """A node of release 0.1.0 that still runs after an upgrade reads no records, and needs each subagent event."""
-    from sotbus.comm.addresses import agent_client
-    from sotbus.wire.agent_operations import TOOL, TURN
+    from sotbus.comm.own_daemon import node_of
+    from sotbus.wire.operations import ToolRequest, TurnRequest
 
-    requests = {
-        "subagent-start": (TURN, {"action": "begin", "name": call.text("agent_type")}),
-        "subagent-end": (TURN, {"action": "end"}),
-        "subagent-tool": (TOOL, {"action": "begin", "id": call.text("tool_use_id")}),
+    agent_id = call.text("agent_id")
+    requests: dict[str, TurnRequest | ToolRequest] = {
+        "subagent-start": TurnRequest("begin", agent_id, call.text("agent_type")),
+        "subagent-end": TurnRequest("end", agent_id),
+        "subagent-tool": ToolRequest("begin", call.text("tool_use_id"), agent_id),
     }
-    if event in requests and call.text("agent_id"):
-        operation, payload = requests[event]
-        agent_client(client).ask(operation, {**payload, "agent_id": call.text("agent_id")})
+    if event in requests and agent_id:
+        node_of(client).call(requests[event])
 
 
 def note_activity(client: Client, activity: str) -> None:

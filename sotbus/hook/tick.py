@@ -1,4 +1,4 @@
-"""A small file in the comm folder's ``state/`` that remembers what a hook did last (facts 8.8)."""
+"""A small file in the comm folder's ``state/`` that remembers what a hook did last."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The check at the end of a turn: it goes on while mail waits, once for each batch (sot-comm v1, Waking; facts 8.8)."""
+"""The check at the end of a turn: it goes on while mail waits, once for each batch (sot-comm v1, Waking)."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ class TurnEnd:
 def _totals(text: str, first: str) -> dict[str, int]:
     """How many lines each mailbox had when the turn was last held, by its key.
 
-    The first one has none: it is the handle's, and other programs write its total alone (facts 8.8).
+    The first one has none: it is the handle's, and other programs write its total alone.
     """
     pairs = (line.partition(" ") for line in text.splitlines())
     return {

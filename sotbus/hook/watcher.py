@@ -9,13 +9,14 @@ import os
 import sys
 import time
 
-from sotbus.comm import addresses, own_record
+from sotbus.comm import own_record
+from sotbus.comm.own_daemon import node_of
 from sotbus.comm.sending import touch
 from sotbus.errors import GateRefused, NeedsNode, SotbusError
 from sotbus.hook import report
 from sotbus.hook.presence import EVERY_S
 from sotbus.machine.processes import ancestry, is_alive
-from sotbus.wire.agent_operations import WAIT
+from sotbus.wire.operations import WaitRequest
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -61,7 +62,7 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
             noted = _note_once(note, noted, error)
         why = ""
         try:
-            why = addresses.agent_client(client).ask(WAIT, {}, LONGEST_S)["why"]
+            why = node_of(client).call(WaitRequest(), LONGEST_S).why
         except SotbusError as error:
             if not isinstance(error, NeedsNode) and not error.outcome_unknown and is_recorded:
                 noted = _note_once(note, noted, error)

@@ -1,6 +1,6 @@
 """Connects a daemon's socket with this process's standard input and output, for programs that reach it by a command.
 
-Clients of sot-comm 0.6 open every connection so, and other boxes do over ssh (decisions, sot-comm 23).
+Clients of sot-comm 0.6 open every connection so, and other boxes do over ssh.
 """
 
 from __future__ import annotations

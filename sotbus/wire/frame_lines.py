@@ -1,13 +1,13 @@
-"""The lines of the wire in a byte stream, read alike by client and node (facts 11)."""
+"""The lines of the wire in a byte stream, read alike by client and node (docs/protocol.md)."""
 
 from __future__ import annotations
 
 MAX_FRAME_BYTES = 1 << 20
-"""Longest frame, 1 MiB (facts 11). It is not specified whether the line feed counts: it does in what is sent, and does
+"""Longest frame, 1 MiB. It is not specified whether the line feed counts: it does in what is sent, and does
 not in what is received."""
 
 MAX_BLOB_BYTES = 1 << 26
-"""Most raw bytes after a frame, 64 MiB; the page sets no bound."""
+"""Most raw bytes after a frame, 64 MiB; the sot-comm specification sets no bound."""
 
 
 class LineError(ValueError):

@@ -1,4 +1,4 @@
-"""The frames of a node's socket: bytes to frames and back, without any I/O (facts 11, Framing).
+"""The frames of a node's socket: bytes to frames and back, without any I/O (docs/protocol.md).
 
 A frame is one JSON object on a line, ``{v, id, kind, op, payload}``. A payload with ``blob.len`` is followed by that
 many raw bytes, which are skipped: no operation of a node reads them.
@@ -95,7 +95,7 @@ class Decoder:
 
 
 def encode(number: int, kind: str, op: str, payload: dict[str, Any]) -> bytes:
-    """A frame's bytes: compact, raw UTF-8, keys in the facts page's order, a line feed at the end.
+    """A frame's bytes: compact, raw UTF-8, keys in sot-comm's order, a line feed at the end.
 
     *Errors*: :class:`FrameError` for a frame over the bound (its line feed included), text that is not Unicode, NaN,
     and a payload that promises raw bytes.

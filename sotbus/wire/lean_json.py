@@ -20,6 +20,23 @@ __all__ = ["Decoder", "encode_string"]
 WHITESPACE = " \t\n\r"
 
 
+def encode(value: object) -> str:
+    """Compact JSON, with non-ASCII text as it is. *Errors*: ValueError for NaN and infinity; TypeError."""
+    if isinstance(value, str):
+        return encode_string(value)
+    if isinstance(value, dict):
+        return "{" + ",".join([f"{encode_string(key)}:{encode(one)}" for key, one in value.items()]) + "}"
+    if value is None or isinstance(value, bool):
+        return "null" if value is None else "true" if value else "false"
+    if isinstance(value, list):
+        return "[" + ",".join(map(encode, value)) + "]"
+    if not isinstance(value, (int, float)):
+        raise TypeError(f"{type(value).__name__} is not a JSON type")
+    if value - value != 0:
+        raise ValueError(f"{value} is not JSON")
+    return str(value)
+
+
 class Decoder:
     """As :class:`json.JSONDecoder`, with the same values and errors.
 

@@ -1,7 +1,7 @@
 """The outcome of a request: read from a response's payload, and written as one from an error.
 
 The socket's client, the links and the boxes that dialled in all read responses here, so that one payload means the same
-to each. Sources: sot-comm v1, The wire; facts 8.2 (answer handling) and 11.
+to each (docs/protocol.md).
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Strict JSON, as the socket and the links carry it: what two readers could understand in two ways is refused.
 
 That is an object with one key twice, NaN and Infinity, a number too large for a float, a lone surrogate, and nesting
-that is too deep for a reader's stack (decisions, sot-comm 17).
+that is too deep for a reader's stack.
 """
 
 from __future__ import annotations

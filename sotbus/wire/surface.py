@@ -1,16 +1,14 @@
-"""What can be asked of a node at every door, in one table: as tools over MCP, over HTTP, and as requests of
-``agent.sock``. The tools' schemas, the OpenAPI document and the tables of the docs are made from it.
-"""
+"""The operations as MCP tools and HTTP routes offer them: descriptions, argument names and JSON schemas."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, get_args, get_origin
 
 from sotbus.errors import BadRequest
 from sotbus.text import quoted
 from sotbus.times import whole_seconds
-from sotbus.wire import agent_operations as ask
+from sotbus.wire import operations, results
 from sotbus.wire.message import MAX_ID_BYTES
 
 if TYPE_CHECKING:
@@ -108,79 +106,38 @@ class Operation:
         return payload
 
 
-def _object(needed: Mapping[str, Schema], **others: Schema) -> Schema:
-    return {"type": "object", "properties": {**needed, **others}, "required": list(needed)}
+_TYPES = {str: "string", bool: "boolean", int: "integer", float: "number"}
+
+_DETAILS: dict[str, Schema] = {
+    "kind": {"enum": ["instance", "service", "handle", "subagent", "anonymous"]},
+    "outcome": {"enum": ["delivered", "queued"]},
+    "waits": {"description": "why it is read later"},
+    "state": {"description": "filed, shown, acked, replied, ..."},
+    "from": {"description": "as the node attests it"},
+    "re": {"description": "the id of the message that it replies to"},
+    "since": {"type": ["string", "number", "null"]},
+    "busy": {"type": ["string", "boolean", "null"]},
+}
+"""What the published schemas say about a field beyond its annotation."""
 
 
-def _list(of: Schema) -> Schema:
-    return {"type": "array", "items": of}
+def schema_of(kind: Any) -> Schema:
+    """The JSON schema of a result, or of one of its fields."""
+    if kind in _TYPES:
+        return {"type": _TYPES[kind]}
+    if inner := get_args(kind):
+        return {"type": "array", "items": schema_of(inner[0])} if get_origin(kind) is list else schema_of(inner[0])
+    properties = {name: schema_of(one) | _DETAILS.get(name, {}) for name, one in kind.fields.items()}
+    required = [name for name in properties if name not in kind.defaults]
+    return {"type": "object", "properties": properties, "required": required}
 
 
-_TEXT: Schema = {"type": "string"}
-_FLAG: Schema = {"type": "boolean"}
-_KIND: Schema = {"type": "string", "enum": ["instance", "service", "handle", "subagent", "anonymous"]}
-
-ADDRESSED = _object({"kind": _KIND, "address": _TEXT, "live": _FLAG})
-SENT = _object(
-    {"outcome": {"type": "string", "enum": ["delivered", "queued"]}, "id": _TEXT, "to": ADDRESSED},
-    waits={"type": "string", "description": "why it is read later"},
-)
-RECIPIENTS = _object(
-    {
-        "recipients": _list(
-            _object(
-                {"kind": _KIND, "address": _TEXT, "label": _TEXT, "live": _FLAG, "parked": _FLAG},
-                since={"type": ["string", "number", "null"]},
-                busy={"type": ["string", "boolean", "null"]},
-                unread={"type": "integer"},
-                unread_since=_TEXT,
-            )
-        )
-    }
-)
-RESOLUTION = _object(
-    {
-        "resolution": _object(
-            {"steps": _list(_object({"step": _TEXT, "found": _TEXT}))},
-            destination=_object(ADDRESSED["properties"], waits=_TEXT, agent_id=_TEXT),
-            error=_TEXT,
-            detail=_TEXT,
-            hint=_TEXT,
-            candidates=_list(_TEXT),
-        )
-    }
-)
-RECEIPT = _object(
-    {
-        "id": _TEXT,
-        "state": {"type": "string", "description": "the one that says most: filed, shown, acked, replied, ..."},
-        "address": _TEXT,
-        "facts": _list(_object({"state": _TEXT, "at": _TEXT, "by": _TEXT})),
-    }
-)
-MESSAGE = _object(
-    {"from": {"type": "string", "description": "as the node attests it"}, "at": _TEXT, "text": _TEXT},
-    id=_TEXT,
-    thread=_TEXT,
-    re={"type": "string", "description": "the id of the message that it replies to"},
-    expired=_FLAG,
-    cut=_TEXT,
-)
-MESSAGES = _object({"messages": _list(MESSAGE), "more": _FLAG}, note=_TEXT)
-ACKNOWLEDGED = _object({"acknowledged": _TEXT})
-NODE = _object(
-    {
-        "node": _TEXT,
-        "version": _TEXT,
-        "up_s": {"type": "number"},
-        "links": _list(_object({"node": _TEXT, "role": _TEXT, "up": _FLAG, "why": _TEXT})),
-        "troubles": _list(_TEXT),
-    }
-)
+SENT, MESSAGE, MESSAGES = map(schema_of, (results.Sent, results.Message, results.Messages))
+ACKNOWLEDGED = {"type": "object", "properties": {"acknowledged": schema_of(str)}, "required": ["acknowledged"]}
 
 ID = Argument("the message's id, as inbox shows it", longest=MAX_ID_BYTES)
 WORDS = Argument("what to say; one subject, with paths, commands and errors word for word")
-TO = Argument("an address that 'list' shows: a session's ID, a service, a handle or a label")
+TO = Argument("@handle, or an address that 'list' shows: a session's ID, a service, a handle or a label")
 AS = Argument("a subagent of yours that this is from, by its name or ID", field="child")
 MORE = {
     "idempotency_key": Argument(
@@ -191,7 +148,7 @@ MORE = {
     "as": AS,
 }
 SENDS = ("bad_request", "too_large", "op_denied", "conflict", "rate_limited", "mailbox_full", "file_failed")
-NAMES = ("not_found", "unknown_node", "ambiguous", "gone", "unavailable")
+NAMES = ("not_found", "unknown_node", "ambiguous", "gone", "unavailable", "bad_handle", "not_here", "no_live_session")
 
 OPERATIONS: dict[str, Operation] = {
     operation.name: operation
@@ -199,10 +156,10 @@ OPERATIONS: dict[str, Operation] = {
         Operation(
             "list",
             "Who can be written to from here, each with an address that works.",
-            ask.RECIPIENTS,
+            operations.RecipientsRequest.op,
             {"node": Argument("only those of this node, by its name or its host")},
             (),
-            RECIPIENTS,
+            schema_of(results.Recipients),
             ("unknown_node",),
             changes=False,
         ),
@@ -223,7 +180,7 @@ OPERATIONS: dict[str, Operation] = {
             "send",
             "Write to another session or to a service. The outcome is 'delivered', or 'queued' where it is read later; "
             "both mean that the message is on disk.",
-            ask.SEND,
+            operations.SendRequest.op,
             {"to": TO, "text": WORDS, **MORE},
             ("to", "text"),
             SENT,
@@ -243,7 +200,7 @@ OPERATIONS: dict[str, Operation] = {
         Operation(
             "reply",
             "Write to exactly the session that has sent you a message.",
-            ask.SEND,
+            operations.SendRequest.op,
             {"id": Argument(ID.says, field="re", longest=MAX_ID_BYTES), "text": WORDS, **MORE},
             ("id", "text"),
             SENT,
@@ -252,7 +209,7 @@ OPERATIONS: dict[str, Operation] = {
         Operation(
             "ack",
             "Tell the sender of a message that you have seen to it, without writing to it.",
-            ask.ACK,
+            operations.AckRequest.op,
             {"id": ID, "note": Argument("a few words", longest=1000), "as": AS},
             ("id",),
             ACKNOWLEDGED,
@@ -261,29 +218,29 @@ OPERATIONS: dict[str, Operation] = {
         Operation(
             "message",
             "What became of a message that you have sent or got: filed, shown, acked or replied.",
-            ask.MESSAGE,
+            operations.MessageRequest.op,
             {"id": ID},
             ("id",),
-            RECEIPT,
+            schema_of(results.Receipt),
             ("not_recipient", "not_found", "op_denied"),
             changes=False,
         ),
         Operation(
             "resolve",
             "Which recipient an address names, and why. Nothing is sent.",
-            ask.RESOLVE,
+            operations.ResolveRequest.op,
             {"to": TO},
             ("to",),
-            RESOLUTION,
+            schema_of(results.Resolved),
             changes=False,
         ),
         Operation(
             "node",
             "Which node this is, how long it has run, its links, and what is wrong with it.",
-            ask.NODE,
+            operations.NodeRequest.op,
             {},
             (),
-            NODE,
+            schema_of(results.Node),
             changes=False,
         ),
     )

@@ -111,7 +111,7 @@ def test_no_module_imports_itself_by_way_of_others() -> None:
 def test_only_the_command_line_imports_the_command_line() -> None:
     for path in PACKAGE.rglob("*.py"):
         if path.relative_to(PACKAGE).parts[0] != "cli" and path.name != "__main__.py":
-            assert not any(name.startswith("sotbus.cli") for name in imports(path)), path
+            assert not any(f"{name}.".startswith("sotbus.cli.") for name in imports(path)), path
 
 
 @pytest.mark.parametrize("settings", ["", "[message]\nmax_bytes = 300000\n"])

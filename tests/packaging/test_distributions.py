@@ -34,7 +34,7 @@ PLUGINS = {path.name for path in (ROOT / "plugins").glob("*/sotbus_*")}
 IMPORT_ALL = """
 import importlib, pkgutil, sotbus
 for found in pkgutil.walk_packages(sotbus.__path__, "sotbus."):
-    extra = found.name.startswith(("sotbus.testing", "sotbus.cli.mcp.", "sotbus.node.http.", "sotbus.machine.macos"))
+    extra = found.name.startswith(("sotbus.testing", "sotbus.mcp.", "sotbus.node.http.", "sotbus.machine.macos"))
     if not found.name.endswith(".__main__") and not extra:
         importlib.import_module(found.name)
 """

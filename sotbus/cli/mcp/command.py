@@ -8,6 +8,7 @@ import signal
 from typing import TYPE_CHECKING
 
 from sotbus.cli import options, output
+from sotbus.cli.main import open_client
 from sotbus.errors import SotbusError
 from sotbus.machine.installation import install_hint
 
@@ -35,7 +36,7 @@ def run_mcp(words: list[str], _: Box | None) -> int:
     try:
         import trio
 
-        from sotbus.cli.mcp.server import serve
+        from sotbus.mcp.server import serve
     except ModuleNotFoundError as missing:
         if missing.name is None or missing.name.startswith("sotbus"):
             raise
@@ -43,7 +44,7 @@ def run_mcp(words: list[str], _: Box | None) -> int:
     gc.freeze()
     gc.enable()
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # the thread that reads standard input could not be interrupted
-    trio.run(lambda: serve(reply_only=given.reply_only))
+    trio.run(lambda: serve(lambda environ: open_client(environ=environ), reply_only=given.reply_only))
     return 0
 
 

@@ -447,7 +447,7 @@ async def test_a_call_from_asyncio_says_what_to_do(world: World) -> None:
             with pytest.raises(RuntimeError, match=re.escape(bus_module.NOT_TRIO)):
                 async with sotbus.open_bus("asker", comm_home=str(world.home)):
                     raise AssertionError
-            with pytest.raises(RuntimeError, match="sotbus is trio-native"):
+            with pytest.raises(RuntimeError, match=r"sotbus\.aio"):
                 await bus.send("@a-vm", "x")
 
         await trio.to_thread.run_sync(asyncio.run, main())

@@ -8,10 +8,10 @@ import pytest
 import tomli
 
 from sotbus.cli.completion import OPTIONS
-from sotbus.cli.mcp.tools import TOOLS
 from sotbus.config import documents
 from sotbus.errors import ConfigError
 from sotbus.machine import installation
+from sotbus.mcp.tools import TOOLS
 from sotbus.setup import launch, permissions, systemd
 
 

@@ -19,8 +19,8 @@ from support.fake_daemon import FakeDaemon, Script
 from support.node_world import NodeWorld
 from support.world import World, until
 
-from sotbus.bus import node_connection
 from sotbus.bus.bus import Bus, open_bus_over
+from sotbus.client import kept
 from sotbus.comm.settings import Settings
 from sotbus.errors import NotHere, Refused
 from sotbus.testing.forks import Fork, Line
@@ -130,7 +130,7 @@ async def test_a_late_response_is_nobody_elses(nodes: NodeWorld, monkeypatch: py
     async with bus_of(nodes) as bus:
         await bus.send("@far", "one")
         node.tell(signal.SIGSTOP)
-        monkeypatch.setattr(node_connection, "RESPONSE_WAIT_S", 0.2)
+        monkeypatch.setattr(kept, "RESPONSE_WAIT_S", 0.2)
         with pytest.raises(Refused, match="did not answer") as refused:
             await bus.send("@far", "late")
         monkeypatch.undo()
@@ -158,7 +158,7 @@ async def test_a_send_that_is_under_way_returns_its_answer_though_it_is_cancelle
             await trio.testing.wait_all_tasks_blocked(0.1)
             nursery.cancel_scope.cancel()
             node.tell(signal.SIGCONT)
-        assert len(filed) == node_connection.MAX_IN_FLIGHT
+        assert len(filed) == kept.MAX_IN_FLIGHT
         await bus.send("@far", "two")
     assert sorted(texts(nodes)) == sorted(["one", *filed, "two"])
 
@@ -203,9 +203,9 @@ async def test_a_forked_child_does_not_have_the_connection(nodes: NodeWorld) -> 
     nodes.serve()
 
     def work(line: Line) -> None:
-        kept = [one for one in node_connection._connections if one.usable]
+        usable = [one for one in kept._multiplexers if one.usable]
         links = [os.readlink(f"/proc/self/fd/{fd}") for fd in descriptors()]
-        line.send([len(kept), [link for link in links if link == ours]])
+        line.send([len(usable), [link for link in links if link == ours]])
         line.receive()
 
     def descriptors() -> list[int]:
@@ -213,8 +213,8 @@ async def test_a_forked_child_does_not_have_the_connection(nodes: NodeWorld) -> 
 
     async with bus_of(nodes) as bus:
         await bus.send("@far", "one")
-        [connection] = [one for one in node_connection._connections if one.usable]
-        ours = os.readlink(f"/proc/self/fd/{connection._sock.fileno()}")
+        [connection] = [one for one in kept._multiplexers if one.usable]
+        ours = os.readlink(f"/proc/self/fd/{connection.connection.sock.fileno()}")
         with Fork(work) as child:
             assert child.receive() == [0, []]
             await bus.send("@far", "two")
@@ -315,7 +315,7 @@ async def test_an_answer_that_came_while_the_program_was_busy_counts(
     nodes.serve()
     async with bus_of(nodes) as bus:
         await bus.send("@far", "one")
-        monkeypatch.setattr(node_connection, "RESPONSE_WAIT_S", 0.2)
+        monkeypatch.setattr(kept, "RESPONSE_WAIT_S", 0.2)
 
         async def block() -> None:
             until(lambda: len(texts(nodes)) == 2)

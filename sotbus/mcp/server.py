@@ -17,16 +17,15 @@ from mcp.server.lowlevel.server import Server
 from mcp.server.stdio import stdio_server
 
 import sotbus
-from sotbus.bus.conversation import LOOK_EVERY_S
-from sotbus.cli.main import open_client
-from sotbus.cli.mcp.mail import escaped
-from sotbus.cli.mcp.resource import MailResource
-from sotbus.cli.mcp.tools import TOOLS, Call, Tool, Wait
+from sotbus.client.kept import wait_for_reply
 from sotbus.comm import own_record
 from sotbus.comm.addresses import register_session, sync
 from sotbus.comm.session.conversation import NAMED_BY, VARIABLES, environ_at_start
 from sotbus.errors import BadRequest, NotJoined, SotbusError
 from sotbus.machine.processes import ancestry
+from sotbus.mcp.mail import escaped
+from sotbus.mcp.resource import MailResource
+from sotbus.mcp.tools import TOOLS, Call, Tool, answered
 from sotbus.text import quoted
 from sotbus.wire.message import shown
 
@@ -35,6 +34,10 @@ if TYPE_CHECKING:
 
     from mcp.server.context import ServerRequestContext
     from mcp_types import CallToolRequestParams, CallToolResult, ListToolsResult
+
+    from sotbus.comm.client import Client
+
+    OpenClient = Callable[[Mapping[str, str]], Client]
 
 T = TypeVar("T")
 
@@ -93,7 +96,8 @@ class McpServer:
     :param reply_only: offer none that starts a conversation.
     """
 
-    def __init__(self, out: Written, nursery: trio.Nursery, *, reply_only: bool = False) -> None:
+    def __init__(self, open_client: OpenClient, out: Written, nursery: trio.Nursery, *, reply_only: bool) -> None:
+        self._open_client = open_client
         self._out = out
         self._nursery = nursery
         self._tools = {tool.operation.name: tool for tool in TOOLS if not (reply_only and tool.operation.begins)}
@@ -113,14 +117,15 @@ class McpServer:
             if tool is None:
                 raise BadRequest(f"there is no tool {quoted(params.name)}; there are {', '.join(self._tools)}")
             given = tool.operation.payload(given)
-            run = partial(_run, tool, given, params.meta or {})
+            run = partial(_run, tool, partial(_call_of, self._open_client, given, params.meta or {}))
             async with self._reading if tool.has_mail and not tool.operation.begins else nullcontext():
                 with trio.move_on_after(WRITTEN_S):
                     await self._shown.wait()
                 found, call = await self._run(run)
                 after = self._after(call)
-            if call.waits is not None:
-                found = await self._wait(call.waits) or found
+            if call.wait_s:
+                line = await wait_for_reply(call.node, self._run, found["id"], call.wait_s)
+                found = await self._run(partial(answered, call, found, line))
                 after = self._after(call)
         except (SotbusError, OSError) as error:
             return _failed(error)
@@ -131,14 +136,6 @@ class McpServer:
 
     async def _run(self, work: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(work, limiter=self._threads, abandon_on_cancel=True)
-
-    async def _wait(self, waits: Wait) -> dict[str, Any] | None:
-        """What a tool waits for; None where it does not come in time. No thread is held meanwhile."""
-        with trio.move_on_after(waits.longest_s):
-            while (found := await self._run(waits.look)) is None:
-                await trio.sleep(LOOK_EVERY_S)
-            return found
-        return None
 
     def _after(self, call: Call) -> list[Callable[[], None]]:
         """What is done once the response to a call is written: first the cursors move."""
@@ -153,23 +150,23 @@ class McpServer:
 
         return [*call.on_written, go_on]
 
-    async def _later(self, work: Callable[[], None]) -> None:
+    async def _later(self, work: Callable[[], object]) -> None:
         try:
             await self._run(work)
         except SotbusError as error:
             _warn(f"the messages were not acknowledged: {error}")
 
 
-async def serve(*, reply_only: bool = False) -> None:
-    """Serve until standard input ends."""
+async def serve(open_client: OpenClient, *, reply_only: bool = False) -> None:
+    """Serve until standard input ends. :param open_client: makes the client for a call's environment."""
     _restore_environment()
     # Both stay open for as long as the process does.
     stdout = TextIOWrapper(open(1, "wb", closefd=False), encoding="utf-8", newline="\n")  # noqa: SIM115
     stdin = TextIOWrapper(open(0, "rb", closefd=False), encoding="utf-8", errors="replace")  # noqa: SIM115
     out = Written(anyio.wrap_file(stdout))
     async with trio.open_nursery() as nursery, trio.open_nursery() as watching:
-        own = McpServer(out, nursery, reply_only=reply_only)
-        resource = MailResource(watching)
+        own = McpServer(open_client, out, nursery, reply_only=reply_only)
+        resource = MailResource(watching, partial(open_client, os.environ))
         server: Server[Any] = Server(
             "sotbus",
             version=sotbus.__version__,
@@ -188,9 +185,9 @@ async def serve(*, reply_only: bool = False) -> None:
         watching.cancel_scope.cancel()
 
 
-def _run(tool: Tool, given: dict[str, Any], meta: Mapping[str, object]) -> tuple[dict[str, Any], Call]:
+def _run(tool: Tool, new_call: Callable[[], Call]) -> tuple[dict[str, Any], Call]:
     """Use a tool as this session, which gets an address first if it has none. *Errors*: SotbusError, OSError."""
-    call = _call_of(given, meta)
+    call = new_call()
     try:
         return tool.run(call), call
     except SotbusError as error:
@@ -203,11 +200,11 @@ def _run(tool: Tool, given: dict[str, Any], meta: Mapping[str, object]) -> tuple
         sync(call.client)
     else:
         register_session(call.client)
-    call = _call_of(given, meta)
+    call = new_call()
     return tool.run(call), call
 
 
-def _call_of(given: dict[str, Any], meta: Mapping[str, object]) -> Call:
+def _call_of(open_client: OpenClient, given: dict[str, Any], meta: Mapping[str, object]) -> Call:
     """A call with what the harness says about it.
 
     Codex names the conversation and the thread. Such names from another program count for nothing, because a session
@@ -216,7 +213,7 @@ def _call_of(given: dict[str, Any], meta: Mapping[str, object]) -> Call:
     said = {name: value for name, value in meta.items() if isinstance(value, str)}
     thread = said.get("threadId", "")
     conversation = said.get("sessionId") or thread
-    client = open_client(environ=os.environ | ({NAMED_BY["codex"]: conversation} if conversation else {}))
+    client = open_client(os.environ | ({NAMED_BY["codex"]: conversation} if conversation else {}))
     child = thread if thread != conversation and client.session.conversation else ""
     return Call(client, dict(given), said.get(TOOL_USE) or said.get("callId", ""), child)
 

@@ -10,7 +10,7 @@ import trio
 from mcp.server.subscriptions import InMemorySubscriptionBus, ListenHandler, ResourceUpdated
 from mcp.shared.exceptions import MCPError
 
-from sotbus.cli.main import open_client
+from sotbus.bus.mail import follow
 from sotbus.comm.own_mail import own_mailboxes
 from sotbus.errors import SotbusError
 from sotbus.text import quoted
@@ -19,6 +19,8 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from mcp.server.context import ServerRequestContext
+
+    from sotbus.comm.client import Client
 
     Updated = Callable[[str], Awaitable[None]]
 
@@ -37,7 +39,8 @@ class MailResource:
     :param nursery: where the mailboxes are watched, once anybody wants to hear of them.
     """
 
-    def __init__(self, nursery: trio.Nursery) -> None:
+    def __init__(self, nursery: trio.Nursery, open_client: Callable[[], Client]) -> None:
+        self._open_client = open_client
         self._nursery = nursery
         self._bus = InMemorySubscriptionBus()
         self._listen = ListenHandler(self._bus)
@@ -59,7 +62,7 @@ class MailResource:
         """The number of unread messages; the cursor stays."""
         _check_uri(context, params.uri)
         try:
-            count = await trio.to_thread.run_sync(_unread, limiter=self._thread)
+            count = await trio.to_thread.run_sync(lambda: _unread(self._open_client()), limiter=self._thread)
         except SotbusError as error:
             raise MCPError(types.INTERNAL_ERROR, f"{error.code}: {error}", {"hint": error.hint}) from error
         text = json.dumps({"unread": count})
@@ -97,8 +100,6 @@ class MailResource:
 
     async def _tell(self) -> None:
         """Say so whenever mail was filed, until cancelled."""
-        from sotbus.cli.watch import follow
-
         filed = trio.Event()
 
         def note(_: bytes) -> None:
@@ -117,7 +118,7 @@ class MailResource:
         while True:
             try:
                 boxes = await trio.to_thread.run_sync(
-                    lambda: own_mailboxes(open_client(), waits=True), limiter=self._thread
+                    lambda: own_mailboxes(self._open_client(), waits=True), limiter=self._thread
                 )
                 await follow(boxes, note, unread=True)  # what came before the watch counts too
             except SotbusError:
@@ -130,7 +131,6 @@ def _check_uri(context: ServerRequestContext[Any, Any], uri: str) -> None:
         raise MCPError(code, f"unknown resource {quoted(uri)}; the only one is {URI}", {"uri": uri})
 
 
-def _unread() -> int:
+def _unread(client: Client) -> int:
     """*Errors*: SotbusError."""
-    client = open_client()
     return own_mailboxes(client).totals(client.notify)[1]

@@ -6,30 +6,23 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from sotbus.bus import conversation
-from sotbus.bus.recipients import listed
-from sotbus.cli.mcp import mail
+from sotbus.bus.workers import pass_over
 from sotbus.comm import own_record
-from sotbus.comm.addresses import agent_client
+from sotbus.comm.own_daemon import node_of
 from sotbus.comm.sending import Outbox, touch
 from sotbus.machine import HAS_NODE
-from sotbus.wire import agent_operations as ask
+from sotbus.mcp import mail
+from sotbus.wire.operations import AckRequest, MessageRequest, NodeRequest, ResolveRequest, SendRequest
+from sotbus.wire.results import Addressed, Sent
 from sotbus.wire.surface import OPERATIONS
 
 if TYPE_CHECKING:
+    from sotbus.client.node import NodeClient
     from sotbus.comm.client import Client
     from sotbus.wire.surface import Operation
 
 ASK_S = 45
 """How long ``ask`` waits where the agent does not say. Many agents' programs give a tool up after 60 s."""
-
-
-@dataclass(frozen=True)
-class Wait:
-    """What a tool waits for: ``look`` returns its result, or None while there is none, for ``longest_s`` seconds."""
-
-    longest_s: float
-    look: Callable[[], dict[str, Any] | None]
 
 
 @dataclass
@@ -41,6 +34,7 @@ class Call:
     :param thread: the subagent that calls, where the harness itself says so.
     :param on_written: what moves cursors once the agent has the result.
     :param later: what is done after that, by the node.
+    :param wait_s: how long the server then waits for a reply to the message that was sent.
     """
 
     client: Client
@@ -48,8 +42,12 @@ class Call:
     tool: str = ""
     thread: str = ""
     on_written: list[Callable[[], None]] = field(default_factory=list)
-    later: list[Callable[[], None]] = field(default_factory=list)
-    waits: Wait | None = None
+    later: list[Callable[[], object]] = field(default_factory=list)
+    wait_s: float = 0
+
+    @property
+    def node(self) -> NodeClient:
+        return node_of(self.client)
 
     @property
     def child(self) -> str:
@@ -58,16 +56,14 @@ class Call:
         thread = self.thread if record.activity else ""  # without hooks, subagents have no mailboxes
         return str(self.given.get("child") or record.tools.get(self.tool) or thread)
 
-    def send(self) -> dict[str, Any]:
+    def send(self) -> Sent:
         """Send the text that was given. *Errors*: SotbusError."""
         if not HAS_NODE and self.given.keys() == {"to", "text"} and self.given["to"].startswith("@"):
             outbox, to = Outbox(self.client), self.given["to"]
             outbox.send(to[1:], self.given["text"])
             touch(self.client, outbox.sender.handle)
-            return {"outcome": "delivered", "id": "", "to": {"kind": "handle", "address": to, "live": True}}
-        use = {"tool": self.tool} if self.tool else {}
-        sent = agent_client(self.client).ask(ask.SEND, {"to": "", **self.given, **use})
-        return {name: sent[name] for name in ("outcome", "id", "to", "waits") if name in sent}
+            return Sent(outcome="delivered", id="", to=Addressed(kind="handle", address=to, live=True))
+        return self.node.call(SendRequest(self.given.pop("to", ""), tool=self.tool, **self.given))
 
 
 @dataclass(frozen=True)
@@ -83,20 +79,16 @@ class Tool:
     has_mail: bool = False
 
 
-def _ask(call: Call) -> dict[str, Any]:
-    wait_s = call.given.pop("wait", ASK_S)
-    sent = call.send()
-    call.waits = Wait(wait_s, lambda: _reply_to(call, sent))
-    return {**sent, "reply": None, "note": "no reply yet; a later one comes to your inbox"}
+def _ask(call: Call) -> Sent:
+    call.wait_s = call.given.pop("wait", ASK_S)
+    return call.node.call(SendRequest(tool=call.tool, **call.given))
 
 
-def _reply_to(call: Call, sent: dict[str, Any]) -> dict[str, Any] | None:
-    """The first reply beside what was sent; None where there is none yet."""
-    found = conversation.has_come(call.client, sent["id"], "replied")
-    if found is None:
-        return None
-    line = conversation.first_reply(call.client, found)
-    call.on_written.append(lambda: conversation.pass_over(call.client, line, call.child))
+def answered(call: Call, sent: dict[str, Any], line: str | None) -> dict[str, Any]:
+    """The result of ``ask`` after the wait. :param line: the first reply, if one came."""
+    if line is None:
+        return {**sent, "reply": None, "note": "no reply yet; a later one comes to your inbox"}
+    call.on_written.append(lambda: pass_over(call.client, line, call.child))
     return mail.with_reply(call.client, sent, line)
 
 
@@ -106,44 +98,24 @@ def _inbox(call: Call) -> dict[str, Any]:
     call.on_written += advance
     ids = [one["id"] for one in found["messages"] if "id" in one]
     if call.given.get("ack") and ids:
-        call.later.append(lambda: _acknowledge(call, {"ids": ids, **({"child": child} if child else {})}))
+        call.later.append(lambda: call.node.call(AckRequest(ids, child=child)))
     return found
 
 
-def _acknowledge(call: Call, messages: dict[str, Any]) -> None:
-    agent_client(call.client).ask(ask.ACK, messages)
-
-
 def _ack(call: Call) -> dict[str, Any]:
-    given = dict(call.given)
-    message_id = given.pop("id")
-    done = agent_client(call.client).ask(ask.ACK, {"ids": [message_id], **given, "child": call.child})
-    return {"acknowledged": done.get("ids", [message_id])[0]}  # older nodes return no IDs
-
-
-def _message(call: Call) -> dict[str, Any]:
-    found = conversation.receipt(call.client, call.given["id"])
-    return {name: found[name] for name in ("id", "state", "address", "facts")}
-
-
-def _resolve(call: Call) -> dict[str, Any]:
-    return {"resolution": agent_client(call.client).ask(ask.RESOLVE, call.given)["resolution"]}
-
-
-def _node(call: Call) -> dict[str, Any]:
-    found = agent_client(call.client).ask(ask.NODE, {})
-    return {name: found[name] for name in OPERATIONS["node"].result["required"]}
+    request = AckRequest([call.given["id"]], call.given.get("note", ""), call.child)
+    return {"acknowledged": (call.node.call(request).ids or request.ids)[0]}
 
 
 TOOLS = (
-    Tool(OPERATIONS["list"], lambda call: {"recipients": listed(call.client, call.given.get("node", ""))}),
+    Tool(OPERATIONS["list"], lambda call: {"recipients": call.node.recipients(**call.given)}),
     Tool(OPERATIONS["inbox"], _inbox, has_mail=True),
     Tool(OPERATIONS["send"], Call.send),
     Tool(OPERATIONS["ask"], _ask, has_mail=True),
     Tool(OPERATIONS["reply"], Call.send),
     Tool(OPERATIONS["ack"], _ack),
-    Tool(OPERATIONS["message"], _message),
-    Tool(OPERATIONS["resolve"], _resolve),
-    Tool(OPERATIONS["node"], _node),
+    Tool(OPERATIONS["message"], lambda call: call.node.call(MessageRequest(**call.given))),
+    Tool(OPERATIONS["resolve"], lambda call: call.node.call(ResolveRequest(**call.given))),
+    Tool(OPERATIONS["node"], lambda call: call.node.call(NodeRequest())),
 )
 """Every tool, in the order in which agents are told of them."""

@@ -1,0 +1,171 @@
+"""The Python API for asyncio (docs/python-api.md)."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import weakref
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Sequence
+from concurrent.futures import Future
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from dataclasses import replace
+from functools import partial, wraps
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+
+import trio
+
+from sotbus.bus import bus as native
+from sotbus.bus.portal import Handoff, Portal, shielded
+from sotbus.bus.values import Message
+from sotbus.errors import BadRequest
+
+__all__ = ["Bus", "Mail", "open_bus"]
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def open_bus(
+    name: str | None = None,
+    *,
+    comm_home: str | None = None,
+    config: str | None = None,
+    project: str | None = None,
+    expertise: Sequence[str] = (),
+    notify: Callable[[str], None] = native.log.warning,
+) -> Bus:
+    """Open a bus, as :func:`sotbus.open_bus` does. Use ``async with``, or await it and call :meth:`Bus.aclose`."""
+    return Bus(
+        native.open_bus(name, comm_home=comm_home, config=config, project=project, expertise=expertise, notify=notify)
+    )
+
+
+def _awaitable(
+    method: Callable[Concatenate[native.Bus, P], Awaitable[T]],
+) -> Callable[Concatenate[Bus, P], Coroutine[Any, Any, T]]:
+    @wraps(method)
+    async def call(self: Bus, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return await self._call(partial(method, self._bus, *args, **kwargs))
+
+    return call
+
+
+class Bus:
+    """:class:`sotbus.Bus` for the tasks of one asyncio loop.
+
+    Cancellation ends a call at once and leaves the bus usable. A cancelled send may still be filed.
+    """
+
+    def __init__(self, opening: AbstractAsyncContextManager[native.Bus]) -> None:
+        self._opening = opening
+        self._opened: native.Bus | None = None
+        self._polling = asyncio.Lock()
+
+    def __repr__(self) -> str:
+        return repr(self._opened) if self._opened else "<Bus (not awaited yet)>"
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        return self.__aenter__().__await__()
+
+    async def __aenter__(self) -> Self:
+        if self._opened is None:
+            self._portal = Portal()
+            weakref.finalize(self, self._portal.stop).atexit = False
+            try:
+                self._opened = await self._call(partial(self._portal.stack.enter_async_context, self._opening))
+            except BaseException:
+                self._portal.stop()
+                raise
+            self.handle = self._bus.handle
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+    async def aclose(self) -> None:
+        """Close the bus, after any send that has begun. Other tasks' waits end."""
+        if self._opened is not None:
+            self._portal.stop()
+            await asyncio.to_thread(self._portal.thread.join)
+
+    @property
+    def _bus(self) -> native.Bus:
+        if self._opened is None:
+            raise RuntimeError("this bus is not open; use 'async with open_bus()' or 'await open_bus()'")
+        return self._opened
+
+    send = _awaitable(native.Bus.send)
+    broadcast = _awaitable(native.Bus.broadcast)
+    reply = _awaitable(native.Bus.reply)
+    ack = _awaitable(native.Bus.ack)
+    receipt = _awaitable(native.Bus.receipt)
+    resolve = _awaitable(native.Bus.resolve)
+    recipients = _awaitable(native.Bus.recipients)
+    list = _awaitable(native.Bus.list)
+
+    async def ask(self, address: str, text: str, wait_s: float = math.inf) -> Message | None:
+        """Send a message and return the first reply, or None after ``wait_s`` seconds: :meth:`sotbus.Bus.ask`."""
+        reply = await self._call(partial(self._bus.ask, address, text, wait_s))
+        return None if reply is None else self._own(reply)
+
+    @asynccontextmanager
+    async def poll(self, wait_s: float = 0) -> AsyncIterator[Sequence[Message]]:
+        """The new messages, which are marked as read if the block ends normally: :meth:`sotbus.Bus.poll`."""
+        await self._call(partial(self._bus._wait_for_mail, wait_s))
+        async with self._polling:
+            messages, confirm = await self._call(self._bus._unread)
+            yield [self._own(message) for message in messages]
+            await self._call(partial(shielded, confirm))
+
+    def messages(self, wait_s: float = math.inf) -> Mail:
+        """Iterate over new mail until none comes for ``wait_s`` seconds: :meth:`sotbus.Bus.messages`."""
+        if self._opened and self._portal.stopped:
+            raise BadRequest(native.CLOSED)
+        return Mail(self, Handoff(self._bus, wait_s))
+
+    def _own(self, message: Message) -> Message:
+        return replace(message, bus=self)
+
+    async def _call(self, work: Callable[[], Awaitable[T]]) -> T:
+        scope, results = trio.CancelScope(), asyncio.Queue[Future[T]]()
+        loop = asyncio.get_running_loop()
+
+        def deliver(done: Future[T]) -> None:
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(results.put_nowait, done)
+
+        try:
+            self._portal.start(work, scope, deliver)
+            return (await results.get()).result()
+        except BaseException:
+            self._portal.soon(scope.cancel)
+            raise
+
+
+class Mail:
+    """The iterator of :meth:`Bus.messages`, for one task at a time. It can be resumed after a timeout."""
+
+    def __init__(self, bus: Bus, handoff: Handoff) -> None:
+        self._bus = bus
+        self._handoff = handoff
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Message:
+        try:
+            if message := await self._bus._call(self._handoff.next):
+                own, self._handoff.received = self._bus._own(message), message
+                return own
+        except BadRequest:
+            if not self._bus._portal.stopped:
+                raise
+        raise StopAsyncIteration
+
+    async def confirm(self) -> None:
+        """Mark the message that was returned last as read."""
+        await self._bus._call(self._handoff.confirm)
+
+    def close(self) -> None:
+        """End the iteration; an unconfirmed message will come again."""
+        self._bus._portal.soon(self._handoff.close)

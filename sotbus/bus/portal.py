@@ -1,0 +1,130 @@
+"""Runs a bus in a trio thread of its own, for :mod:`sotbus.sync` and :mod:`sotbus.aio`."""
+
+from __future__ import annotations
+
+import os
+import threading
+from concurrent.futures import Future
+from contextlib import AsyncExitStack, suppress
+from typing import TYPE_CHECKING, TypeVar
+
+import trio
+
+from sotbus.bus.bus import CLOSED
+from sotbus.errors import BadRequest
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from sotbus.bus.bus import Bus
+    from sotbus.bus.mail import Mail
+    from sotbus.bus.values import Message
+
+T = TypeVar("T")
+
+
+class Portal:
+    """A trio run that takes work from other threads. ``stack`` is unwound after the last piece has ended."""
+
+    def __init__(self) -> None:
+        self.stack = AsyncExitStack()
+        self.stopped = False
+        self._pid = os.getpid()
+        started = threading.Event()
+        self.thread = threading.Thread(target=trio.run, args=(self._run, started), name="sotbus", daemon=True)
+        self.thread.start()
+        while not started.wait(1):
+            if not self.thread.is_alive():
+                raise RuntimeError("the thread of the bus could not start trio")
+
+    async def _run(self, started: threading.Event) -> None:
+        self._token = trio.lowlevel.current_trio_token()
+        async with self.stack, trio.open_nursery() as self._tasks:
+            started.set()
+            await trio.sleep_forever()
+
+    def start(
+        self, work: Callable[[], Awaitable[T]], scope: trio.CancelScope, deliver: Callable[[Future[T]], object]
+    ) -> None:
+        """Run ``work`` in ``scope``, and pass its finished future to ``deliver`` in the trio thread.
+
+        The caller takes no lock that the trio thread needs, so Ctrl-C cannot leave one held.
+        """
+        done: Future[T] = Future()
+
+        def finish() -> None:
+            if not done.done():
+                done.set_exception(BadRequest(CLOSED))
+            deliver(done)
+
+        async def run() -> None:
+            try:
+                with scope:
+                    done.set_result(await work())
+            except Exception as error:
+                done.set_exception(error)
+            finally:
+                finish()
+
+        if os.getpid() != self._pid:
+            raise BadRequest("this bus belongs to the parent process; open a new one after a fork")
+        try:
+            self._token.run_sync_soon(
+                lambda: finish() if self._tasks.cancel_scope.cancel_called else self._tasks.start_soon(run)
+            )
+        except trio.RunFinishedError:
+            finish()
+
+    def soon(self, function: Callable[[], object]) -> None:
+        """Call a function in the trio thread, unless that has ended."""
+        with suppress(trio.RunFinishedError):
+            self._token.run_sync_soon(function)
+
+    def stop(self) -> None:
+        """Cancel all work and end the thread. Does not wait."""
+        self.stopped = True
+        self.soon(self._tasks.cancel_scope.cancel)
+
+
+async def shielded(work: Callable[[], Awaitable[None]]) -> None:
+    """Finish marking mail as read even if the caller is interrupted; otherwise it would be repeated."""
+    with trio.CancelScope(shield=True):
+        await work()
+
+
+class Handoff:
+    """Passes mail to another thread, whose wait may be cancelled just as a message is returned.
+
+    That thread sets ``received`` once it has the message. Until then, the same message is returned again.
+    """
+
+    def __init__(self, bus: Bus, wait_s: float) -> None:
+        self.received: Message | None = None
+        self._returned: Message | None = None
+        self._open: Callable[[], Mail] = lambda: bus.messages(wait_s)
+        self._mail: Mail | None = None
+        self._lock = trio.Lock()  # a cancelled call may still be running
+        self._closed = False
+
+    async def next(self) -> Message | None:
+        await self.confirm()
+        async with self._lock:
+            if self._closed:
+                return None
+            self._mail = self._mail or self._open()
+            self._returned = self._returned or await anext(self._mail, None)
+            return self._returned
+
+    async def confirm(self) -> None:
+        received = self.received
+        if self._mail is not None and received is not None and received is self._returned:
+            with trio.CancelScope(shield=True):
+                async with self._lock:
+                    if received is self._returned:
+                        await self._mail.confirm()
+                        self._returned = None
+
+    def close(self) -> None:
+        self._closed = True
+        if self._mail is not None:
+            self._mail.close()

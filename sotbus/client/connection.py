@@ -1,0 +1,214 @@
+"""One connection to a node's socket: the hello, requests out, results and errors back (docs/protocol.md)."""
+
+from __future__ import annotations
+
+import _socket
+import errno
+import os
+import select
+import time
+
+from sotbus import __version__
+from sotbus.errors import BadRequest, Busy, NeedsNode, Refused, SotbusError, TooLarge
+from sotbus.machine.runtime_folder import check_private_folder, check_socket_path, peer_of
+from sotbus.text import bounded
+from sotbus.wire import lean_json, message
+from sotbus.wire.frame_lines import MAX_FRAME_BYTES, FrameLines, LineError, blob_bytes
+from sotbus.wire.response import FILE_FAILED, read_response
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from typing import Any
+
+    from sotbus.wire.fields import R, Request
+    from sotbus.wire.response import Response
+
+RESPONSE_WAIT_S = 5.0
+"""How long a sender waits for the response, as the sot-comm specification requires."""
+
+PROTOCOL_MISMATCH = "protocol_mismatch"
+"""Older daemons refuse the hello with this code and then serve the request anyway."""
+
+HELLO_ID, FIRST_ID = 0, 1
+
+READ_BYTES = 1 << 16
+
+NO_SIGNAL = getattr(_socket, "MSG_NOSIGNAL", 0)
+"""Writing to a closed connection must not kill a program that has restored the default action of SIGPIPE."""
+
+CONNECT_PAUSE_S = 0.01
+"""Pause while the daemon's backlog is full; poll(2) cannot wait for that on a Unix socket."""
+
+UNKNOWN = "the outcome is unknown: the daemon may have done it all the same"
+
+RESTART_HINT = "restart the node: 'sotbus setup' does that; or run 'sotbus node stop', then 'sotbus serve'"
+
+
+class NoDaemonError(NeedsNode):
+    """No daemon can be reached; nothing was sent."""
+
+
+class NoResponse(Refused):
+    """The daemon did not respond. The outcome is unknown if it may have read the whole request."""
+
+
+class Connection:
+    """A non-blocking connection to a daemon of this user. ``ended`` is the reason why no more responses can come.
+
+    ``has_unread`` is true if the daemon closed it without reading all that was written.
+
+    :param hello: the frame to send before the first request.
+    :param deadline: for connecting, by ``time.monotonic``. The connection has ``ended`` if it passes.
+
+    *Errors*: :class:`NoDaemonError` if nobody listens at ``path``, or if it is not private to this user.
+    """
+
+    def __init__(self, path: str, hello: bytes, deadline: float) -> None:
+        self.path = path
+        self.hello = hello
+        self.ended = ""
+        self.has_unread = False
+        self._version = ""
+        self._lines = FrameLines()
+        self._refusal: Response | None = None
+        try:
+            folder = os.path.realpath(os.path.dirname(path))
+            real = os.path.join(folder, os.path.basename(path))
+            os.stat(real)
+            check_private_folder(folder)
+            check_socket_path(real)
+            self.sock = _socket.socket(_socket.AF_UNIX, _socket.SOCK_STREAM)
+            self._connect(real, deadline)
+        except SotbusError as error:
+            self.close()
+            raise NoDaemonError(f"no daemon is asked at unix:{path}: {error}", hint=error.hint) from error
+        except OSError as error:
+            self.close()
+            why = error.strerror or str(error)
+            raise NoDaemonError(f"no daemon is at unix:{path} ({why})", hint="start one: sotbus serve") from error
+
+    def _connect(self, path: str, deadline: float) -> None:
+        self.sock.setblocking(False)
+        while (failure := self.sock.connect_ex(path)) == errno.EAGAIN:
+            if time.monotonic() >= deadline:
+                self.ended = "it accepts no connection"
+                return
+            time.sleep(CONNECT_PAUSE_S)
+        if failure:
+            raise OSError(failure, os.strerror(failure))
+        peer = peer_of(self.sock)
+        if not peer.is_this_user:
+            raise SotbusError(f"it is another user's (uid {peer.uid})")
+
+    def close(self) -> None:
+        if hasattr(self, "sock"):
+            self.sock.close()
+
+    __del__ = close  # a cancelled task abandons the thread that connects
+
+    def exchange(self, request: Request[R], frame: bytes, deadline: float) -> R:
+        """Send a request's frame and block for its result. Reads while it writes, so neither end waits for the other.
+
+        *Errors*: Refused, :class:`NoResponse`.
+        """
+        unsent, writable, poll = memoryview(self.hello + frame), True, select.poll()
+        while not self.ended and (left_s := deadline - time.monotonic()) > 0:
+            poll.register(self.sock, select.POLLIN | (select.POLLOUT if unsent and writable else 0))
+            poll.poll(left_s * 1000 + 1)
+            if unsent and writable:
+                try:
+                    unsent = unsent[self.sock.send(unsent, NO_SIGNAL) :]
+                except OSError as error:  # what the daemon wrote before it closed can still be read
+                    writable = isinstance(error, BlockingIOError)
+            for number, op, payload in self.receive():
+                if (number, op) == (FIRST_ID, request.op):
+                    return self.result(request, payload)
+        raise self.failure(request, written=not unsent)
+
+    def receive(self) -> list[tuple[int, object, object]]:
+        """The ID, operation and payload of each response that has arrived. Does not block."""
+        found: list[tuple[int, object, object]] = []
+        try:
+            data = self.sock.recv(READ_BYTES)
+        except BlockingIOError:
+            return found
+        except OSError as error:
+            data, self.has_unread = b"", error.errno == errno.ECONNRESET
+        if not data:
+            self.ended = "it closed the connection"
+        self._lines.feed(data)
+        try:
+            while not self.ended and (line := self._lines.next()) is not None:
+                frame = message.parse(line)
+                if frame is None:
+                    raise LineError("not a JSON object")
+                number, op, payload = frame.get("id"), frame.get("op"), frame.get("payload")
+                self._lines.skip(blob_bytes(payload))
+                if frame.get("kind") != "res" or type(number) is not int:  # true and 1.0 equal 1 too
+                    continue
+                if (number, op) != (HELLO_ID, "hello"):
+                    found.append((number, op, payload))
+                elif isinstance(payload, dict) and payload.get("error") is not None:
+                    self._refusal = read_response(payload, "the daemon")
+                    self.ended = "" if self._refusal.code == PROTOCOL_MISMATCH else "it refused the hello"
+                elif isinstance(payload, dict):
+                    self._version = str(payload.get("app_version")).partition("sotbus ")[2]
+        except LineError as error:
+            self.ended = f"it sent an invalid response: {error}"
+        return found
+
+    def result(self, request: Request[R], payload: object) -> R:
+        """The result in a response's payload. *Errors*: Refused, with the daemon's own text and code."""
+        response = read_response(payload, "the daemon")
+        if response.error is None:
+            try:
+                return request.result.read(response.payload)
+            except ValueError as invalid:
+                text = f"the daemon sent an invalid response: {invalid}"
+                raise _error(Refused, request, text, unknown=True) from None
+        hint = RESTART_HINT if request.for_agents and response.code == "unknown_op" else response.hint
+        if request.for_agents and response.code == BadRequest.code and (problem := version_problem(self._version)):
+            hint = f"{problem}; {RESTART_HINT}"  # the request may be too new for it
+        error = _error(Refused, request, response.error, response.code, hint, unknown=response.outcome_unknown)
+        candidates = response.payload.get("candidates")
+        error.candidates = tuple(map(str, candidates)) if isinstance(candidates, list) else ()
+        error.unattested = response.payload.get("unattested") is True
+        raise error
+
+    def failure(self, request: Request[Any], *, written: bool) -> Refused:
+        """The error for a request that got no response. :param written: whether all of it was sent."""
+        if self._refusal is not None:
+            code, text = self._refusal.code, f"hello refused: {self._refusal.error}"
+            return _error(Refused, request, text, code, unknown=written and code == PROTOCOL_MISMATCH)
+        why = f": {self.ended}" if self.ended else ""
+        return _error(NoResponse, request, f"the daemon did not answer at unix:{self.path}{why}", unknown=written)
+
+
+def encode(number: int, op: str, payload: Mapping[str, Any]) -> bytes:
+    """A request's frame. *Errors*: BadRequest, TooLarge."""
+    try:
+        data = f'{{"v":1,"id":{number},"kind":"req","op":"{op}","payload":{lean_json.encode(payload)}}}\n'.encode()
+    except ValueError as error:  # a lone surrogate, NaN
+        raise BadRequest("the request is not valid Unicode or JSON; nothing was sent") from error
+    if len(data) > MAX_FRAME_BYTES:
+        raise TooLarge(f"too_large: the request has {len(data)} bytes and a frame {MAX_FRAME_BYTES}; nothing was sent")
+    return data
+
+
+def version_problem(version: str) -> str:
+    """Describe a node that reports another version than this process has; else ``""``."""
+    if version in ("", __version__):
+        return ""
+    return f"the running node is sotbus {bounded(version)}, but {__version__} is installed"
+
+
+def _error(
+    kind: type[Refused], request: Request[Any], text: str, code: str = "", hint: str = "", *, unknown: bool
+) -> Refused:
+    if unknown and "outcome is unknown" not in text:
+        hint = f"{UNKNOWN}; {hint}" if hint else UNKNOWN
+    error = kind(text, code or ("internal" if request.for_agents else FILE_FAILED), hint=hint, outcome_unknown=unknown)
+    if request.for_agents and code in (Busy.code, "rate_limited"):  # sot-comm has only exit status 1
+        error.exit_status = Busy.exit_status
+    return error

@@ -1,0 +1,235 @@
+"""Connections that a trio program keeps open to its node, with many requests in flight on each."""
+
+from __future__ import annotations
+
+import os
+import weakref
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import trio
+
+from sotbus.client.connection import HELLO_ID, NO_SIGNAL, RESPONSE_WAIT_S, NoDaemonError, encode
+from sotbus.client.waiting import first_reply, until_state
+from sotbus.wire.operations import MessageRequest
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from sotbus.client.connection import Connection
+    from sotbus.client.node import NodeClient
+    from sotbus.wire.fields import R, Request
+
+    InThread = Callable[[Callable[[], Any]], Awaitable[Any]]
+
+CONNECT_S = 1.0
+"""How long a node may take to accept a connection; a running one does so at once."""
+
+LAST_READ_S = 0.05
+"""Extra wait for a response, which may have arrived while the program did not let trio run."""
+
+MAX_IN_FLIGHT = 16
+"""As many requests as a node works on for one connection. Others wait, and can be cancelled."""
+
+
+class KeptConnections:
+    """One connection to each of a node's sockets, opened when it is first needed.
+
+    :param in_thread: runs blocking work, such as finding the socket.
+    """
+
+    def __init__(self, node: NodeClient, in_thread: InThread) -> None:
+        self._node = node
+        self._in_thread = in_thread
+        self._room = trio.Semaphore(MAX_IN_FLIGHT)
+        self._opening = trio.Lock()
+        self._open: dict[bool, Multiplexer] = {}
+        self._closed = False
+
+    async def call(self, request: Request[R], fallback: Callable[[], object] | None = None) -> R:
+        """As :meth:`NodeClient.call`, which takes over if the node has certainly not read the request.
+
+        :param fallback: blocking work that takes over instead.
+
+        *Cancellation*: once the request is sent, its response is awaited, for 5 s at most.
+        """
+        await trio.lowlevel.checkpoint_if_cancelled()  # there may be no other checkpoint before it is sent
+        await _enter(self._room)
+        try:
+            connection = self._open.get(request.for_agents)
+            if connection is None or not connection.usable:
+                connection = await self._reconnect(request.for_agents)
+            return await connection.call(request, RESPONSE_WAIT_S, shield=True)
+        except NoDaemonError:
+            pass
+        finally:
+            self._room.release()
+            if self._closed:
+                self.close()
+        result: R = await self._in_thread(fallback or partial(self._node.call, request))
+        return result
+
+    def close(self) -> None:
+        """Close each connection once it has no request in flight."""
+        self._closed = True
+        for connection in self._open.values():
+            connection.retire()
+
+    async def _reconnect(self, for_agents: bool) -> Multiplexer:
+        async with self._opening:
+            if for_agents not in self._open or not self._open[for_agents].usable:
+                connect = partial(self._node.connect, CONNECT_S, for_agents)
+                self._open[for_agents] = Multiplexer(await self._in_thread(connect))
+            return self._open[for_agents]
+
+
+async def wait_for_reply(node: NodeClient, in_thread: InThread, message_id: str, wait_s: float) -> str | None:
+    """The line of the first reply to a message; None after ``wait_s`` seconds. *Errors*: NeedsNode, Refused.
+
+    The wait holds no thread. It uses connections of its own, so that it delays no send and can be cancelled at once.
+    """
+
+    async def call(request: Request[Any], timeout_s: float) -> Any:
+        try:
+            connection = Multiplexer(await in_thread(partial(node.connect, CONNECT_S, True)))
+        except NoDaemonError:
+            return await in_thread(partial(node.call, MessageRequest(message_id)))  # starts the node again
+        try:
+            return await connection.call(request, timeout_s, shield=False)
+        finally:
+            connection.retire()
+
+    receipt = None
+    with trio.move_on_after(wait_s):
+        receipt = await until_state(call, trio.sleep, message_id, "replied", wait_s)
+    return None if receipt is None else await in_thread(partial(first_reply, node, receipt))
+
+
+async def _enter(room: trio.Semaphore) -> None:
+    """Acquire without a checkpoint if possible, which saves a tenth of the bus's own time."""
+    try:
+        room.acquire_nowait()
+    except trio.WouldBlock:
+        await room.acquire()
+
+
+class Pending:
+    """A request in flight. Its task waits for ``wakeup`` while another task reads the responses."""
+
+    written = answered = False
+    payload: object = None
+    wakeup: trio.Event | None = None
+
+    def __init__(self, op: str) -> None:
+        self.op = op
+
+
+class Multiplexer:
+    """Shares a connection between tasks, and closes it. ``usable`` tells whether it takes another request.
+
+    One of the waiting tasks reads for all of them. A reader task would wake a lone sender one scheduler pass later.
+    """
+
+    def __init__(self, connection: Connection) -> None:
+        self.connection = connection
+        self.usable = True
+        self._writing = trio.Semaphore(1)  # cheaper than a Lock, which notes its task
+        self._pending: dict[int, Pending] = {}
+        self._last_id = HELLO_ID
+        self._last_written: Pending | None = None
+        self._has_reader = False
+        _multiplexers.add(self)
+
+    async def call(self, request: Request[R], timeout_s: float, *, shield: bool) -> R:
+        """*Errors*: as :meth:`NodeClient.call`; NoDaemonError if the node cannot have read the request."""
+        self._last_id += 1
+        number, connection = self._last_id, self.connection
+        frame = encode(number, request.op, request.payload())
+        pending = self._pending[number] = Pending(request.op)
+        try:
+            with trio.move_on_after(timeout_s, shield=shield) as timeout:
+                await self._write(pending, frame)
+                await self._read(pending)
+            if timeout.cancelled_caught:
+                with trio.move_on_after(LAST_READ_S, shield=shield):
+                    await self._read(pending)
+            if pending.answered:
+                return connection.result(request, pending.payload)
+            is_unread = not pending.written or (connection.has_unread and pending is self._last_written)
+            if is_unread and not timeout.cancelled_caught:
+                raise NoDaemonError("the node closed the connection; nothing was sent")
+            raise connection.failure(request, written=pending.written)
+        finally:
+            del self._pending[number]
+            if not (self.usable and pending.answered):
+                self.retire()
+
+    async def _write(self, pending: Pending, frame: bytes) -> None:
+        """Write a whole frame. After a partial one, no other can follow."""
+        connection = self.connection
+        await _enter(self._writing)
+        try:
+            if self.usable:
+                rest, connection.hello = memoryview(connection.hello + frame), b""
+                self._last_written = pending
+                while rest:
+                    try:
+                        rest = rest[connection.sock.send(rest, NO_SIGNAL) :]
+                    except BlockingIOError:
+                        await trio.lowlevel.wait_writable(connection.sock)
+                pending.written = True
+        except (OSError, trio.ClosedResourceError):
+            pass  # the responses to earlier requests can still be read
+        finally:
+            self.usable &= pending.written
+            self._writing.release()
+
+    async def _read(self, pending: Pending) -> None:
+        """Wait until a written request is answered or the connection ends. A task that leaves wakes the next reader."""
+        try:
+            while pending.written and not (pending.answered or self.connection.ended):
+                if self._has_reader:
+                    pending.wakeup = trio.Event()
+                    await pending.wakeup.wait()
+                    continue
+                self._has_reader = True
+                try:
+                    await trio.lowlevel.wait_readable(self.connection.sock)
+                    self._dispatch()
+                finally:
+                    self._has_reader = False
+        finally:
+            pending.wakeup = None
+            if not self._has_reader:
+                waiting = (one.wakeup for one in self._pending.values() if one.wakeup is not None and not one.answered)
+                if (wakeup := next(waiting, None)) is not None:
+                    wakeup.set()
+
+    def _dispatch(self) -> None:
+        for number, op, payload in self.connection.receive():
+            pending = self._pending.get(number)
+            if pending is not None and pending.op == op:
+                pending.payload, pending.answered = payload, True
+                if pending.wakeup is not None:
+                    pending.wakeup.set()
+        if self.connection.ended:
+            self.retire()
+
+    def retire(self) -> None:
+        """Take no more requests, and close the connection once no response is expected."""
+        self.usable = False
+        if (self.connection.ended or not self._pending) and self.connection.sock.fileno() >= 0:
+            trio.lowlevel.notify_closing(self.connection.sock)
+            self.connection.close()
+
+
+_multiplexers: weakref.WeakSet[Multiplexer] = weakref.WeakSet()
+
+
+def _close_in_child() -> None:
+    for multiplexer in list(_multiplexers):
+        multiplexer.usable = False
+        multiplexer.connection.close()
+
+
+os.register_at_fork(after_in_child=_close_in_child)

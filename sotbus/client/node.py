@@ -1,0 +1,191 @@
+"""The client of a node: it finds the socket, and makes one connection for each request."""
+
+from __future__ import annotations
+
+import os
+import time
+
+from sotbus.client.connection import FIRST_ID, HELLO_ID, RESPONSE_WAIT_S, Connection, NoDaemonError, encode
+from sotbus.client.connection import RESTART_HINT as RESTART_HINT
+from sotbus.client.connection import version_problem as version_problem
+from sotbus.errors import NeedsNode, Refused, SotbusError
+from sotbus.machine.runtime_folder import lock_path, socket_path, sockets_of
+from sotbus.wire.message import shown, unicode_of
+from sotbus.wire.operations import HELLO, RecipientsRequest, ResolveRequest, StatusRequest, ThreadRequest
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from sotbus.wire.fields import R, Request
+    from sotbus.wire.results import Destination, Listed
+
+PROTOCOL = 3
+"""The protocol version in the hello."""
+
+SOCKET = "SOT_SOCKET"
+RELAY_ENDPOINT = "SOT_RELAY_ENDPOINT"
+
+
+class NodeClient:
+    """The node at ``$SOT_SOCKET``, else at ``socket``, else in the runtime folder. Any thread may use it.
+
+    :param host: this box's declared host name.
+    :param socket: ``unix:/path`` or an absolute path.
+    :param agent_socket: the path of ``agent.sock``, unless it is beside the other socket.
+    :param comm_home: if no socket is named, first try the nodes whose lock files name this comm folder. A node that
+        was started without the present runtime folder listens elsewhere.
+    :param name: the caller's handle.
+    :param conversation: which session calls, if the process acts for several.
+    :param start: called with a timeout in seconds if ``agent.sock`` has no node; returns whether one runs now.
+    :param start_hint: returns the hint for a node that is still missing.
+    """
+
+    def __init__(
+        self,
+        environ: Mapping[str, str],
+        host: str,
+        *,
+        socket: str | None = None,
+        agent_socket: str | None = None,
+        comm_home: str | None = None,
+        name: str = "",
+        conversation: str = "",
+        start: Callable[[float], bool] = lambda _: False,
+        start_hint: Callable[[], str] = lambda: "start it: sotbus serve",
+    ) -> None:
+        self._environ = environ
+        self._endpoint = environ.get(SOCKET) or socket
+        self._agent_socket = agent_socket
+        self._comm_home = comm_home
+        self._start = start
+        self._start_hint = start_hint
+        self._conversation = {"conversation": unicode_of(conversation)} if conversation else {}
+        self._hello = {
+            "client_id": "sot-comm",
+            "last_seen_revision": 0,
+            "protocol": PROTOCOL,
+            "app_version": "comm",
+            "host": unicode_of(host),
+            "os_user": f"uid:{os.geteuid()}",
+            "role": "agent" if environ.get("SOT_WORKSPACE") else "cli",
+            "name": name,
+        }
+
+    @classmethod
+    def relay(cls, environ: Mapping[str, str], host: str, *, name: str = "") -> NodeClient | None:
+        """The hub's daemon at ``$SOT_RELAY_ENDPOINT``; None if that is not set."""
+        endpoint = environ.get(RELAY_ENDPOINT)
+        return cls({**environ, SOCKET: endpoint}, host, name=name) if endpoint else None
+
+    @property
+    def path(self) -> str:
+        """Where a node with these settings listens. *Errors*: NoDaemonError for an invalid endpoint."""
+        return _path_of(self._endpoint or socket_path(self._environ))
+
+    def candidates(self, for_agents: bool = False) -> list[str]:
+        """The sockets to try, in order. *Errors*: as :attr:`path`."""
+        if for_agents:
+            named = self._agent_socket
+            return [_path_of(named)] if named else [agent_socket_beside(path) for path in self.candidates()]
+        own = self.path
+        others = sockets_of(self._environ, self._comm_home) if self._comm_home and not self._endpoint else ()
+        return [*(path for path in others if path != own), own]
+
+    def call(self, request: Request[R], timeout_s: float = RESPONSE_WAIT_S) -> R:
+        """Send a request, never twice, and return its result.
+
+        :param timeout_s: for connecting and the response. Starting a node may take as long again.
+
+        *Errors*: NeedsNode, BadRequest, TooLarge: nothing was sent. Refused, with the node's text; NoResponse.
+        *Cancellation*: KeyboardInterrupt closes the connection; the request may still be carried out.
+        """
+        frame, deadline = encode(FIRST_ID, request.op, request.payload()), time.monotonic() + timeout_s
+        try:
+            connection = self._open(request.for_agents, deadline)
+        except NoDaemonError:
+            if not request.for_agents:
+                raise
+            connection, deadline = self._start_node(timeout_s), time.monotonic() + timeout_s
+        try:
+            return connection.exchange(request, frame, deadline)
+        finally:
+            connection.close()
+
+    def recipients(self, node: str = "") -> list[Listed]:
+        """All pages of :class:`RecipientsRequest`. *Errors*: as :meth:`call`."""
+        found: list[Listed] = []
+        while (page := self.call(RecipientsRequest(len(found), node))).more:
+            found += page.recipients
+        return found + page.recipients
+
+    def thread(self, message_id: str) -> list[str]:
+        """All pages of :class:`ThreadRequest`. *Errors*: as :meth:`call`."""
+        lines: list[str] = []
+        while (page := self.call(ThreadRequest(message_id, len(lines)))).more:
+            lines += page.lines
+        return lines + page.lines
+
+    def resolve(self, to: str) -> Destination:
+        """The recipient that a target names. *Errors*: as :meth:`call`; Refused if it names none, or several."""
+        found = self.call(ResolveRequest(to)).resolution
+        if found.destination is None:
+            error = Refused(found.detail, found.error, hint=found.hint)
+            error.candidates = tuple(found.candidates)
+            raise error
+        return found.destination
+
+    def connect(self, timeout_s: float = RESPONSE_WAIT_S, for_agents: bool = False) -> Connection:
+        """Connect without sending anything or starting a node. *Errors*: NoDaemonError, also after the timeout."""
+        connection = self._open(for_agents, time.monotonic() + timeout_s)
+        if connection.ended:
+            connection.close()
+            raise NoDaemonError(f"the daemon at unix:{connection.path} accepts no connection")
+        return connection
+
+    def _open(self, for_agents: bool, deadline: float) -> Connection:
+        hello = encode(HELLO_ID, HELLO, {**self._hello, **self._conversation} if for_agents else self._hello)
+        *others, own = self.candidates(for_agents)
+        for path in others:
+            try:
+                return Connection(path, hello, deadline)
+            except NoDaemonError:  # a killed node left its lock file
+                continue
+        return Connection(own, hello, deadline)
+
+    def _start_node(self, timeout_s: float) -> Connection:
+        """Start the node and connect to ``agent.sock``. *Errors*: NeedsNode, with the remedy."""
+        if problem := self._version_problem(timeout_s):  # the first release had no socket for agents
+            raise NeedsNode(f"{problem}; nothing was sent", hint=RESTART_HINT)
+        try:
+            if self._start(timeout_s):
+                return self._open(True, time.monotonic() + timeout_s)
+        except NoDaemonError:
+            pass
+        raise NeedsNode("an address needs this box's node, and none runs; nothing was sent", hint=self._start_hint())
+
+    def _version_problem(self, timeout_s: float) -> str:
+        if not any(os.path.exists(lock_path(path)) for path in self.candidates()):
+            return ""  # no node has served here; do not ask another product's daemon
+        try:
+            return version_problem(self.call(StatusRequest(), timeout_s).version)
+        except SotbusError:
+            return ""
+
+
+def agent_socket_beside(path: str) -> str:
+    """The default ``agent.sock`` of the node whose other socket is at ``path``."""
+    return os.path.join(os.path.dirname(path), "agent.sock")
+
+
+def _path_of(endpoint: str) -> str:
+    path = endpoint.removeprefix("unix:")
+    if os.path.isabs(path):
+        return path
+    what = shown(endpoint)[:200]
+    if endpoint.startswith(("ssh:", "pipe:")):
+        raise NoDaemonError(
+            f"{endpoint.partition(':')[0]} endpoints are not spoken by sotbus: {what}",
+            hint="run this box's node (sotbus serve) with a link to that one, or name its socket: unix:/path",
+        )
+    raise NoDaemonError(f"{what!r} is not an endpoint", hint="write unix:/path, with the whole path")

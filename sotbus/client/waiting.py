@@ -1,0 +1,84 @@
+"""Wait for a reply, or another state of a message: one implementation for the command line, MCP and Python."""
+
+from __future__ import annotations
+
+import time
+
+from sotbus.client.connection import RESPONSE_WAIT_S, NoResponse
+from sotbus.errors import Busy, NeedsNode, SotbusError
+from sotbus.wire import message
+from sotbus.wire.operations import MessageRequest, RepliesRequest
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+    from typing import Any
+
+    from sotbus.client.node import NodeClient
+    from sotbus.wire.fields import R, Request
+    from sotbus.wire.results import Receipt
+
+STATES = ("shown", "acked", "replied")
+"""Each implies those before it."""
+
+LONG_POLL_S = 30.0
+"""How long the node may hold one request for replies."""
+
+POLL_S = 0.5
+"""The interval where there is no event: for the other states, and while the node is down, busy or of release 0.1.0."""
+
+
+async def until_state(
+    call: Callable[[Request[Any], float], Awaitable[Any]],
+    sleep: Callable[[float], Awaitable[None]],
+    message_id: str,
+    state: str,
+    wait_s: float,
+) -> Receipt | None:
+    """The receipt of a message once it has reached a state; None after ``wait_s`` seconds. Outlasts a node's restart.
+
+    *Errors*: Refused.
+    """
+    end, wanted = time.monotonic() + wait_s, STATES[STATES.index(state) :]
+    while True:
+        began = time.monotonic()
+        if state == "replied" and (hold_s := min(LONG_POLL_S, end - began)) > 0:
+            try:
+                await call(RepliesRequest(message_id, wait_s=hold_s), hold_s + RESPONSE_WAIT_S)
+            except SotbusError:
+                pass  # the receipt decides
+        try:
+            receipt: Receipt = await call(MessageRequest(message_id), RESPONSE_WAIT_S)
+            if any(fact.state in wanted for fact in receipt.facts):
+                return receipt
+        except SotbusError as error:
+            if not (error.code in (NeedsNode.code, Busy.code) or error.outcome_unknown or type(error) is NoResponse):
+                raise
+        if time.monotonic() >= end:
+            return None
+        await sleep(max(0.0, min(began + POLL_S, end) - time.monotonic()))
+
+
+def wait_for(node: NodeClient, message_id: str, state: str, wait_s: float) -> Receipt | None:
+    """:func:`until_state` with blocking calls, so that a command need not import an event loop."""
+
+    async def call(request: Request[R], timeout_s: float) -> R:
+        return node.call(request, timeout_s)
+
+    async def sleep(length_s: float) -> None:
+        time.sleep(length_s)
+
+    try:
+        until_state(call, sleep, message_id, state, wait_s).send(None)
+    except StopIteration as done:  # nothing suspends, so the first step runs to the end
+        receipt: Receipt | None = done.value
+    return receipt
+
+
+def first_reply(node: NodeClient, receipt: Receipt) -> str:
+    """The stored line of the first reply to a message; ``""`` if it was pruned. *Errors*: NeedsNode, Refused."""
+    by = next(fact.by for fact in receipt.facts if fact.state == "replied")
+    for line in node.thread(receipt.id):
+        if (message.parse(line.encode()) or {}).get("sotbus", {}).get("id") == by.partition(", kept here")[0]:
+            return line
+    return ""

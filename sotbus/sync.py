@@ -1,0 +1,158 @@
+"""The Python API with blocking calls, for scripts and notebooks (docs/python-api.md)."""
+
+from __future__ import annotations
+
+import math
+import threading
+import weakref
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from concurrent.futures import Future
+from contextlib import AbstractAsyncContextManager, contextmanager
+from functools import partial, wraps
+from queue import SimpleQueue
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar, cast
+
+import trio
+
+from sotbus.bus import bus as native
+from sotbus.bus import values
+from sotbus.bus.portal import Handoff, Portal, shielded
+from sotbus.errors import BadRequest
+
+__all__ = ["Bus", "Mail", "Message", "open_bus"]
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def open_bus(
+    name: str | None = None,
+    *,
+    comm_home: str | None = None,
+    config: str | None = None,
+    project: str | None = None,
+    expertise: Sequence[str] = (),
+    notify: Callable[[str], None] = native.log.warning,
+) -> Bus:
+    """Open a bus, as :func:`sotbus.open_bus` does. Use it in a ``with`` block, or call :meth:`Bus.close`."""
+    return Bus(
+        native.open_bus(name, comm_home=comm_home, config=config, project=project, expertise=expertise, notify=notify)
+    )
+
+
+class Message(values.Message):
+    """A :class:`sotbus.Message` whose ``reply`` blocks."""
+
+    def reply(self, text: str) -> values.Sent:  # type: ignore[override]
+        return cast("Bus", self.bus).reply(self, text)
+
+
+def _blocking(method: Callable[Concatenate[native.Bus, P], Awaitable[T]]) -> Callable[Concatenate[Bus, P], T]:
+    @wraps(method)
+    def call(self: Bus, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return self._call(partial(method, self._bus, *args, **kwargs))
+
+    return call
+
+
+class Bus:
+    """:class:`sotbus.Bus` without ``await``. Any thread may use it.
+
+    Ctrl-C interrupts a call at once and leaves the bus usable. An interrupted send may still be filed.
+    """
+
+    def __init__(self, opening: AbstractAsyncContextManager[native.Bus]) -> None:
+        self._polling = threading.RLock()
+        self._portal = Portal()
+        weakref.finalize(self, self._portal.stop).atexit = False
+        try:
+            self._bus = self._call(partial(self._portal.stack.enter_async_context, opening))
+        except BaseException:
+            self._portal.stop()
+            raise
+        self.handle = self._bus.handle
+
+    def __repr__(self) -> str:
+        return repr(self._bus)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close the bus, after any send that has begun. Other threads' waits end."""
+        self._portal.stop()
+        self._portal.thread.join()
+
+    send = _blocking(native.Bus.send)
+    broadcast = _blocking(native.Bus.broadcast)
+    reply = _blocking(native.Bus.reply)
+    ack = _blocking(native.Bus.ack)
+    receipt = _blocking(native.Bus.receipt)
+    resolve = _blocking(native.Bus.resolve)
+    recipients = _blocking(native.Bus.recipients)
+    list = _blocking(native.Bus.list)
+
+    def ask(self, address: str, text: str, wait_s: float = math.inf) -> Message | None:
+        """Send a message and return the first reply, or None after ``wait_s`` seconds: :meth:`sotbus.Bus.ask`."""
+        reply = self._call(partial(self._bus.ask, address, text, wait_s))
+        return None if reply is None else self._own(reply)
+
+    @contextmanager
+    def poll(self, wait_s: float = 0) -> Iterator[Sequence[Message]]:
+        """The new messages, which are marked as read if the block ends normally: :meth:`sotbus.Bus.poll`."""
+        self._call(partial(self._bus._wait_for_mail, wait_s))
+        with self._polling:
+            messages, confirm = self._call(self._bus._unread)
+            yield [self._own(message) for message in messages]
+            self._call(partial(shielded, confirm))
+
+    def messages(self, wait_s: float = math.inf) -> Mail:
+        """Iterate over new mail until none comes for ``wait_s`` seconds: :meth:`sotbus.Bus.messages`."""
+        if self._portal.stopped:
+            raise BadRequest(native.CLOSED)
+        return Mail(self, Handoff(self._bus, wait_s))
+
+    def _own(self, message: values.Message) -> Message:
+        fields: dict[str, Any] = vars(message) | {"bus": self}
+        return Message(**fields)
+
+    def _call(self, work: Callable[[], Awaitable[T]]) -> T:
+        scope, results = trio.CancelScope(), SimpleQueue[Future[T]]()
+        try:
+            self._portal.start(work, scope, results.put)
+            return results.get().result()
+        except BaseException:
+            self._portal.soon(scope.cancel)
+            raise
+
+
+class Mail:
+    """The iterator of :meth:`Bus.messages`, for one thread at a time. It can be resumed after Ctrl-C."""
+
+    def __init__(self, bus: Bus, handoff: Handoff) -> None:
+        self._bus = bus
+        self._handoff = handoff
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Message:
+        try:
+            if message := self._bus._call(self._handoff.next):
+                own, self._handoff.received = self._bus._own(message), message
+                return own
+        except BadRequest:
+            if not self._bus._portal.stopped:
+                raise
+        raise StopIteration
+
+    def confirm(self) -> None:
+        """Mark the message that was returned last as read."""
+        self._bus._call(self._handoff.confirm)
+
+    def close(self) -> None:
+        """End the iteration; an unconfirmed message will come again."""
+        self._bus._portal.soon(self._handoff.close)

@@ -1,0 +1,135 @@
+"""Base classes that make a request or a result out of annotated fields.
+
+``dataclasses`` and ``typing`` each take longer to import than the interpreter takes to start
+(docs/adr/0002-cold-start.md). The annotations are read at run time, so a module that declares fields must not use
+``from __future__ import annotations``.
+"""
+
+from __future__ import annotations
+
+from sotbus.errors import BadRequest
+from sotbus.text import quoted
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from typing import Any, ClassVar, Generic, Self, TypeVar, dataclass_transform
+
+    R = TypeVar("R", bound="Result", covariant=True)
+else:
+    R = None
+
+    def dataclass_transform(**_):
+        return lambda cls: cls
+
+    class Generic:
+        __class_getitem__ = classmethod(type(list[int]))
+
+
+TYPE_NAMES: dict[object, str] = {
+    str: "text",
+    str | None: "text",
+    int: "a whole number",
+    float: "a number",
+    bool: "true or false",
+    list[str]: "a list of texts",
+}
+"""The types of a request's fields, as errors name them."""
+
+
+def convert(kind: Any, value: Any) -> Any:
+    """A JSON value as the annotated type. *Errors*: ValueError."""
+    if type(value) is kind or (kind is float and type(value) is int):
+        return value
+    origin, inner = getattr(kind, "__origin__", None), getattr(kind, "__args__", [])
+    if origin is type(value):
+        return [convert(inner[0], one) for one in value] if origin is list else value
+    if inner and origin is None:  # X | None
+        return None if value is None else convert(inner[0], value)
+    if type(value) is dict and hasattr(kind, "fields"):
+        return kind.read(value)
+    raise ValueError(f"unexpected {quoted(value)}")
+
+
+@dataclass_transform(kw_only_default=True)
+class Result(dict[str, "Any"]):
+    """A successful response. It is also its JSON object, with any fields that a newer node has added.
+
+    A field with a default may be missing. A trailing underscore is not part of the name on the wire.
+    """
+
+    fields: ClassVar[dict[str, Any]] = {}
+    defaults: ClassVar[dict[str, Any]] = {}
+
+    def __init_subclass__(cls) -> None:
+        own = cls.__annotations__
+        cls.fields = cls.fields | {name.rstrip("_"): kind for name, kind in own.items()}
+        cls.defaults = cls.defaults | {name: vars(cls)[name] for name in own if name in vars(cls)}
+        for name in own:
+            setattr(cls, name, _item(name.rstrip("_"), cls.defaults.get(name)))
+
+    @classmethod
+    def read(cls, payload: Mapping[str, Any]) -> Self:
+        """*Errors*: ValueError if a field is missing or has the wrong type."""
+        result = cls(payload)
+        result.pop("ok", None)
+        for name, kind in cls.fields.items():
+            if name in result:
+                result[name] = convert(kind, result[name])
+            elif name not in cls.defaults:
+                raise ValueError(f"{name} is missing")
+        return result
+
+
+def _item(key: str, default: object) -> property:
+    return property(lambda result: result.get(key, default))
+
+
+@dataclass_transform()
+class Request(Generic[R]):
+    """Declares an operation: ``class SendRequest(Request[Sent], op="send")``, followed by its fields.
+
+    ``for_agents`` tells whether it is served on ``agent.sock``, or on the sot-comm socket.
+    """
+
+    op: ClassVar[str]
+    for_agents: ClassVar[bool]
+    fields: ClassVar[dict[str, Any]]
+    required: ClassVar[frozenset[str]]
+    result: type[R]
+
+    def __init_subclass__(cls, op: str, for_agents: bool = True) -> None:
+        cls.op, cls.for_agents, cls.fields = op, for_agents, cls.__annotations__
+        cls.required = frozenset(cls.fields.keys() - vars(cls).keys())
+        (cls.result,) = vars(cls)["__orig_bases__"][0].__args__
+
+    def __init__(self, *values: object, **named: object) -> None:
+        given = self.__dict__
+        given.update(zip(self.fields, values, strict=False), **named)
+        if len(given) != len(values) + len(named) or not self.required <= given.keys() <= self.fields.keys():
+            raise TypeError(f"{type(self).__name__} takes {', '.join(self.fields) or 'no arguments'}")
+
+    def replace(self, **changes: object) -> Self:
+        """A copy with some fields changed."""
+        return type(self)(**vars(self) | changes)
+
+    @classmethod
+    def read(cls, payload: Mapping[str, Any]) -> Self:
+        """The request in a payload. *Errors*: BadRequest, which names the field."""
+        if not cls.for_agents:  # sot-comm ignores unknown fields
+            payload = {name: payload[name] for name in cls.fields if name in payload}
+        for name, value in payload.items():
+            if name not in cls.fields:
+                raise BadRequest(f"{cls.op} has no field {quoted(name)}; it has {', '.join(cls.fields) or 'none'}")
+            try:
+                convert(cls.fields[name], value)
+            except ValueError:
+                expected = TYPE_NAMES[cls.fields[name]]
+                raise BadRequest(f"{cls.op} takes {name} as {expected}, not {quoted(value)}") from None
+        if not cls.required <= payload.keys():
+            raise BadRequest(f"{cls.op} needs {next(name for name in cls.fields if name not in payload)}")
+        return cls(**payload)
+
+    def payload(self) -> dict[str, Any]:
+        """What is sent. Defaults are left out, because an older node refuses a field that it does not know."""
+        return {name: value for name, value in vars(self).items() if value != getattr(type(self), name, ...)}
