@@ -8,8 +8,8 @@ import shlex
 from typing import TYPE_CHECKING
 
 from sotbus.bus.recipients import listed
-from sotbus.cli import options, output
-from sotbus.cli.main import open_client
+from sotbus.cli import output
+from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm import own_record, service_claims
 from sotbus.comm.addresses import agent_client, register_session, subject
@@ -20,62 +20,28 @@ from sotbus.machine.processes import start_ticks
 from sotbus.wire import agent_operations as ask
 
 if TYPE_CHECKING:
+    from argparse import Namespace
     from collections.abc import Mapping
 
     from sotbus.machine.box import Box
 
 
-def run_register(words: list[str], box: Box | None) -> int:
-    made = options.parser(
-        "register",
-        "Give this session an address, without a handle. 'sotbus join' does so too.",
-        "  sotbus register --label design\n\nexit status: 0 registered, 1 refused, or no node runs",
-    )
-    made.add_argument("--label", help="what this session calls itself; shown beside its ID, and '' removes it")
-    made.add_argument("--harness", help="the agent harness, instead of the one found")
-    made.add_argument("--conversation", metavar="ID", help="the harness's ID of the conversation")
-    given = options.parse(made, words)
+def run_register(given: Namespace, box: Box | None) -> int:
     named = {"label": given.label, "harness": given.harness, "conversation": given.conversation}
     said = {name: value for name, value in named.items() if value is not None}
     output.out(register_session(open_client(box), **said))
     return 0
 
 
-def run_release(words: list[str], box: Box | None) -> int:
-    made = options.parser(
-        "release",
-        "End this session for good: nothing is queued for its address any more. Its handle stays ('sotbus leave').",
-        "  sotbus release\n\nexit status: 0 released, 1 no such session, or no node runs",
-    )
-    made.add_argument("--closed", action="store_true", help="the harness has closed the conversation")
-    given = options.parse(made, words)
+def run_release(given: Namespace, box: Box | None) -> int:
     agent_client(open_client(box)).ask(ask.RELEASE, {"ended": "closed" if given.closed else "released"})
     return 0
 
 
-def run_service(words: list[str], box: Box | None) -> int:
-    made = options.parser(
-        "service",
-        "List the services of this node, or register one: a name that mail can be sent to. It stays, with its mailbox, "
-        "until it is released.",
-        "  sotbus service                               the names, up or down\n"
-        "  sotbus service run guard -- ./guard.py       hold the name for as long as the command runs\n"
-        "  sotbus service register guard                hold it for as long as this session runs\n"
-        "  sotbus service register guard --token        be it over HTTP, with the token that this prints once\n"
-        "  sotbus service release guard\n\n"
-        "exit status: 0 done, 1 refused, or no node runs; of 'run' the command's",
-    )
-    made.add_argument(
-        "action", nargs="?", choices=("run", "register", "release"), help="what to do; nothing lists them"
-    )
-    made.add_argument("name", nargs="?", help="1 to 32 of A-Za-z0-9_-")
-    made.add_argument("command", nargs="*", help="of 'run', after --")
-    made.add_argument("--token", action="store_true", help="of 'register': whoever shows the new token is the service")
-    given = options.parse(made, words)
+def run_service(given: Namespace, box: Box | None) -> int:
     if given.action is not None and given.name is None:
         raise UsageError(f"sotbus service {given.action}: which service?", hint=f"sotbus service {given.action} NAME")
-    command = given.command if isinstance(given.command, list) else []
-    if (given.action == "run") != bool(command):
+    if (given.action == "run") != bool(given.command):
         raise UsageError("sotbus service: 'run' takes a command, and nothing else does", hint="sotbus service --help")
     if given.token and given.action != "register":
         raise UsageError("sotbus service: --token goes with 'register'", hint="sotbus service register NAME --token")
@@ -107,7 +73,7 @@ def run_service(words: list[str], box: Box | None) -> int:
         ask.SERVICE, {"action": "register", "name": given.name, "pid": holder["pid"], "start": holder["start"]}
     )
     if given.action == "run":
-        return _become(command, {**os.environ, SERVICE_VARIABLE: given.name})
+        return _become(given.command, {**os.environ, SERVICE_VARIABLE: given.name})
     with own_record.Editing(client) as record:
         record.services[given.name.lower()] = service_claims.read(state_of(client)[0], given.name) or ""
     output.out(str(answer["address"]))
@@ -125,15 +91,7 @@ def _become(command: list[str], environ: Mapping[str, str]) -> int:
         return EX_FAILED
 
 
-def run_recipients(words: list[str], box: Box | None) -> int:
-    made = options.parser(
-        "recipients",
-        "List whom you can write to at this node: services, handles, sessions and their subagents. Each address works "
-        "as it is printed. A subagent without a turn is idle: its session gets the mail.",
-        "  sotbus recipients\n  sotbus recipients --json\n\nexit status: 0 listed, 1 no node runs",
-    )
-    made.add_argument("--json", action="store_true", help="print one JSON object a recipient")
-    given = options.parse(made, words)
+def run_recipients(given: Namespace, box: Box | None) -> int:
     found = listed(open_client(box))
     width = max((len(one["address"]) for one in found), default=0)
     for one in found:
@@ -147,15 +105,7 @@ def run_recipients(words: list[str], box: Box | None) -> int:
     return 0
 
 
-def run_resolve(words: list[str], box: Box | None) -> int:
-    made = options.parser(
-        "resolve",
-        "Show which recipient an address names, and each step on the way. Nothing is sent.",
-        "  sotbus resolve guard\n\nexit status: 0 it names one recipient, 1 it does not, or no node runs",
-    )
-    made.add_argument("address", help="as for 'sotbus send'")
-    made.add_argument("--json", action="store_true", help="print one JSON object")
-    given = options.parse(made, words)
+def run_resolve(given: Namespace, box: Box | None) -> int:
     found = agent_client(open_client(box)).ask(ask.RESOLVE, {"to": given.address})["resolution"]
     status = EX_FAILED if "error" in found else 0
     if given.json:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from sotbus.cli import options, output
+from sotbus.cli import output
 from sotbus.comm.folder import Folder
 from sotbus.config import loader as configuration
 from sotbus.errors import EX_FAILED
@@ -13,30 +13,16 @@ from sotbus.wire.client import RELAY_ENDPOINT, DaemonClient, NoDaemonError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from argparse import Namespace
+
     from sotbus.machine.box import Box
 
 LOOK_S = 1.0
 """How long ``--print`` may take to find out where the node listens, in seconds."""
 
 
-def run_bridge(words: list[str], box: Box | None) -> int:
+def run_bridge(given: Namespace, box: Box | None) -> int:
     """Copy until either side ends. *Errors*: ConfigError, FolderError; what else fails is one line, and exit 1."""
-    made = options.parser(
-        "bridge",
-        "Join standard input and output to this box's node, byte for byte, until either side ends. Clients of sot-comm "
-        "0.6, and boxes that link over ssh, start it under the name 'sotd stdio-bridge', for which 'sotbus init' "
-        "installs a small program where there is no 'sotd'.",
-        "  sotbus bridge                                  this box's node\n"
-        "  sotbus bridge --endpoint unix:/run/x/n.sock    another socket of this user\n"
-        "  sotbus bridge --print socket                   where this box's node listens\n\n"
-        "exit status: 0 the connection or the input has ended, 1 no node was reached, 2 usage",
-    )
-    made.add_argument("--endpoint", metavar="unix:PATH", help="the socket to connect to, instead of this box's node's")
-    made.add_argument("--host", help="this box's name, which the caller expects; another one is refused")
-    made.add_argument(
-        "--print", choices=("socket", "relay"), help="print the node's socket, or the hub's endpoint, and end"
-    )
-    given = options.parse(made, words)
     here = box or ThisBox.here(os.environ)
     if given.host is not None and given.host.lower() != here.declared_host.lower():
         return _failed(f"this box is {here.declared_host}, not {given.host}")

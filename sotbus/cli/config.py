@@ -7,7 +7,7 @@ import os
 import re
 from dataclasses import dataclass
 
-from sotbus.cli import layout, options, output
+from sotbus.cli import layout, output
 from sotbus.comm import settings as bounds
 from sotbus.comm.folder import Folder
 from sotbus.comm.topology import ENDPOINT, Topology
@@ -23,7 +23,7 @@ from sotbus.machine.box import Box as ThisBox
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from argparse import ArgumentParser, Namespace
+    from argparse import Namespace
     from collections.abc import Callable, Iterator, Mapping
     from typing import Any
 
@@ -44,7 +44,7 @@ VARIABLES = {
     "session.id": "CLAUDE_CODE_SESSION_ID",
     "hub.endpoint": ENDPOINT,
 }
-"""Settings that only the environment has: a session's own, and the hub's address (facts 14)."""
+"""Settings that only the environment has: a session's own, and the hub's address."""
 
 FILE, ENVIRONMENT, MACHINE, DEFAULT = "file", "environment", "machine", "default"
 
@@ -86,37 +86,10 @@ class Row:
         return self.where if self.source == MACHINE else DEFAULT
 
 
-def run_config(words: list[str], box: Box | None) -> int:
-    made = _parser()
-    given = options.parse(made, words)
+def run_config(given: Namespace, box: Box | None) -> int:
     here = box or ThisBox.here(os.environ)
     run = {"check": _check, "show": _show, "path": _path}[given.action]
     return run(given, here)
-
-
-def _parser() -> ArgumentParser:
-    made = options.parser(
-        "config",
-        "The config file: whether it is valid, what it and the environment set, and which file is read.",
-        "  sotbus config check                    everything that is wrong with the file's text, each with its line\n"
-        "  sotbus config check conf/*.toml        the same of files that are not in use yet\n"
-        "  sotbus config show                     every setting, its value, and where that comes from\n"
-        "  sotbus config show --json | jq .config\n"
-        "  sotbus config path --all               where a file is looked for, in order\n\n"
-        "exit status: 0 done, 1 the file cannot be used, 2 usage",
-    )
-    made.add_argument("--config", metavar="FILE", help="the config file, instead of the one that is found")
-    actions = made.add_subparsers(dest="action", required=True, metavar="{check,show,path}")
-    check = actions.add_parser(
-        "check", help="validate the file and its plugins' tables; files that it names are not read"
-    )
-    check.add_argument("file", nargs="*", default=(), help="files to validate, instead of the one that is read")
-    show = actions.add_parser("show", help="every setting, its value and its source; values of secrets are not shown")
-    path = actions.add_parser("path", help="the file that is read")
-    path.add_argument("--all", action="store_true", help="every place where a file is looked for, in order")
-    for one, form in ((check, "one array"), (show, "one object"), (path, "one array")):
-        one.add_argument("--json", action="store_true", help=f"print {form}")
-    return made
 
 
 def _check(given: Namespace, here: Box) -> int:

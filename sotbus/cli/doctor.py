@@ -5,10 +5,11 @@ from __future__ import annotations
 import json
 import os
 import sys
+from argparse import Namespace
 from collections.abc import Generator, Sequence
 from contextlib import closing, suppress
 
-from sotbus.cli import layout, options, output
+from sotbus.cli import layout, output
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.folder import Folder
 from sotbus.comm.topology import Topology
@@ -28,28 +29,7 @@ LEAST_ROOM = 20
 COLOURS = {OK: output.GREEN, SKIPPED: output.DIM, FAULT: output.RED}
 
 
-def run_doctor(words: list[str], box: Box | None) -> int:
-    made = options.parser(
-        "doctor",
-        "Say whether this box can do its job, and for each fault the remedy. Reads only: nothing is changed, and no "
-        "lock is waited for. With --probe, processes also prove that the lock excludes here, on files of their own; "
-        "with --peer, run on two boxes at once that share the folder, that it excludes between them.",
-        "  sotbus doctor\n"
-        "  sotbus doctor --probe\n"
-        "  sotbus doctor --probe --peer     on both boxes, the second within a minute\n"
-        "  sotbus doctor --json | jq '.[] | select(.status == \"fault\")'\n\n"
-        "exit status: 0 no fault, 1 a fault",
-    )
-    made.add_argument("--json", action="store_true", help="print one JSON array of {name, status, text, remedy}")
-    made.add_argument("--probe", action="store_true", help="prove the lock with real processes; takes about 3 s")
-    made.add_argument("--peer", action="store_true", help="prove it with another box, too; implies --probe")
-    made.add_argument(
-        "--wait",
-        type=options.seconds,
-        metavar="DURATION",
-        help=f"how long --peer waits for the other box ({peer.WAIT_S:g}s)",
-    )
-    given = options.parse(made, words)
+def run_doctor(given: Namespace, box: Box | None) -> int:
     if given.wait is not None and not given.peer:
         raise UsageError("sotbus doctor: --wait is how long --peer waits, so it needs --peer")
     place = place_here(box)
@@ -127,7 +107,7 @@ def place_here(box: Box | None = None) -> Place:
     try:
         here.lock_managers = resolve(config.plugins, _reported_by_the_check)
     except (SotbusError, ImportError):
-        here.lock_managers = ()  # the page's own rules then; the check of the plugins says what is wrong
+        here.lock_managers = ()  # the default rules then; the check of the plugins says what is wrong
     folder, why = None, ""
     if problem is not None and not environ.get("SOT_COMM_HOME"):
         why = "the config that may name the comm folder cannot be used (see config)"

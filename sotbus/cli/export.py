@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import html
 import os
+import re
 from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
 from sotbus.bus import conversation
-from sotbus.cli import options, output
-from sotbus.cli.main import open_client
-from sotbus.cli.markdown import as_markdown
+from sotbus.bus.values import message_of
+from sotbus.cli import messages, output
+from sotbus.cli.context import open_client
 from sotbus.comm.folder import remove_quietly, sync_folder, write_whole
 from sotbus.comm.own_mail import merged_lines, own_mailboxes
 from sotbus.errors import SotbusError
@@ -17,27 +19,22 @@ from sotbus.files import sync_file
 from sotbus.wire import message
 
 if TYPE_CHECKING:
+    from argparse import Namespace
     from collections.abc import Iterable, Iterator
 
     from sotbus.comm.client import Client
     from sotbus.machine.box import Box
 
+BACKSLASHED = re.compile(r"[\\`*\[\]{}#]|(?<![^\W_])_|_(?![^\W_])|^[-+]")
+"""Markup that every dialect lets a backslash escape. An underscore inside a word is not markup."""
 
-def run_export(words: list[str], box: Box | None) -> int:
-    made = options.parser(
-        "export",
-        "Write all messages of this session, or one thread, into a new file. The file is on disk when the command says "
-        "how many there are.",
-        "  sotbus export mail.jsonl\n"
-        "  sotbus export --thread 01JFN0X5ZC8Q4T2V7W9YKMB3AD --format md decision.md\n\n"
-        "exit status: 0 written, 1 FAILED, 75 the inbox is being written: run it again",
-    )
-    made.add_argument("file", help="its name; it must not be there yet")
-    made.add_argument("--thread", metavar="ID", help="the thread of this message, with what others wrote in it")
-    made.add_argument(
-        "--format", choices=("jsonl", "md"), default="jsonl", help="jsonl: each line as it is stored; md: Markdown"
-    )
-    given = options.parse(made, words)
+AS_ENTITY = re.compile(r"[|~$^]|^[=:\s]")
+"""Tables, strikethrough, math, underlined headings and indented code: some dialects would show a backslash here."""
+
+LIST_NUMBER = re.compile(r"^\d+(?=[.)](\s|$))")
+
+
+def run_export(given: Namespace, box: Box | None) -> int:
     client = open_client(box)
     with ExitStack() as opened:
         if given.thread is not None:
@@ -82,3 +79,20 @@ def _write(path: str, parts: Iterable[bytes]) -> int:
     finally:
         os.close(fd)
     return count
+
+
+def as_markdown(line: bytes) -> bytes:
+    """A stored message with its sender as a heading. The text is quoted, so it cannot look like another message."""
+    one = message_of(line, "")
+    assert one is not None
+    sender = message.attested_sender(one.raw) or f"{one.sender}:{one.repo}"
+    when = ", id ".join([one.ts, *filter(messages.TOKEN.fullmatch, messages.ids_of(dict(one.raw)))])
+    lines = message.shown(one.text, newlines=True).split("\n")
+    text = "\n".join(f"> {_escaped(part)}".rstrip() for part in lines)
+    return f"### {_escaped(message.shown(sender))}\n\n{_escaped(message.shown(when))}\n\n{text}\n\n".encode()
+
+
+def _escaped(line: str) -> str:
+    line = BACKSLASHED.sub(r"\\\g<0>", html.escape(line.rstrip(), quote=False))
+    line = LIST_NUMBER.sub(r"\g<0>\\", line)
+    return AS_ENTITY.sub(lambda found: f"&#{ord(found[0])};", line)

@@ -14,39 +14,21 @@ from sotbus.hook.events import BOUNDS_S, handle
 from sotbus.hook.log import HookLog
 from sotbus.machine.box import Box
 
-HELP = f"""usage: sotbus hook EVENT --harness NAME
-
-What the hooks of a coding agent call; 'sotbus hooks install' sets them up. It reads the hook's JSON on standard input,
-and prints what the agent's program is to read.
-
-options:
-  --harness NAME   the program that calls: claude, codex, or a plugin's
-  --help           print this
-
-events: {", ".join(BOUNDS_S)}; 'wait' waits for mail, and ends with 2 to wake the session
-
-examples:
-  echo '{{}}' | sotbus hook turn-end --harness claude
-
-SOT_COMM_HOOKS=off turns all hooks off, and SOT_COMM_HOOKS=quiet the line that a session begins with.
-exit status: always 0; what went wrong is on standard error, and in state/hooks.log of the comm folder"""
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from argparse import Namespace
 
 
-def run_hook(words: list[str], box: Box | None) -> int:
+def run_hook(given: Namespace, box: Box | None) -> int:
     """Handle one event. Always 0."""
-    if "--help" in words or "-h" in words:
-        from sotbus.cli import output
-
-        output.out(HELP)
-        return 0
     if os.environ.get("SOT_COMM_HOOKS") == "off":
         return 0
-    log = HookLog(" ".join(words))
-    event, option, harness = words if len(words) == 3 else ("", "", "")
-    if event == "wait" and option == "--harness":
+    event, harness = given.event, given.harness
+    log = HookLog(f"{event} --harness {harness}")
+    if event == "wait":
         return _wait(harness, box, log)
-    if event not in BOUNDS_S or option != "--harness":
-        log(f"it takes EVENT --harness NAME, and the event is one of {', '.join(BOUNDS_S)}")
+    if event not in BOUNDS_S:
+        log(f"unknown event; expected one of {', '.join(BOUNDS_S)}")
         return 0
     done = end_after(BOUNDS_S[event])
     try:
@@ -72,7 +54,7 @@ def _read_call(harness: str, log: HookLog) -> HookCall:
 
 def _wait(harness: str, box: Box | None, log: HookLog) -> int:
     """Wait for mail in the background; 2 wakes the session. What goes wrong wakes nobody."""
-    from sotbus.cli.main import open_client
+    from sotbus.cli.context import open_client
     from sotbus.hook.watcher import wait
 
     try:

@@ -7,8 +7,8 @@ import os
 import sys
 from importlib.util import find_spec
 
-from sotbus.cli import options, output
-from sotbus.cli.main import open_client
+from sotbus.cli import output
+from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.hook.program import CODEX_REVIEW, PROGRAMS, reviewed_hooks
@@ -17,25 +17,13 @@ from sotbus.setup.agent_plugin import AgentPlugin
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from argparse import Namespace
+
     from sotbus.hook.program import Program
     from sotbus.machine.box import Box
 
 
-def run_hooks(words: list[str], box: Box | None) -> int:
-    made = options.parser(
-        "hooks",
-        "Let each session of Claude Code or Codex join by itself, hold its turn while mail waits, and leave. The "
-        "program's own plugin commands install the hooks; no file of it is edited. 'sotbus setup' does this too, and "
-        "also starts the node, without which no idle session is woken.",
-        "  sotbus hooks install claude\n"
-        "  sotbus hooks status\n"
-        "  sotbus hooks remove claude\n\n"
-        "exit status: 0 done, 1 FAILED, 2 usage",
-    )
-    made.add_argument("action", choices=("install", "status", "remove"))
-    made.add_argument("harness", nargs="?", choices=tuple(PROGRAMS), help="whose; of 'status' each by default")
-    made.add_argument("--yes", action="store_true", help="install without a question")
-    given = options.parse(made, words)
+def run_hooks(given: Namespace, box: Box | None) -> int:
     if given.action == "status":
         return _status([PROGRAMS[given.harness]] if given.harness else list(PROGRAMS.values()), box)
     if given.harness is None:

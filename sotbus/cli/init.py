@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 
 import sotbus
-from sotbus.cli import options, output
-from sotbus.cli.main import open_client
+from sotbus.cli import output
+from sotbus.cli.context import open_client
 from sotbus.cli.wrappers import write_file, write_shim, write_wrappers
 from sotbus.comm.lock import manager_record
 from sotbus.comm.session import former_hosts
@@ -20,23 +20,13 @@ from sotbus.text import quoted
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from argparse import Namespace
+
     from sotbus.comm.client import Client
     from sotbus.machine.box import Box
 
 
-def run_init(words: list[str], box: Box | None) -> int:
-    made = options.parser(
-        "init",
-        "Make this box ready: a commented config file of its own, the comm folder with its lock record, wrappers "
-        "(comm-send.sh and its siblings) in the folder's bin/, and where there is no 'sotd', one in ~/.local/bin that "
-        "clients of sot-comm 0.6 can start to reach this box's node. A machine without /etc/machine-id gets an id in "
-        "the config file of this host. Where the config names another box as the folder's hub, the record is left to "
-        "that one. What is there already is kept; running it again is safe.",
-        "  sotbus init\n"
-        "  sotbus init --rename OLD     after the machine got another host name: keep its sessions, config and key",
-    )
-    made.add_argument("--rename", metavar="OLD", help="first move what this machine has under its old host name")
-    given = options.parse(made, words)
+def run_init(given: Namespace, box: Box | None) -> int:
     if given.rename is not None:
         _rename(given.rename, box)
     client = open_client(box, new_config=True)

@@ -7,7 +7,7 @@ import os
 import shlex
 from dataclasses import asdict
 
-from sotbus.cli import options, output
+from sotbus.cli import output
 from sotbus.comm.folder import Folder
 from sotbus.comm.lock.identity import identity_of
 from sotbus.comm.topology import GUEST, HUB, LINKED, Topology
@@ -21,7 +21,7 @@ from sotbus.machine.mounts import mount_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from argparse import ArgumentParser, Namespace
+    from argparse import Namespace
     from typing import Any
 
     from sotbus.machine.box import Box
@@ -29,9 +29,6 @@ if TYPE_CHECKING:
 
 DEFAULT = "zmq"
 """The plugin that validates addresses where the config names none that dials."""
-
-_KEY = "key:"
-"""Put before a key that begins with a hyphen, which the parser would take for an option."""
 
 
 class Here:
@@ -111,55 +108,12 @@ def _check_owner(here: Here) -> None:
     Folder.of(os.environ, config.comm_home, config.trust_owner).check_owner()
 
 
-def run_keys(words: list[str], box: Box | None) -> int:
-    made = _parser()
-    given = options.parse(made, [_KEY + word if _looks_like_an_option(word) else word for word in words])
+def run_keys(given: Namespace, box: Box | None) -> int:
     run = {"new": _new, "show": _show, "trust": _trust}[given.action]
     here = Here(box or ThisBox.here(os.environ))
     if run is not _show:
         _check_owner(here)
     return run(given, here)
-
-
-def _looks_like_an_option(word: str) -> bool:
-    return word.startswith("-") and peers.is_public_key(word)
-
-
-def _parser() -> ArgumentParser:
-    made = options.parser(
-        "keys",
-        "The key pair that proves this node to others over a network, and the nodes that this one trusts. A link needs "
-        "both sides: each trusts the other's public key. The key file and the peers file are this host's own, also "
-        "where several boxes share a home.",
-        "  sotbus keys new                            make this node's key pair; --replace keeps the old one aside\n"
-        "  sotbus keys show                           its public key, and what to run on the other box\n"
-        "  sotbus keys show --json | jq -r .public_key\n"
-        "  sotbus keys trust bob.box2 'KEY'           a peer that dials this box\n"
-        "  sotbus keys trust ann.labhost 'KEY' --role hub --address tcp://labhost:7710\n"
-        "  sotbus keys trust a.b.box3 'KEY' --user a.b    which part of the name is the user\n"
-        "  sotbus keys trust bob.box2 --remove        trust it no more\n\n"
-        "A node that runs takes changes on when it reloads (SIGHUP).\n\n"
-        "exit status: 0 done, 1 refused, 2 usage",
-    )
-    actions = made.add_subparsers(dest="action", required=True, metavar="{new,show,trust}")
-    new = actions.add_parser("new", allow_abbrev=False, help="make the key pair; only the public key is printed")
-    new.add_argument("--replace", action="store_true", help="in place of the one there is, which is kept aside")
-    show = actions.add_parser(
-        "show", allow_abbrev=False, help="the public key, its fingerprint, and what to run on the other box"
-    )
-    show.add_argument("--json", action="store_true", help="print one object")
-    trust = actions.add_parser("trust", allow_abbrev=False, help="trust a node's public key, or no more")
-    trust.add_argument("name", metavar="NAME", help="the node's name, USER.HOST, as 'sotbus keys show' prints it there")
-    trust.add_argument("public_key", metavar="PUBLIC_KEY", nargs="?", help=peers.KEYS["public_key"].about)
-    for name, key in peers.KEYS.items():
-        if name != "public_key":
-            choices = peers.ROLES if name == "role" else None
-            trust.add_argument(
-                f"--{name}", metavar=None if choices else name[0].upper(), choices=choices, help=key.about
-            )
-    trust.add_argument("--replace", action="store_true", help="take another key for a name that is trusted already")
-    trust.add_argument("--remove", action="store_true", help="take the node off the list")
-    return made
 
 
 def _new(given: Namespace, here: Here) -> int:
@@ -242,7 +196,7 @@ def _trust(given: Namespace, here: Here) -> int:
 
 def _wanted(given: Namespace, here: Here) -> tuple[Peer | None, Peer]:
     """The present peer of this name, if any, and the new one. *Errors*: BadRequest, ConfigError."""
-    key = given.public_key.removeprefix(_KEY)
+    key = given.public_key
     if not peers.is_public_key(key):
         raise BadRequest(f"that is no public key; expected {peers.EXPECTED_KEY}", hint="put it into single quotes")
     if given.address:

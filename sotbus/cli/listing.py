@@ -1,11 +1,11 @@
-"""``sotbus list`` and ``sotbus whoami`` (facts 8.5)."""
+"""``sotbus list`` and ``sotbus whoami``."""
 
 from __future__ import annotations
 
 import json
 
-from sotbus.cli import layout, options, output
-from sotbus.cli.main import open_client
+from sotbus.cli import layout, output
+from sotbus.cli.context import open_client
 from sotbus.comm import own_record
 from sotbus.comm.own_mail import own_mailboxes
 from sotbus.comm.registry import entry_of, text_of
@@ -15,6 +15,7 @@ from sotbus.text import ago
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from argparse import Namespace
     from typing import Any
 
     from sotbus.comm.client import Client
@@ -24,14 +25,7 @@ WIDTHS = (19, 10, 14, 12)
 """Least widths of handle, host, project and liveness; a longer value widens its whole column."""
 
 
-def run_list(words: list[str], box: Box | None) -> int:
-    made = options.parser(
-        "list",
-        "Who is there: handle, host, project, whether live and for how long not, expertise; below it the work-state.",
-        "  sotbus list\n  sotbus list --json | jq 'map(select(.live)) | .[].handle'",
-    )
-    made.add_argument("--json", action="store_true", help="print one JSON array")
-    given = options.parse(made, words)
+def run_list(given: Namespace, box: Box | None) -> int:
     client = open_client(box)
     try:
         agents = client.entries()
@@ -104,14 +98,7 @@ def _table(rows: list[dict[str, Any]]) -> None:
         output.out(f"    [{state}]{summary}{age}")
 
 
-def run_whoami(words: list[str], box: Box | None) -> int:
-    made = options.parser(
-        "whoami",
-        "Which handle this session has here, in which comm folder, and how it is told apart from other sessions.",
-        "  sotbus whoami\n  sotbus whoami --json\n\nexit status: 0 joined, 1 not joined",
-    )
-    made.add_argument("--json", action="store_true", help="print one JSON object")
-    given = options.parse(made, words)
+def run_whoami(given: Namespace, box: Box | None) -> int:
     client = open_client(box)
     problem: NotJoined | None = None
     try:

@@ -2,55 +2,28 @@
 
 from __future__ import annotations
 
-import argparse
 import json
 import re
 from contextlib import ExitStack
 
-from sotbus.cli import messages, options, output
-from sotbus.cli.main import open_client
+from sotbus.cli import messages, output
+from sotbus.cli.context import open_client
 from sotbus.comm.own_mail import merged
 from sotbus.node.messages.ids import canonical_id
 from sotbus.wire import message
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from argparse import Namespace
     from collections.abc import Iterable, Iterator, Sequence
     from typing import Any
 
     from sotbus.comm.history import History
     from sotbus.machine.box import Box
 
-LOG_LINES = 20
 
-
-def run_log(words: list[str], box: Box | None) -> int:
+def run_log(given: Namespace, box: Box | None) -> int:
     """Show an inbox's history; the cursor stays where it is."""
-    made = options.parser(
-        "log",
-        "Show messages that an inbox has had, newest last, without moving the cursor. '*' marks unread mail, '+' what "
-        "the next poll shows too but nobody counts as unread: broadcasts, and mail that is not from somebody else to "
-        "this handle.",
-        f"  sotbus log                 the last {LOG_LINES} messages of this session\n"
-        "  sotbus log -n 5 @api-vm    the last five of another handle\n"
-        '  sotbus log --all --json    every one, as {"unread": ..., "new": ..., "message": {...}}\n\n'
-        "exit status: 0 shown, 1 not joined or no such handle, 75 the inbox is being written: run it again",
-    )
-    much = made.add_mutually_exclusive_group()
-    much.add_argument("-n", type=_number, default=LOG_LINES, metavar="N", help=f"how many ({LOG_LINES})")
-    much.add_argument("--all", action="store_true", help="everything that is still there")
-    made.add_argument("handle", nargs="?", help="whose inbox; this session's by default")
-    made.add_argument("--grep", type=_pattern, metavar="PATTERN", help="only texts with this regular expression")
-    made.add_argument("--from", dest="sender", metavar="NAME", help="only from this handle, label, ID or service")
-    made.add_argument(
-        "--since",
-        type=options.point_in_time,
-        metavar="TIME",
-        help="only since then: 2h, 2027-01-05 (local time), 2027-01-05T17:00:00Z",
-    )
-    made.add_argument("--thread", metavar="ID", help="only those of the thread that began with this message")
-    options.add_form(made)
-    given = options.parse(made, words)
     client = open_client(box)
     wanted = Wanted(given.grep, given.sender, message.stamp(given.since) if given.since else "", given.thread)
     boxes = messages.named_mailboxes(client, given.handle)
@@ -93,19 +66,6 @@ class Wanted:
         )
 
 
-def _pattern(text: str) -> re.Pattern[str]:
-    try:
-        return re.compile(text)
-    except re.error as error:
-        raise argparse.ArgumentTypeError(f"{text!r} is no regular expression: {error}") from None
-
-
-def _number(text: str) -> int:
-    if not (text.isascii() and text.isdigit() and len(text) < 10 and int(text)):
-        raise argparse.ArgumentTypeError(f"{text!r} is no number of messages; it is 1 or more")
-    return int(text)
-
-
 Shown = tuple[str, bool, bytes, "dict[str, Any]"]
 """A message: whose mailbox it is in, whether it is new to a poll, its line, its value."""
 
@@ -144,7 +104,7 @@ def _last_of(history: History, count: int, wanted: Wanted) -> list[Shown]:
     return found[::-1]
 
 
-def _show(handle: str, new: bool, line: bytes, value: dict[str, Any], given: argparse.Namespace) -> None:
+def _show(handle: str, new: bool, line: bytes, value: dict[str, Any], given: Namespace) -> None:
     unread = new and message.counts(line, handle)
     if given.json:
         flags = f'"unread": {json.dumps(unread)}, "new": {json.dumps(new)}'

@@ -1,34 +1,22 @@
-"""``sotbus join`` and ``sotbus leave`` (facts 8.4 and 8.6)."""
+"""``sotbus join`` and ``sotbus leave``."""
 
 from __future__ import annotations
 
-from sotbus.cli import options, output
-from sotbus.cli.main import open_client
+from sotbus.cli import output
+from sotbus.cli.context import open_client
 from sotbus.comm import joining
 from sotbus.comm.session import membership
 from sotbus.errors import NotJoined, SotbusError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from argparse import Namespace
+
     from sotbus.comm.client import Client
     from sotbus.machine.box import Box
 
 
-def run_join(words: list[str], box: Box | None) -> int:
-    made = options.parser(
-        "join",
-        "Take a handle, so that mail can reach this session. Without --name it is named after the project folder and "
-        "the host; a second session in the same folder gets -2, -3, ... of that name.",
-        "  sotbus join\n"
-        "  sotbus join --name reviewer --expertise 'rust, databases'\n\n"
-        "exit status: 0 joined, 1 FAILED, 2 usage, 3 the slot or the handle is another session's (see --repin)",
-    )
-    made.add_argument("--name", help="the handle, word for word: 1 to 64 of A-Za-z0-9._-")
-    made.add_argument("--expertise", metavar="LIST", help="what this session knows, separated by commas")
-    made.add_argument("--repin", action="store_true", help="take the slot or handle even if it is another session's")
-    made.add_argument("--fresh", action="store_true", help="begin after the mail that the mailbox has by now")
-    made.add_argument("--pid", type=int, help="the process whose life is the session's, instead of the one found")
-    given = options.parse(made, words)
+def run_join(given: Namespace, box: Box | None) -> int:
     client = open_client(box)
     listed = given.expertise if given.expertise is not None else client.environ.get("SOT_COMM_EXPERTISE", "")
     joined = joining.join(
@@ -74,17 +62,7 @@ def _waiting(joined: membership.Joined, *, fresh: bool) -> str:
     return f"note: @{joined.handle} belonged to {owner}, and its mailbox still has {lines}"
 
 
-def run_leave(words: list[str], box: Box | None) -> int:
-    made = options.parser(
-        "leave",
-        "Give this session's handle back. The inbox and the cursor stay, so nothing unread is lost.",
-        "  sotbus leave\n  sotbus leave --name old-vm     remove another handle's row",
-        usage_status=1,
-    )
-    made.add_argument(
-        "--name", help="a handle, as 'sotbus list' shows it; of another one only its registry row is removed"
-    )
-    given = options.parse(made, words)
+def run_leave(given: Namespace, box: Box | None) -> int:
     client = open_client(box)
     if given.name is not None and _is_own(client, given.name):
         given.name = None

@@ -7,7 +7,7 @@ import os
 import re
 
 from sotbus import files
-from sotbus.cli.main import is_script
+from sotbus.cli import context
 from sotbus.comm.folder import refresh_folder
 from sotbus.comm.own_mail import Mailbox, Mailboxes, own_mailboxes
 from sotbus.comm.session import handles
@@ -107,8 +107,7 @@ class Ages:
 def as_text(value: dict[str, Any], raw: bool, ages: Ages | None = None) -> str:
     """``[ts] [from:repo] text``; fields that are missing are empty. A message to an address has its ID behind ``ts``.
 
-    :param raw: as it is stored; else safe on a terminal, and lines of the text after its first begin with four spaces
-        (decisions, sot-comm 5 and 28).
+    :param raw: as it is stored; else safe on a terminal, and lines of the text after its first begin with four spaces.
     :param ages: to show how old the message is, and whether it has expired.
     """
     text = _plain(message.text_of(value))
@@ -119,7 +118,7 @@ def as_text(value: dict[str, Any], raw: bool, ages: Ages | None = None) -> str:
     sender = message.attested_sender(value)
     if sender and not raw:  # a label must not seem to end the brackets before its attested part
         sender = sender.replace("]", "\\]")
-    if is_script() or raw:
+    if context.is_script or raw:
         return f"[{head[0]}] [{sender or f'{head[1]}:{head[2]}'}] {text}"
     if ages is not None:
         head[0] += ages.of(value.get("ts")) + (", expired" if message.is_expired(value, ages.now) else "")

@@ -5,18 +5,19 @@ from __future__ import annotations
 import json
 import os
 
-from sotbus.cli import options, output
-from sotbus.errors import NeedsNode, SotbusError
+from sotbus.cli import output
+from sotbus.errors import NeedsNode, SotbusError, UsageError
 from sotbus.machine import HAS_NODE, NO_NODE
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from argparse import Namespace
     from typing import Any
 
     from sotbus.machine.box import Box
 
 
-def run_node(words: list[str], box: Box | None) -> int:
+def run_node(given: Namespace, box: Box | None) -> int:
     """Print the node's state. Exit 1 where no node responds."""
     from sotbus.cli.bridge import own_node
     from sotbus.comm.autostart import start_hint
@@ -26,20 +27,10 @@ def run_node(words: list[str], box: Box | None) -> int:
     from sotbus.wire.client import NoDaemonError
     from sotbus.wire.operations import STATUS
 
-    made = options.parser(
-        "node",
-        "Show this box's node: its links, up or why not, round trips, rates, filings by outcome, queue depths.",
-        "  sotbus node             one screen\n  sotbus node --json      all of it, for programs\n"
-        "  sotbus node stop        stop it until the next restart, setup or reboot\n"
-        "  sotbus node restart     start it as 'sotbus setup' did, after stopping it if it runs",
-    )
-    made.add_argument("action", nargs="?", choices=("stop", "restart"), help="stop or restart the node")
-    made.add_argument("--json", action="store_true", help="print one JSON object")
-    given = options.parse(made, words)
     box = box or ThisBox.here(os.environ)
     if given.action:
         if given.json:
-            made.error(f"--json cannot be combined with {given.action}")
+            raise UsageError(f"sotbus node: --json cannot be combined with {given.action}")
         return _control(given.action, box)
     daemon = own_node(box)
     try:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 
-from sotbus.cli import layout, options, output
+from sotbus.cli import layout, output
 from sotbus.config import loader as configuration
 from sotbus.errors import EX_FAILED, ConfigError, PluginError, SotbusError
 from sotbus.machine.box import Box as ThisBox
@@ -14,6 +14,7 @@ from sotbus.plugin.manager import LOCK_MANAGER_HOOK, Plugins
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from argparse import Namespace
     from collections.abc import Sequence
     from typing import Any
 
@@ -34,19 +35,7 @@ def _row(name: str, distribution: str = "", version: str = "", module: str = "")
     }
 
 
-def run_plugins(words: list[str], box: Box | None) -> int:
-    made = options.parser(
-        "plugins",
-        "The plugins that the config names, in its order: distribution and version, module, and the hooks that each "
-        "implements. One that cannot be loaded is an error that names it; the others are shown all the same.",
-        "  sotbus plugins\n"
-        "  sotbus plugins --all                             also what is installed and not named\n"
-        "  sotbus plugins --json | jq -r '.[].distribution'\n\n"
-        "exit status: 0 done, 1 a plugin cannot be loaded, 2 usage",
-    )
-    made.add_argument("--json", action="store_true", help="print one JSON array")
-    made.add_argument("--all", action="store_true", help="also the installed plugins that the config does not name")
-    given = options.parse(made, words)
+def run_plugins(given: Namespace, box: Box | None) -> int:
     here = box or ThisBox.here(os.environ)
     config = configuration.load(configuration.find(os.environ, here.declared_host))
     rows, errors = _named(config)

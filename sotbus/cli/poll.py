@@ -1,12 +1,11 @@
-"""``sotbus poll`` and ``sotbus unread`` (sot-comm v1, The inbox; facts 8.1 and 8.3)."""
+"""``sotbus poll``, ``inbox`` and ``unread``: read or count new messages."""
 
 from __future__ import annotations
 
 import json
-import math
 
-from sotbus.cli import messages, options, output
-from sotbus.cli.main import is_script, open_client
+from sotbus.cli import messages, output
+from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.own_mail import in_order, own_mailboxes
 from sotbus.comm.sending import touch
@@ -15,54 +14,33 @@ from sotbus.wire import message, plain_lines
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from argparse import ArgumentParser, Namespace
+    from argparse import Namespace
 
     from sotbus.comm.client import Client
     from sotbus.comm.own_mail import Mailboxes
     from sotbus.machine.box import Box
 
 
-def run_poll(words: list[str], box: Box | None) -> int:
+def run_poll(given: Namespace, box: Box | None) -> int:
     """Show what is new, then move the cursor: never the other way round."""
-    made = options.parser(
-        "poll",
-        "Show new messages, oldest first, and move the cursor past them once they are shown.",
-        "  sotbus poll                show new mail\n"
-        "  sotbus poll --wait 1m      the same, and where there is none, wait a minute for it\n"
-        "  sotbus poll --json | jq    one JSON object a message\n\n"
-        "exit status: 0 done (also with no mail), 1 not joined, 75 run it again: the inbox is being written,\n"
-        "or no message came within the DURATION of --wait",
-    )
-    add_wait(made)
-    made.add_argument("--ack", action="store_true", help="tell the senders that you have seen to these messages")
-    options.add_form(made)
-    given = options.parse(made, words)
     client = open_client(box)
     boxes = own_mailboxes(client, adopt=True, waits=given.wait is not None)
     client.folder.ensure()
     return show(client, boxes, given)
 
 
-def add_wait(parser: ArgumentParser) -> None:
-    """The option ``--wait`` of a command that shows new messages."""
-    parser.add_argument(
-        "--wait",
-        nargs="?",
-        type=options.seconds,
-        const=math.inf,
-        metavar="DURATION",
-        help="wait for the first new message, at most for DURATION (90s, 10m, 1h30m)",
-    )
+def run_inbox(given: Namespace, box: Box | None) -> int:
+    from sotbus.comm.child_mail import child_mailboxes
+
+    client = open_client(box)
+    return show(client, child_mailboxes(client, given.child), given)
 
 
-def show(client: Client, boxes: Mailboxes, given: Namespace, command: str = "poll") -> int:
-    """Show what is new in these mailboxes, then move their cursors; returns the exit status.
-
-    :param given: the options of :func:`add_wait` and :func:`options.add_form`.
-    """
+def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
+    """Show what is new in these mailboxes, then move their cursors; returns the exit status."""
     handle = boxes[0].owner
     if given.wait is not None:
-        from sotbus.cli.waiting import first_mail
+        from sotbus.cli.watch import first_mail
 
         if boxes.missing:
             boxes.read(output.err)
@@ -83,7 +61,7 @@ def show(client: Client, boxes: Mailboxes, given: Namespace, command: str = "pol
             if given.json:
                 raise
             output.out(str(busy))  # on standard output, as sot-comm specifies
-            output.err(f"hint: run 'sotbus {command}' again")
+            output.err(f"hint: run 'sotbus {given.subcommand}' again")
             return busy.exit_status
     if several[0].shrank:
         output.err(
@@ -93,7 +71,7 @@ def show(client: Client, boxes: Mailboxes, given: Namespace, command: str = "pol
     number = passed_over = 0
     ages, expired = messages.Ages(client.clock()), []
     seen_to: list[str] = []
-    mark = (lambda _ts: b"") if is_script() or given.raw else ages.mark
+    mark = (lambda _ts: b"") if given.script or given.raw else ages.mark
     for block in in_order(several):
         for run, is_plain in plain_lines.runs(block):
             if is_plain:
@@ -153,18 +131,8 @@ def _touch(client: Client, handle: str | None) -> None:
         return
 
 
-def run_unread(words: list[str], box: Box | None) -> int:
+def run_unread(given: Namespace, box: Box | None) -> int:
     """Print ``<total> <unread>``; the cursor stays. A count that cannot be made prints nothing."""
-    made = options.parser(
-        "unread",
-        "Count a handle's messages without reading them: how many lines its inbox has, and how many are unread mail.",
-        "  sotbus unread              '12 3': twelve lines, three of them unread mail for this session\n"
-        "  sotbus unread @api-vm      the same for another handle\n\n"
-        "exit status: 0 counted, 1 not countable, 75 the inbox is being written: run it again",
-    )
-    made.add_argument("handle", nargs="?", help="whose mail; this session's by default")
-    made.add_argument("--json", action="store_true", help="print one JSON object")
-    given = options.parse(made, words)
     client = open_client(box)
     boxes = messages.named_mailboxes(client, given.handle)
     total, count = boxes.totals(output.err)

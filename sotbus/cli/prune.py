@@ -7,8 +7,8 @@ import os
 import sys
 import time
 
-from sotbus.cli import messages, options, output
-from sotbus.cli.main import open_client
+from sotbus.cli import messages, output
+from sotbus.cli.context import open_client
 from sotbus.comm import pruning
 from sotbus.comm.own_mail import Mailbox
 from sotbus.comm.session import handles, old_rows
@@ -18,6 +18,7 @@ from sotbus.text import ago
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from argparse import Namespace
     from collections.abc import Callable
     from typing import Any
 
@@ -33,30 +34,7 @@ PROGRESS_AFTER_S = 0.5
 PROGRESS_EVERY_S = 0.1
 
 
-def run_prune(words: list[str], box: Box | None) -> int:
-    made = options.parser(
-        "prune",
-        "Make inboxes smaller: messages that have been read and are older than a day become empty lines. Without --yes "
-        "it only says what would go. What is unread stays, and so do the last message read, messages without a "
-        "readable time, and every cursor. Only where the comm folder is on this box's own disk.\n\n"
-        "With --rows it removes the registry rows of sessions that were not seen for a week, of every box. Their "
-        "mailboxes and cursors stay. So does the row of a session that still runs on this box.",
-        "  sotbus prune                  what would go of this session's inbox\n"
-        "  sotbus prune --all            what would go of every inbox\n"
-        "  sotbus prune --all --yes      do it\n"
-        "  sotbus prune --message ID     a secret that was sent by mistake, with your subagents' copies of it\n"
-        "  sotbus prune --rows           which rows would go; with --older 30, those not seen for 30 days\n\n"
-        "exit status: 0 done or nothing to do, 1 FAILED or refused, 75 an inbox is being written: run it again",
-    )
-    whose = made.add_mutually_exclusive_group()
-    whose.add_argument("handle", nargs="?", help="whose inbox; this session's by default")
-    whose.add_argument("--all", action="store_true", help="every inbox of the comm folder")
-    whose.add_argument("--message", metavar="ID", help="only this message, however new it is, once you have read it")
-    whose.add_argument("--rows", action="store_true", help="registry rows instead of messages")
-    made.add_argument("--older", type=options.days, metavar="DAYS", help="for how long --rows were not seen (7)")
-    made.add_argument("--yes", action="store_true", help="do it")
-    made.add_argument("--json", action="store_true", help="print one JSON array, an object an inbox or a row")
-    given = options.parse(made, words)
+def run_prune(given: Namespace, box: Box | None) -> int:
     if given.older is not None and not given.rows:
         raise UsageError("sotbus prune: --older is for rows, so it needs --rows")
     client = open_client(box)

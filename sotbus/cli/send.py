@@ -1,4 +1,8 @@
-"""``sotbus send``: one result line per recipient, ``filed`` or ``FAILED`` (sot-comm v1, The wire; facts 8.2)."""
+"""``sotbus send`` and ``sotbus reply``: exactly one result line per recipient, whatever interrupts them.
+
+A plain send to a handle is appended by this process, without slow imports (docs/adr/0002-cold-start.md). Everything
+else goes through the node.
+"""
 
 from __future__ import annotations
 
@@ -6,49 +10,27 @@ import os
 import sys
 
 from sotbus.cli import output
-from sotbus.cli.main import ADDRESS_OPTIONS, is_script, open_client, options_of_address
-from sotbus.cli.results import NOTHING_SENT, Results
-from sotbus.cli.watchdog import watchdog
+from sotbus.cli.context import open_client
+from sotbus.cli.interrupts import interrupts
+from sotbus.cli.watchdog import EX_INTERRUPTED, watchdog
 from sotbus.comm.sending import Outbox, touch
 from sotbus.comm.session.handles import is_handle
-from sotbus.errors import EX_FAILED, BadRequest, NotHere, RegistryUnreadable, SotbusError, UsageError
+from sotbus.errors import EX_FAILED, BadRequest, NeedsNode, NotHere, Refused, RegistryUnreadable, SotbusError
 from sotbus.wire import message
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from argparse import Namespace
+    from collections.abc import Callable, Mapping, Sequence
+    from typing import Any
+
+    from sotbus.comm.client import Client
     from sotbus.machine.box import Box
 
-USAGE = """\
-usage: sotbus send @handle TEXT ...
-       sotbus send --broadcast TEXT ...
-       sotbus send --id ID @handle TEXT ...
-       sotbus send [OPTION ...] ADDRESS TEXT ...
-       sotbus send [OPTION ...] ADDRESS ADDRESS ... -- TEXT ...
+UNKNOWN = "the outcome is unknown"
+"""The result of a line that was handed over and for which no response came."""
 
-File a message in another session's mailbox. The words of TEXT are joined by one space; '-' alone reads the text from \
-standard input, byte for byte. Prints one line per recipient: 'filed -> @handle' once the line is safe on disk, or \
-'FAILED -> @handle: reason' (on standard error). Nothing is queued and nothing is tried twice.
-
-A target without '@' is an address: a session's ID, a service, a label ('sotbus recipients' lists them). This box's \
-node finds the recipient, and the line says 'delivered', or 'queued' for a conversation that is parked.
-
-  --key KEY     the same under a key of your own, for an address; --json prints an address's result as one object
-  --as CHILD    it comes from a subagent of this session, by its name or ID; for an address
-  --expires 2h  it is old news after this time; --quiet: it wakes nobody; both for an address
-  --id ID       file it once, however often it is sent under this ID; needs this box's node; not with --broadcast
-  --broadcast   a copy to every other live handle; a broadcast copy is shown but never counted as unread
-  --            what follows is the text, even if it is an option's name or '-'
-  -h, --help    this text
-
-Options go before the target. The text may begin with '-'.
-
-examples:
-  sotbus send @api-vm 'the schema is in docs/schema.md'
-  sotbus send @api-vm '- a list item'
-  git diff | sotbus send @review-vm -
-  sotbus send --broadcast 'rebooting in five minutes'
-
-exit status: 0 filed (a broadcast: to every live handle), 1 FAILED or refused, 2 --id with --broadcast"""
+NOTHING_SENT = "nothing was sent"
 
 NAMED_AT_MOST = 20
 """Rows that a broadcast left out, in the line that names them."""
@@ -59,174 +41,121 @@ COUNT_AT_MOST = 1 << 26
 """Where the count of an endless standard input ends; the refusal then has "more than"."""
 
 
-def run_send(words: list[str], box: Box | None) -> int:
-    """Send; nothing after the results changes the exit status."""
-    if words and words[0] in ("-h", "--help"):
-        from sotbus.cli.layout import wrapped
+def run_send(given: Namespace, box: Box | None) -> int:
+    """Verify the sender, file, report, and only then touch. Nothing after the results changes the exit status."""
+    with Results(given) as results:
+        client = open_client(box)
+        if len(given.targets) > 1:
+            _check_recipients(client, given)
+        text = read_text(client, given)
+        outbox: Outbox | None = None
 
-        output.out(wrapped(USAGE, output.width_of(1) or 120))
-        return 0
-    several = recipients(words)
-    if several:
-        from sotbus.cli.send_address import send_to_several
+        def send(to: str) -> str:
+            nonlocal outbox
+            if not _is_direct(given, to):
+                return _through_node(client, given, to, text)
+            outbox = outbox or _open_outbox(client, given)
+            return _append(outbox, given, to, text)
 
-        at, end = options_of_address(words), words.index("--")
-        return send_to_several(words[:at], several, box, lambda to: run_send([*words[:at], to, *words[end:]], box))
-    if names_address(words):
-        from sotbus.cli.send_address import send_to_address
-
-        at = options_of_address(words)
-        return send_to_address(
-            words[: at + 1], box, lambda max_bytes: text_after(words[at], words[at + 1 :], max_bytes)
-        )
-    target, message_id, text = _parse(words)
-    with Results(target) as results:
-        _send(target, message_id, text, box, results)
+        if _is_direct(given, given.targets[0]):
+            outbox = _open_outbox(client, given)  # before the hand-over, while an interrupt means "nothing was sent"
+        if outbox and given.broadcast:
+            _broadcast(outbox, results, send, as_json=given.json)
+        else:
+            results.attempt(given.targets, send)
+        if outbox:
+            touch(client, outbox.sender.handle, outbox.agents)
     return results.status
 
 
-def recipients(words: list[str]) -> list[str]:
-    """The recipients before ``--``, where there are several. Each gets a message, and a line, of its own."""
-    if "--" not in words or is_script():
-        return []
-    found = words[options_of_address(words) : words.index("--")]
-    if len(found) < 2 or found[0].startswith("@") or any(word.startswith("-") for word in found):
-        return []  # behind a handle every word is text
-    return found
+run_reply = run_send
 
 
-def names_address(words: list[str]) -> bool:
-    """Whether the target is an address: the first word after its options, with a text behind it, and no ``@``.
-
-    The scripts of sot-comm know handles only.
-    """
-    at = options_of_address(words)
-    return len(words) > at + 1 and not words[at].startswith(("@", "-")) and not is_script()
+def _is_for_handle(given: Namespace, to: str) -> bool:
+    """Whether the result is printed as sot-comm specifies: ``filed``, or ``FAILED`` on standard error."""
+    return given.subcommand == "send" and (given.broadcast or to.startswith("@"))
 
 
-def text_after(address: str, rest: list[str], max_bytes: int) -> str:
-    """The text behind an address, as behind a handle. *Errors*: UsageError; those of :func:`_from_stdin`."""
-    if name := _option_in(rest[0]):
-        raise _usage(f"{name} goes before {address}", f"for a text that begins with {name}, put -- before it")
-    if rest == ["--"]:
-        raise _usage(f"there is no text for {address}")
-    if rest[0] == "--":
-        return " ".join(rest[1:])
-    _note_options(rest, address)
-    return " ".join(rest) if rest != ["-"] else _from_stdin(max_bytes)
+def _is_direct(given: Namespace, to: str) -> bool:
+    """Whether sot-comm's own filing can carry this message."""
+    return _is_for_handle(given, to) and not given.quiet and {given.key, given.child, given.expires} == {None}
 
 
-def _parse(words: list[str]) -> tuple[str, str | None, str | None]:
-    """Target (``@handle`` or ``--broadcast``), message ID, and text; None for standard input. *Errors*: UsageError.
-
-    Option words count only before the target and the text.
-    """
-    broadcast, target, literal = False, "", False
-    message_id: str | None = None
-    rest = list(words)
-    while rest and not literal:
-        word = rest[0]
-        if word == "--broadcast" and not target and not broadcast:
-            broadcast = True
-        elif word.startswith("@") and not target:
-            if broadcast:
-                raise _usage("give a target or --broadcast, not both; a text that begins with @ goes after --")
-            target = word
-        elif word == "--id" and not target:
-            if len(rest) == 1 or rest[1].startswith(("@", "--")):
-                raise _usage("--id needs an ID, then the target and the text")
-            rest.pop(0)
-            message_id = rest[0]
-        elif word.startswith("--id=") and not target:
-            message_id = word.removeprefix("--id=")
-        elif word == "--":
-            literal = True
-        else:
-            break
-        rest.pop(0)
-    if broadcast and message_id is not None:
-        raise UsageError(
-            "sotbus send: --id and --broadcast do not go together: an ID is one message's to one handle, and a "
-            "broadcast is a copy for each; nothing was sent",
-            hint="leave out --id, or send to each handle: sotbus send --id ID @handle TEXT",
-        )
-    if not target and not broadcast:
-        if rest and not literal and rest[0].startswith("-") and rest[0] != "-":
-            name = rest[0].partition("=")[0]
-            raise _usage(f"send has no option {name}" + " for a handle" * (name in ADDRESS_OPTIONS))
-        raise _no_target(rest)
-    to = target or "--broadcast"
-    if not rest:
-        raise _usage(f"there is no text for {to}", f"sotbus send {to} TEXT; '-' reads the text from standard input")
-    if not literal:
-        _note_options(rest, to)
-    return to, message_id, " ".join(rest) if literal or rest != ["-"] else None
-
-
-def _usage(text: str, hint: str = "sotbus send --help") -> UsageError:
-    """A usage error of send, which is exit 1 (facts 14)."""
-    error = UsageError(f"{text}; nothing was sent", hint=hint)
-    error.exit_status = EX_FAILED
-    return error
-
-
-def _note_options(text: list[str], to: str) -> None:
-    if name := next(filter(None, map(_option_in, text)), ""):
-        output.err(f"note: {name} is sent as text; options go before {output.shown(to)}")
-
-
-def _option_in(word: str) -> str:
-    """The option of this command that a word names, or ``""``."""
-    name = word.partition("=")[0]
-    return name if name in (*ADDRESS_OPTIONS, "--broadcast", "--config", "--help", "-h") else ""
-
-
-def _no_target(rest: list[str]) -> UsageError:
-    """The error for a text without a target; its hint has the target where the first word is a handle without ``@``."""
-    if not rest or not rest[0] or rest[0].startswith(("-", "@")):
-        hint = "sotbus send @handle TEXT, or sotbus send --broadcast TEXT"
-    else:
-        first = f"for the session @{rest[0]} write @{rest[0]}; " if is_handle(rest[0]) else ""
-        hint = f"{first}'sotbus list' shows the handles, 'sotbus recipients' the addresses"
-    error = UsageError("no target; use @name or --broadcast", hint=hint)
-    error.exit_status = EX_FAILED
-    return error
-
-
-def _send(target: str, message_id: str | None, text: str | None, box: Box | None, results: Results) -> None:
-    """Verify the sender, file, report the results, and only then touch.
-
-    *Errors*: SotbusError, OSError, KeyboardInterrupt: for the recipients that have no result yet.
-    """
-    client = open_client(box)
-    if text is None:
-        text = (_piped_or_dash if is_script() else _from_stdin)(client.settings.max_text_bytes)
-    message.check_text(text, client.settings.max_text_bytes)
+def _open_outbox(client: Client, given: Namespace) -> Outbox:
     client.ensure()
-    is_broadcast = target == "--broadcast"
     try:
-        outbox = Outbox(client)
+        return Outbox(client)
     except SotbusError as error:
-        if is_broadcast and isinstance(error.__cause__, RegistryUnreadable):
+        if given.broadcast and isinstance(error.__cause__, RegistryUnreadable):
             raise RegistryUnreadable(f"the registry could not be read; {NOTHING_SENT}", hint=error.hint) from error
         raise
-    if is_broadcast:
-        _broadcast(outbox, text, results)
-    else:
-        _directed(outbox, target[1:], text, message_id, results)
-    touch(client, outbox.sender.handle, outbox.agents)
 
 
-def _directed(outbox: Outbox, to: str, text: str, message_id: str | None, results: Results) -> None:
-    results.hand_over()
+def _append(outbox: Outbox, given: Namespace, to: str, text: str) -> str:
     try:
-        here = outbox.send(to, text, message_id=message_id)
+        here = outbox.send(to[1:], text, message_id=given.id, broadcast=given.broadcast)
     except SotbusError as error:
-        if error.code == NotHere.code and not error.hint:
-            error.hint = _close_to(to, outbox)
-        results.report_failed(error)
-    else:
-        results.report_filed(here)
+        if isinstance(error, NeedsNode):
+            error.hint = error.hint or "start the node with 'sotbus serve' and send again, or leave out --id"
+        elif error.code == NotHere.code and not given.broadcast:
+            error.hint = error.hint or _close_to(to[1:], outbox)
+        raise
+    if given.json:
+        return _as_json({"id": given.id, "outcome": "delivered", "to": {"kind": "handle", "address": to}})
+    return f"  filed -> {to}" if here else f"filed -> {to}"
+
+
+def _through_node(client: Client, given: Namespace, to: str, text: str) -> str:
+    try:
+        sent = send_request(client, given, to, text)
+    except NeedsNode as error:
+        if is_handle(handle := to.removeprefix("@")) and handle in client.entries():
+            error.hint = f"{error.hint}; or write to the handle: sotbus send @{handle} 'TEXT'"
+        raise
+    if given.json:
+        return _as_json({key: value for key, value in sent.items() if key != "ok"})
+    if _is_for_handle(given, to):
+        return f"filed -> {to}"
+    return f"{sent['outcome']} -> {sent['to']['address']}" + (f": {sent['waits']}" if "waits" in sent else "")
+
+
+def send_request(client: Client, given: Namespace, to: str, text: str) -> Mapping[str, Any]:
+    from sotbus.comm.addresses import agent_client
+    from sotbus.wire.agent_operations import SEND
+
+    named = {
+        "id": given.id,
+        "key": given.key,
+        "child": given.child,
+        "expires_s": given.expires,
+        "quiet": given.quiet or None,
+    }
+    asked = {key: value for key, value in named.items() if value is not None}
+    return agent_client(client).ask(
+        SEND, {"to": "", "text": text, "re" if given.subcommand == "reply" else "to": to, **asked}
+    )
+
+
+def _as_json(result: object) -> str:
+    import json
+
+    return json.dumps(result)
+
+
+def _check_recipients(client: Client, given: Namespace) -> None:
+    """Send nothing unless every recipient exists: they may be the first words of an unquoted text with ``--`` in it."""
+    from sotbus.comm.addresses import agent_client
+    from sotbus.wire.agent_operations import RESOLVE
+
+    if given.id is not None:
+        raise BadRequest(f"an ID is one message's, so --id does not go with several recipients; {NOTHING_SENT}")
+    hint = "before -- there are recipients only; a text that has -- in it goes into quotes"
+    for to in given.targets:
+        if to.startswith("@") and to[1:] not in client.entries():
+            raise NotHere(f"no such handle: {to}, so nothing was sent to anybody", hint=hint)
+        found = {} if to.startswith("@") else agent_client(client).ask(RESOLVE, {"to": to})["resolution"]
+        if "error" in found:
+            raise Refused(f"{found['detail']}, so nothing was sent to anybody", found["error"], hint=hint)
 
 
 def _close_to(to: str, outbox: Outbox) -> str:
@@ -239,33 +168,33 @@ def _close_to(to: str, outbox: Outbox) -> str:
     return f"close to it: {', '.join(f'@{name}' for name in close)}; 'sotbus list' shows every handle"
 
 
-def _broadcast(outbox: Outbox, text: str, results: Results) -> None:
+def _broadcast(outbox: Outbox, results: Results, send: Callable[[str], str], *, as_json: bool) -> None:
     """Send a copy to each live handle. The others are named, and are no failure."""
     others = outbox.others()
     recipients = list(filter(outbox.expects, others))
     live = set(recipients)
     idle = [to for to in others if to not in live]
-    results.among(recipients)
-    for to in recipients:
-        results.hand_over()
-        try:
-            here = outbox.send(to, text, broadcast=True)
-        except (SotbusError, OSError) as error:
-            results.report_failed(error)
-        else:
-            results.report_filed(here)
+    results.attempt([f"@{to}" for to in recipients], send)
     if idle:
         more = f" and {len(idle) - NAMED_AT_MOST} more" if len(idle) > NAMED_AT_MOST else ""
         named = ", ".join(f"@{handle}" for handle in idle[:NAMED_AT_MOST])
         output.err(output.shown(f"note: not live, so left out: {named}{more}"))
         output.err("hint: 'sotbus prune --rows' removes the rows that were not seen for a week")
     of_all = f"{results.filed}" if results.filed == len(recipients) else f"{results.filed} of {len(recipients)}"
-    output.answer(f"Broadcast to {of_all} agent(s).")
+    if not as_json:
+        output.answer(f"Broadcast to {of_all} agent(s).")
 
 
-def _piped_or_dash(max_bytes: int) -> str:
-    """The scripts of sot-comm send ``-`` as text, so it means standard input only if something is piped in."""
-    return "-" if sys.stdin is None or os.isatty(0) else _from_stdin(max_bytes) or "-"
+def read_text(client: Client, given: Namespace) -> str:
+    """The validated text, from the arguments or from standard input. *Errors*: BadRequest, TooLarge."""
+    max_bytes = client.settings.max_text_bytes
+    text: str | None = given.text
+    if text is None and given.script:  # sot-comm sends "-" as text, so it means standard input only if there is some
+        text = "-" if sys.stdin is None or os.isatty(0) else _from_stdin(max_bytes) or "-"
+    elif text is None:
+        text = _from_stdin(max_bytes)
+    message.check_text(text, max_bytes)
+    return text
 
 
 def _from_stdin(max_bytes: int) -> str:
@@ -297,3 +226,101 @@ def _read_stdin() -> bytes:
         raise BadRequest(f"standard input cannot be read ({error.strerror}); nothing was sent") from error
     finally:
         watchdog.progress()
+
+
+class Interrupted(SotbusError):
+    code = "interrupted"
+    exit_status = EX_INTERRUPTED
+
+
+class Results:
+    """The recipients of one send in their order, each with at most one result line.
+
+    As a context manager around the whole send it reports an interrupt or an error for each recipient without a result.
+    From its end on Ctrl-C is deferred until the command is over. ``status`` is the exit status of all results together.
+    """
+
+    def __init__(self, given: Namespace) -> None:
+        self._given = given
+        self._open = [" ".join(given.targets)]  # they fail as one until attempt() is called
+        self._handed_over = False
+        self._hints = {""}
+        self.filed = 0
+        self.status = 0
+        self._expect()
+
+    def __enter__(self) -> Results:
+        interrupts.begin()
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: object) -> bool:
+        interrupts.hold()
+        try:
+            if isinstance(error, KeyboardInterrupt):
+                if self._handed_over:
+                    self.fail(Interrupted(f"interrupted before the answer; {UNKNOWN}", outcome_unknown=True))
+                error = Interrupted(f"interrupted; {NOTHING_SENT}")
+            if isinstance(error, (SotbusError, OSError)):
+                while self._open:
+                    self.fail(error)
+            elif error is not None:
+                return False
+        except KeyboardInterrupt:  # the second one, while a line could not be written; the status is right without it
+            output.silence()
+        return True
+
+    def attempt(self, recipients: Sequence[str], send: Callable[[str], str]) -> None:
+        """Send to each recipient, and print what ``send`` returns or raises. *Errors*: KeyboardInterrupt."""
+        self._open = list(recipients)
+        self._expect()
+        while self._open:
+            self._handed_over = True
+            self._expect()
+            try:
+                line = send(self._open[0])
+            except (SotbusError, OSError) as error:
+                interrupts.hold()
+                self.fail(error)
+            else:
+                interrupts.hold()
+                with watchdog:
+                    self._next()
+                    self.filed += 1
+                    output.answer(line)
+            interrupts.allow()
+
+    def fail(self, error: SotbusError | OSError) -> int:
+        """Report the next recipient as failed; returns the exit status. An OSError means nothing was sent."""
+        if not isinstance(error, SotbusError):
+            error = SotbusError(f"{output.reason_of(error)}; {NOTHING_SENT}")
+        with watchdog:
+            status = EX_FAILED if _is_direct(self._given, self._open[0]) else error.exit_status
+            self.status = max(self.status, status)
+            to = self._next()
+            if self._given.json:
+                output.json_error(error, target=to)
+                return status
+            write = output.err if _is_for_handle(self._given, to) else output.answer
+            write(output.shown(f"FAILED -> {to}: {str(error).removeprefix('FAILED: ')}"))
+            if error.hint not in self._hints:
+                self._hints.add(error.hint)
+                output.err(f"hint: {output.shown(error.hint)}")
+        return status
+
+    def _next(self) -> str:
+        """Take the next recipient out before its line is written, so that it never gets a second one."""
+        to = self._open.pop(0)
+        self._handed_over = False
+        self._expect()
+        return to
+
+    def _expect(self) -> None:
+        """Set what the watchdog reports if the file system hangs from here on."""
+        if not self._open:
+            watchdog.expect("every answer above stands", "note: ", self.status)
+            return
+        outcome = UNKNOWN if self._handed_over else NOTHING_SENT
+        later = len(self._open) - 1
+        if later:
+            outcome += f", and nothing was sent to the {later} after it"
+        watchdog.expect(outcome, f"FAILED -> {output.shown(self._open[0])}: ")

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import argparse
 import os
 
-from sotbus.cli import options, output
+from sotbus.cli import output
 from sotbus.errors import EX_FAILED, SotbusError
 from sotbus.machine import HAS_NODE, NO_NODE
 from sotbus.node.log.sink import Sink
@@ -13,6 +12,8 @@ from sotbus.node.sd_notify import Notifier
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from argparse import Namespace
+
     from sotbus.machine.box import Box
     from sotbus.node.setup import Setup
 
@@ -24,24 +25,9 @@ The default, 700, took a fifth of the node's time under load, and found nothing 
 """
 
 
-def run_serve(words: list[str], box: Box | None) -> int:
+def run_serve(given: Namespace, box: Box | None) -> int:
     """Serve until a signal ends it. *Errors*: SotbusError: it did not start."""
     del box  # a node is of the machine that it runs on
-    made = options.parser(
-        "serve",
-        "Run this box's node: it answers on a private socket, files mail that a session may not file itself, keeps the "
-        "sessions of this box live, and holds the links to other boxes. One a user, box and comm folder.",
-        "  sotbus serve            in the foreground; events go to standard error, one a line\n"
-        "  sotbus serve --check    say whether it could start, and with what, and end\n\n"
-        "signals: TERM and INT end it, once what is under way is answered; HUP reads the peers file again",
-    )
-    made.add_argument("--check", action="store_true", help="check config, plugins, keys, folder and socket, and end")
-    made.add_argument("--log", metavar="FILE", help="append events to this file instead of standard error")
-    made.add_argument(
-        "--log-level", choices=("debug", "info", "warning", "error"), default="info", help="the least that is logged"
-    )
-    made.add_argument("--detached", metavar="LOG", help=argparse.SUPPRESS)  # how sotbus.comm.autostart runs it
-    given = options.parse(made, words)
     if not HAS_NODE:
         raise SotbusError(NO_NODE)
     if given.check:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import argparse
 import os
 import sys
+from argparse import Namespace
 
-from sotbus.cli import options, output
+from sotbus.cli import output
 from sotbus.cli.init import run_init
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.autostart import stop_marker
@@ -19,8 +19,9 @@ from sotbus.setup.plan import Plan
 from sotbus.setup.record import Record
 
 
-def run_setup(words: list[str], box: Box | None) -> int:
-    given = _parse(words)
+def run_setup(given: Namespace, box: Box | None) -> int:
+    if given.remove and (given.permissions, given.systemd, given.state) != (None, None, None):
+        raise UsageError("sotbus setup: --remove can only be combined with --yes")
     node, plan = NodeControl(box or Box.here(os.environ)), Plan()
     record = node.record
     node.client.folder.check_owner()
@@ -58,28 +59,8 @@ def run_setup(words: list[str], box: Box | None) -> int:
     return 0
 
 
-def _parse(words: list[str]) -> argparse.Namespace:
-    made = options.parser(
-        "setup",
-        "Connect Claude Code and Codex to sotbus, and keep the node running. Shows its plan and asks before it changes "
-        "anything. Run it again after you upgrade or move sotbus, or install another agent.",
-        "  sotbus setup\n  sotbus setup --yes --no-permissions\n  sotbus setup --remove\n\n"
-        "exit status: 0 done, 1 declined or failed, 2 usage",
-    )
-    either = argparse.BooleanOptionalAction
-    made.add_argument("--yes", action="store_true", help="do not ask")
-    made.add_argument("--remove", action="store_true", help="undo the setup; all mail is kept")
-    made.add_argument("--permissions", action=either, help="let agents use mail without a dialog; remembered")
-    made.add_argument("--systemd", action=either, help="use a systemd user unit where possible; remembered")
-    made.add_argument("--state", metavar="DIR", help="keep the node's state in this folder, on a local disk")
-    given = options.parse(made, words)
-    if given.remove and (given.permissions, given.systemd, given.state) != (None, None, None):
-        made.error("--remove can only be combined with --yes")
-    return given
-
-
 def _init(box: Box | None) -> str:
-    if run_init([], box):
+    if run_init(Namespace(rename=None), box):
         raise SotbusError("setup stopped, because 'sotbus init' failed", hint="run: sotbus doctor")
     return "done"
 

@@ -1,4 +1,4 @@
-"""``sotbus spawn`` and ``sotbus despawn`` (sot-comm v1, spawn; facts 8.7)."""
+"""``sotbus spawn`` and ``sotbus despawn``."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import os
 from contextlib import suppress
 from importlib import import_module
 
-from sotbus.cli import options, output
-from sotbus.cli.main import open_client
+from sotbus.cli import output
+from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm import own_daemon
 from sotbus.comm.session.project import project_of
@@ -19,6 +19,8 @@ from sotbus.wire.operations import STATUS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from argparse import Namespace
+
     from sotbus.comm.client import Client
     from sotbus.machine.box import Box
 
@@ -35,24 +37,7 @@ OUTPUT_LINES = 40
 """How many lines of a failed program's output are shown."""
 
 
-def run_spawn(words: list[str], box: Box | None) -> int:
-    made = options.parser(
-        "spawn",
-        "Start a session in a project folder, in a new tmux window or in the terminal program of the config. It has a "
-        "handle at once, so that mail can be sent to it before it has joined.",
-        "  sotbus spawn ~/src/api -- claude\n"
-        "  sotbus spawn ~/src/api --name reviewer --task 'review the last commit' -- claude\n\n"
-        "exit status: 0 started, 1 FAILED: nothing was started, 2 usage, 3 the handle is another session's",
-    )
-    made.add_argument("folder", help="the folder to start it in")
-    made.add_argument("--name", help="its handle (default: derived from the project)")
-    made.add_argument("--task", metavar="TEXT", help="its first message")
-    made.add_argument("command", nargs="+", help="the program and its arguments, after --")
-    given = options.parse(made, words)
-    if "--" in words:
-        command = words[words.index("--") + 1 :]
-        if [word for word in command if word != "--"] == [word for word in given.command if word != "--"]:
-            given.command = command  # some versions of argparse also drop a "--" inside the command
+def run_spawn(given: Namespace, box: Box | None) -> int:
     folder = os.path.abspath(given.folder)
     if not os.path.isdir(folder):
         raise UsageError(f"sotbus spawn: there is no folder {given.folder}")
@@ -129,14 +114,7 @@ def _has_node(client: Client) -> bool:
     return False
 
 
-def run_despawn(words: list[str], box: Box | None) -> int:
-    made = options.parser(
-        "despawn",
-        "Stop a session that was spawned on this machine, and release its handle. Its mailbox stays.",
-        "  sotbus despawn reviewer\n\nexit status: 0 ended, 1 it was not started here",
-    )
-    made.add_argument("name", help="its handle")
-    given = options.parse(made, words)
+def run_despawn(given: Namespace, box: Box | None) -> int:
     spawned = Spawned(open_client(box), given.name.removeprefix("@"))
     watchdog.pause()  # the program may take its time
     terminals.end(spawned.pid, spawned.start)

@@ -1,7 +1,8 @@
-"""``sotbus watch``: a mailbox followed live, without a trace."""
+"""Waiting for mail without moving a cursor: ``sotbus watch``, and the wait of ``poll --wait``."""
 
 from __future__ import annotations
 
+import math
 import os
 import select
 import stat
@@ -11,10 +12,11 @@ from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
+from sotbus.bus.bus import HEARTBEAT_S
 from sotbus.bus.mail import BUSY_PAUSE_S
-from sotbus.bus.workers import Follower
-from sotbus.cli import messages, options, output
-from sotbus.cli.main import open_client
+from sotbus.bus.workers import Follower, Reader, keep_live
+from sotbus.cli import messages, output
+from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.own_mail import merged_lines
 from sotbus.errors import InboxBusy
@@ -23,10 +25,12 @@ from sotbus.runtime.watch import MailWatch, Watches
 from sotbus.wire import message
 
 if TYPE_CHECKING:
+    from argparse import Namespace
     from collections.abc import Callable, Sequence
 
     from sotbus.comm.client import Client
     from sotbus.comm.own_mail import Mailbox
+    from sotbus.comm.snapshot import Snapshot
     from sotbus.machine.box import Box
 
 T = TypeVar("T")
@@ -38,21 +42,7 @@ SILENT_S = 10.0
 """How long one read may take before a note says that the file system does not respond."""
 
 
-def run_watch(words: list[str], box: Box | None) -> int:
-    made = options.parser(
-        "watch",
-        "Follow a mailbox live: print each message as it is filed. Nothing is changed by it: the cursor stays where it "
-        "is, so the next poll shows the same messages, and a session is not kept live.",
-        "  sotbus watch               this session's mail from now on\n"
-        "  sotbus watch --unread      the messages that a poll would show, then those that come\n"
-        "  sotbus watch @api-vm       another session's\n"
-        "  sotbus watch --json | jq --unbuffered .msg\n\n"
-        "exit status: 130 interrupted (Ctrl-C), 1 not joined, no such handle, or nobody reads the output any more",
-    )
-    made.add_argument("handle", nargs="?", help="whose mail; this session's by default")
-    made.add_argument("--unread", action="store_true", help="begin with what the next poll would show")
-    options.add_form(made)
-    given = options.parse(made, words)
+def run_watch(given: Namespace, box: Box | None) -> int:
     client = open_client(box)
     boxes = messages.named_mailboxes(client, given.handle, waits=True)
     boxes.check(output.err, has_mail=True)
@@ -160,3 +150,45 @@ def _check_reader() -> None:
         asked.register(fd, 0)
         if any(event & select.POLLERR for _, event in asked.poll(0)):
             raise BrokenPipeError
+
+
+def first_mail(boxes: Sequence[Mailbox], wait_s: float) -> list[Snapshot] | None:
+    """Wait for a message that a poll would show, and return what was in each mailbox then; the cursors stay.
+
+    The handle is kept live meanwhile, so that mail can reach it.
+
+    :param wait_s: the longest wait, in seconds; may be infinite. After it, the result is None.
+
+    *Errors*: NotJoined where the session has another handle by now; MountHung.
+    """
+    watchdog.stop()  # it would take the wait for a hung file system; the work below has deadlines of its own
+    client = boxes[0].client
+    seen = trio.run(partial(wait_for_mail, boxes, wait_s))
+    watchdog.start("inbox_read_wait_s")
+    watchdog.bound(client.settings, client.folder.root)
+    return seen
+
+
+async def wait_for_mail(boxes: Sequence[Mailbox], wait_s: float = math.inf) -> list[Snapshot] | None:
+    """As :func:`first_mail`. *Cancellation*: leaves nothing behind."""
+    client, handle = boxes[0].client, boxes[0].owner
+    with trio.move_on_after(wait_s):
+        settings = client.settings
+        longest_s = max(settings.inbox_read_wait_s, settings.touch_wait_s)
+        limiter = await limiter_of(client.folder.root)
+        worker = Worker(limiter, longest_s + DISK_S, longest_s + settings.mount_wait_s)
+        readers = [Reader(box, handle if box is boxes[0] else None) for box in boxes]
+        watch = Watches([MailWatch(box.client.folder, box.key, client.box, worker) for box in boxes])
+        try:
+            while True:
+                if handle is not None:
+                    await worker.run(partial(keep_live, client, handle))
+                with trio.move_on_after(HEARTBEAT_S):
+                    while True:
+                        await watch.wait()
+                        read = [await read_when_free(worker, client, one.key, one.read) for one in readers]
+                        if any(messages for _, messages in read):
+                            return [seen for seen, _ in read]
+        finally:
+            watch.close()
+    return None

@@ -1,7 +1,7 @@
 """The small programs that ``sotbus init`` installs for other programs to call: the wrappers in ``bin/``, and ``sotd``.
 
 Clients of sot-comm 0.6 reach a daemon only by starting ``sotd``. Where no Ship of Tools is installed, a script of that
-name in ``~/.local/bin`` does for them what ``sotbus bridge`` does (decisions, sot-comm 14 and 23).
+name in ``~/.local/bin`` does for them what ``sotbus bridge`` does.
 """
 
 from __future__ import annotations

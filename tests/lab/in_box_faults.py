@@ -21,7 +21,8 @@ import trio
 from lab.driver import note
 
 from sotbus import open_bus
-from sotbus.cli.main import COMMANDS, main
+from sotbus.cli.commands import COMMANDS
+from sotbus.cli.main import main
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.client import Client
 from sotbus.comm.inbox import Batch, Inbox
@@ -313,7 +314,7 @@ def command_when_told(words: Sequence[str], environ: Mapping[str, str], cwd: str
     """
     os.environ.update(environ)
     os.chdir(cwd)
-    importlib.import_module(f"sotbus.cli.{COMMANDS[words[0]][0]}")
+    importlib.import_module(f"sotbus.cli.{COMMANDS[words[0]].module}")
     yield "ready"
     sys.stdin.readline()
     return main(words)

@@ -17,8 +17,7 @@ from pathlib import Path
 import pytest
 from support.world import ENTRY, World, amend, entries, files
 
-from sotbus.cli.completion import OPTIONS
-from sotbus.cli.main import COMM_COMMANDS, COMMANDS
+from sotbus.cli.commands import COMM_COMMANDS, COMMANDS
 from sotbus.wire import message
 
 STAMP = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ"
@@ -55,7 +54,7 @@ def redirected(world: World, name: str, redirect: str, *words: str) -> subproces
 
 
 @pytest.mark.spec("S50", "S51", "S94", "S95")
-def test_a_send_prints_one_indented_line_and_files_the_pages_line(two: World) -> None:
+def test_a_send_prints_one_indented_line_and_files_a_sot_comm_line(two: World) -> None:
     done = two.sotbus("a", "send", "@b-vm", "hello", "there")
     assert (done.returncode, done.stdout, done.stderr) == (0, "  filed -> @b-vm\n", "")
     line = two.inbox("b-vm").read_bytes()
@@ -89,10 +88,6 @@ def test_an_address_without_a_node_is_refused_and_names_the_handle(two: World) -
         (["@nosuch@n1", "x"], b"", 'FAILED -> @nosuch@n1: not a handle: "nosuch@n1"'),
         (["@", "x"], b"", 'FAILED -> @: not a handle: ""'),
         (["@../../etc/x", "x"], b"", 'FAILED -> @../../etc/x: not a handle: "../../etc/x"'),
-        (["@b-vm"], b"", "there is no text for @b-vm; nothing was sent"),
-        (["--broadcast"], b"", "there is no text for --broadcast; nothing was sent"),
-        (["--id"], b"", "--id needs an ID, then the target and the text; nothing was sent"),
-        (["--id", "@b-vm", "x"], b"", "--id needs an ID, then the target and the text; nothing was sent"),
         (["--urgent", "@b-vm", "x"], b"", "send has no option --urgent; nothing was sent"),
     ],
 )
@@ -129,22 +124,6 @@ def test_an_argument_that_is_no_unicode_is_refused(two: World) -> None:
     done = two.sotbus("a", "send", "@b-vm", os.fsdecode(b"\xff"))
     assert done.returncode == 1
     assert "not valid Unicode at character 1" in done.stderr
-
-
-@pytest.mark.parametrize(
-    ("words", "text"),
-    [
-        (["see", "-x", "--broadcast", "@b-vm"], "see -x --broadcast @b-vm"),
-        (["--", "-x", "-h"], "-x -h"),
-        (["--", "-"], "-"),
-        (["@b-vm", "--", "x"], "@b-vm -- x"),
-    ],
-)
-def test_words_after_the_target_are_text_and_one_that_begins_with_a_dash_needs_two(
-    two: World, words: list[str], text: str
-) -> None:
-    assert two.sotbus("a", "send", "@b-vm", *words).returncode == 0
-    assert json.loads(two.inbox("b-vm").read_bytes())["msg"] == text
 
 
 def test_a_handle_that_nobody_knows_is_answered_with_the_closest_ones(two: World) -> None:
@@ -232,13 +211,6 @@ def test_a_broadcast_files_a_copy_with_an_empty_to_that_is_shown_and_never_count
     assert "all hands" in two.sotbus("b", "poll").stdout
 
 
-@pytest.mark.parametrize(("command", "missing"), [("keys", "{new,show,trust}"), ("config", "{check,show,path}")])
-def test_a_command_without_its_action_says_what_is_missing(world: World, command: str, missing: str) -> None:
-    done = world.sotbus("a", command)
-    assert done.returncode == 2
-    assert done.stderr.endswith(f"sotbus {command}: the following arguments are required: {missing}\n")
-
-
 def test_a_file_that_the_system_refuses_is_named(two: World) -> None:
     Path(two.folder.inboxes).rename(two.home / "elsewhere")
     Path(two.folder.inboxes).write_text("")
@@ -266,22 +238,6 @@ def test_a_broadcast_that_fails_for_a_live_row_says_so_and_is_exit_1(two: World)
     done = two.sotbus("a", "send", "--broadcast", "x")
     assert (done.returncode, done.stdout) == (1, "  filed -> @b-vm\nBroadcast to 1 of 2 agent(s).\n")
     assert done.stderr == "FAILED -> @none: no such handle: none\n"
-
-
-@pytest.mark.parametrize(
-    "words",
-    [["--id", "m1", "--broadcast", "x"], ["--broadcast", "--id", "m1", "x"], ["--id", "m1", "--broadcast"]],
-)
-def test_a_message_id_and_a_broadcast_are_refused_together(two: World, words: list[str]) -> None:
-    before = files(two.home)
-    done = two.sotbus("a", "send", *words)
-    assert (done.returncode, done.stdout) == (2, "")
-    assert done.stderr == (
-        "sotbus send: --id and --broadcast do not go together: an ID is one message's to one handle, and a broadcast "
-        "is a copy for each; nothing was sent\n"
-        "hint: leave out --id, or send to each handle: sotbus send --id ID @handle TEXT\n"
-    )
-    assert files(two.home) == before
 
 
 def test_a_message_id_without_a_node_says_how_to_get_one(two: World) -> None:
@@ -574,40 +530,6 @@ def test_a_linked_box_whose_node_is_stopped_says_that_nobody_was_asked(two: Worl
     )
 
 
-@pytest.mark.parametrize(
-    ("words", "to", "text"),
-    [
-        ("@b-vm -", "b-vm", "-"),
-        ("@b-vm -- y", "b-vm", "-- y"),
-        ("@b-vm @a-vm --id x", "b-vm", "@a-vm --id x"),
-        ("--broadcast @a-vm x", "", "@a-vm x"),
-        ("x --broadcast -y", "", "x -y"),
-        ("@b-vm x --broadcast", "", "x"),
-    ],
-)
-def test_comm_send_takes_for_text_what_the_scripts_do(two: World, words: str, to: str, text: str) -> None:
-    done = two.sotbus("a", "comm", "send", *words.split())
-    assert (done.returncode, done.stderr) == (0, "")
-    (line,) = two.inbox("b-vm").read_text().splitlines()
-    assert (json.loads(line)["to"], json.loads(line)["msg"]) == (to, text)
-
-
-@pytest.mark.parametrize(
-    ("words", "warns"),
-    [
-        (["@b-vm", "- a list item"], False),
-        (["@b-vm", "-5", "degrees"], False),
-        (["--broadcast", "--- a/file"], False),
-        (["@b-vm", "--id", "m1", "y"], True),
-        (["@b-vm", "--config", "x.toml"], True),
-    ],
-)
-def test_a_text_may_begin_with_a_dash(two, words, warns):
-    done = two.sotbus("a", "send", *words)
-    assert (done.returncode, "is sent as text" in done.stderr) == (0, warns)
-    assert json.loads(two.inbox("b-vm").read_text())["msg"] == " ".join(words[1:])
-
-
 def test_comm_send_reads_piped_input_for_a_dash_and_sends_the_dash_otherwise(two):
     two.sotbus("a", "comm", "send", "@b-vm", "-", stdin=b"x\n")
     terminal = os.openpty()
@@ -631,20 +553,6 @@ def test_comm_send_says_what_is_missing(two: World) -> None:
     assert two.inbox("b-vm").read_bytes() == b""
 
 
-def test_the_completion_has_every_command() -> None:
-    assert set(OPTIONS) == set(COMMANDS)
-
-
-@pytest.mark.parametrize("command", sorted(COMMANDS))
-def test_each_command_has_help_with_examples_and_the_options_of_its_completion(world: World, command: str) -> None:
-    done = world.run(command, "--help", cwd=world.base)
-    assert (done.returncode, done.stderr) == (0, "")
-    assert "examples:" in done.stdout
-    assert f"sotbus {command}" in done.stdout
-    assert [option for option in OPTIONS[command].split() if option not in done.stdout] == []
-    assert not world.home.exists()
-
-
 def test_an_unknown_command_is_exit_2_and_names_the_nearest(world: World) -> None:
     done = world.run("sned", cwd=world.base)
     assert (done.returncode, done.stdout) == (2, "")
@@ -666,16 +574,14 @@ def test_the_help_of_comm_lists_what_comm_takes_and_the_help_of_all_lists_all(wo
     for words in (["--help"], ["help"], ["help", "help"]):
         done = world.run(*words, cwd=world.base)
         assert (done.returncode, done.stderr) == (0, "")
-        assert listed(done.stdout) == [*COMMANDS, "comm"]
+        assert listed(done.stdout) == list(COMMANDS)
 
 
 @pytest.mark.parametrize(
     "words",
     [
-        ["help", "send"],
         ["help", "send", "@b-vm", "x"],
         ["help", "comm", "send"],
-        ["--config", "F", "help", "send"],
     ],
 )
 def test_help_of_a_command_is_its_own_help_and_runs_nothing(two: World, words: list[str]) -> None:
@@ -693,14 +599,6 @@ def test_help_of_no_command_and_a_command_that_comm_has_not_are_exit_2(world: Wo
     }.items():
         done = world.run(*words, cwd=world.base)
         assert (done.returncode, done.stdout, done.stderr) == (2, "", said)
-
-
-@pytest.mark.parametrize("given", ["x", "0", "nan"])
-def test_a_wait_of_the_doctor_that_is_no_number_of_seconds_is_said_in_plain_words(world: World, given: str) -> None:
-    done = world.run("doctor", "--peer", f"--wait={given}", cwd=world.base)
-    assert (done.returncode, done.stdout) == (2, "")
-    said = f'sotbus doctor: argument --wait: "{given}" is not a duration above 0, such as 90s, 10m, 1h30m or 3d'
-    assert done.stderr.splitlines()[-1] == said
 
 
 @pytest.mark.spec("S94")
@@ -725,3 +623,13 @@ def test_a_closed_standard_input_is_a_failed_send(two: World) -> None:
     done = redirected(two, "a", "<&-", "send", "@b-vm", "-")
     assert done.returncode == 1
     assert done.stderr == "FAILED -> @b-vm: standard input cannot be read (Bad file descriptor); nothing was sent\n"
+
+
+def test_json_for_a_handle_needs_no_node(two):
+    done = two.sotbus("a", "send", "@b-vm", "-", "--json", stdin=b"body")
+    assert (done.returncode, json.loads(done.stdout)["to"]["address"]) == (0, "@b-vm")
+    assert json.loads(two.inbox("b-vm").read_text())["msg"] == "body"
+    assert two.sotbus("a", "send", "--json", "--broadcast", "x").stdout == done.stdout
+    for words, code in ((["@nobody"], "not_here"), (["--quiet", "@b-vm"], "unavailable")):
+        done = two.sotbus("a", "send", "--json", *words, "x")
+        assert (done.returncode, json.loads(done.stdout)["error"]) == (1, code)

@@ -6,7 +6,7 @@ import json
 import pytest
 from support.agent_world import conversation, desk
 
-from sotbus.cli.completion import OPTIONS
+from sotbus.cli.commands import whole_tree
 
 __all__ = ["desk"]
 
@@ -16,9 +16,10 @@ ARGUMENTS = {
     "message": "ID", "resolve": "guard", "status": "working tests",
 }  # fmt: skip
 SUBCOMMANDS = {"keys": "show", "config": "show"}
+WITH_JSON = [name for name, parser in whole_tree()[1].items() if parser.option("--json") and name != "doctor"]
 
 
-@pytest.mark.parametrize("command", [name for name in OPTIONS if "--json" in str(OPTIONS[name]) and name != "doctor"])
+@pytest.mark.parametrize("command", [*SUBCOMMANDS, *WITH_JSON])
 def test_every_command_reports_a_broken_config(world, command):
     (world.base / "c.toml").write_text("hom = 1\n")
     words = f"--config c.toml {command} {SUBCOMMANDS.get(command, '')} --json {ARGUMENTS.get(command, '')}".split()

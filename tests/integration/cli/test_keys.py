@@ -27,10 +27,10 @@ def test_only_new_loads_zeromq_and_nothing_loads_trio(folder: Path, tmp_path: Pa
     run("new", host="made")
     code = """
 import sys
-from sotbus.cli import keys
+from sotbus.cli import keys, main
 from sotbus.machine.box import Box
 keys.own_user = lambda *_: "ann"
-status = keys.run_keys(sys.argv[2:], Box(sys.argv[1], sys.argv[1], None, None))
+status = main.main(["keys", *sys.argv[2:]], Box(sys.argv[1], sys.argv[1], None, None))
 print("loaded", *sorted({"zmq", "trio", "pluggy"} & set(sys.modules)))
 sys.exit(status)
 """

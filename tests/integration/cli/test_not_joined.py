@@ -1,4 +1,4 @@
-"""What a session without a handle is told, by ``sotbus`` and in the words of the page."""
+"""What a session without a handle is told, by ``sotbus`` and in the words of sot-comm."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_the_project_folder_that_was_looked_at_is_named(world: World, words: lis
     assert (done.returncode, done.stderr.removeprefix("FAILED -> @b: ")) == (1, said)
 
 
-def test_the_commands_of_sot_comm_keep_the_words_of_the_page(world: World) -> None:
+def test_the_commands_of_sot_comm_keep_its_wording(world: World) -> None:
     assert world.sotbus("a", "comm", "poll").stderr.startswith("Not joined — run comm-join.sh first.\n")
 
 

@@ -16,7 +16,7 @@ import trio.testing
 from support.world import ENTRY, World
 
 from sotbus.bus.bus import HEARTBEAT_S
-from sotbus.cli.waiting import wait_for_mail
+from sotbus.cli.watch import wait_for_mail
 from sotbus.comm.own_mail import Mailbox
 from sotbus.comm.sending import Outbox
 from sotbus.comm.session.liveness import is_live

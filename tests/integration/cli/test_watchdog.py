@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 from support.world import Clock
 
-from sotbus.cli.blocked_call import SAMPLE_S, BlockedCall
+from sotbus.cli.watchdog import SAMPLE_S, BlockedCall
 
 SOON_S = 5.0
 

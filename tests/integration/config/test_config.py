@@ -21,7 +21,7 @@ from support.plugin_settings import settings_of
 from support.world import World, held
 
 import sotbus
-from sotbus.cli.config import run_config
+from sotbus.cli.main import main
 from sotbus.comm.folder import Folder
 from sotbus.comm.settings import Settings
 from sotbus.config import loader as config
@@ -348,7 +348,7 @@ def test_any_file_is_settings_or_a_config_error(tmp_path_factory: pytest.TempPat
         said = str(error)
     else:
         assert isinstance(made, Config)
-        assert run_config(["--config", str(path), "show", "--json"], None) == 0
+        assert main(["--config", str(path), "config", "show", "--json"]) == 0
     assert not said or (said.startswith(f"{path}:") and said.isprintable())
 
 

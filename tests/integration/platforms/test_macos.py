@@ -19,7 +19,7 @@ HOST = "0A1B2C3D-4E5F-6071-8293-A4B5C6D7E8F9"
 BOOT = "B007B007-1111-2222-3333-444444444444"
 
 HOLD_LOCK = """
-from sotbus.cli.main import open_client
+from sotbus.cli.context import open_client
 client = open_client()
 client.ensure()
 client.registry.update(lambda _: input("held\\n"), 5)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from sotbus.cli.markdown import as_markdown
+from sotbus.cli.export import as_markdown
 from sotbus.wire.message import encode
 
 TS = "2026-12-21T09:30:00Z"

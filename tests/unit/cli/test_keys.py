@@ -17,7 +17,7 @@ import zmq
 from support.cli.keys import ONE, folder, run
 from support.system import refuse
 
-from sotbus.cli import keys
+from sotbus.cli.main import main
 from sotbus.comm.topology import GUEST, HUB, PEER
 from sotbus.config import key_file, peers
 from sotbus.config.key_file import KeyFileError, KeyPair
@@ -233,7 +233,7 @@ def test_show_names_what_this_box_is_to_the_other(
     mounts = folder.parent / "mountinfo"
     mounts.write_text(NFS % (home if on_nfs else "/elsewhere"))
     capsys.readouterr()
-    assert keys.run_keys(["show"], Box("vm", "vm", "0" * 32, None, str(mounts))) == 0
+    assert main(["keys", "show"], Box("vm", "vm", "0" * 32, None, str(mounts))) == 0
     [line] = [line for line in capsys.readouterr().out.splitlines() if line.startswith("  sotbus keys trust")]
     assert run(*shlex.split(line)[2:], host="other") == 0
     assert peers.read(str(folder / "other.peers.toml"))[0].role == role

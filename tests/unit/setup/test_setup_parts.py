@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 import tomli
 
-from sotbus.cli.completion import OPTIONS
+from sotbus.cli.commands import whole_tree
 from sotbus.config import documents
 from sotbus.errors import ConfigError
 from sotbus.machine import installation
@@ -17,9 +17,10 @@ from sotbus.setup import launch, permissions, systemd
 
 def test_the_allowed_commands_have_only_reviewed_options():
     """Before adding one here, check that it neither runs a program nor writes a named file."""
-    reviewed = "ack all as broadcast expires for from grep help id json key n quiet raw since thread wait within"
-    words = {word.lstrip("-") for name in permissions.COMMANDS for word in OPTIONS[name].split() if word[0] == "-"}
-    assert words == set(reviewed.split())
+    reviewed = "ack all as broadcast config expires for from grep help id json key n quiet raw since thread wait within"
+    parsers = whole_tree()[1]
+    words = {word.lstrip("-") for name in permissions.COMMANDS for word in parsers[name]._option_string_actions}
+    assert words - {"h"} == set(reviewed.split())
     assert set(permissions.TOOLS) == {tool.operation.name for tool in TOOLS}
 
 

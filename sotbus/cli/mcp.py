@@ -7,28 +7,18 @@ import json
 import signal
 from typing import TYPE_CHECKING
 
-from sotbus.cli import options, output
-from sotbus.cli.main import open_client
+from sotbus.cli import output
+from sotbus.cli.context import open_client
 from sotbus.errors import SotbusError
 from sotbus.machine.installation import install_hint
 
 if TYPE_CHECKING:
+    from argparse import Namespace
+
     from sotbus.machine.box import Box
 
 
-def run_mcp(words: list[str], _: Box | None) -> int:
-    made = options.parser(
-        "mcp",
-        "Serve this session's mail to an agent's program, by the Model Context Protocol on standard input and output. "
-        "With 'config' it prints what that program's own settings need.",
-        "  sotbus mcp config claude     for Claude Code: .mcp.json\n"
-        "  sotbus mcp config codex      for Codex: config.toml\n\n"
-        "exit status: 0 standard input has ended, 1 it cannot serve",
-    )
-    made.add_argument("action", nargs="?", choices=("config",), help="print settings; nothing serves")
-    made.add_argument("program", nargs="?", choices=("claude", "codex", "json"), help="whose settings")
-    made.add_argument("--reply-only", action="store_true", help="offer no tool that starts a conversation")
-    given = options.parse(made, words)
+def run_mcp(given: Namespace, _: Box | None) -> int:
     if given.action == "config":
         output.out(snippet(given.program or "json", reply_only=given.reply_only))
         return 0

@@ -1,0 +1,54 @@
+"""What every command works with: its client, and whether it was called as ``sotbus comm``."""
+
+from __future__ import annotations
+
+import os
+
+from sotbus.cli.watchdog import watchdog
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from sotbus.comm.client import Client
+    from sotbus.errors import NotJoined
+    from sotbus.machine.box import Box
+
+is_script = False
+"""Whether the running command was called as ``sotbus comm``, whose output follows sot-comm's scripts."""
+
+
+def _not_joined(client: Client) -> NotJoined:
+    from sotbus.cli.not_joined import explain
+
+    return explain(client)
+
+
+def open_client(box: Box | None = None, *, new_config: bool = False, environ: Mapping[str, str] = os.environ) -> Client:
+    """The client that a command works with: config, machine, folder and bounds, as the environment says.
+
+    The file is the one that ``--config`` names, else found (:func:`sotbus.config.loader.found`).
+
+    :param environ: this process's, or what it is for a call that a server gets.
+    :param new_config: whether a file that is named may be missing, because it is to be written.
+
+    *Errors*: ConfigError, FolderError, PluginError.
+    """
+    from sotbus.cli import output
+    from sotbus.comm.client import Client as CommClient
+    from sotbus.config import loader as configuration
+    from sotbus.machine.box import Box as ThisBox
+    from sotbus.plugin.assembly import assemble
+
+    here = box or ThisBox.here(environ)
+    path = configuration.find(environ, here.declared_host)
+    if new_config and path is not None and not os.path.lexists(path):
+        path = None
+    config = configuration.load(path, configuration.cache_folder(environ))
+    client = assemble(here, environ, config, lambda line: output.err(output.shown(line)), CommClient)
+    if not is_script:
+        client.not_joined = _not_joined
+    watchdog.bound(client.settings, client.folder.root)
+    client.folder.check_owner()
+    client.registry.lock.free_dead()  # sot-comm promises that any command frees the lock of a dead holder
+    return client
