@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Any
 
 from benchmarks.brokers import LOOPBACK, free_port
 from benchmarks.harness import running
-from sotbus.wire.client import DaemonClient, encode
+from sotbus.client.connection import HELLO_ID, encode
+from sotbus.client.node import PROTOCOL
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -128,7 +129,7 @@ class NodePlace:
         try:
             sock.settimeout(START_S)
             sock.connect(path)
-            exchange(sock, DaemonClient(self.socket, self.host).hello)
+            exchange(sock, encode(HELLO_ID, "hello", {"protocol": PROTOCOL, "host": self.host, "role": "cli"}))
         except BaseException:
             sock.close()
             raise

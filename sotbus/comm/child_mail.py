@@ -6,13 +6,12 @@ from typing import TYPE_CHECKING
 
 from sotbus.address import Subagent, parse
 from sotbus.comm import own_record
-from sotbus.comm.addresses import agent_client
+from sotbus.comm.own_daemon import node_of
 from sotbus.comm.own_mail import Mailbox, Mailboxes, own_mailboxes
 from sotbus.comm.state_mail import StateMail, state_of
 from sotbus.errors import NeedsNode, NotJoined, Refused
 from sotbus.files import is_there
 from sotbus.text import quoted
-from sotbus.wire.agent_operations import RESOLVE
 
 if TYPE_CHECKING:
     from sotbus.comm.client import Client
@@ -37,12 +36,10 @@ def child_mailboxes(client: Client, named: str) -> Mailboxes:
     box = Mailbox(client.with_folder(StateMail(state_of(client)[0], "subagent")), str(wanted))
     if wanted.child not in record.running and not is_there(box.path):
         try:
-            found = agent_client(client).ask(RESOLVE, {"to": str(wanted)})["resolution"]
+            found = node_of(client).resolve(str(wanted))
         except NeedsNode as missing:
             why = f"no mail came for the ID {quoted(wanted.child)}, and only the node knows subagents by name"
             raise NeedsNode(why, hint=missing.hint) from missing
-        if "error" in found:
-            raise Refused(found["detail"], found["error"], hint=found.get("hint", ""))
-        box.key = f"{own}/{found['destination']['agent_id']}"
+        box.key = f"{own}/{found.agent_id}"
     boxes[:] = [box]
     return boxes

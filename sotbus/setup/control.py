@@ -9,6 +9,8 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from pathlib import Path
 
+from sotbus.client.connection import NoDaemonError
+from sotbus.client.node import NodeClient
 from sotbus.comm import autostart
 from sotbus.comm.client import Client
 from sotbus.comm.folder import remove_quietly
@@ -20,7 +22,6 @@ from sotbus.node.sockets.node_lock import is_locked, read_running
 from sotbus.plugin.assembly import assemble
 from sotbus.setup import systemd
 from sotbus.setup.record import Record
-from sotbus.wire.client import DaemonClient, NoDaemonError
 
 STOP_S = 15.0
 """How long a node may take to finish its requests before it is killed, as in the systemd unit."""
@@ -57,16 +58,16 @@ class NodeControl:
         """
         environ = self.record.node["environ"] if recorded and self.record.node else os.environ
         home = environ.get("SOT_COMM_HOME") or self.client.folder.root
-        daemon = DaemonClient.own(environ, self.box.declared_host, configured=self.config.node_socket, comm_home=home)
+        daemon = NodeClient(environ, self.box.declared_host, socket=self.config.node_socket, comm_home=home)
         try:
             with closing(daemon.connect()) as connection:
-                pid = peer_of(connection).pid
+                pid = peer_of(connection.sock).pid
         except NoDaemonError:
             return None
-        node = read_running(lock_path(daemon.path))
+        node = read_running(lock_path(connection.path))
         if not pid or node is None or node.comm_home not in map(os.path.realpath, (home, self.client.folder.root)):
             raise SotbusError(
-                f"the daemon at {daemon.path} is not this box's node for {home} ({node or f'pid {pid}'})",
+                f"the daemon at {connection.path} is not this box's node for {home} ({node or f'pid {pid}'})",
                 hint="stop it yourself, or set node.socket in the config to another path",
             )
         return pid

@@ -13,7 +13,9 @@ from typing import Any
 from lab.driver import note
 from netns.sender import send
 
-from sotbus.wire.client import DaemonClient, NoDaemonError
+from sotbus.client.node import NodeClient
+from sotbus.errors import SotbusError
+from sotbus.wire.operations import StatusRequest
 
 NOTE_EVERY = 50
 """Answers between two notes."""
@@ -29,10 +31,9 @@ def furnish(base: str, config: str) -> None:
 def status(socket: str, host: str) -> dict[str, Any]:
     """What a node says of itself; empty where none answers."""
     try:
-        answer = DaemonClient(socket, host).ask("sotbus.status", {}, 5.0)
-    except NoDaemonError:
+        return NodeClient({}, host, socket=socket).call(StatusRequest()).status
+    except SotbusError:
         return {}
-    return dict(answer.payload.get("status", {})) if answer.ok else {}
 
 
 def texts(comm: str, handle: str) -> dict[str, int]:
@@ -53,7 +54,7 @@ def send_many(socket: str, host: str, sender: str, orders: list[tuple[str, str]]
     waiting: SimpleQueue[tuple[str, str]] = SimpleQueue()
     for order in orders:
         waiting.put(order)
-    daemon = DaemonClient(socket, host, name=sender)
+    daemon = NodeClient({}, host, socket=socket, name=sender)
     answers: list[dict[str, Any]] = []
     turn = threading.Lock()
 

@@ -22,7 +22,9 @@ from typing import Any, Self
 
 from support.world import ENTRY
 
-from sotbus.wire.client import DaemonClient, NoDaemonError
+from sotbus.client.node import NodeClient
+from sotbus.errors import SotbusError
+from sotbus.wire.operations import StatusRequest
 
 PORT = 7710
 """Where the hub listens, in its own namespace."""
@@ -206,10 +208,9 @@ class Box:
     def status(self) -> dict[str, Any]:
         """What the node says of itself; empty where none answers."""
         try:
-            answer = DaemonClient(str(self.socket), self.name).ask("sotbus.status", {}, 5.0)
-        except NoDaemonError:
+            return NodeClient({}, self.name, socket=str(self.socket)).call(StatusRequest()).status
+        except SotbusError:
             return {}
-        return dict(answer.payload.get("status", {})) if answer.ok else {}
 
     def is_linked(self) -> bool:
         """Whether every link of its node is up."""

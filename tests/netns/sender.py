@@ -16,29 +16,29 @@ import time
 from queue import SimpleQueue
 from typing import Any
 
-from sotbus.wire.client import DaemonClient, NoDaemonError
-from sotbus.wire.operations import FILE, FileRequest
+from sotbus.client.node import NodeClient
+from sotbus.errors import SotbusError
+from sotbus.wire.operations import FileRequest
 
 FILED, KNOWN, UNKNOWN = "filed", "failed known", "failed unknown"
 OUTCOMES = (FILED, KNOWN, UNKNOWN)
 """On disk; FAILED and not filed; FAILED and perhaps filed."""
 
 
-def send(daemon: DaemonClient, sender: str, order: dict[str, str]) -> dict[str, Any]:
+def send(daemon: NodeClient, sender: str, order: dict[str, str]) -> dict[str, Any]:
     """One message and what came of it."""
     began = time.monotonic()
     try:
         request = FileRequest(sender, order["to"], order["id"], message_id=order["id"])
-        answer = daemon.ask(FILE, request.payload())
-    except NoDaemonError as error:
-        outcome, why = KNOWN, str(error)
+        daemon.call(request)
+    except SotbusError as error:
+        outcome, why = UNKNOWN if error.outcome_unknown else KNOWN, str(error)
     else:
-        outcome = FILED if answer.ok else UNKNOWN if answer.outcome_unknown else KNOWN
-        why = answer.error or ""
+        outcome, why = FILED, ""
     return {**order, "outcome": outcome, "why": why, "took_s": time.monotonic() - began}
 
 
-def work(daemon: DaemonClient, sender: str, orders: SimpleQueue[str], turn: threading.Lock, pause_s: float) -> None:
+def work(daemon: NodeClient, sender: str, orders: SimpleQueue[str], turn: threading.Lock, pause_s: float) -> None:
     """Send whatever is next until an empty order comes; one thread of several."""
     while order := orders.get():
         said = json.dumps(send(daemon, sender, json.loads(order)))
@@ -51,7 +51,7 @@ def main(words: list[str]) -> None:
     socket, host, sender, threads, pause_s = words
     orders: SimpleQueue[str] = SimpleQueue()
     turn = threading.Lock()
-    daemon = DaemonClient(socket, host, name=sender)
+    daemon = NodeClient({}, host, socket=socket, name=sender)
     workers = [
         threading.Thread(target=work, args=(daemon, sender, orders, turn, float(pause_s))) for _ in range(int(threads))
     ]

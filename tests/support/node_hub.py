@@ -14,7 +14,7 @@ from sotbus_zmq.transport import ZmqTransport
 from sotbus.config.key_file import KeyPair, create
 from sotbus.config.peers import Peer
 from sotbus.wire import link_frames
-from sotbus.wire.operations import FILE, FileRequest
+from sotbus.wire.operations import FileRequest
 from support.node_world import NodeWorld
 from support.zmq_ends import Node
 
@@ -41,7 +41,7 @@ def make_hub(nodes: NodeWorld, address: str, ends: Iterable[Node]) -> Peer:
 async def ask_to_file(transport: ZmqTransport, hub: Peer, to: str, text: str) -> dict[str, object]:
     """What the hub answers to a linked box's message, whose ID is its text."""
     asked = FileRequest("far", to, text, message_id=text, forwarded=True)
-    request = link_frames.encode_request(FILE, asked.payload())
+    request = link_frames.encode_request(FileRequest.op, asked.payload())
     return link_frames.decode_response(await transport.request(hub.name, request, ANSWER_S))
 
 

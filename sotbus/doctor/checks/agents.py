@@ -65,19 +65,20 @@ def agents(place: Place) -> Check:
 
 def _ask_node(place: Place) -> dict[str, Mapping[str, Any]]:
     """The node's view of each live agent, by ID. *Errors*: NotChecked, SotbusError."""
-    from sotbus.wire.client import DaemonClient, NoDaemonError
-    from sotbus.wire.operations import WAKES
+    from sotbus.client.node import NodeClient
+    from sotbus.errors import NeedsNode, Refused
+    from sotbus.wire.operations import WakesRequest
 
     socket, root = place.config.node_socket, place.folder.root
-    node = DaemonClient.own(place.environ, place.box.declared_host, configured=socket, comm_home=root)
+    node = NodeClient(place.environ, place.box.declared_host, socket=socket, comm_home=root)
     try:
-        response = node.ask(WAKES, {})
-    except NoDaemonError as error:
+        return {row["id"]: row for row in node.call(WakesRequest()).sessions}
+    except NeedsNode as error:
         raise NotChecked("the node has stopped during the checks") from error
-    if response.code == "unknown_op":
-        raise NotChecked("the running node is too old to tell")
-    response.check()
-    return {row["id"]: row for row in response.payload.get("sessions", ())}
+    except Refused as error:
+        if error.code == "unknown_op":
+            raise NotChecked("the running node is too old to tell") from error
+        raise
 
 
 def _of_record(place: Place, record: Record, rows: Mapping[str, object]) -> Iterator[Problem]:

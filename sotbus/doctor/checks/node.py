@@ -31,7 +31,7 @@ def node(place: Place) -> Check:
     if view.silent:
         return fault(view.silent, AGAIN)
     if view.version_problem:
-        from sotbus.wire.agent_client import RESTART_HINT
+        from sotbus.client.node import RESTART_HINT
 
         return fault(view.version_problem, RESTART_HINT)
     if view.folder_trouble:

@@ -6,21 +6,21 @@ import os
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from sotbus.client.connection import NoDaemonError, NoResponse
+from sotbus.client.node import RELAY_ENDPOINT, NodeClient, version_problem
 from sotbus.comm.topology import HUB
-from sotbus.errors import SotbusError
+from sotbus.errors import Refused, SotbusError
 from sotbus.machine.runtime_folder import NODE_LOCK, folders, sockets_of
+from sotbus.wire.operations import StatusRequest
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from sotbus.comm.folder import Folder
     from sotbus.machine.box import Box
-    from sotbus.wire.response import Response
 
 ASK_S = 2.0
 """How long a node may take to answer, in seconds: it does so from memory, in milliseconds."""
-
-STATUS = "sotbus.status"
 
 
 @dataclass(frozen=True)
@@ -122,17 +122,12 @@ def ask_node(environ: Mapping[str, str], box: Box, configured: str | None, folde
     :param configured: the socket that the config names, or None.
     :param folder: the comm folder, where it is known.
     """
-    from sotbus.wire.client import DaemonClient, NoDaemonError
-
     home = folder.root if folder is not None else None
     try:
-        answer = DaemonClient.own(environ, box.declared_host, configured=configured, comm_home=home).ask(
-            STATUS, {}, ASK_S
-        )
+        return _view(NodeClient(environ, box.declared_host, socket=configured, comm_home=home))
     except NoDaemonError as error:
         holder = _holder(environ, folder, box) if folder is not None else ""
         return NodeView(silent=f"{holder}; {error}") if holder else NodeView(absent=str(error))
-    return _view(answer)
 
 
 def _holder(environ: Mapping[str, str], folder: Folder, box: Box) -> str:
@@ -162,23 +157,21 @@ def _had_node(folder: Folder) -> bool:
 
 def ask_relay(environ: Mapping[str, str], host: str) -> NodeView:
     """The same of the daemon at ``$SOT_RELAY_ENDPOINT``, which commands hand mail to where this box has none."""
-    from sotbus.wire.client import RELAY_ENDPOINT, DaemonClient, NoDaemonError
-
     try:
-        daemon = DaemonClient.relay(environ, host)
+        daemon = NodeClient.relay(environ, host)
         if daemon is None:
             return NodeView(absent=f"${RELAY_ENDPOINT} is not set")
-        return _view(daemon.ask(STATUS, {}, ASK_S))
+        return _view(daemon)
     except NoDaemonError as error:
         return NodeView(absent=str(error))
 
 
-def _view(answer: Response) -> NodeView:
-    status = answer.payload.get("status")
-    if answer.ok and isinstance(status, dict):
-        from sotbus.wire.agent_client import version_problem
-
-        return NodeView(status=status, version_problem=version_problem(answer.payload))
-    if answer.payload:  # words of the daemon's own, though no state
-        return NodeView(strange=answer.error or "it has no state to show")
-    return NodeView(silent=answer.error or "it gave no answer")
+def _view(node: NodeClient) -> NodeView:
+    """*Errors*: NoDaemonError."""
+    try:
+        found = node.call(StatusRequest(), ASK_S)
+    except Refused as error:
+        return NodeView(silent=str(error)) if isinstance(error, NoResponse) else NodeView(strange=str(error))
+    if found.status is None:
+        return NodeView(strange="it has no state to show")
+    return NodeView(status=found.status, version_problem=version_problem(found.version))

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
+from sotbus.client.node import agent_socket_beside
 from sotbus.errors import SotbusError
 from sotbus.machine.runtime_folder import runtime_folder
 from sotbus.node.setup import listening_path
 from sotbus.node.sockets.unix_listener import open_unix_listener
 from sotbus.runtime.threads import run_in_thread
-from sotbus.wire.agent_client import agent_socket_beside
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
