@@ -12,9 +12,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.comm.folder import Folder as Folder
     from sotbus.comm.lock.flock import LockTimeoutError as LockTimeoutError
-    from sotbus.comm.lock.identity import identity_of as identity_of
     from sotbus.comm.lock.managers import FlockManager as FlockManager
-    from sotbus.comm.lock.managers import recovers_lost_locks as recovers_lost_locks
+    from sotbus.comm.lock.managers import identity_of as identity_of
     from sotbus.comm.session.handles import is_handle as is_handle
     from sotbus.config.key_file import KeyPair as KeyPair
     from sotbus.config.key_file import fingerprint as fingerprint
@@ -29,9 +28,9 @@ if TYPE_CHECKING:
     from sotbus.errors import NoThread as NoThread
     from sotbus.errors import SotbusError as SotbusError
     from sotbus.errors import TooLarge as TooLarge
-    from sotbus.machine.mounts import LOCAL_FILE_SYSTEMS as LOCAL_FILE_SYSTEMS
+    from sotbus.machine.file_systems import FileSystem as FileSystem
+    from sotbus.machine.file_systems import stale_read_reason as stale_read_reason
     from sotbus.machine.mounts import Mount as Mount
-    from sotbus.machine.mounts import stale_read_reason as stale_read_reason
     from sotbus.machine.processes import ancestry as ancestry
     from sotbus.machine.processes import harness_name as harness_name
     from sotbus.machine.processes import is_alive as is_alive
@@ -58,13 +57,22 @@ if TYPE_CHECKING:
     from sotbus.plugin.protocols import Waker as Waker
     from sotbus.runtime.threads import run_in_thread as run_in_thread
 
+    # Defined by the bundled plugins, which import this module.
+    LOCAL_FILE_SYSTEMS: frozenset[str]
+    RECOVER_LOST_LOCKS: str
+
+    def recovers_lost_locks(path: str = RECOVER_LOST_LOCKS) -> bool: ...  # noqa: F821
+
+
 __all__, __getattr__, __dir__ = public_names(
     __name__,
     {
         "sotbus.comm.lock.flock": "LockTimeoutError",
-        "sotbus.comm.lock.identity": "identity_of",
-        "sotbus.comm.lock.managers": "FlockManager recovers_lost_locks",
-        "sotbus.machine.mounts": "LOCAL_FILE_SYSTEMS Mount stale_read_reason",
+        "sotbus.comm.lock.managers": "FlockManager identity_of",
+        "sotbus.machine.mounts": "Mount",
+        "sotbus.machine.file_systems": "FileSystem stale_read_reason",
+        "sotbus_filesystem": "LOCAL_FILE_SYSTEMS",
+        "sotbus_nfs": "recovers_lost_locks",
         "sotbus.machine.processes": "ancestry harness_name is_alive",
         "sotbus.plugin.protocols": "Addresses BoxFacts Delivery Destination Filing Harness HarnessSession Inbound "
         "LockManager NotSentError OutcomeUnknownError Prompt Receipt Screen Transport WakeOutcome Waker",

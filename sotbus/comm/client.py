@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from sotbus.machine.box import Box
 
 
-def in_the_pages_words(_client: Client) -> NotJoined:
+def _not_joined(_client: Client) -> NotJoined:
     """The error for a session without a handle, in the words of the sot-comm scripts."""
     return NotJoined("Not joined — run comm-join.sh first.", hint="sotbus join")
 
@@ -64,7 +64,7 @@ class Client:
         self.clock = clock
         self.has_others = has_others
         self.registry = registry or Registry(folder, box)
-        self.not_joined: Callable[[Client], NotJoined] = in_the_pages_words
+        self.not_joined: Callable[[Client], NotJoined] = _not_joined
         """Makes the error for a session that has no handle here."""
         self.writer_gate = WriterGate(folder, box, topology)
         self.bus_name = ""
@@ -181,7 +181,7 @@ class Client:
         :param adopt: take over a dead session's handle, so that no other session does.
         :param check: refuse an own handle that another session has taken since.
         :param reads: the caller only reads mail. It may, with a note, where the registry has another project's root for
-            the handle (facts 8.1 and 8.2).
+            the handle.
 
         *Errors*: :class:`NotJoined`; :class:`GateRefused`.
         """

@@ -1,4 +1,4 @@
-"""The read cursor: how many inbox lines its reader has been shown (sot-comm v1, The inbox; decisions, sot-comm 3)."""
+"""The read cursor: how many inbox lines its reader has been shown (sot-comm v1, The inbox)."""
 
 from __future__ import annotations
 

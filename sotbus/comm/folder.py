@@ -1,6 +1,6 @@
 """The comm folder: the path and the permissions of each file of the protocol.
 
-Sources: sot-comm v1, Layout; facts 1.
+See "Layout" in the sot-comm specification.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import stat
 from sotbus import files
 from sotbus.errors import FolderError
 from sotbus.files import name_of, reason_of, sync_file
-from sotbus.machine.delegations import open_undelegated
+from sotbus.machine import file_systems
 from sotbus.text import quoted
 
 TYPE_CHECKING = False
@@ -201,11 +201,8 @@ def create_file(path: str, flags: int = os.O_WRONLY, opener: Callable[[str, int,
 
 
 def open_regular(path: str, flags: int = os.O_RDONLY, mode: int = PRIVATE_FILE, *, follow: bool = False) -> int:
-    """:func:`sotbus.files.open_regular` of a file in a comm folder: an NFS server lends nothing to this client.
-
-    *Errors*: OSError.
-    """
-    return files.open_regular(path, flags, mode, follow=follow, opener=open_undelegated)
+    """:func:`sotbus.files.open_regular` of a file in a comm folder, as its file system needs. *Errors*: OSError."""
+    return files.open_regular(path, flags, mode, follow=follow, opener=file_systems.open_file)
 
 
 def touch_folder(path: str) -> None:
@@ -233,7 +230,7 @@ def refresh_folder(path: str) -> None:
 
 
 def sync_folder(path: str) -> None:
-    """fsync a folder, so that a name just made in it survives a power loss (fsync(2), NOTES).
+    """fsync a folder, so that a name just made in it survives a power loss (fsync(2)).
 
     *Errors*: OSError.
     """

@@ -1,4 +1,4 @@
-"""One recipient's inbox: the append, and the lock that readers take (sot-comm v1, The inbox; facts 5)."""
+"""One recipient's inbox: the append, and the lock that readers take (sot-comm v1, The inbox)."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from sotbus import files
 from sotbus.comm.blocks import end_of_last_line
 from sotbus.comm.folder import close_quietly, sync_folder, write_whole
 from sotbus.comm.lock import flock
-from sotbus.comm.lock.identity import NONE
+from sotbus.comm.lock.managers import is_fallback
 from sotbus.errors import FilingFailed, InboxBusy, InboxLockHeld
 from sotbus.files import reason_of, sync_file
-from sotbus.machine.delegations import open_undelegated
+from sotbus.machine import file_systems
 from sotbus.text import seconds
 
 TYPE_CHECKING = False
@@ -44,7 +44,7 @@ class Inbox:
     :param on_cut: called after an append with the number of bytes that it cut of a dead writer's torn tail.
     """
 
-    __slots__ = ("_alone", "_lends", "folder", "handle", "lock_path", "manager", "on_cut", "path")
+    __slots__ = ("_alone", "_own_disk", "folder", "handle", "lock_path", "manager", "on_cut", "path")
 
     def __init__(
         self, folder: Folder, handle: str, manager: LockManager, on_cut: Callable[[int], object] = int
@@ -55,8 +55,10 @@ class Inbox:
         self.lock_path = folder.inbox_lock(handle)
         self.manager = manager
         self.on_cut = on_cut
-        self._lends = not manager.identity.startswith("local ")
-        self._alone = manager.identity.startswith(("local ", f"{NONE}@"))
+        identity = manager.identity
+        kind = file_systems.of_lock(identity)
+        self._own_disk = kind.own_disk
+        self._alone = kind.one_machine or is_fallback(identity)
 
     def append(self, line: bytes | Work, bound_s: float) -> None:
         """File one line, with its newline, or do other work in its place (:class:`Batch`).
@@ -136,19 +138,20 @@ class Inbox:
             raise
 
     def _open_locked(self, deadline: float) -> tuple[int, bool, int]:
-        """The same on one machine, where a writer may be at work whose lock file was removed (decisions, sot-comm 16).
+        """The same on one machine, where a writer may be at work whose lock file was removed.
 
         A sotbus locks the inbox itself. A prune may replace that, so the locked file must still have its name. Another
         program only opens it: a torn tail is a live writer's while somebody has the inbox open for writing.
         *Errors*: as above.
         """
+        needs_fence = getattr(self.manager, "leased", True)  # without a lease, the flock below is the whole fence
         settled_length = -1
         tries = 0
         while True:
             tries += 1
             fd, file = self._open()
             try:
-                leased = self.manager.fence(fd, max(0.0, deadline - time.monotonic()))
+                leased = needs_fence and self.manager.fence(fd, max(0.0, deadline - time.monotonic()))
                 is_held = not flock.try_lock(fd, fcntl.LOCK_EX)
                 length = os.lseek(fd, 0, os.SEEK_END)
                 is_named = flock.is_named(file, self.path)
@@ -169,7 +172,7 @@ class Inbox:
 
     def _open(self) -> tuple[int, os.stat_result]:
         """Open or make the inbox; this user or its folder's owner must own it. *Errors*: OSError."""
-        fd = files.open_regular(self.path, APPEND_FLAGS, opener=open_undelegated if self._lends else os.open)
+        fd = files.open_regular(self.path, APPEND_FLAGS, opener=os.open if self._own_disk else file_systems.open_file)
         file = os.fstat(fd)
         owner = file.st_uid
         if owner != os.geteuid() and owner != os.stat(self.folder.inboxes).st_uid:
@@ -196,7 +199,7 @@ class Inbox:
         except BaseException as error:
             no_room = isinstance(error, OSError) and error.errno in NO_ROOM_ERRNOS
             lost = error if leased and isinstance(error, OSError) and not no_room else None
-            if no_room and self._lends:
+            if no_room and not self._own_disk:
                 # An NFS client still holds what the server did not take. It would send part of it after the cut, which
                 # leaves NUL bytes up to the end of a page (measured on NFS v4.2, 6.1).
                 forget_lost_write(fd)

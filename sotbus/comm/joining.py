@@ -1,4 +1,4 @@
-"""A whole join: the handle, this box's node, and the session's address there (facts 8.4)."""
+"""A whole join: the handle, this box's node, and the session's address there."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finds lines of an inbox by their message ID (decisions, sot-comm 11).
+"""Finds lines of an inbox by their message ID.
 
 A search of a large inbox takes seconds. So the lines that are there already are searched without the inbox's lock, and
 only those that were filed since under it.

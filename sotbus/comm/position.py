@@ -1,4 +1,4 @@
-"""The position of a cursor in an inbox, as a line number and an offset (facts 7; decisions, sot-comm 3)."""
+"""The position of a cursor in an inbox, as a line number and an offset."""
 
 from __future__ import annotations
 

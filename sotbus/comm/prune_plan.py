@@ -1,4 +1,4 @@
-"""What a prune removes from an inbox: each old line that was shown, but the last (decisions, sot-comm 12)."""
+"""What a prune removes from an inbox: each old line that was shown, but the last."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     """Called with a handle, and how many of how many bytes of its inbox are done."""
 
 KEPT_S = 86_400
-"""Lines filed in the last 24 h stay: a node settles its open filings by them (decisions, Filing once)."""
+"""Lines filed in the last 24 h stay: a node settles its open filings by them."""
 
 LAST_READ = "it is the last message that was read, which stays until another one is"
 

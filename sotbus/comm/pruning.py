@@ -1,4 +1,4 @@
-"""Prune: remove old lines that were shown from an inbox, and keep all counts and hashes valid (decisions, sot-comm 12).
+"""Prune: remove old lines that were shown from an inbox, and keep all counts and hashes valid.
 
 A shown line becomes a bare newline, so that the others keep their numbers. The last shown line stays, since the cursor
 has its hash. Only in the state folder can that line be removed by its ID; the cursor then gets the blank line's hash.
@@ -28,12 +28,13 @@ from sotbus.comm.folder import (
 from sotbus.comm.history import History, open_history
 from sotbus.comm.lock import manager_record
 from sotbus.comm.lock.flock import LockTimeoutError, fence, unfence
-from sotbus.comm.lock.identity import NFS4, NONE
+from sotbus.comm.lock.managers import NONE
 from sotbus.comm.position import Position
 from sotbus.comm.prune_plan import Plan, plan_of
 from sotbus.comm.snapshot import Snapshot
 from sotbus.errors import FolderError, InboxBusy, SotbusError
 from sotbus.files import reason_of, sync_file
+from sotbus.machine import file_systems
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -49,8 +50,6 @@ TRIES = 3
 SYNC_EVERY_BYTES = 64 << 20
 """How much is written between two syncs: one sync of it all could exceed the bound of a call into the file system."""
 
-UNDER_LOCAL_ONLY = "prune rewrites an inbox only under a local lock manager (its lock file excludes every writer)"
-
 
 class ChangedError(Exception):
     """The inbox or its cursor has changed since the plan was made."""
@@ -64,15 +63,10 @@ def check_manager(client: Client) -> None:
     if own is None or own == NONE:
         why = manager_record.refusal(client.folder, client.box, own, None)
         raise FolderError(f"FAILED: {why}; nothing was pruned")
-    if own.startswith(NFS4):
+    if not file_systems.of_lock(own).own_disk:
         raise FolderError(
-            f"FAILED: the inboxes are under {own}, where another box may go on opening a replaced file for 30 s, and a "
-            f"line appended there would be lost; {UNDER_LOCAL_ONLY}; nothing was pruned"
-        )
-    if not own.startswith("local "):
-        raise FolderError(
-            f"FAILED: the inboxes are under {own}, a mount whose locks are not known to exclude every writer; "
-            f"{UNDER_LOCAL_ONLY}; nothing was pruned"
+            f"FAILED: the inboxes are under {own}, where another writer may keep opening a replaced file and lose "
+            "what it appends; prune works only on this machine's own disk; nothing was pruned"
         )
     try:
         record = manager_record.read(client.folder)
@@ -248,12 +242,12 @@ def _check(client: Client, plan: Plan, history: History, path: str, fd: int) -> 
 
 
 def _locked(client: Client, handle: str, inbox_fd: int | None = None) -> AbstractContextManager[object]:
-    """Take the inbox's exclusive lock, and lock the open inbox too (decisions, sot-comm 16).
+    """Take the inbox's exclusive lock, and lock the open inbox too.
 
     *Errors*: InboxBusy, FolderError, OSError.
     """
     manager = client.writer_gate.manager()
-    if not manager.identity.startswith("local "):
+    if not file_systems.of_lock(manager.identity).own_disk:
         raise FolderError(f"FAILED: the inboxes are under {manager.identity} by now; nothing was pruned")
     held = ExitStack()
     try:

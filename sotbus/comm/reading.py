@@ -1,4 +1,4 @@
-"""Reading: what a poll shows and what counts as unread (sot-comm v1, The inbox; facts 6, 7 and 8.1)."""
+"""Reading: what a poll shows and what counts as unread (sot-comm v1, The inbox)."""
 
 from __future__ import annotations
 

@@ -19,12 +19,11 @@ from sotbus.comm.folder import (
     write_synced,
 )
 from sotbus.comm.lock.boots import REMEDY
-from sotbus.comm.lock.identity import folder_mount
 from sotbus.comm.lock.registry_lock import RegistryLock
 from sotbus.comm.session.handles import check, is_handle
 from sotbus.errors import RegistryUnreadable, RegistryWriteFailed
 from sotbus.files import is_there, reason_of
-from sotbus.machine.mounts import LOCAL_FILE_SYSTEMS
+from sotbus.machine import file_systems
 from sotbus.wire.message import shown
 
 TYPE_CHECKING = False
@@ -35,11 +34,8 @@ if TYPE_CHECKING:
     from sotbus.comm.folder import Folder
     from sotbus.machine.box import Box
 
-PROGRAMS_FILES = (*ROOT_PREFIXES, "VERSION", ".nfs")
-"""Prefixes of further files in the root that programs make; ``.nfs`` is a removed file that is still open."""
-
 READ_PAUSES_S = (0.0, 0.1, 0.1)
-"""Pauses before the further tries of a read that failed: up to 3 in about 200 ms (facts 2.3)."""
+"""Pauses before the further tries of a read that failed: up to 3 in about 200 ms."""
 
 
 class Registry:
@@ -315,14 +311,14 @@ def _was_moved_aside(folder: Folder, box: Box, since_s: float) -> bool:
     That is so on a machine's own disk, where a rename is one step, and where the folder has a person's file that is
     newer than the last write.
     """
-    mount = folder_mount(folder.root, box)
-    if mount is not None and mount.fstype in (*LOCAL_FILE_SYSTEMS, "tmpfs"):
+    if file_systems.of_mount(box.mount_of(folder.root)).coherent:
         return True
+    by_programs = (*ROOT_PREFIXES, "VERSION", *(one for kind in file_systems.known() for one in kind.temp_prefixes))
     with os.scandir(folder.root) as entries:
         return any(
             entry.is_file(follow_symlinks=False)
             and entry.name not in ROOT_FILES
-            and not entry.name.startswith(PROGRAMS_FILES)
+            and not entry.name.startswith(by_programs)
             and entry.stat(follow_symlinks=False).st_ctime > since_s
             for entry in entries
         )

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 SKELETON = b'{"protocol_version": 1, "agents": {}}\n'
-"""A new registry (facts 2.1)."""
+"""A new registry."""
 
 PROTOCOL_VERSION = 1
 

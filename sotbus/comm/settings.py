@@ -1,4 +1,4 @@
-"""Bounds and limits of one client: the environment's, the config's, or the defaults (facts 14)."""
+"""Bounds and limits of one client: the environment's, the config's, or the defaults."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ WAIT_VARIABLES = {
     "inbox_lock_wait_s": "SOT_INBOX_LOCK_WAIT_SECS",
     "inbox_read_wait_s": "SOT_INBOX_READ_WAIT_SECS",
 }
-"""Each wait, and the variable that overrides the config file (facts 14)."""
+"""Each wait, and the variable that overrides the config file."""
 
 
 class Settings:
@@ -74,7 +74,7 @@ class Settings:
 
         :param configured: as of the constructor; None for a value that is not configured.
 
-        A variable whose text is no number of seconds is ignored (facts 14).
+        A variable whose text is no number of seconds is ignored.
         """
         configured["max_text_bytes"] = max_text_bytes
         values = {name: value for name, value in configured.items() if value is not None}

@@ -1,4 +1,4 @@
-"""An inbox at one moment, as a poll counts and reads it (sot-comm v1, The inbox; facts 6 and 7)."""
+"""An inbox at one moment, as a poll counts and reads it (sot-comm v1, The inbox)."""
 
 from __future__ import annotations
 

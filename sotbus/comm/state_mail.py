@@ -1,5 +1,4 @@
-"""The mailboxes of a node's state folder: ``mail/instance``, ``mail/service``, ``mail/turn`` (decisions, Mailboxes of
-the state folder).
+"""The mailboxes of a node's state folder: ``mail/instance``, ``mail/service``, ``mail/turn``.
 
 Their lines, locks and cursors are those of a comm folder, and so is the code; only their places differ, since all files
 of a mailbox lie beside each other.
@@ -13,6 +12,7 @@ from sotbus.comm.folder import Folder, make_folders, open_regular, replace_file
 from sotbus.comm.lock.managers import FlockManager
 from sotbus.errors import FolderError
 from sotbus.files import reason_of
+from sotbus.machine import file_systems
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 
 def state_path(environ: Mapping[str, str], configured: str | None) -> str:
-    """The node's state folder (decisions, State): the configured one, else ``$XDG_STATE_HOME/sotbus``.
+    """The node's state folder: the configured one, else ``$XDG_STATE_HOME/sotbus``.
 
     It is relative where there is no home folder.
 
@@ -83,7 +83,8 @@ class StateMail(Folder):
     def __init__(self, state: str, kind: str) -> None:
         super().__init__(f"{state}/mail/{FOLDERS[kind]}")
         self.inboxes = self.cursors = self.state = self.root
-        self.own_manager = self.manager = FlockManager("local state folder")
+        disk = next(one for one in file_systems.known() if one.own_disk)  # on any mount, only this box uses the folder
+        self.own_manager = self.manager = FlockManager(f"{disk.lock_name} state folder")
 
     def inbox(self, key: str) -> str:
         return f"{self.root}/{_stem(key)}.jsonl"

@@ -1,9 +1,11 @@
 """The roles of a box towards its comm folder: the folder's hub, a guest of another box's folder, or a linked box.
 
-Sources: sot-comm v1, The lock manager; facts 4.1; decisions, One bus out of two systems and sot-comm 1.
+See "The lock manager" in the sot-comm specification.
 """
 
 from __future__ import annotations
+
+from sotbus.machine import file_systems
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -21,11 +23,8 @@ LINKED = "linked"
 PEER = "peer"
 """Another node that is neither of these; no mail goes between the two."""
 
-OWN_DISK = "local "
-"""What the lock manager's identity begins with where the folder is on this machine's own disk."""
-
 ENDPOINT = "SOT_RELAY_ENDPOINT"
-"""The variable with the hub's address; a box that has one is part of a topology, named or not (facts 11)."""
+"""The variable with the hub's address; a box that has one is part of a topology, named or not."""
 
 
 class Topology:
@@ -50,7 +49,7 @@ class Topology:
 
     @property
     def configured(self) -> bool:
-        """Whether there is a topology. Without one a command acts as the hub (decisions, sot-comm 1)."""
+        """Whether there is a topology. Without one a command acts as the hub."""
         return self.hub is not None or self.relayed
 
     @property
@@ -59,15 +58,15 @@ class Topology:
         return self.hub or f"the hub at ${ENDPOINT}"
 
     def names(self, declared_host: str) -> bool:
-        """Whether this host is the topology's hub; hosts compare without case (decisions, Addressing 7)."""
+        """Whether this host is the topology's hub; hosts compare without case."""
         return self.hub is not None and self.hub.lower() == declared_host.lower()
 
     def role(self, identity: str | None, declared_host: str) -> str:
-        """``HUB`` or ``GUEST``: the first rule of facts 4.1.
+        """``HUB`` or ``GUEST``. Under a topology, a box is a guest unless it is the named hub or owns the folder.
 
         :param identity: that of this box's lock manager for the folder's inboxes now; None where it is not known.
         """
-        on_own_disk = identity is not None and identity.startswith(OWN_DISK)
+        on_own_disk = file_systems.of_lock(identity).own_disk
         if not self.configured or self.own_folder or on_own_disk or self.names(declared_host):
             return HUB
         return GUEST

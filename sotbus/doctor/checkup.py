@@ -22,48 +22,50 @@ from sotbus.doctor.place import Place
 from sotbus.errors import SotbusError
 from sotbus.runtime.daemon_thread import start_daemon_thread
 
-CHECKS: Sequence[tuple[str, Callable[[Place], Check]]] = (
-    ("config", box_checks.config),
-    ("plugins", box_checks.plugins),
-    ("host-name", box_checks.host_name),
-    ("machine-id", box_checks.machine_id),
-    ("folder", folder_checks.folder),
-    ("folder-parts", folder_checks.folder_parts),
-    ("permissions", folder_checks.permissions),
-    ("mount", folder_checks.mount),
-    ("one-machine", box_checks.one_machine),
-    ("space", folder_checks.space),
-    ("nfs-recovery", folder_checks.nfs_recovery),
-    ("lock-manager", lock_checks.lock_manager),
-    ("record", lock_checks.record),
-    ("record-manager", lock_checks.record_manager),
-    ("node", node_checks.node),
-    ("registry", registry_checks.registry),
-    ("registry-empty", registry_checks.registry_empty),
-    ("registry-json", registry_checks.registry_json_),
-    ("registry-entries", registry_checks.registry_entries),
-    ("clock-skew", registry_checks.clock_skew),
-    ("registry-lock", lock_checks.registry_lock),
-    ("registry-lock-holder", lock_checks.registry_lock_holder),
-    ("registry-lock-age", lock_checks.registry_lock_age),
-    ("self-files", self_checks.self_files),
-    ("self-handles", self_checks.self_handles),
-    ("shared-sessions", self_checks.shared_sessions),
-    ("former-host", box_checks.former_host),
-    ("inbox-sizes", mail_checks.inbox_sizes),
-    ("inbox-lines", mail_checks.inbox_lines),
-    ("torn-tail", mail_checks.torn_tail),
-    ("cursor-text", mail_checks.cursor_text),
-    ("cursor-end", mail_checks.cursor_end),
-    ("leftovers", folder_checks.leftovers),
-    ("hooks", hook_checks.hooks),
-    ("state-folder", agent_checks.state_folder),
-    ("agents", agent_checks.agents),
-)
-"""Names and functions, in the order of the output. The names are for programs and do not change."""
-
 CHECK_BOUND_S = 20.0
 """No check waits for anything longer than a second; one that takes this long hangs on a mount that does not answer."""
+
+
+def all_checks() -> Sequence[tuple[str, Callable[[Place], Check]]]:
+    """Names and functions, in the order of the output. The names are for programs and do not change."""
+    return (
+        ("config", box_checks.config),
+        ("plugins", box_checks.plugins),
+        ("host-name", box_checks.host_name),
+        ("machine-id", box_checks.machine_id),
+        ("folder", folder_checks.folder),
+        ("folder-parts", folder_checks.folder_parts),
+        ("permissions", folder_checks.permissions),
+        ("mount", folder_checks.mount),
+        ("one-machine", box_checks.one_machine),
+        ("space", folder_checks.space),
+        *folder_checks.file_system_checks().items(),
+        ("lock-manager", lock_checks.lock_manager),
+        ("record", lock_checks.record),
+        ("record-manager", lock_checks.record_manager),
+        ("node", node_checks.node),
+        ("registry", registry_checks.registry),
+        ("registry-empty", registry_checks.registry_empty),
+        ("registry-json", registry_checks.registry_json_),
+        ("registry-entries", registry_checks.registry_entries),
+        ("clock-skew", registry_checks.clock_skew),
+        ("registry-lock", lock_checks.registry_lock),
+        ("registry-lock-holder", lock_checks.registry_lock_holder),
+        ("registry-lock-age", lock_checks.registry_lock_age),
+        ("self-files", self_checks.self_files),
+        ("self-handles", self_checks.self_handles),
+        ("shared-sessions", self_checks.shared_sessions),
+        ("former-host", box_checks.former_host),
+        ("inbox-sizes", mail_checks.inbox_sizes),
+        ("inbox-lines", mail_checks.inbox_lines),
+        ("torn-tail", mail_checks.torn_tail),
+        ("cursor-text", mail_checks.cursor_text),
+        ("cursor-end", mail_checks.cursor_end),
+        ("leftovers", folder_checks.leftovers),
+        ("hooks", hook_checks.hooks),
+        ("state-folder", agent_checks.state_folder),
+        ("agents", agent_checks.agents),
+    )
 
 
 def examine(name: str, check: Callable[[Any], Check], subject: Any) -> Check:
@@ -88,7 +90,7 @@ def _found(check: Callable[[Any], Check], subject: Any) -> Check:
 
 
 def run(
-    subject: Any, checks: Sequence[tuple[str, Callable[[Any], Check]]] = CHECKS, bound_s: float = CHECK_BOUND_S
+    subject: Any, checks: Sequence[tuple[str, Callable[[Any], Check]]] | None = None, bound_s: float = CHECK_BOUND_S
 ) -> Iterator[Check]:
     """Every check, in order, each as soon as it is done.
 
@@ -99,6 +101,7 @@ def run(
 
     *Errors*: NoThread.
     """
+    checks = all_checks() if checks is None else checks
     done: queue.SimpleQueue[Check] = queue.SimpleQueue()
 
     def work() -> None:

@@ -19,7 +19,7 @@ from sotbus.config import loader as configuration
 from sotbus.doctor.check import NotChecked
 from sotbus.errors import RegistryUnreadable, SotbusError
 from sotbus.machine.box import Box
-from sotbus.machine.mounts import Mount, mount_of
+from sotbus.machine.mounts import Mount
 
 if TYPE_CHECKING:
     from sotbus.comm.lock.protocol import LockManager
@@ -37,7 +37,7 @@ class Place:
     :param folder: None where its path is not known; ``folder_problem`` then says why.
     :param config_path: the config file, or None where there is none.
     :param config_problem: why that file cannot be used.
-    :param plugin_names: the plugins that the config names, or None for the page's own lock managers.
+    :param plugin_names: the plugins that the config names, or None for the bundled ones.
     :param plugins: loads the configured plugins and describes them; its SotbusError is a fault.
     :param topology: whose comm folder it is; without one this box acts as the folder's hub.
     :param environ: names the node's socket and the folder of the peers file; by default this process's environment.
@@ -86,8 +86,7 @@ class Place:
     @cached_property
     def mount(self) -> Mount:
         """The mount of the inboxes. *Errors*: :class:`NotChecked` where it is not known."""
-        text = self.box.mountinfo()
-        found = mount_of(os.path.realpath(self.folder.inboxes), text) if text else None
+        found = self.box.mount_of(self.folder.inboxes)
         if found is None:
             raise NotChecked(f"the mount of {self.folder.inboxes} cannot be found in {self.box.mountinfo_path}")
         return found

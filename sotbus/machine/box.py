@@ -6,6 +6,7 @@ import os
 
 from sotbus.files import open_regular
 from sotbus.machine import IS_MACOS
+from sotbus.machine.mounts import Mount, mount_of
 
 if IS_MACOS:
     from sotbus.machine import macos
@@ -14,8 +15,6 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
     from typing import Any
-
-    from sotbus.machine.mounts import Mount
 
 UNKNOWN = "-"
 """How a lock record writes a field that cannot be read; it never equals anything (sot-comm v1, The registry lock)."""
@@ -49,7 +48,7 @@ class Box:
     :param mountinfo_path: where the mounts are listed (proc_pid_mountinfo(5)).
     :param proc: the proc file system's mount point.
 
-    ``lock_managers`` are asked in order for a mount's lock manager; None means the page's own rules.
+    ``lock_managers`` are asked in order for a mount's lock manager; None means the bundled plugins.
     """
 
     __slots__ = ("boot_id", "declared_host", "lock_managers", "machine_id", "mountinfo_path", "proc", "raw_host")
@@ -78,8 +77,8 @@ class Box:
     def here(cls, environ: Mapping[str, str], configured_machine_id: str | None = None) -> Box:
         """Read this machine. Never raises: what cannot be read is None.
 
-        The machine id is /etc/machine-id's; the configured one is used only where that is missing (decisions,
-        sot-comm 2). ``$SOT_SELF_HOST`` and, for tests of other programs, ``$SOT_COMM_TEST_HOST`` are honoured.
+        The machine id is /etc/machine-id's; the configured one is used only where that is missing.
+        ``$SOT_SELF_HOST`` and, for tests of other programs, ``$SOT_COMM_TEST_HOST`` are honoured.
         """
         node = environ.get("SOT_COMM_TEST_HOST") or os.uname().nodename
         raw = node.split(".", 1)[0]
@@ -102,9 +101,13 @@ class Box:
         except OSError:
             return None
 
+    def mount_of(self, path: str) -> Mount | None:
+        """The mount that a path is on now, or None where that is unknown."""
+        return mount_of(os.path.realpath(path), self.mountinfo() or "")
+
 
 def host_problem(host: str) -> str | None:
-    """Why a declared host cannot name a self file, or None when it can (facts 9)."""
+    """Why a declared host cannot name a self file, or None when it can."""
     if not host:
         return "the host name is empty"
     if "/" in host or "\\" in host:

@@ -4,14 +4,7 @@ from __future__ import annotations
 
 from sotbus.machine import IS_MACOS
 
-LOCAL_FILE_SYSTEMS = frozenset(["apfs", "hfs"] if IS_MACOS else ["ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs"])
-"""File systems on a disk of this machine, whose lock every process of the machine shares (facts 4)."""
-
-ONE_MACHINE_FILE_SYSTEMS = LOCAL_FILE_SYSTEMS | {"tmpfs", "overlay"}
-"""File systems that only this machine writes to, its containers included."""
-
-FRESH_FILE_SYSTEMS = LOCAL_FILE_SYSTEMS if IS_MACOS else LOCAL_FILE_SYSTEMS | {"tmpfs", "nfs", "nfs4"}
-"""File systems whose freshly opened file is fresh (facts 3.5); overlay and FUSE prove nothing."""
+ONE_MACHINE_FILE_SYSTEMS = frozenset(["ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs", "tmpfs", "overlay"])
 
 
 class Mount:
@@ -60,7 +53,7 @@ def parse_line(line: str) -> Mount | None:
 
 
 def mount_of(path: str, mountinfo: str) -> Mount | None:
-    """The mount that the canonical ``path`` lies on: most components win, and of equals the later line (facts 4)."""
+    """The mount that the canonical ``path`` lies on: most components win, and of equals the later line."""
     best: Mount | None = None
     depth = -1
     fold = str.casefold if IS_MACOS else str  # macOS finds /Volumes/lab as /volumes/Lab too
@@ -75,13 +68,3 @@ def mount_of(path: str, mountinfo: str) -> Mount | None:
         if components >= depth:
             best, depth = mount, components
     return best
-
-
-def stale_read_reason(mount: Mount | None) -> str | None:
-    """Why a read on this mount is not proved fresh, or None where it is (facts 3.5)."""
-    fstype = mount.fstype if mount else "unknown"
-    if mount is None or fstype not in FRESH_FILE_SYSTEMS:
-        return f"the comm home's filesystem ({fstype}) does not prove a fresh read"
-    if "nocto" in mount.options or "nocto" in mount.super_options:
-        return "the comm home is mounted nocto, so no read of it is proved fresh"
-    return None

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 HARNESSES = ("claude", "codex", "opencode", "hermes", "pi", "antigravity")
-"""Base names of agent harnesses (decisions, sot-comm 13)."""
+"""Base names of agent harnesses."""
 
 INTERPRETERS = ("node", "python", "bun")
 """Programs that run a harness written for them; counted once with a native child of theirs."""
@@ -36,7 +36,7 @@ SUBCOMMANDS = ("run", "x")
 """Words of bun before the script."""
 
 MAX_ANCESTORS = 64
-"""A longer chain is refused as unreadable (facts 12)."""
+"""A longer chain is refused as unreadable."""
 
 INITIAL_PID_NAMESPACE = "darwin" if IS_MACOS else "4026531836"
 """Inode of the machine's first pid namespace (Linux ``PROC_PID_INIT_INO``); sot-comm's fixed word on macOS."""

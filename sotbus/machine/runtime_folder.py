@@ -2,8 +2,6 @@
 
 A node takes the first possible folder when it starts. A cron job or an ssh command without a session has no
 ``XDG_RUNTIME_DIR``, and logout removes the runtime folder of a login session, so a client looks into every folder.
-
-Sources: decisions, "A shared home shares files that must not be shared" and Security; facts 11, Endpoints; unix(7).
 """
 
 from __future__ import annotations
@@ -27,7 +25,7 @@ if TYPE_CHECKING:
 
 
 SOCKET = "sotbus.sock"
-"""The socket of the page's wire."""
+"""The socket of the sot-comm protocol."""
 
 LOCK_ENDING = ".lock"
 """The end of a lock file's name; a node writes into it which comm folder it serves and where it listens."""

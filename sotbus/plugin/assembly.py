@@ -38,7 +38,8 @@ def assemble(
     """
     if box.machine_id is None:
         box.machine_id = config.machine_id
-    box.lock_managers = resolve(config.plugins, lambda error: notify(str(error)))
+    cache = configuration.cache_folder(environ)
+    box.lock_managers = resolve(config.plugins, lambda error: notify(str(error)), cache, box.declared_host)
     settings = Settings.of(
         environ,
         max_text_bytes=config.max_text_bytes,

@@ -6,9 +6,12 @@ manager in the group ``sotbus.lock_managers``, so that commands import only that
 
 from __future__ import annotations
 
+import os
+import sys
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from importlib.metadata import EntryPoint
+    from collections.abc import Collection
 
 GROUP = "sotbus"
 """The group of all plugins."""
@@ -16,11 +19,33 @@ GROUP = "sotbus"
 LOCK_GROUP = "sotbus.lock_managers"
 """The group of the plugins with the hook ``sotbus_lock_manager``, under the same names."""
 
-IN_TREE = {"filesystem": "sotbus_filesystem", "nfs": "sotbus_nfs"}
-"""The in-tree plugins with a lock manager, and their packages."""
-
 WITHOUT = frozenset(["claude", "codex", "tmux", "zmq"])
-"""The in-tree plugins without one."""
+"""The bundled plugins without a lock manager; naming them costs a command nothing."""
+
+
+class EntryPoint:
+    """One entry point, usable without ``importlib.metadata``, whose import takes longer than a whole send."""
+
+    def __init__(self, group: str, name: str, value: str, distribution: str, version: str) -> None:
+        self.group, self.name, self.value = group, name, value
+        self.distribution, self.version = distribution, version
+
+    @property
+    def dist(self) -> EntryPoint:
+        return EntryPoint("", self.distribution, "", "", self.version)
+
+    @property
+    def module(self) -> str:
+        return self.value.partition("[")[0].partition(":")[0].strip()
+
+    def load(self) -> object:
+        """Import what ``module:attribute [extras]`` names."""
+        __import__(self.module)
+        found: object = sys.modules[self.module]
+        attributes = self.value.partition("[")[0].partition(":")[2].strip()
+        for name in filter(None, attributes.split(".")):
+            found = getattr(found, name)
+        return found
 
 
 def entry_points() -> list[EntryPoint]:
@@ -38,16 +63,69 @@ def entry_points() -> list[EntryPoint]:
                 offering.add(dist.metadata["Name"])
         except Exception:
             continue
-    found: dict[tuple[str, str, str, str], EntryPoint] = {}
+    found: dict[tuple[str, ...], EntryPoint] = {}
     for name in offering:
         try:
             dist = metadata.distribution(name)
             points = [point for point in dist.entry_points if point.group in (GROUP, LOCK_GROUP)]
-            title = dist.metadata["Name"].lower().replace("_", "-").replace(".", "-")
+            origin = dist.metadata["Name"], dist.version
         except Exception:
             continue
-        found.update({(title, point.group, point.name, point.value): point for point in points})
+        for point in points:
+            fields = point.group, point.name, point.value, *origin
+            found[fields] = EntryPoint(*fields)
     return list(found.values())
+
+
+def cached_entry_points(wanted: Collection[str], folder: str, host: str) -> list[EntryPoint]:
+    """:func:`entry_points`, from a cache file for this host and Python environment in ``folder``.
+
+    The cache is used only if it has all ``wanted`` plugins, ``sys.path`` has the same distributions as then, and those
+    with plugins have the same entry points. A cache that cannot be read or written costs only time.
+    """
+    from sotbus.config.document_cache import DocumentCache
+
+    environment = int.from_bytes(os.fsencode(f"{host} {sys.prefix}")) % 0xFFFF_FFFF_FFFF_FFC5  # a prime
+    cache = DocumentCache(folder, f"entry-points-{environment:x}")
+    distributions = _distributions()
+    key = ascii(distributions).encode()
+    try:
+        kept = cache.read(key) or {}
+        points = [EntryPoint(*map(str, fields)) for fields in kept["points"]]
+        is_current = all(_declared(path) == text for path, text in kept["declared"].items())
+        if is_current and {point.name for point in points}.issuperset(wanted):
+            return points
+    except (KeyError, TypeError, AttributeError, ValueError):
+        pass
+    # Read before the scan, so that an installation during the scan invalidates its result.
+    declared = {path: text for path, _ in distributions if f"[{GROUP}" in (text := _declared(path))}
+    points = entry_points()
+    cache.write(key, {"declared": declared, "points": [[*vars(point).values()] for point in points]}, lambda _: False)
+    return points
+
+
+def _distributions() -> list[tuple[str, int]]:
+    """The metadata folders and archives on ``sys.path``, each with the modification time of its path entry."""
+    found = []
+    for entry in sys.path:
+        try:
+            entry = os.path.abspath(entry)
+            changed = os.stat(entry).st_mtime_ns
+            names = sorted(name for name in os.listdir(entry) if name.lower().endswith(("dist-info", "egg-info")))
+        except OSError:
+            if not os.path.isfile(entry):
+                continue
+            names = [""]
+        found += [(f"{entry}/{name}", changed) for name in names]
+    return found
+
+
+def _declared(distribution: str) -> str:
+    try:
+        with open(f"{distribution}/entry_points.txt", "rb") as file:
+            return file.read().decode(errors="replace")
+    except OSError:
+        return ""
 
 
 def offers(name: str, group: str, installed: list[EntryPoint]) -> list[EntryPoint]:
@@ -57,5 +135,4 @@ def offers(name: str, group: str, installed: list[EntryPoint]) -> list[EntryPoin
 
 def described(point: EntryPoint) -> str:
     """A plugin's distribution, as errors name it."""
-    dist = point.dist
-    return f"{dist.metadata['Name']} {dist.version}" if dist is not None else "no distribution"
+    return f"{point.distribution} {point.version}"

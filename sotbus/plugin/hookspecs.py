@@ -5,8 +5,11 @@ Hooks and their arguments are stable across releases. Each is documented with an
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import pluggy
 
+from sotbus.machine.file_systems import FileSystem
 from sotbus.machine.mounts import Mount
 from sotbus.plugin.protocols import Addresses, BoxFacts, Delivery, Harness, LockManager, Waker
 
@@ -21,6 +24,14 @@ def sotbus_settings() -> type | None:
     """The type of the plugin's own TOML table, or None. Called when the config is read.
 
     A frozen dataclass; the table is ``[plugin.<name>]``, and its values come back as ``box.settings``.
+    """
+
+
+@hookspec
+def sotbus_file_systems() -> Sequence[FileSystem] | None:
+    """The kinds of file system that the plugin describes. Called at the start of every command and node.
+
+    It must be in the module that the plugin names in the entry-point group ``sotbus.lock_managers``.
     """
 
 

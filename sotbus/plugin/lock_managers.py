@@ -7,7 +7,8 @@ module is loaded. Any other plugin may have a lock manager too, and is loaded if
 from __future__ import annotations
 
 from sotbus.errors import PluginError
-from sotbus.plugin.entry_points import GROUP, IN_TREE, LOCK_GROUP, WITHOUT, entry_points, offers
+from sotbus.machine.file_systems import BUNDLED
+from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, WITHOUT, EntryPoint, cached_entry_points, entry_points, offers
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -17,42 +18,49 @@ if TYPE_CHECKING:
     from sotbus.errors import SotbusError
 
 
-def resolve(names: Sequence[str], report: Callable[[SotbusError], None]) -> tuple[Factory, ...]:
-    """What to ask, in order, for a mount's lock manager.
+def resolve(
+    names: Sequence[str], report: Callable[[SotbusError], None], cache: str = "", host: str = ""
+) -> tuple[Factory, ...]:
+    """What to ask, in order, for a mount's lock manager. Also registers the plugins' file systems.
+
+    :param cache, host: the cache folder, if it is to be used, and this box's name in it.
 
     *Errors*: :class:`PluginError` for a plugin that is not installed, and for one that declares a lock manager and
     cannot be loaded.
     """
     names = [name for name in names if name not in WITHOUT]
-    installed = entry_points() if set(names) - IN_TREE.keys() else []
+    installed = []
+    if others := set(names) - BUNDLED.keys():
+        installed = cached_entry_points(others, cache, host) if cache else entry_points()
     factories: list[Factory] = []
     for name in names:
-        if name in IN_TREE:
-            factories.append(__import__(f"{IN_TREE[name]}.lock_manager", fromlist=["make"]).make)
+        if name in BUNDLED:
+            factories.append(__import__(BUNDLED[name]).lock_manager)
         elif offers(name, GROUP, installed) and not offers(name, LOCK_GROUP, installed):
-            factories.append(_on_demand(name, report))
+            factories.append(_on_demand(name, report, installed))
         else:
             from sotbus.plugin.manager import Plugins
 
-            factories.append(Plugins.load_lock_manager(name, report).lock_manager)
+            factories.append(Plugins.load_lock_manager(name, report, installed).lock_manager)
     return tuple(factories)
 
 
-def _on_demand(name: str, report: Callable[[SotbusError], None]) -> Factory:
+def _on_demand(name: str, report: Callable[[SotbusError], None], installed: list[EntryPoint]) -> Factory:
     """A factory that loads its plugin on first use.
 
     A broken plugin is reported and skipped. If it had the folder's lock manager, the lock record refuses the write.
     """
-    from functools import cache
+    loaded: list[Factory] = []
 
-    @cache
     def load() -> Factory:
         from sotbus.plugin.manager import Plugins
 
+        plugins = Plugins(report)
         try:
-            return Plugins.load([name], report).lock_manager
+            plugins.add_installed(name, installed)
         except PluginError as error:
             report(error)
-            return Plugins(report).lock_manager
+        loaded.append(plugins.lock_manager)
+        return loaded[0]
 
-    return lambda mount, machine_id: load()(mount, machine_id)
+    return lambda mount, machine_id: (loaded[0] if loaded else load())(mount, machine_id)

@@ -7,32 +7,29 @@ distribution, and the other plugins are called all the same.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Set
 from typing import Any
 
 import pluggy
 
-from sotbus.comm.lock.identity import NONE, identity_of
+from sotbus.comm.lock.managers import identity_of, is_fallback
 from sotbus.config.schema import PLUGIN
 from sotbus.config.table import Problem, Reader
 from sotbus.config.typed_table import typed_table
 from sotbus.errors import ConfigError, PluginError, SotbusError
+from sotbus.machine import file_systems
 from sotbus.machine.mounts import Mount
 from sotbus.plugin import hookspecs
-from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, described, entry_points, offers
+from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, EntryPoint, described, entry_points, offers
 from sotbus.plugin.guards import GuardedDelivery, GuardedHarness, GuardedLockManager, GuardedTransport, GuardedWaker
 from sotbus.plugin.protocols import Addresses, BoxFacts, Delivery, Harness, LockManager, Waker
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from importlib.metadata import EntryPoint
-
     from sotbus.config.loader import Config
 
 LOCK_MANAGER_HOOK = "sotbus_lock_manager"
-
-PAGE_IDENTITIES = ("local ", "nfs4 ", NONE)
-"""How the page's own lock managers' identities begin."""
+FILE_SYSTEMS_HOOK = "sotbus_file_systems"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -80,25 +77,33 @@ class Plugins:
         *Errors*: :class:`PluginError` with plugin, distribution and cause: no distribution has the name, or two have;
         it raises at import; a hook or an argument of one is unknown.
         """
-        plugins = cls(report)
+        plugins, installed = cls(report), entry_points()
         for name in names:
-            plugins.add_installed(name)
+            plugins.add_installed(name, installed)
         return plugins
 
     @classmethod
-    def load_lock_manager(cls, name: str, report: Report) -> Plugins:
-        """Load only what a plugin declares in the group ``sotbus.lock_managers``.
+    def load_lock_manager(cls, name: str, report: Report, installed: list[EntryPoint]) -> Plugins:
+        """Load only what a plugin declares in the group ``sotbus.lock_managers``, and register its file systems.
 
-        *Errors*: :class:`PluginError`, as :meth:`load`; also for one that has no lock manager there.
+        *Errors*: :class:`PluginError`, as :meth:`load`; also for one that has neither hook there, or whose
+        file systems are invalid: to go on without them could be unsafe.
         """
         plugins = cls(report)
-        point = _only(name, LOCK_GROUP, entry_points())
+        point = _only(name, LOCK_GROUP, installed)
         plugins.add(name, _imported(name, point), described(point))
-        if LOCK_MANAGER_HOOK not in plugins.loaded[-1].hooks:
+        if {LOCK_MANAGER_HOOK, FILE_SYSTEMS_HOOK}.isdisjoint(plugins.loaded[-1].hooks):
             raise PluginError(
                 f"plugin {name!r} ({described(point)}) declares a lock manager in the entry-point group "
                 f"{LOCK_GROUP}, and {point.value} has no hook {LOCK_MANAGER_HOOK}"
             )
+        try:
+            for kinds in map(tuple, plugins._caller(FILE_SYSTEMS_HOOK, name)()):
+                if not all(isinstance(one, file_systems.FileSystem) and isinstance(one.types, Set) for one in kinds):
+                    raise TypeError("expected instances of FileSystem, each with a set of types")
+                file_systems.register(name, kinds)
+        except Exception as error:
+            raise PluginError(f"{plugins.loaded[-1].described}: {FILE_SYSTEMS_HOOK}: {_cause(error)}") from error
         return plugins
 
     @classmethod
@@ -130,12 +135,22 @@ class Plugins:
                 problems[name] = reader.by_line()
         return problems
 
-    def add_installed(self, name: str) -> None:
+    def add_installed(self, name: str, installed: list[EntryPoint] | None = None) -> None:
         """Load one plugin from its entry point. *Errors*: as :meth:`load`."""
-        installed = entry_points()
-        declared = bool(offers(name, LOCK_GROUP, installed))
+        installed = installed or entry_points()
+        declared = offers(name, LOCK_GROUP, installed)
         point = _only(name, GROUP if offers(name, GROUP, installed) or not declared else LOCK_GROUP, installed)
-        self.add(name, _imported(name, point), described(point))
+        plugin = _imported(name, point)
+        if (
+            hasattr(plugin, FILE_SYSTEMS_HOOK)
+            and name not in file_systems.BUNDLED
+            and not any(hasattr(_imported(name, one), FILE_SYSTEMS_HOOK) for one in declared)
+        ):
+            raise PluginError(
+                f"plugin {name!r} ({described(point)}): commands would not call its {FILE_SYSTEMS_HOOK}",
+                hint=f"name the module with that hook in the entry-point group {LOCK_GROUP}",
+            )
+        self.add(name, plugin, described(point))
 
     def add(self, name: str, plugin: object, distribution: str = "no distribution") -> None:
         """Register a plugin object under a name. *Errors*: :class:`PluginError`, as :meth:`load`."""
@@ -168,10 +183,10 @@ class Plugins:
     def lock_manager(self, mount: Mount | None, machine_id: str | None) -> LockManager | None:
         """The lock manager of the first plugin that has one for the mount, or None.
 
-        Where sot-comm's page names an identity for the mount, the manager must have that one. Where the page has only
-        ``none@``, it must have an identity that is not one of the page's.
+        Where the sot-comm specification names an identity for the mount, the manager must have that one. Where it has
+        only ``none@``, the manager must not claim one of the specification's.
         """
-        page = identity_of(mount, machine_id)
+        specified = identity_of(mount, machine_id)
         asked = {"mount": mount, "machine_id": machine_id}
         for one, manager in self._each("sotbus_lock_manager", lambda _: asked):
             guarded = GuardedLockManager(one.described, manager)
@@ -180,14 +195,14 @@ class Plugins:
             except PluginError as error:
                 self._report(error)
                 continue
-            if identity == page:
+            if identity == specified:
                 return guarded
-            if page.startswith(f"{NONE}@") and identity.startswith(PAGE_IDENTITIES):
+            if machine_id and is_fallback(specified):
+                if not is_fallback(identity) and file_systems.of_lock(identity) not in file_systems.bundled():
+                    return guarded
                 self._report(
-                    PluginError(f"{one.described}: its lock manager claims {identity!r}, but this is {page!r}")
+                    PluginError(f"{one.described}: its lock manager claims {identity!r}, but this is {specified!r}")
                 )
-            elif page.startswith(f"{NONE}@"):
-                return guarded
         return None
 
     def addresses(self, host: str) -> dict[str, Addresses]:

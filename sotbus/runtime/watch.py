@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.comm.folder import open_regular, refresh_folder
-from sotbus.machine.mounts import LOCAL_FILE_SYSTEMS, mount_of
+from sotbus.machine import file_systems
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -26,17 +26,8 @@ if TYPE_CHECKING:
     from sotbus.machine.box import Box
     from sotbus.runtime.mount_limits import Worker
 
-POLL_S = 0.2
-"""Interval of checks where inotify is not trusted. A check is an open and a close."""
-
-NETWORK_POLL_S = 1.0
-"""The same on NFS, where each check is a request to the server."""
-
 SLOW_POLL_S = 10.0
 """Interval of checks beside inotify."""
-
-NETWORK_FILE_SYSTEMS = frozenset(["nfs", "nfs4"])
-TRUSTED_FILE_SYSTEMS = LOCAL_FILE_SYSTEMS | {"tmpfs"}
 
 IN_MODIFY, IN_MOVED_TO, IN_CREATE, IN_MOVE_SELF, IN_Q_OVERFLOW, IN_IGNORED = 0x2, 0x80, 0x100, 0x800, 0x4000, 0x8000
 IN_ONLYDIR = 0x1000000
@@ -64,7 +55,7 @@ class MailWatch:
         self._box = box
         self._worker = worker
         self._poll_s = poll_s
-        self._every_s = POLL_S
+        self._every_s = file_systems.UNKNOWN.watch_interval_s
         self._fd = -1
         self._wd = -1
         self._seen: Signature = None
@@ -123,18 +114,11 @@ class MailWatch:
 
     def _arm(self) -> Signature:
         """In a thread: watch the folder that has the inbox's name now, then check the inbox: so no change is missed."""
-        trusted, self._every_s = self._means()
-        if not trusted or not self._add_watch():
+        kind = file_systems.of_mount(self._box.mount_of(self._folder))
+        self._every_s = self._poll_s or kind.watch_interval_s
+        if not kind.coherent or os.path.islink(self.path) or not self._add_watch():
             self._wd = -1
         return self._signature()
-
-    def _means(self) -> tuple[bool, float]:
-        """Whether inotify is trusted on the inbox's mount, and the interval of checks if it is not."""
-        text = self._box.mountinfo()
-        mount = mount_of(os.path.realpath(self._folder), text) if text else None
-        fstype = mount.fstype if mount else ""
-        every_s = self._poll_s or (NETWORK_POLL_S if fstype in NETWORK_FILE_SYSTEMS else POLL_S)
-        return fstype in TRUSTED_FILE_SYSTEMS and not os.path.islink(self.path), every_s
 
     def _add_watch(self) -> bool:
         """Watch the folder; returns whether that is possible."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 
 from sotbus.errors import ConfigError
+from sotbus.machine import file_systems
 from sotbus.machine.mounts import mount_of
-from sotbus.node.store.database import network_mount
 
 USER_FOLDERS = ("/var/lib/sotbus", "/local", "/localhome", "/var/local")
 """Where administrators usually give each user a folder on the local disk."""
@@ -30,5 +30,5 @@ def propose(user: str, mountinfo: str | None) -> str:
 
 def is_durable(path: str, mountinfo: str | None) -> bool:
     """Whether a path is neither on a network mount nor in memory."""
-    mount = mount_of(os.path.realpath(path), mountinfo or "")
-    return network_mount(path, mountinfo) is None and (mount is None or mount.fstype not in ("tmpfs", "ramfs"))
+    kind = file_systems.of_mount(mount_of(os.path.realpath(path), mountinfo or ""))
+    return not (kind.network or kind.volatile)

@@ -230,7 +230,7 @@ def lock_of(lab: Lab, shared: str) -> object:
 
 
 def is_refused_by_name(said: dict[str, Any], shared: str, record: str, why: str) -> None:
-    """The words of a join that found the lock held (facts 3.8), within its bound."""
+    """The words of a join that found the lock held, within its bound."""
     name, *_, pid, start = record.split(":")
     lock = re.escape(f"{shared}/comm/.registry.lock")
     assert re.fullmatch(

@@ -1,4 +1,61 @@
-"""The ``filesystem`` plugin: a comm folder on this box's own disk. Its hooks are in :mod:`.hooks`.
+"""The ``filesystem`` plugin: which file systems are this machine's own, and the lock manager for its disks.
 
-This module imports nothing, because a command that must start fast takes only :mod:`.lock_manager`.
+Every command imports this module, so it must not load pluggy or trio. The hooks are in :mod:`.hooks`.
 """
+
+from __future__ import annotations
+
+import sys
+
+from sotbus import api
+
+IS_MACOS = sys.platform == "darwin"
+
+LOCAL_FILE_SYSTEMS = frozenset(["apfs", "hfs"] if IS_MACOS else ["ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs"])
+
+
+class Disk(api.FileSystem):
+    types = LOCAL_FILE_SYSTEMS
+    lock_name = "local"
+    one_machine = own_disk = fresh_reads = True
+
+
+class Tmpfs(api.FileSystem):
+    types = frozenset(["tmpfs"])
+    one_machine = volatile = True
+    fresh_reads = not IS_MACOS
+
+
+class Ramfs(api.FileSystem):
+    types = frozenset(["ramfs"])
+    volatile = True
+
+
+class Overlay(api.FileSystem):
+    """A write to one of its layers need not show, so reads are not proved fresh."""
+
+    types = frozenset(["overlay"])
+    one_machine = True
+
+
+class Remote(api.FileSystem):
+    """Known not to be local. Another plugin may describe any of them in full."""
+
+    types = frozenset(
+        [
+            *("cifs", "smb3", "smbfs", "ncpfs", "afs", "coda", "9p", "ceph", "lustre", "gpfs", "beegfs", "ocfs2"),
+            *("gfs2", "pvfs2", "orangefs", "fuse.sshfs", "fuse.glusterfs", "fuse.ceph-fuse", "fuse.s3fs"),
+            *("fuse.rclone", "fuse.davfs", "fuse.gcsfuse", "fuse.juicefs", "fuse.curlftpfs", "fuse.mfs"),
+        ]
+    )
+    network = True
+
+
+FILE_SYSTEMS = (Disk(), Tmpfs(), Ramfs(), Overlay(), Remote())
+
+
+def lock_manager(mount: api.Mount | None, machine_id: str | None) -> api.FlockManager | None:
+    """``local <machine-id>`` on a disk of this machine, whose processes all share the kernel's flock(2)."""
+    if IS_MACOS or mount is None or mount.fstype not in Disk.types or not machine_id:
+        return None
+    return api.FlockManager(f"{Disk.lock_name} {machine_id}")

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from sotbus.api import BoxFacts, Delivery, FlockManager, Mount, hookimpl
-from sotbus_filesystem import lock_manager
+from sotbus.api import BoxFacts, Delivery, FileSystem, FlockManager, Mount, hookimpl
+from sotbus_filesystem import FILE_SYSTEMS, lock_manager
+
+
+@hookimpl
+def sotbus_file_systems() -> tuple[FileSystem, ...]:
+    return FILE_SYSTEMS
 
 
 @hookimpl
 def sotbus_lock_manager(mount: Mount | None, machine_id: str | None) -> FlockManager | None:
-    """``local <machine-id>`` for a file system on a disk of this machine."""
-    return lock_manager.make(mount, machine_id)
+    return lock_manager(mount, machine_id)
 
 
 @hookimpl

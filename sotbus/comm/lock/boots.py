@@ -1,6 +1,6 @@
 """The boots of machines that go by one host name and machine id, in a comm folder that several machines mount.
 
-The page proves a death by "the same machine and host with a different boot". A clone of a machine has that too, and
+sot-comm proves a death by "the same machine and host with a different boot". A clone of a machine has that too, and
 would take its live registry lock. So on a shared mount a boot is over only where its last sign of life is older than
 this boot. Each machine keeps its boot id in ``state/box.<host>.<machine-id>``, whose time is its last sign of life, and
 the second of two that are alive is refused by name.
@@ -16,20 +16,15 @@ import time
 
 from sotbus.comm.folder import create_file, make_folder, open_regular, remove_quietly, replace_file, touch_folder
 from sotbus.comm.lock.holder import name_in_record
-from sotbus.comm.lock.identity import folder_mount
 from sotbus.comm.lock.record_file import open_record
 from sotbus.files import sync_file
-from sotbus.machine import IS_MACOS
-from sotbus.machine.delegations import open_undelegated
+from sotbus.machine import file_systems
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.comm.folder import Folder
     from sotbus.machine.box import Box
     from sotbus.machine.mounts import Mount
-
-SHARED_FILE_SYSTEMS = () if IS_MACOS else ("nfs", "nfs4")
-"""File systems that several machines may mount and whose lock records carry proof fields."""
 
 STAMP_S = 60.0
 """How old, in seconds, this boot's stamp may get before a registry write renews it."""
@@ -65,7 +60,8 @@ class Boots:
     @classmethod
     def on(cls, mount: Mount | None, folder: Folder, box: Box) -> Boots | None:
         """The boots on this mount; None where no other machine can write, or where this one has no name or id."""
-        shared = mount is not None and mount.fstype in SHARED_FILE_SYSTEMS
+        kind = file_systems.of_mount(mount)
+        shared = kind.fresh_reads and not kind.one_machine  # without fresh reads no holder is ever proved dead
         return cls(folder, box) if shared and box.machine_id and box.boot_id and box.declared_host else None
 
     def is_over(self, path: str, now_s: float | None = None) -> bool:
@@ -161,9 +157,9 @@ def _stamp_at(path: str) -> tuple[str, float] | None:
 
 def clone_in(folder: Folder, box: Box, identity: str | None) -> str:
     """:meth:`Boots.clone` before an append under a lock manager with this identity."""
-    if identity is None or identity.startswith("local "):
+    if identity is None or file_systems.of_lock(identity).own_disk:
         return ""
-    boots = Boots.on(folder_mount(folder.root, box), folder, box)
+    boots = Boots.on(box.mount_of(folder.root), folder, box)
     return boots.clone() if boots is not None else ""
 
 
@@ -180,7 +176,7 @@ def _booted_s(proc: str) -> float:
 def _server_now_s(folder: Folder) -> float:
     """The present time by the clock that stamps the folder's files. *Errors*: OSError."""
     temp = f"{folder.root}/.registry.lock.tmp.now.{os.getpid()}.{os.urandom(4).hex()}"
-    fd = create_file(temp, opener=open_undelegated)
+    fd = create_file(temp, opener=file_systems.open_file)
     try:
         os.write(fd, b"\n")
         sync_file(fd)

@@ -12,7 +12,7 @@ import time
 
 from sotbus.comm.folder import close_quietly
 from sotbus.files import open_regular
-from sotbus.machine.delegations import open_lock
+from sotbus.machine import file_systems
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -79,7 +79,7 @@ def is_named(file: os.stat_result, path: str) -> bool:
 
 def open_file(path: str, *, polling: bool = False) -> FileLock:
     """Open a lock file, or make it; it is not locked yet. *Errors*: OSError."""
-    return FileLock(open_regular(path, os.O_RDWR | os.O_CREAT, opener=open_lock if polling else os.open))
+    return FileLock(open_regular(path, os.O_RDWR | os.O_CREAT, opener=file_systems.open_file if polling else os.open))
 
 
 def open_folder(path: str) -> FileLock:
@@ -90,9 +90,8 @@ def open_folder(path: str) -> FileLock:
 def fence(fd: int, bound_s: float) -> None:
     """flock an open data file, exclusively, by non-blocking tries within ``bound_s`` seconds; there is always one.
 
-    The NFS client then sends its writes under that lock: once the lease that held it has ended, they fail with EIO and
-    touch nothing. On a local disk it excludes a writer whose lock file was removed (decisions, sot-comm 16). Undone by
-    :func:`unfence`.
+    Under a lease this ties its writes to the lock. On a local disk it excludes a writer whose lock file was removed.
+    Undone by :func:`unfence`.
 
     *Errors*: :class:`LockTimeoutError` past the bound; OSError.
     """

@@ -8,8 +8,8 @@ import select
 import time
 
 from sotbus.comm.lock.boots import Boots
-from sotbus.comm.lock.identity import folder_mount
 from sotbus.comm.lock.manager_record import allows, read, writer_manager
+from sotbus.machine import file_systems
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -68,9 +68,9 @@ class WriterGate:
         before = self._facts_now()
         answer = writer_manager(self.folder, self.box, self.topology)
         self._answer, self._facts = answer, before if before == self._facts_now() else None
-        self._local = answer.identity.startswith("local ")
+        self._local = file_systems.of_lock(answer.identity).own_disk
         if not self._local:
-            self._boots = Boots.on(folder_mount(self.folder.root, self.box), self.folder, self.box)
+            self._boots = Boots.on(self.box.mount_of(self.folder.root), self.folder, self.box)
         return answer
 
     def _still_holds(self, answer: LockManager) -> bool:

@@ -1,6 +1,6 @@
 """Who holds a lock: the record ``name:machine:boot:pidns:pid:start`` and the proof that its process is dead.
 
-Sources: sot-comm v1, The registry lock; facts 3.1 (record) and 3.4 (proof of death); decisions, sot-comm 4 (pids).
+See "The registry lock" in the sot-comm specification.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ def known(field: str) -> bool:
 
 
 def valid_pid(text: str) -> bool:
-    """Decimal, no leading zero, fits 32 bits (decisions, sot-comm 4)."""
+    """Decimal, no leading zero, fits 32 bits."""
     return text.isascii() and text.isdigit() and text[0] != "0" and len(text) <= 10 and int(text) < 2**32
 
 
@@ -137,7 +137,7 @@ def state_of(
     start_of: Callable[[int], str | None] = start_ticks,
     is_over: Callable[[], bool] = lambda: True,
 ) -> tuple[str, str]:
-    """``ALIVE``, ``DEAD`` or ``UNPROVABLE``, and the reason; the first rule that matches decides (facts 3.4).
+    """``ALIVE``, ``DEAD`` or ``UNPROVABLE``, and the reason; the first rule that matches decides.
 
     :param start_of: start tick of a pid here, None where there is no such process; OSError where it cannot be read.
     :param is_over: whether the record's boot, which is another one of this machine and name, is over; asked where that

@@ -23,8 +23,7 @@ def acquire(
 ) -> FileLock:
     """Take the lock within ``bound_s`` seconds; there is always one try.
 
-    :param polling: try every 15 to 25 ms, as NFS needs: a waiter can sleep long past an unlock there. Else wait in the
-        kernel's queue (:mod:`sotbus.comm.lock.waiter`).
+    :param polling: try every 15 to 25 ms instead of waiting in the kernel's queue (:mod:`sotbus.comm.lock.waiter`).
     :param opener: opens what is locked, where that is no lock file.
 
     A lock file that was removed meanwhile excludes nobody, so the file that has its name by then is locked instead. (On

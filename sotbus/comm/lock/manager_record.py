@@ -1,6 +1,6 @@
 """``inbox-lock-manager``: the record of the inboxes' lock manager, which decides who may append.
 
-Sources: sot-comm v1, The lock manager; facts 4.1; decisions, sot-comm 1.
+See "The lock manager" in the sot-comm specification.
 """
 
 from __future__ import annotations
@@ -9,11 +9,11 @@ import os
 
 from sotbus.comm.folder import read_file, remove_left_temps, remove_quietly, touch_folder, write_synced
 from sotbus.comm.lock.boots import REMEDY, clone_in
-from sotbus.comm.lock.identity import NFS4, NONE
-from sotbus.comm.lock.managers import inbox_lock_manager
-from sotbus.comm.topology import GUEST, HUB, NO_TOPOLOGY, OWN_DISK
+from sotbus.comm.lock.managers import NONE, inbox_lock_manager, is_fallback
+from sotbus.comm.topology import GUEST, HUB, NO_TOPOLOGY
 from sotbus.errors import CannotAppend, FilingFailed
 from sotbus.files import is_there, reason_of
+from sotbus.machine import file_systems
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -87,7 +87,7 @@ def establish(folder: Folder, box: Box, *, replace: bool, topology: Topology = N
     :param replace: whether a stale record of this machine's own may be replaced (a hub's start, ``sotbus init``).
 
     *Durability*: the record is synced before it is linked or renamed into place.
-    *Errors*: :class:`FilingFailed` with the page's recovery where the record is another machine's, or cannot be made.
+    *Errors*: :class:`FilingFailed` with the recovery steps where the record is another machine's, or cannot be made.
     """
     own = own_identity(folder, box)
     if topology.role(own, box.declared_host) == GUEST:
@@ -138,7 +138,7 @@ def route(record: ManagerRecord | None, own: str | None, role: str, *, forwarded
 
 
 def refusal(folder: Folder, box: Box, own: str | None, record: ManagerRecord | None, role: str = HUB) -> str:
-    """Why :func:`route` refuses a filing, and how to fix that (facts 4.1)."""
+    """Why :func:`route` refuses a filing, and how to fix that."""
     path = folder.manager_record
     if role == GUEST:
         return f"a forwarded frame reached a daemon that is not its folder's hub ({box.declared_host})"
@@ -192,13 +192,14 @@ def guest_remedy(folder: Folder, record: ManagerRecord | None, topology: Topolog
     manager = record.manager
     if not manager:
         return mend(topology, GUEST, f"delete {folder.manager_record}")
-    if manager.startswith(OWN_DISK):
+    kind = file_systems.of_lock(manager)
+    if kind.own_disk:
         return f"send from {hub}, if the folder is on its own disk; else see what sotbus doctor says there"
-    if manager.startswith(NFS4):
-        export = manager.removeprefix(NFS4)
-        return f"mount {export} here as {hub} does (NFS v4 with local_lock=none), or send from {hub}"
-    if manager.startswith(NONE):
-        both = f"mount the folder as NFS v4 with local_lock=none on {hub} and here"
+    if kind.shared_as:
+        export = manager.partition(" ")[2]
+        return f"mount {export} here as {hub} does ({kind.shared_as}), or send from {hub}"
+    if is_fallback(manager):
+        both = f"mount the folder as {file_systems.for_sharing().shared_as} on {hub} and here"
         return f"{mend(topology, GUEST, both)}; or send from {hub}"
     return f"mount the folder here as {hub} does, with the same plugins, or send from {hub}"
 
@@ -218,7 +219,7 @@ def guest_reason(folder: Folder, own: str | None, record: ManagerRecord | None, 
 def writer_manager(folder: Folder, box: Box, topology: Topology) -> LockManager:
     """The lock manager under which this process may append to the folder's inboxes.
 
-    Where there is no record and no topology, the record is made first, as the hub would (decisions, sot-comm 1).
+    Where there is no record and no topology, the record is made first, as the hub would.
 
     *Errors*: :class:`FilingFailed` where it may not; the hint says why, and how to fix it.
     """

@@ -9,8 +9,8 @@ import os
 import sys
 
 from sotbus.comm.lock import flock, lock_file
-from sotbus.comm.lock.identity import NFS4, NONE, identity_of
-from sotbus.machine.mounts import mount_of, stale_read_reason
+from sotbus.machine import file_systems
+from sotbus.machine.mounts import mount_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -23,22 +23,29 @@ if TYPE_CHECKING:
     Factory = Callable[[Mount | None, str | None], LockManager | None]
 
 
-RECOVER_LOST_LOCKS = "/sys/module/nfs/parameters/recover_lost_locks"
-"""The NFS client's parameter: Y makes it write on after a lease was lost, as if the lock had been held all along."""
+NONE = "none"
+"""The identity of a machine without a machine id; it never matches anything, itself included."""
+
+
+def is_fallback(identity: str) -> bool:
+    """Whether an identity is the one that :func:`choose` gives to a mount that no plugin locks."""
+    return identity.partition("@")[0] == NONE
 
 
 class FlockManager:
-    """flock(2) under an identity of the page.
+    """flock(2) under an identity.
 
-    :param fences_data: false where a lost lease can let two writers in although the data file is fenced.
+    :param fences_data: whether to lock the data file too. Pass false if that does not stop a writer that lost its lock.
 
-    ``leased`` is true on NFS: the server ends the lock of a box that is cut off. So is ``polling``: the lock is
-    retried instead of waited for in the kernel.
+    ``polling`` and ``leased`` come from the :class:`FileSystem` whose ``lock_name`` begins the identity. A manager
+    that fences is ``leased`` too, unless its writers are known to be on one machine.
     """
 
     def __init__(self, identity: str, *, proves_fresh_read: bool = True, fences_data: bool = True) -> None:
+        kind = file_systems.of_lock(identity)
         self.identity = identity
-        self.polling = self.leased = identity.startswith(NFS4)
+        self.polling = kind.polling
+        self.leased = kind.leased or (fences_data and not kind.one_machine and not is_fallback(identity))
         self.proves_fresh_read = proves_fresh_read
         self.fences_data = fences_data
 
@@ -47,41 +54,27 @@ class FlockManager:
         return lock_file.acquire(path, exclusive=exclusive, bound_s=bound_s, polling=self.polling)
 
     def fence(self, fd: int, bound_s: float) -> bool:
-        """Under a lease, flock the data file too: a write through ``fd`` then fails once the lease was lost.
+        """Lock the data file too, so that writes through ``fd`` fail once a lease is lost. Returns ``leased``.
 
         *Errors*: :class:`sotbus.comm.lock.flock.LockTimeoutError` past ``bound_s`` seconds; OSError.
         """
-        if self.leased:
+        if self.fences_data or self.leased:
             flock.fence(fd, bound_s)
         return self.leased
 
 
-def recovers_lost_locks(path: str = RECOVER_LOST_LOCKS) -> bool:
-    """Whether this kernel's NFS client takes lost locks again by itself, which undoes the fence (decisions 16)."""
-    try:
-        with open(path, encoding="ascii", errors="replace") as file:
-            return file.read(1) in ("Y", "1")
-    except OSError:
-        return False  # no NFS client is loaded, and its default is no
+def choose(mount: Mount | None, machine_id: str | None, factories: Sequence[Factory] | None = None) -> LockManager:
+    """The lock manager of the first factory that knows the mount, else ``none@<machine-id>``, one machine's own.
 
-
-def page_lock_manager(mount: Mount | None, machine_id: str | None) -> FlockManager:
-    """The manager that the page names for a mount, whichever it is."""
-    identity = identity_of(mount, machine_id)
-    return FlockManager(
-        identity,
-        proves_fresh_read=stale_read_reason(mount) is None,
-        fences_data=not (identity.startswith(NFS4) and recovers_lost_locks()),
-    )
-
-
-def choose(mount: Mount | None, machine_id: str | None, factories: Sequence[Factory]) -> LockManager:
-    """The lock manager of the first factory that knows the mount, else ``none@<machine-id>``, one machine's own."""
+    :param factories: by default those of the bundled plugins.
+    """
+    if factories is None:
+        factories = [__import__(package).lock_manager for package in file_systems.BUNDLED.values()]
     for factory in factories:
         manager = factory(mount, machine_id)
         if manager is not None:
             return manager
-    fresh = stale_read_reason(mount) is None
+    fresh = file_systems.stale_read_reason(mount) is None
     return FlockManager(f"{NONE}@{machine_id}" if machine_id else NONE, proves_fresh_read=fresh)
 
 
@@ -99,5 +92,14 @@ def inbox_lock_manager(inbox_folder: str, box: Box) -> LockManager | None:
     text = box.mountinfo()
     if text is None:
         return None
-    factories = (page_lock_manager,) if box.lock_managers is None else box.lock_managers
-    return choose(mount_of(path, text), box.machine_id, factories)
+    return choose(mount_of(path, text), box.machine_id, box.lock_managers)
+
+
+def identity_of(mount: Mount | None, machine_id: str | None) -> str:
+    """The identity that the sot-comm specification gives to a mount's lock manager."""
+    return choose(mount, machine_id).identity
+
+
+def fresh_read_doubt(folder: str, box: Box) -> str | None:
+    """Why reads of the comm folder are not proved fresh on its mount, or None where they are."""
+    return file_systems.stale_read_reason(box.mount_of(folder))

@@ -1,6 +1,6 @@
 """A held registry lock: who holds it, and its reclaim from a holder that is proved dead.
 
-Sources: sot-comm v1, The registry lock; facts 3.4 to 3.8. A command that finds the lock free does not import this.
+See "The registry lock" in the sot-comm specification. A command that finds the lock free does not import this.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class Obstacle:
         self.blocker = blocker or holder
 
     def failure(self, path: str) -> RegistryLockFailed:
-        """The error for the lock at this path, in the words of facts 3.8."""
+        """The error for the lock at this path, worded as the sot-comm scripts word it."""
         why, holder = self.why, self.holder
         age = lock_age(path)
         if self.remedy == "unread":

@@ -1,6 +1,6 @@
 """The file that holds a lock record: the lock itself, a reclaim marker, and the temp file that is linked to either.
 
-Sources: sot-comm v1, The registry lock; facts 3.2 and 3.3.
+See "The registry lock" in the sot-comm specification.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import time
 
 from sotbus.comm.folder import close_quietly, create_file, remove_quietly, touch_folder, write_whole
 from sotbus.files import sync_file
-from sotbus.machine.delegations import open_undelegated
+from sotbus.machine import file_systems
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ def link_record(target: str, folder: str, record: Holder) -> bool:
     *Cancellation*: KeyboardInterrupt removes the new target again.
     """
     temp = f"{folder}/{TEMP_PREFIX}{record.leaf}.{TEMP_MARK}{os.urandom(4).hex()}"
-    fd = create_file(temp, os.O_RDWR, open_undelegated)
+    fd = create_file(temp, os.O_RDWR, file_systems.open_file)
     try:
         write_whole(fd, f"{record}\n".encode())
         sync_file(fd, data_only=True)  # else a power loss leaves a lock that names nobody, to be removed by hand
@@ -70,7 +70,7 @@ def is_file_of(fd: int, path: str) -> bool:
 
 def open_record(path: str) -> int:
     """Open a record for reading; never through a link, and without waiting for a FIFO. *Errors*: OSError."""
-    return open_undelegated(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+    return file_systems.open_file(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
 
 
 def read_first_line(path: str) -> str:

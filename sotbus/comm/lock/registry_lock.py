@@ -1,6 +1,6 @@
 """The registry lock: a file that names its holder, taken by a hard link, reclaimed only from a holder proved dead.
 
-Sources: sot-comm v1, The registry lock; facts 3.2 to 3.8. The record and the proofs are in :mod:`.holder`.
+See "The registry lock" in the sot-comm specification. The record and the proofs are in :mod:`.holder`.
 """
 
 from __future__ import annotations
@@ -14,12 +14,11 @@ from sotbus.comm.folder import close_quietly, remove_quietly
 from sotbus.comm.lock.boots import Boots
 from sotbus.comm.lock.flock import FileLock, LockTimeoutError, open_folder
 from sotbus.comm.lock.holder import Holder, own_record
-from sotbus.comm.lock.identity import folder_mount
 from sotbus.comm.lock.lock_file import acquire
 from sotbus.comm.lock.record_file import first_line_of, link_record, open_record
 from sotbus.errors import RegistryLockFailed
 from sotbus.files import reason_of
-from sotbus.machine.mounts import ONE_MACHINE_FILE_SYSTEMS, stale_read_reason
+from sotbus.machine import file_systems
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -30,7 +29,7 @@ if TYPE_CHECKING:
     from sotbus.machine.box import Box
 
 RETRY_S = 0.05
-"""Pause between two tries of a held lock (facts 3.6)."""
+"""Pause between two tries of a held lock."""
 
 SETTLE_S = 1.0
 """How long a reclaimer waits between its marker and its second read of the lock (sot-comm v1, Reclaim)."""
@@ -113,11 +112,11 @@ class RegistryLock:
 
     def _identify(self) -> bool:
         """Find out who this process is on the folder's mount; answers whether only this machine writes there."""
-        mount = folder_mount(self.folder.root, self.box)
-        self._mount_doubt = stale_read_reason(mount)
+        mount = self.box.mount_of(self.folder.root)
+        self._mount_doubt = file_systems.stale_read_reason(mount)
         self.boots = Boots.on(mount, self.folder, self.box)
         self._me = own_record(self.box, fresh=self._mount_doubt is None)
-        return mount is not None and mount.fstype in ONE_MACHINE_FILE_SYSTEMS
+        return file_systems.of_mount(mount).one_machine
 
     def free_dead(self) -> None:
         """Remove the lock where its holder is provably dead. Every command does so: another machine cannot prove it.
@@ -159,7 +158,7 @@ class RegistryLock:
             ) from error
 
     def _take(self, deadline: float) -> None:
-        """The wait loop of facts 3.6: take; else read the record, then again until the deadline."""
+        """Take the lock; while it is held, read its record and retry until the deadline."""
         if self._link():
             return
         from sotbus.comm.lock.reclaim import UNFINISHED, GoneError, Obstacle

@@ -1,4 +1,4 @@
-"""Which handle a join takes, decided under the registry lock (sot-comm v1, Handles; decisions, sot-comm 22)."""
+"""Which handle a join takes, decided under the registry lock (sot-comm v1, Handles)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The conversations of a harness whose one process runs several (decisions, sot-comm, "A session is a conversation").
+"""The conversations of a harness whose one process runs several.
 
 Such a harness names the conversation in the environment of each tool call. Where the nearest harness is one of these,
 its process never identifies a session: the conversation does, or the call is refused.

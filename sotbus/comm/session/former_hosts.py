@@ -1,6 +1,6 @@
 """The files of a machine whose host name has changed: self files, registry entries and config are named after it.
 
-They are found by the machine id, or because they are on this machine's own disk (decisions, A shared home).
+They are found by the machine id, or because they are on this machine's own disk.
 """
 
 from __future__ import annotations
@@ -10,12 +10,11 @@ from functools import partial
 
 from sotbus.comm.folder import open_regular
 from sotbus.comm.lock.boots import PREFIX, Boots
-from sotbus.comm.lock.identity import folder_mount
 from sotbus.comm.registry import entry_of, text_of
 from sotbus.comm.session.liveness import is_live
 from sotbus.comm.session.session import PROCESS_FIELDS
 from sotbus.files import is_there
-from sotbus.machine.mounts import LOCAL_FILE_SYSTEMS
+from sotbus.machine import file_systems
 from sotbus.machine.processes import pid_namespace
 
 TYPE_CHECKING = False
@@ -132,8 +131,7 @@ def _of_config_files(folder: str, machine_id: str | None) -> Iterator[str]:
 
 
 def _is_own_disk(path: str, box: Box) -> bool:
-    mount = folder_mount(path, box)
-    return mount is not None and mount.fstype in LOCAL_FILE_SYSTEMS
+    return file_systems.of_mount(box.mount_of(path)).own_disk
 
 
 def _names(path: str) -> list[str]:

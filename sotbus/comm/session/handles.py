@@ -1,4 +1,4 @@
-"""Handles: the rule for a name, and the name derived from a project and a host (sot-comm v1, Handles; facts 10)."""
+"""Handles: the rule for a name, and the name derived from a project and a host (sot-comm v1, Handles)."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def check(text: str) -> str:
 def component(text: str, max_bytes: int, *, leading: bool = False) -> str:
     """A folder or host name as part of a handle, clamped to ``max_bytes``; never empty.
 
-    A run of dots becomes one, since no handle has two together (decisions, sot-comm 25).
+    A run of dots becomes one, since no handle has two together.
 
     :param leading: whether the handle begins with it, which is then without dots before its first letter.
     """
@@ -87,7 +87,7 @@ def derive(root: str, raw_host: str, agents: dict[str, object]) -> str:
 
 
 def beside(name: str, free: Callable[[str], bool]) -> str:
-    """``name``, else ``name-2``, ``name-3``, ...: the first that is free (decisions, sot-comm 22)."""
+    """``name``, else ``name-2``, ``name-3``, ...: the first that is free."""
     candidate, number = name, 1
     while not free(candidate):
         number += 1

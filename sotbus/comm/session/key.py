@@ -1,7 +1,7 @@
 """Which session this process belongs to: the key of its own self file, and the process that a join records.
 
 The key is the pin, else the row, else the nearest agent harness, or its conversation where one process of it runs
-several, else the tmux pane, else the terminal's session leader (decisions, sot-comm 13).
+several, else the tmux pane, else the terminal's session leader.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Liveness is one fact, ``last_seen``: live is a stamp under 600 s old (sot-comm v1, registry.json; facts 2.7)."""
+"""Liveness is one fact, ``last_seen``: live is a stamp under 600 s old (sot-comm v1, registry.json)."""
 
 from __future__ import annotations
 

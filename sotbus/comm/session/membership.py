@@ -1,4 +1,4 @@
-"""Join and leave: how a session takes a handle, and gives it back (sot-comm v1, registry.json; facts 8.4 and 8.6)."""
+"""Join and leave: how a session takes a handle, and gives it back (sot-comm v1, registry.json)."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def join(
     """Take a handle: write the whole entry, the self file and an empty inbox.
 
     Where the folder has no lock-manager record and this box may make it, it is made too: other programs append only
-    under one (decisions, sot-comm 1).
+    under one.
     The handle that this session had before is given back in the same registry write; its mailbox and its cursor stay.
 
     :param name: the handle, word for word; else ``$SOT_COMM_NAME``, else the one that a resumed conversation had or
@@ -217,7 +217,7 @@ def _remove_retired(client: Client) -> None:
 
 
 def _entry(client: Client, agents: dict[str, Any], now: str, expertise: Sequence[str]) -> dict[str, Any]:
-    """A whole entry, as a join writes it: the page's fields, then those that sotbus adds (decisions, sot-comm 10)."""
+    """A whole entry, as a join writes it: sot-comm's fields, then those that sotbus adds."""
     session, project = client.session, client.project
     entry: dict[str, Any] = {
         "host": client.box.declared_host,
@@ -247,7 +247,7 @@ def _process(client: Client, pid: int) -> tuple[int, str]:
 
 
 def _check_slot(client: Client, repin: bool) -> None:
-    """The conflict guard: a row's or a pin's slot that names another project is refused (facts 9)."""
+    """The conflict guard: a row's or a pin's slot that names another project is refused."""
     session, project = client.session, client.project
     if os.path.dirname(session.own_path) != client.folder.selves:  # where every file is a self file, a torn one too
         self_file.check_replaceable(session.own_path)

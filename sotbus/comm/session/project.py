@@ -1,4 +1,4 @@
-"""The project that a process works in: the git checkout around it, else its folder (facts 9)."""
+"""The project that a process works in: the git checkout around it, else its folder."""
 
 from __future__ import annotations
 

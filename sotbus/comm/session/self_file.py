@@ -1,4 +1,4 @@
-"""The self file: a session's handle between commands, three lines (sot-comm v1, The self file; facts 9)."""
+"""The self file: a session's handle between commands, three lines (sot-comm v1, The self file)."""
 
 from __future__ import annotations
 

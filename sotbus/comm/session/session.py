@@ -1,7 +1,7 @@
 """A session: its self file, the process or conversation that it is, and which registry entries are its own.
 
-Two sessions of one box and one folder must never take each other's handle, whether or not a launcher pinned anything
-(decisions, sot-comm 13 and 22). :mod:`sotbus.comm.session.key` finds out which session this process belongs to.
+Two sessions of one box and one folder must never take each other's handle, whether or not a launcher pinned anything.
+:mod:`sotbus.comm.session.key` finds out which session this process belongs to.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 REPIN_HINT = "unset SOT_COMM_SELF_FILE and SOT_WORKSPACE_ID, then: sotbus join"
 
 SPAWNING = "spawning"
-"""The status of an entry whose session has not joined yet (facts 8.7)."""
+"""The status of an entry whose session has not joined yet."""
 
 ROOT_SUFFIX = len("-01234567.txt")
 """Length of the end of a self file's name that tells one session's projects apart."""
@@ -204,7 +204,7 @@ class Session:
             raise unnamed(self.harness, self.shared[0])
 
     def check_gate(self, entry: Mapping[str, Any] | None, *, repin: bool = False) -> None:
-        """Refuse a pin or a row that a nested agent or another conversation merely inherited (facts 12).
+        """Refuse a pin or a row that a nested agent or another conversation merely inherited.
 
         At most one harness may lie between this process and the one that joined, that one included; where no joined
         process is among the ancestors, between this process and the top of its tree. All conversations of one process

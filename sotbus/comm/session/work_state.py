@@ -1,4 +1,4 @@
-"""Work-state: what a session is doing, as it declares in its registry entry (sot-comm v1, registry.json; facts 8.5)."""
+"""Work-state: what a session is doing, as it declares in its registry entry (sot-comm v1, registry.json)."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from sotbus.comm.client import Client
 
 STATES = ("working", "blocked", "idle", "done")
-"""The states that a session may declare; ``done`` becomes ``idle`` once a person has seen it (facts 2.2)."""
+"""The states that a session may declare; ``done`` becomes ``idle`` once a person has seen it."""
 
 MAX_SUMMARY_CHARACTERS = 500
 """A summary is one line of a list, not a message."""

@@ -68,7 +68,7 @@ def former_host(place: Place) -> Check:
 
 
 def machine_id(place: Place) -> Check:
-    """The machine has an id, from /etc/machine-id or the config (decisions, sot-comm 2)."""
+    """The machine has an id, from /etc/machine-id or the config."""
     if place.box.machine_id is None:
         return fault(
             "this machine has no machine id, so no mail can be filed here",

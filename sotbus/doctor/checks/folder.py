@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import shlex
 import stat
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 
 from sotbus.comm.folder import MADE_FOLDERS, OTHERS, ROOT_PREFIXES, Folder
 from sotbus.doctor.check import Check, NotChecked, counted, fault, ok, size, some
@@ -13,14 +14,10 @@ from sotbus.doctor.checks.access import denied, unreadable
 from sotbus.doctor.place import PROBE_FILES, Place
 from sotbus.errors import FolderError
 from sotbus.files import is_there
-from sotbus.machine.box import first_line
-from sotbus.machine.mounts import stale_read_reason
+from sotbus.machine import file_systems
 
 SPACE_BYTES = 1 << 20
 """Below this much free space an append of one large message may fail (the default bound of a text is 256 KiB)."""
-
-RECOVER_LOST_LOCKS = "/sys/module/nfs/parameters/recover_lost_locks"
-"""With ``Y`` the NFS client takes a lost lock back unasked, which undoes the fence (decisions, sot-comm 16)."""
 
 COMMAND_PATHS = 8
 """A remedy names up to this many paths; for more it names their folders."""
@@ -107,27 +104,27 @@ def _loose(root: str) -> Iterator[tuple[str, int]]:
 
 
 def mount(place: Place) -> Check:
-    """The folder's mount can be written, and a file just opened there is current (facts 3.5)."""
+    """The folder's mount can be written, and a file just opened there is current."""
     found = place.mount
     what = f"{found.fstype} {found.source} on {found.point}"
     if "ro" in found.options or "ro" in found.super_options:
         return fault(f"{what} is mounted read-only", f"as root: mount -o remount,rw {shlex.quote(found.point)}")
-    doubt = stale_read_reason(found)
-    if doubt and "nocto" in (*found.options, *found.super_options):
-        return fault(f"{what}: {doubt}", "mount it without nocto")
+    doubt = file_systems.stale_read_reason(found)
+    if option := file_systems.stale_option(found):
+        return fault(f"{what}: {doubt}", f"mount it without {option}")
     return ok(f"{what}; {doubt + ', so no lock holder is proved dead' if doubt else 'a fresh read is proved'}")
 
 
-def nfs_recovery(place: Place) -> Check:
-    """The NFS client does not take lost locks back, which would undo the fence (decisions, sot-comm 16)."""
-    if not place.mount.fstype.startswith("nfs"):
-        raise NotChecked("the folder is not on NFS")
-    if first_line(RECOVER_LOST_LOCKS) == "Y":
-        return fault(
-            "nfs.recover_lost_locks=Y: a box cut off while it held a lock can write over lines filed since",
-            f"as root: echo N > {RECOVER_LOST_LOCKS}, and take the option out of the boot and module settings",
-        )
-    return ok("lost locks are not taken back")
+def file_system_checks() -> dict[str, Callable[[Place], Check]]:
+    """The plugins' checks by name. Each is skipped unless the folder is on its file system."""
+
+    def run(name: str, file_system: str, place: Place) -> Check:
+        check = dict(file_systems.of_mount(place.mount).checks).get(name)
+        if check is None:
+            raise NotChecked(f"the folder is not on {file_system}")
+        return ok(str(check(place.mount)))
+
+    return {name: partial(run, name, kind.name) for kind in file_systems.known() for name, _ in kind.checks}
 
 
 def space(place: Place) -> Check:

@@ -7,7 +7,7 @@ import shlex
 
 from sotbus.comm.lock import manager_record
 from sotbus.comm.lock.holder import ALIVE, DEAD, Holder, own_record, parse, state_of
-from sotbus.comm.lock.identity import NONE, fresh_read_doubt
+from sotbus.comm.lock.managers import NONE, fresh_read_doubt, is_fallback
 from sotbus.comm.lock.record_file import read_first_line
 from sotbus.comm.topology import GUEST
 from sotbus.doctor.check import Check, NotChecked, fault, ok
@@ -39,7 +39,7 @@ def lock_manager(place: Place) -> Check:
             "without a machine id this box's lock manager is 'none', under which nothing may be filed",
             "run: sotbus init (it puts a machine id into the config file, or says what to put there)",
         )
-    if manager.identity.startswith(NONE):
+    if is_fallback(manager.identity):
         return ok(f"{manager.identity}: excludes the processes of this machine and no others")
     return ok(manager.identity)
 
@@ -70,7 +70,7 @@ def record(place: Place) -> Check:
 
 
 def record_manager(place: Place) -> Check:
-    """The record's lock manager is this box's own, so that it may file mail itself, hub or guest (facts 4.1).
+    """The record's lock manager is this box's own, so that it may file mail itself, hub or guest.
 
     A guest's mail may go by its node to the folder's hub instead, while that link is up.
     """
@@ -153,7 +153,7 @@ def registry_lock(place: Place) -> Check:
 
 
 def registry_lock_holder(place: Place) -> Check:
-    """The lock's holder, if there is one, is not proved dead (facts 3.4)."""
+    """The lock's holder, if there is one, is not proved dead."""
     holder, state, why = _holder_state(place)
     if state == DEAD:
         return fault(

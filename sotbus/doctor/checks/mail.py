@@ -116,7 +116,7 @@ def _tail_bytes(path: str) -> int:
 
 
 def cursor_text(place: Place) -> Check:
-    """Every cursor is a count or a stamp of the past (decisions, sot-comm 3)."""
+    """Every cursor is a count or a stamp of the past."""
     unreadable: list[tuple[str, str]] = []
     garbage: list[str] = []
     now = message.stamp()

@@ -75,7 +75,7 @@ def self_handles(place: Place) -> Check:
 def shared_sessions(place: Place) -> Check:
     """No handle of this box belongs to all conversations of a harness process that still runs.
 
-    A join removes the file and what its entry says of the process (decisions, sot-comm, "A session is a conversation").
+    A join removes the file and what its entry says of the process.
     """
     slots = {handle: text_of(entry_of(place.agents, handle), "slot") for handle in place.agents}
     shared: dict[str, str] = {}

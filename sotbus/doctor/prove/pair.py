@@ -25,6 +25,7 @@ from sotbus.doctor import signals
 from sotbus.doctor.check import Check, NotChecked, NotProved, reason_of
 from sotbus.doctor.place import PROBE_FILES, Place
 from sotbus.doctor.prove.contender import FREE_S, Contender
+from sotbus.machine import file_systems
 from sotbus.runtime.daemon_thread import start_daemon_thread
 
 PEER_FILES = f"{PROBE_FILES}peer-"
@@ -47,18 +48,13 @@ CLEAN_S = 15.0
 LEFT_S = 86_400.0
 """Files of the probe that are older were left by a killed run."""
 
-NO_LOCK = (
-    "do not let two sessions send into this folder: put it on a local disk or an NFS v4 mount (comm.home, or "
-    "SOT_COMM_HOME), or fix the mount's locking"
-)
-
 
 @dataclass(frozen=True)
 class Party:
     """One box, as it describes itself to the other. A text that is not known is empty.
 
-    ``lock_manager`` is the identity of its lock manager for ``inbox/``, ``client`` the name by which its NFS client
-    goes, ``faults`` what its own checks found that bears on sharing the folder: name, text, remedy, whether it is
+    ``lock_manager`` is the identity of its lock manager for ``inbox/``, ``client`` its name at the file
+    server, ``faults`` what its own checks found that bears on sharing the folder: name, text, remedy, whether it is
     proved.
     """
 
@@ -90,7 +86,10 @@ class Pair:
         self.root = root or ""
         self.labels: Sequence[str] = ("process 1", "process 2")
         self.parties: Sequence[Party] = ()
-        self.remedy = NO_LOCK
+        self.remedy = (
+            "do not let two sessions send into this folder: put it on a local disk or on "
+            f"{file_systems.for_sharing().shared_as} (comm.home, or SOT_COMM_HOME), or fix the mount's locking"
+        )
         self.other: subprocess.Popen[bytes] | None = None
         self._own = self.root
         self._over = ""

@@ -2,24 +2,21 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Sequence
 
 import sotbus
-from sotbus.comm.lock.identity import NFS4, NONE
+from sotbus.comm.lock.managers import NONE
 from sotbus.doctor.check import FAULT, Check, NotChecked, NotProved, fault, ok
+from sotbus.doctor.checks.folder import file_system_checks
 from sotbus.doctor.place import Place
 from sotbus.doctor.prove.pair import Pair, Party
-from sotbus.machine.box import first_line
-from sotbus.machine.mounts import LOCAL_FILE_SYSTEMS, Mount
+from sotbus.machine import file_systems
+from sotbus.machine.mounts import Mount
 
-UNIQUIFIERS = ("/sys/fs/nfs/net/nfs_client/identifier", "/sys/module/nfs/parameters/nfs4_unique_id")
-"""What an NFS client adds to its host name, so that a server can tell it from others of that name; usually nothing."""
 
-BEARING = ("mount", "nfs-recovery", "probe-exclusion", "probe-readers", "probe-append", "probe-death")
-"""A box's own checks whose fault makes it unfit to share the folder, whatever the two of them prove."""
-
-NFS_OPTIONS = "vers=4.2,local_lock=none"
+def bearing() -> tuple[str, ...]:
+    """A box's own checks whose fault makes it unfit to share the folder, whatever the two of them prove."""
+    return ("mount", *file_system_checks(), "probe-exclusion", "probe-readers", "probe-append", "probe-death")
 
 
 def party_here(place: Place, own: Sequence[Check]) -> Party:
@@ -42,17 +39,17 @@ def party_here(place: Place, own: Sequence[Check]) -> Party:
         fstype=mount.fstype,
         source=mount.source,
         point=mount.point,
-        client=" ".join([os.uname().nodename, *(first_line(path) or "" for path in UNIQUIFIERS)]),
+        client=file_systems.of_mount(mount).client_name(),
         faults=[
             (check.name, check.text, check.remedy, check.proved)
             for check in own
-            if check.status == FAULT and check.name in BEARING
+            if check.status == FAULT and check.name in bearing()
         ],
     )
 
 
 def names(pair: Pair) -> Check:
-    """Host, machine id and NFS client's name tell the two boxes apart."""
+    """Host, machine id and the name at the file server tell the two boxes apart."""
     (first, second), labels = pair.parties, pair.labels
     if first.machine and first.machine == second.machine:
         return fault(
@@ -65,11 +62,12 @@ def names(pair: Pair) -> Check:
             f"both boxes go by the host name {first.host}, so their sessions would share self files",
             "give one of them another host name, or set SOT_SELF_HOST there",
         )
-    if first.boot != second.boot and first.client == second.client and NFS4.strip() in (first.fstype, second.fstype):
+    if first.boot != second.boot and first.client and first.client == second.client:
+        kind = file_systems.of_type(first.fstype)
         return fault(
-            f"both boxes' NFS clients go by one name ({first.client.split()[0]}), so the server takes one for the "
-            "other after a restart and drops its locks",
-            "give one of them another host name, or set nfs.nfs4_unique_id there, and mount again",
+            f"both boxes' {kind.name} clients go by one name ({first.client.split()[0]}), so the server takes one "
+            "for the other after a restart and drops its locks",
+            kind.client_remedy,
         )
     one_kernel = first.boot and first.boot == second.boot
     kernel = "; both run on one kernel, so this proves nothing for two kernels" if one_kernel else ""
@@ -87,7 +85,7 @@ def own_checks(pair: Pair) -> Check:
         for name, text, remedy, proved in party.faults
     ]
     if not found:
-        return ok(f"none of {', '.join(BEARING)} is at fault on either box")
+        return ok(f"none of {', '.join(bearing())} is at fault on either box")
     found.sort(key=lambda one: one[0])
     texts = "; ".join(text for _, text, _ in found)
     unproved, _, remedy = found[0]
@@ -118,18 +116,17 @@ def mounting(parties: Sequence[Party], labels: Sequence[str]) -> str:
     source = parties[0].source
     if _is_one(parties):
         return f"let one box alone file into this folder, until the locks of {parties[0].lock_manager} work"
-    steps = []
+    steps, usual = [], file_systems.for_sharing()
     for party, label in zip(parties, labels, strict=True):
-        if party.lock_manager.startswith(NFS4):
+        kind = file_systems.of_type(party.fstype)
+        if file_systems.of_lock(party.lock_manager).network:
             continue
-        if party.fstype in ("nfs", "nfs4"):
-            steps.append(f"on {label} mount {party.source} on {party.point} with {NFS_OPTIONS}")
-        elif party.fstype in LOCAL_FILE_SYSTEMS:
+        if kind.mount_options:
+            steps.append(f"on {label} mount {party.source} on {party.point} with {kind.mount_options}")
+        elif kind.own_disk:
             steps.append(f"on {label}, whose own disk it is on, mount the export as the other box does, and use that")
         else:
-            steps.append(
-                f"on {label} put the folder on an NFS mount with {NFS_OPTIONS}, not on {party.fstype or 'this'}"
-            )
+            steps.append(f"on {label} put the folder on {usual.shared_as}, not on {party.fstype or 'this'}")
     return (
         "; ".join(steps) or f"name server and export alike on both: on {labels[1]} mount {source} as {labels[0]} does"
     )

@@ -18,6 +18,7 @@ from sotbus.doctor.check import Check, NotProved, fault, ok
 from sotbus.doctor.checks.registry import SKEW_S
 from sotbus.doctor.prove.contender import FREE_S, Contender, counted_lines, line
 from sotbus.doctor.prove.pair import SIDES, Pair
+from sotbus.machine import file_systems
 
 CONTEND_S = 1.0
 """How long both contend for the lock in a round."""
@@ -47,7 +48,6 @@ DEATH_S = 2.0
 """Within this long a killed process has ended, unless a mount hangs."""
 
 AGAIN = "run it again when the box is less busy"
-SEEN_LATE = "mount it on both boxes without nocto; if that does not help, with lookupcache=none (nfs(5))"
 MODES = {True: "writing", False: "reading"}
 
 
@@ -146,10 +146,14 @@ def append(pair: Pair) -> Check:
         return fault(f"of {lines}, appended under the lock, {wrong}", pair.remedy)
     if any(side["late"] for side in both):
         seen = ", ".join(f"{label} {side['late']}" for label, side in zip(pair.labels, both, strict=True))
-        return fault(f"a line of the other was not there at once: of {SEEN_LINES} lines {seen}", SEEN_LATE)
+        return fault(f"a line of the other was not there at once: of {SEEN_LINES} lines {seen}", _stale_remedy(pair))
     if turns < MIN_MEETINGS:
         raise NotProved(f"nothing is proved: they hardly appended at the same time ({lines}, {turns} turns)", AGAIN)
     return ok(f"each saw the other's line at once; of {lines} in {turns} turns each is there once, whole")
+
+
+def _stale_remedy(pair: Pair) -> str:
+    return file_systems.of_type(pair.parties[0].fstype if pair.parties else "").stale_remedy
 
 
 def _lines(mail: Contender) -> bytes:
@@ -194,7 +198,7 @@ def rename(pair: Pair) -> Check:
         if side["missing"]:
             wrong.append(f"{label} did not find {side['missing']} of {RENAMES} names that were asked for before")
     if wrong:
-        return fault(f"what one renames is not there for the other at once: {', '.join(wrong)}", SEEN_LATE)
+        return fault(f"what one renames is not there for the other at once: {', '.join(wrong)}", _stale_remedy(pair))
     return ok(f"each saw at once {RENAMES} files that were renamed over others, and names that it had missed before")
 
 

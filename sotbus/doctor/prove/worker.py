@@ -25,7 +25,7 @@ def main(
 ) -> None:
     """Do the work, ``hold`` or ``prove``, in a pair's folder ``root``, under this box's lock manager for ``comm``.
 
-    :param plugins: the plugins to ask for that, or None for the page's own rules.
+    :param plugins: the plugins to ask for that, or None for the bundled ones.
     """
     box = Box("probe", "probe", machine_id, None, mountinfo)
     if plugins is not None:

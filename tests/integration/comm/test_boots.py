@@ -13,7 +13,6 @@ import trio
 from support.world import EXT4, MACHINE, World
 
 from sotbus.comm.lock.boots import ALIVE_S, Boots
-from sotbus.comm.lock.identity import folder_mount
 from sotbus.comm.lock.registry_lock import RegistryLock
 from sotbus.comm.registry import Registry
 from sotbus.comm.sending import Outbox
@@ -60,7 +59,7 @@ class Shared:
         return Registry(self.world.folder, box, settle_s=SETTLE_S)
 
     def boots(self, box: Box) -> Boots:
-        found = Boots.on(folder_mount(self.world.folder.root, box), self.world.folder, box)
+        found = Boots.on(box.mount_of(self.world.folder.root), self.world.folder, box)
         assert found is not None
         return found
 

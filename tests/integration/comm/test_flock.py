@@ -7,13 +7,13 @@ import os
 import signal
 import subprocess
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 import pytest
 from support.comm.flock import _nothing_is_left_open, path, waiters
 from support.system import running
+from support.world import until
 
 from sotbus.comm.lock.flock import FileLock, LockTimeoutError
 from sotbus.comm.lock.lock_file import acquire
@@ -86,8 +86,7 @@ def test_a_child_forked_while_a_lock_is_waited_for_does_not_keep_it(path: str, g
 
     waiting = threading.Thread(target=wait)
     waiting.start()
-    while not waiters():
-        time.sleep(0.001)
+    until(waiters)
     if gives_up:
         waiting.join()
     with forked():

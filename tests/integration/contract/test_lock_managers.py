@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from sotbus_filesystem.lock_manager import make as make_filesystem
-from sotbus_nfs.lock_manager import make as make_nfs
+from sotbus_filesystem import lock_manager as make_filesystem
+from sotbus_nfs import lock_manager as make_nfs
 
 from sotbus.api import FlockManager, LockManager, LockTimeoutError, Mount
 from sotbus.comm.lock.managers import choose

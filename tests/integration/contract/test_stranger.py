@@ -98,7 +98,7 @@ def test_its_package_without_its_tests_imports_sotbus_api_alone() -> None:
         assert "sotbus.testing" not in path.read_text(), path
 
 
-def test_it_is_found_by_its_entry_point_and_asked_only_where_the_page_has_no_name(target: Path, tmp_path: Path) -> None:
+def test_it_is_found_by_its_entry_point_and_asked_only_where_sot_comm_has_no_name(target: Path, tmp_path: Path) -> None:
     done = run(target, "-c", LOADED, cwd=tmp_path)
     assert done.returncode == 0, done.stderr
     machine = "0123456789abcdef0123456789abcdef"

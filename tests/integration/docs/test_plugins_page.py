@@ -32,6 +32,7 @@ from sotbus.api import (
     hookimpl,
 )
 from sotbus.errors import ConfigError, SotbusError
+from sotbus.machine import file_systems
 from sotbus.machine.processes import start_ticks
 from sotbus.plugin import hookspecs
 from sotbus.plugin import protocols as contracts
@@ -179,6 +180,12 @@ def test_the_example_of_a_lock_manager_is_asked_for_its_kind_of_mount_alone(tmp_
     assert manager.identity == "ceph mon:/"
     assert plugins.lock_manager(fuse, box.machine_id) is None
     assert plugins.lock_manager(None, box.machine_id) is None
+
+
+def test_the_example_of_a_file_system_makes_the_example_lock_manager_poll(monkeypatch):
+    monkeypatch.setattr(file_systems, "_added", {})
+    file_systems.register("example", example("sotbus_file_systems").sotbus_file_systems())
+    assert example("sotbus_lock_manager").sotbus_lock_manager(Mount("/", "ceph", "mon:/", (), ())).polling
 
 
 class TestTheExampleOfALockManager(LockManagerContract):

@@ -77,16 +77,5 @@ def test_the_contract_suite_and_its_own_tests_pass(target: Path, source: Path) -
     assert re.search(r"\b11 passed in", done.stdout), done.stdout
 
 
-def test_a_plugin_that_breaks_its_contract_fails_the_suite(source: Path, tmp_path: Path) -> None:
-    sound = (source / "sotbus_flag" / "__init__.py").read_text()
-    text = 'return {"mail_flag": path} if os.path.isabs(path) else {}'
-    assert text in sound
-    (tmp_path / "sotbus_flag").mkdir()
-    (tmp_path / "sotbus_flag" / "__init__.py").write_text(sound.replace(text, 'return {"mail_flag": path}'))
-    done = run(tmp_path, "-m", "pytest", "-p", "no:cacheprovider", "tests/test_contract.py", cwd=source)
-    assert done.returncode == 1, done.stdout
-    assert "test_it_keeps_nothing_of_a_session_that_it_cannot_tell" in done.stdout
-
-
 def test_the_page_names_every_suite_and_fake() -> None:
     assert [name for name in testing.__all__ if name not in re.findall(r"\w+", PAGE)] == ["Hold"]

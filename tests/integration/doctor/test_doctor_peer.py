@@ -437,7 +437,7 @@ def test_boxes_that_have_one_name_are_told_what_to_change(
         ),
         (
             {"fstype": "fuse.sshfs", "source": "s:", "lock_manager": f"none@{B}"},
-            "on box-b put the folder on an NFS mount with vers=4.2,local_lock=none, not on fuse.sshfs",
+            "on box-b put the folder on NFS v4 with local_lock=none, not on fuse.sshfs",
         ),
         (
             {"source": "10.0.0.1:/x", "lock_manager": "nfs4 10.0.0.1:/x"},

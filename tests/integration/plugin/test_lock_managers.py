@@ -32,7 +32,7 @@ def test_the_cold_path_loads_neither_pluggy_nor_trio_nor_typing() -> None:
     loaded = loaded_by(
         "from sotbus.plugin import lock_managers as it; assert len(it.resolve(('filesystem', 'nfs'), print)) == 2"
     )
-    assert {"sotbus_filesystem.lock_manager", "sotbus_nfs.lock_manager"} <= loaded
+    assert {"sotbus_filesystem", "sotbus_nfs"} <= loaded
     assert loaded.isdisjoint({"pluggy", "trio", "typing", "dataclasses", "importlib.metadata", "sotbus.plugin.manager"})
 
 
@@ -49,3 +49,10 @@ def loaded_by(program: str, *folders: Path) -> set[str]:
     )
     assert done.returncode == 0, done.stderr
     return {line.rsplit("|", 1)[1].strip() for line in done.stderr.splitlines() if line.startswith("import time:")}
+
+
+def test_with_a_warm_cache_a_third_party_plugin_costs_no_slow_import(tmp_path):
+    lay_out(tmp_path / "site", "chime", "[sotbus]\nchime = chime_hooks\n", chime_hooks="")
+    program = f"from sotbus.plugin.lock_managers import resolve; resolve(['chime'], print, '{tmp_path}/cache')"
+    assert "importlib.metadata" in loaded_by(program, tmp_path / "site")
+    assert loaded_by(program, tmp_path / "site").isdisjoint({"importlib.metadata", "json", "re", "functools", "pluggy"})

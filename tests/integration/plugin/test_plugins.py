@@ -126,7 +126,7 @@ def broken(site: Site) -> Site:
     return site
 
 
-# ---- scenario 17
+# ---- loading
 
 
 def test_a_start_is_stopped_by_an_error_that_names_plugin_distribution_and_cause(world: World, broken: Site) -> None:

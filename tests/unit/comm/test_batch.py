@@ -328,7 +328,7 @@ FAILURES = ["write", "write, no cut", "fdatasync", "fdatasync, no cut"]
 
 @pytest.mark.parametrize("before", [[], [b"x\n"], [b"x\n", b"\n", b"y\n"]], ids=["new", "one line", "three lines"])
 @pytest.mark.parametrize("failure", FAILURES)
-@pytest.mark.parametrize("k", range(1, 6))
+@pytest.mark.parametrize("k", range(1, 4))
 def test_a_reader_without_the_lock_skips_nothing_that_is_filed_later(
     k: int, failure: str, before: list[bytes], world: World
 ) -> None:

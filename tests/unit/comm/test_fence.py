@@ -78,7 +78,7 @@ class Calls:
 def test_the_steps_are_lock_open_fence_length_write_sync_unfence_close_release(
     inbox: Inbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """decisions, sot-comm 16: the length is read only after the fence, and the lock goes last."""
+    """The length is read only after the fence, and the lock goes last."""
     calls = Calls(monkeypatch, inbox)
     inbox.append(LINE, 0.0)
     monkeypatch.undo()

@@ -10,6 +10,7 @@ import time
 
 import pytest
 from support.comm.flock import _nothing_is_left_open, path, waiters
+from support.world import until
 
 from sotbus.comm.lock import waiter as lock_waiter
 from sotbus.comm.lock.flock import LockTimeoutError
@@ -200,8 +201,7 @@ def test_what_waits_in_one_process_gets_the_lock_in_order(path: str) -> None:
     with acquire(path, exclusive=True, bound_s=0, polling=False):
         for number, thread in enumerate(threads):
             thread.start()
-            while in_line(path) <= number:
-                time.sleep(0.001)
+            until(lambda number=number: in_line(path) > number)
     for thread in threads:
         thread.join(30)
     assert got == list(range(6))

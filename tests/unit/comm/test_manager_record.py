@@ -249,7 +249,7 @@ def test_a_box_that_appends_itself_reads_under_the_lock_and_no_other(folder: Fol
 
 
 def hint(folder: Folder, topology: Topology, *, box: Box | None = None) -> str:
-    """Why a command may not append, which changes nothing; the answer itself is the page's words."""
+    """Why a command may not append, which changes nothing; the answer itself is sot-comm's words."""
     before = folder.facts()
     with pytest.raises(FilingFailed) as caught:
         writer_manager(folder.folder, box or folder.world.box(), topology)
@@ -434,7 +434,7 @@ def test_what_may_be_appended_is_and_a_guest_forwards_the_rest_once(
 
 
 @pytest.mark.spec("S66")
-def test_each_refusal_of_a_filing_has_the_pages_words(folder: Folder) -> None:
+def test_each_refusal_of_a_filing_has_the_specified_words(folder: Folder) -> None:
     box = folder.world.box()
     theirs = ManagerRecord(NFS, OTHER)
     ours = ManagerRecord(NFS, MACHINE)

@@ -168,8 +168,8 @@ def test_counts_and_hashes_are_right_for_every_cursor_that_there_may_be(
 @pytest.mark.parametrize(
     ("mounts", "machine", "why"),
     [
-        (NFS, MACHINE, "under nfs4 filer.example:/home, where another box may go on opening a replaced file for 30 s"),
-        (OVERLAY, MACHINE, f"under none@{MACHINE}, a mount whose locks are not known to exclude every writer"),
+        (NFS, MACHINE, "under nfs4 filer.example:/home"),
+        (OVERLAY, MACHINE, f"under none@{MACHINE}"),
         (OVERLAY, None, "this hub has no machine id"),
     ],
 )

@@ -161,7 +161,7 @@ def test_a_release_leaves_a_lock_that_another_process_took_meanwhile(fstype: str
 def test_out_of_descriptors_a_release_still_removes_its_lock(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> None:
     lease = folder.lock.hold(0)
     with monkeypatch.context() as patch:
-        patch.setattr(record_file, "open_undelegated", refuse(errno.EMFILE))
+        patch.setattr(os, "open", refuse(errno.EMFILE))
         lease.release()
     assert folder.leaves() == set()
 
@@ -170,7 +170,7 @@ def test_out_of_descriptors_a_release_still_removes_its_lock(folder: Folder, mon
 
 
 @pytest.mark.spec("S44", "S45")
-def test_the_bounds_are_the_pages_and_the_environments() -> None:
+def test_the_bounds_are_the_specifications_and_the_environments() -> None:
     assert (Settings().lock_wait_s, Settings().touch_wait_s) == (10, 1)
     assert Settings.of({"SOT_LOCK_WAIT_SECS": "0.2"}).lock_wait_s == 0.2
     assert Settings.of({"SOT_LOCK_WAIT_SECS": "soon"}).lock_wait_s == 10

@@ -1,4 +1,4 @@
-"""Lock files that a cleaner removes under their holders: nobody's line is lost (decisions, sot-comm 16)."""
+"""Lock files that a cleaner removes under their holders: nobody's line is lost."""
 
 from __future__ import annotations
 

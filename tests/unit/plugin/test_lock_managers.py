@@ -1,4 +1,4 @@
-"""Which lock manager a mount gets: the same without pluggy and with it; a stranger's only where the page has none."""
+"""Which lock manager a mount gets: the same without pluggy and with it; a stranger's only where sot-comm has none."""
 
 from __future__ import annotations
 
@@ -12,13 +12,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from sotbus_nfs import lock_manager as nfs_lock_manager
 from support.distributions import lay_out
 from support.world import EXT4, MACHINE
 
 import sotbus
 from sotbus.api import hookimpl
-from sotbus.comm.lock.managers import choose, page_lock_manager, recovers_lost_locks
+from sotbus.comm.lock.managers import choose
 from sotbus.errors import PluginError, SotbusError
 from sotbus.machine.mounts import Mount, mount_of
 from sotbus.plugin import lock_managers
@@ -39,7 +38,7 @@ NAMES = [("filesystem", "nfs"), ("nfs", "filesystem"), ("filesystem",), ("nfs",)
 STRANGER = "spool 10.0.0.7"
 DISK = mount_of("/x", EXT4)
 SHARE = mount_of("/", "21 1 0:50 / / rw - fuse.sshfs me@filer:/ rw\n")
-"""A mount for which the page has ``none@``."""
+"""A mount for which sot-comm has ``none@``."""
 
 
 def each_case(test: Any) -> Any:
@@ -74,28 +73,24 @@ def test_the_cold_path_and_the_facade_choose_the_same(case: dict[str, Any], name
 
 @each_case
 @pytest.mark.parametrize("names", NAMES[:2], ids="+".join)
-def test_the_in_tree_plugins_together_choose_as_the_page_does(case: dict[str, Any], names: tuple[str, ...]) -> None:
+def test_the_in_tree_plugins_together_choose_as_sot_comm_does(case: dict[str, Any], names: tuple[str, ...]) -> None:
     identity, fresh, fences = chosen(case, lock_managers.resolve(names, fail))
     assert (identity, fresh) == (case["identity"], case["proves_fresh_read"])
     assert fences
-    assert (identity, fresh, fences) == chosen(case, [page_lock_manager])
+    assert (identity, fresh, fences) == chosen(case, None)
 
 
 @pytest.mark.parametrize(("text", "undone"), [("Y\n", True), ("1\n", True), ("N\n", False), (None, False)])
 def test_a_client_that_takes_lost_locks_again_by_itself_undoes_the_fence(
     text: str | None, undone: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """decisions, sot-comm 16; the parameter of the kernel's NFS client, which may not be loaded."""
     parameter = tmp_path / "recover_lost_locks"
     if text is not None:
         parameter.write_text(text)
-    monkeypatch.setattr(recovers_lost_locks, "__defaults__", (str(parameter),))
+    monkeypatch.setattr("sotbus_nfs.RECOVER_LOST_LOCKS", str(parameter))
     nfs, disk = (Mount("/", fstype, "f:/x", ("rw",), ("vers=4.2", "local_lock=none")) for fstype in ("nfs4", "ext4"))
-    for make in (nfs_lock_manager.make, page_lock_manager):
-        manager = make(nfs, "m")
-        assert manager is not None
-        assert manager.fences_data is not undone
-    assert page_lock_manager(disk, "m").fences_data
+    assert choose(nfs, "m").fences_data is not undone
+    assert choose(disk, "m").fences_data
 
 
 @each_case
@@ -147,7 +142,7 @@ class Locks:
 
 @each_case
 @pytest.mark.parametrize("first", [True, False], ids=["first", "last"])
-def test_a_strangers_lock_manager_counts_only_where_the_page_has_none_at(case: dict[str, Any], first: bool) -> None:
+def test_a_strangers_lock_manager_counts_only_where_sot_comm_has_none_at(case: dict[str, Any], first: bool) -> None:
     plugins = Plugins(fail)
     if first:
         plugins.add("spool", Stranger())
@@ -187,7 +182,7 @@ def test_a_config_that_names_a_stranger_uses_it_only_for_other_mounts(case: dict
     if case["identity"].startswith("none@"):
         assert identity == STRANGER
     else:
-        assert (identity, fresh, fences) == chosen(case, [page_lock_manager])
+        assert (identity, fresh, fences) == chosen(case, None)
 
 
 HOOK = "from sotbus.api import hookimpl\n@hookimpl\ndef {}({}):\n    return None\n"

@@ -146,7 +146,7 @@ async def test_a_folder_that_is_made_later_is_found_by_a_look(world: World, mock
             world.folder.ensure()
             append(world.inbox("b"))
             assert not await waiting.settled()
-            mock_clock.jump(mailwatch.POLL_S)
+            mock_clock.jump(0.2)
             await waiting.woken()
             by_event = Waiting(watch, nursery)
             append(world.inbox("b"))
@@ -172,7 +172,7 @@ async def test_a_folder_that_is_replaced_is_watched_anew(
             for _ in range(3):
                 if await waiting.settled():
                     break
-                mock_clock.jump(mailwatch.POLL_S)
+                mock_clock.jump(0.2)
             await waiting.woken()
             by_event = Waiting(watch, nursery)
             append(inbox)
@@ -181,7 +181,7 @@ async def test_a_folder_that_is_replaced_is_watched_anew(
 
 @pytest.mark.parametrize(
     ("mountinfo", "every_s"),
-    [(NFS, mailwatch.NETWORK_POLL_S), (OVERLAY, mailwatch.POLL_S), ("", mailwatch.POLL_S)],
+    [(NFS, 1.0), (OVERLAY, 0.2), ("", 0.2)],
     ids=["nfs", "overlay", "unknown"],
 )
 async def test_where_inotify_is_not_believed_time_alone_wakes(
@@ -232,7 +232,7 @@ async def test_where_no_descriptor_is_left_for_inotify_it_is_looked_at(
         async with trio.open_nursery() as nursery:
             waiting = Waiting(watch, nursery)
             append(inbox)
-            mock_clock.jump(mailwatch.POLL_S)
+            mock_clock.jump(0.2)
             await waiting.woken()
 
 
