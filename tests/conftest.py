@@ -2,30 +2,34 @@
 
 from __future__ import annotations
 
+import gc
 import os
-import signal
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from support import runner
 from support.agents import bench
 from support.conversations import one, two
 from support.node_world import nodes
-from support.subagents import parent
 from support.world import World
 
-__all__ = ["bench", "nodes", "one", "parent", "two"]
+__all__ = ["bench", "nodes", "one", "two"]
 
 
-def pytest_configure() -> None:
-    """Give SIGINT and SIGHUP their usual dispositions: one who starts the tests with nohup or in the background may
-    ignore them.
+def pytest_configure(config):
+    runner.isolate(is_worker=hasattr(config, "workerinput"))
 
-    An ignored signal stays ignored in every program that a test starts (signal(7), execve(2)).
-    """
-    for number, usual in ((signal.SIGINT, signal.default_int_handler), (signal.SIGHUP, signal.SIG_DFL)):
-        if signal.getsignal(number) is signal.SIG_IGN:
-            signal.signal(number, usual)
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """Modules and test items live for the whole run, so the garbage collector need not visit them."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 @pytest.fixture(autouse=True)

@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from support import fork_server
 from support.node_world import NodeWorld
 from support.world import ENTRY
 
@@ -25,18 +26,19 @@ OWN = (sys.executable, str(ENTRY))
 
 HARNESS = """\
 import json, os, subprocess, sys, threading
+from support import fork_server
 for line in sys.stdin:
     asked = json.loads(line)
     if "errors" in asked:
         with open(asked["errors"], "w") as file:
-            left = subprocess.Popen(asked["words"], env={**os.environ, **asked["env"]}, cwd=asked["cwd"],
+            left = fork_server.Popen(asked["words"], env={**os.environ, **asked["env"]}, cwd=asked["cwd"],
                                     stdin=subprocess.PIPE, stdout=file, stderr=file)
         left.stdin.write(b"{}")
         left.stdin.close()
         threading.Thread(target=lambda left=left, path=asked["ended"]: open(path, "w").write(str(left.wait()))).start()
         print(json.dumps([0, "", ""]), flush=True)
         continue
-    done = subprocess.run(asked["words"], env={**os.environ, **asked["env"]}, cwd=asked["cwd"],
+    done = fork_server.run(asked["words"], env={**os.environ, **asked["env"]}, cwd=asked["cwd"],
                           input=asked.get("stdin", ""), capture_output=True, text=True)
     print(json.dumps([done.returncode, done.stdout, done.stderr]), flush=True)
 """
@@ -45,7 +47,7 @@ for line in sys.stdin:
 
 ASK = """\
 import json, sys
-from support.node_world import Wire
+from support.raw_client import Wire
 with Wire(sys.argv[1]) as wire:
     print(json.dumps(wire.greet().ask(sys.argv[2], json.loads(sys.argv[3]))))
 """
@@ -65,7 +67,7 @@ class Agent:
         script = nodes.runtime / "harness.py"
         script.write_text(HARNESS)
         environ = nodes.environ({"PYTHONPATH": os.pathsep.join(sys.path)})
-        self.process = subprocess.Popen(
+        self.process = fork_server.Popen(
             [str(program), str(script)], env=environ, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )
 

@@ -1,178 +1,286 @@
-"""Starts ``sotbus`` by fork(2) from a process that has imported its modules: the imports of a node take longer than
-most of what a test asks of it.
+"""Starts Python programs by fork(2) from a process that has imported sotbus, which saves most of their CPU time.
 
-The new process has the arguments, environment, working directory, umask and standard streams of its caller. Its
-``/proc/PID/environ`` and ``cmdline`` are those of the server, so a test that needs these starts a program of its own.
+:class:`Popen` and :func:`run` replace those of :mod:`subprocess`. The new process has the given arguments, environment
+(both also in ``/proc``), working directory and standard streams, and the caller's umask. Its parent is the server,
+unless the caller was itself forked. Other programs, and options that a fork cannot honour, get an ordinary start.
+
+Use :mod:`subprocess` to test imports, start-up or interpreter shutdown. ``TEST_COLD=1`` turns forking off, for one
+command or for a whole run.
 """
-
-from __future__ import annotations
 
 import atexit
 import functools
+import gc
+import importlib
 import json
 import os
+import pkgutil
 import runpy
 import select
 import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import threading
 import time
-from collections.abc import Mapping, Sequence
-from pathlib import Path
-from typing import Any
+import types
+from contextlib import suppress
 
-REQUEST_BYTES = 1 << 20
+from support.paths import ROOT, TESTS
 
-AT_START = ("PYTHON", "LANG", "LC_")
-"""How variables begin that Python reads only when it starts."""
+PADDING = 32 * 1024
+"""Bytes reserved in the server's command line and environment, which each child overwrites with its own."""
+
+READ_AT_START = ("PYTHON", "LANG", "LC_", "LD_")
+"""Prefixes of the variables that take effect only when an interpreter starts."""
+
+OPTIONS = {"stdin", "stdout", "stderr", "cwd", "env", "text", "encoding", "errors", "bufsize", "start_new_session"}
+
+NOT_PRELOADED = {"__main__", "entry", "macos", "testing", "mcp"}
+"""Modules that act when they are imported, or that are large and rarely needed."""
+
+_environ = dict(os.environ)
+_path = set(sys.path)
+_preloaded = False
 
 
-class Forked:
-    """A process that the server started; its methods are those of :class:`subprocess.Popen`."""
+class Popen(subprocess.Popen):
+    _status = None
 
-    def __init__(self, pid: int, status: int) -> None:
-        self.pid = pid
-        self.returncode: int | None = None
-        self._status = status
+    def __init__(self, args, **options):
+        env = os.environ if options.get("env") is None else options["env"]
+        umask = os.umask(0o022)
+        os.umask(umask)
+        self._request = {
+            "argv": [os.fsdecode(word) for word in args],
+            "env": {name: os.fsdecode(value) for name, value in env.items()},
+            "cwd": os.path.abspath(options.get("cwd") or "."),
+            "umask": umask,
+            "setsid": options.get("start_new_session", False),
+        }
+        self._forks = options.keys() <= OPTIONS and _can_fork(self._request["argv"], self._request["env"])
+        super().__init__(args, **options)
 
-    def poll(self) -> int | None:
-        return self._read(0)
+    def _execute_child(self, *arguments):
+        if not self._forks:
+            super()._execute_child(*arguments)
+            return
+        stdin, _, _, stdout, _, stderr = pipes = arguments[10:16]
+        streams = [number if fd == -1 else fd for number, fd in enumerate((stdin, stdout, stderr))]
+        if _preloaded:
+            self.pid = _fork(self._request, streams)
+        else:
+            self.pid, self._status = _server().start(self._request, streams)
+        self._close_pipe_fds(*pipes)
 
-    def wait(self, timeout: float | None = None) -> int:
-        status = self._read(timeout)
-        if status is None:
-            raise subprocess.TimeoutExpired(f"process {self.pid}", timeout or 0)
-        return status
+    def poll(self):
+        with suppress(subprocess.TimeoutExpired):
+            self.wait(0)
+        return self.returncode
 
-    def kill(self) -> None:
-        if self.poll() is None:
-            os.kill(self.pid, signal.SIGKILL)
-
-    def _read(self, timeout: float | None) -> int | None:
-        if self.returncode is None and select.select([self._status], [], [], timeout)[0]:
-            self.returncode = int(os.read(self._status, 16))
-            os.close(self._status)
+    def wait(self, timeout=None):
+        if self._status is None or self.returncode is not None:
+            return super().wait(timeout)
+        readable = select.poll()
+        readable.register(self._status, select.POLLIN)
+        if not readable.poll(None if timeout is None else max(timeout, 0) * 1000):
+            raise subprocess.TimeoutExpired(self.args, timeout)
+        with self._waitpid_lock:
+            if self.returncode is None:
+                self.returncode = int(os.read(self._status, 16))
+                os.close(self._status)
         return self.returncode
 
 
-class ForkServer:
-    """The server, as its one client sees it."""
+def run(args, *, input=None, capture_output=False, timeout=None, check=False, **options):
+    if input is not None:
+        options["stdin"] = subprocess.PIPE
+    if capture_output:
+        options["stdout"] = options["stderr"] = subprocess.PIPE
+    with Popen(args, **options) as process:
+        try:
+            out, errors = process.communicate(input, timeout)
+        finally:
+            process.kill()
+    done = subprocess.CompletedProcess(args, process.returncode, out, errors)
+    if check:
+        done.check_returncode()
+    return done
 
-    def __init__(self) -> None:
+
+def _can_fork(argv, env):
+    if "TEST_COLD" in env or "TEST_COLD" in os.environ or sys.platform != "linux":
+        return False
+    is_python = argv[0] == sys.executable or (os.path.islink(argv[0]) and os.readlink(argv[0]) == sys.executable)
+    changed = {name for name in env if name.startswith(READ_AT_START) and env[name] != _environ.get(name)}
+    if _path.issuperset(_python_path(env)):
+        changed.discard("PYTHONPATH")
+    fits = all(len(block) < PADDING for block in _proc_blocks(argv, env))
+    return is_python and (argv[1] in ("-c", "-m") or not argv[1].startswith("-")) and not changed and fits
+
+
+def _python_path(env):
+    return [folder for folder in env.get("PYTHONPATH", "").split(os.pathsep) if folder]
+
+
+def _proc_blocks(argv, env):
+    return os.fsencode("\0".join(argv)), os.fsencode("\0".join(map("=".join, env.items())))
+
+
+class _Server:
+    """This process's fork server, which exits with it."""
+
+    def __init__(self):
         self._control, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        self._control.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, REQUEST_BYTES)
         self._lock = threading.Lock()
         with theirs:
             self._process = subprocess.Popen(
-                [sys.executable, __file__, str(theirs.fileno())],
-                pass_fds=[theirs.fileno()],
-                stdin=subprocess.DEVNULL,
+                [sys.executable, "-c", "from support.fork_server import serve; serve()", " " * PADDING],
+                env=_environ | {"PADDING": " " * PADDING},
+                cwd=TESTS,
+                stdin=theirs,
                 stdout=subprocess.DEVNULL,
             )
+        atexit.register(self._process.wait)
+        atexit.register(self._control.close)
 
-    def start(
-        self, words: Sequence[str], env: Mapping[str, str], cwd: str | Path, streams: tuple[int, int, int]
-    ) -> Forked:
-        umask = os.umask(0o022)
-        os.umask(umask)
-        request = json.dumps({"words": words, "env": dict(env), "cwd": str(cwd), "umask": umask}).encode()
-        status, reports = os.pipe()
+    def start(self, request, streams):
+        """Return the new pid, and a pipe that will receive its exit status."""
+        status, report = os.pipe()
         try:
             with self._lock:
-                socket.send_fds(self._control, [request], [*streams, reports])
-                return Forked(int(self._control.recv(16)), status)
+                socket.send_fds(self._control, [json.dumps(request).encode()], [*streams, report])
+                return int(self._control.recv(16)), status
         finally:
-            os.close(reports)
-
-    def close(self) -> None:
-        self._control.close()
-        self._process.wait()
+            os.close(report)
 
 
-@functools.cache
-def fork_server() -> ForkServer:
-    """This process's server, which ends with it."""
-    server = ForkServer()
-    atexit.register(server.close)
-    return server
+_server = functools.cache(_Server)
 
 
-def start(
-    words: Sequence[str], env: Mapping[str, str], cwd: str | Path, streams: tuple[int, int, int]
-) -> Forked | subprocess.Popen[bytes]:
-    """Run a Python script with arguments; ``streams`` are its standard input, output and error."""
-    if can_fork(env):
-        return fork_server().start(words, env, cwd, streams)
-    stdin, stdout, stderr = streams
-    return subprocess.Popen([sys.executable, *words], env=env, cwd=cwd, stdin=stdin, stdout=stdout, stderr=stderr)
+def serve():
+    """Fork for each request on standard input, and report each child's exit status."""
+    _preload()
+    control = socket.socket(fileno=0)
+    reports = {}
 
+    def reap():
+        with suppress(ChildProcessError):
+            while (ended := os.waitpid(-1, os.WNOHANG))[0]:
+                with suppress(BrokenPipeError), open(reports.pop(ended[0]), "wb", 0) as report:
+                    report.write(b"%d" % os.waitstatus_to_exitcode(ended[1]))
 
-def can_fork(env: Mapping[str, str]) -> bool:
-    """Whether a process of the server is as one that was started with this environment."""
-    return all(
-        env.get(name) == os.environ.get(name) for name in env.keys() | os.environ.keys() if name.startswith(AT_START)
-    )
-
-
-def next_request(control: socket.socket) -> dict[str, Any]:
-    """Fork for each request, and report how each child ended; returns in the child."""
-    reports: dict[int, int] = {}
-
-    def report(*_: object) -> None:
-        for pid in list(reports):
-            ended, status = os.waitpid(pid, os.WNOHANG)
-            if ended:
-                pipe = reports.pop(pid)
-                try:
-                    os.write(pipe, b"%d" % os.waitstatus_to_exitcode(status))
-                except BrokenPipeError:
-                    pass
-                os.close(pipe)
-
-    signal.signal(signal.SIGCHLD, report)
+    signalled, wakeup = os.pipe2(os.O_NONBLOCK)
+    signal.set_wakeup_fd(wakeup)
+    signal.signal(signal.SIGCHLD, lambda *_: None)
     while True:
-        data, fds, _, _ = socket.recv_fds(control, REQUEST_BYTES, 4)
+        if signalled in select.select([control, signalled], [], [])[0]:
+            os.read(signalled, 4096)
+            reap()
+            continue
+        data, fds, _, _ = socket.recv_fds(control, 12 * PADDING, 4)
         if not data:
             os._exit(0)
-        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCHLD])
-        pid = os.fork()
-        if pid == 0:
-            signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-            signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])
-            for number, fd in enumerate(fds[:3]):
-                os.dup2(fd, number)
-            os.closerange(3, max(*fds, *reports.values(), control.detach()) + 1)
-            request: dict[str, Any] = json.loads(data)
-            return request
+        pid = _fork(json.loads(data), fds[:3])
         reports[pid] = fds.pop()
         for fd in fds:
             os.close(fd)
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])
         control.send(b"%d" % pid)
 
 
-def main() -> None:
-    import gc
+def _preload():
+    global _preloaded
 
-    import zmq  # noqa: F401
+    def load(name):
+        with suppress(ImportError):  # an extra is not installed
+            for child in pkgutil.iter_modules(getattr(importlib.import_module(name), "__path__", [])):
+                if child.name not in NOT_PRELOADED:
+                    load(f"{name}.{child.name}")
 
-    import sotbus.cli.main
-    import sotbus.cli.serve
-    import sotbus.node.checking
-    import sotbus.node.node  # noqa: F401
-
+    gc.disable()
+    for package in (ROOT / "sotbus", *ROOT.glob("plugins/*/sotbus_*")):
+        load(package.name)
+    for name in ("difflib", "importlib.metadata", "tomli", "tomlkit", "zmq", "encodings.idna", "support.raw_client"):
+        importlib.import_module(name)
     gc.freeze()
-    request = next_request(socket.socket(fileno=int(sys.argv[1])))
-    os.chdir(request["cwd"])
-    os.umask(request["umask"])
+    gc.enable()
+    _preloaded = True
+
+
+def _fork(request, streams):
+    """Return the child's pid once ``/proc`` shows it as the requested program."""
+    ready, closed_by_child = os.pipe()
+    if pid := os.fork():
+        os.close(closed_by_child)
+        os.read(ready, 1)
+        os.close(ready)
+        return pid
+    status = 1
+    try:
+        _become(streams, **request)
+        status = _interpret(request["argv"][1:])
+    except BaseException:
+        sys.excepthook(*sys.exc_info())
+    finally:
+        os._exit(status)
+
+
+def _become(streams, argv, env, cwd, umask, setsid):
+    """Do what exec and the interpreter's start-up would."""
+    gc.freeze()  # a collected file of the parent would close a descriptor that has been reused
+    signal.set_wakeup_fd(-1)
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    for number, fd in enumerate(streams):
+        os.dup2(fd, number)
+    if setsid:
+        os.setsid()
+    os.chdir(cwd)
+    os.umask(umask)
     os.environ.clear()
-    os.environ.update(request["env"])
+    with open("/proc/self/stat", "rb") as stat, open("/proc/self/mem", "r+b", 0) as memory:
+        bounds = list(map(int, stat.read().rpartition(b")")[2].split()[45:49]))  # proc_pid_stat(5), fields 48 to 51
+        for block, start, end in zip(_proc_blocks(argv, env), bounds[::2], bounds[1::2], strict=True):
+            os.pwrite(memory.fileno(), block.ljust(end - start, b"\0"), start)
+    os.closerange(3, max(map(int, os.listdir("/proc/self/fd"))) + 1)
+    os.environ.update(env)
     time.tzset()
-    sys.argv[:] = request["words"]
-    runpy.run_path(sys.argv[0], run_name="__main__")
+    tempfile.tempdir = None
+    sys.orig_argv = argv
+    sys.path += [folder for folder in _python_path(env) if folder not in sys.path]
+    _path.update(sys.path)
+    for fd, name in enumerate(("stdin", "stdout", "stderr")):
+        old = getattr(sys, name)
+        new = os.fdopen(fd, "w" if fd else "r", 1 if fd == 2 else -1, old.encoding, old.errors, "\n", closefd=False)
+        setattr(sys, name, new)
+        setattr(sys, f"__{name}__", new)
 
 
-if __name__ == "__main__":
-    main()
+def _interpret(words):
+    """Do what ``python WORDS`` does, except for tearing down the modules. Return the exit status."""
+    main = sys.modules["__main__"] = types.ModuleType("__main__")
+    status = None
+    try:
+        match words:
+            case ["-c", code, *rest]:
+                sys.argv, sys.path[0] = ["-c", *rest], ""
+                exec(code, vars(main))
+            case ["-m", module, *rest]:
+                sys.argv, sys.path[0] = ["-m", *rest], os.getcwd()
+                runpy.run_module(module, run_name="__main__", alter_sys=True)
+            case [script, *_]:
+                sys.argv, sys.path[0], main.__file__ = words, os.path.dirname(script), script
+                with open(script, "rb") as file:
+                    code = compile(file.read(), script, "exec")
+                exec(code, vars(main))
+    except SystemExit as end:
+        status = end.code
+    if not isinstance(status, int | None):
+        print(status, file=sys.stderr)
+        status = 1
+    threading._shutdown()
+    atexit._run_exitfuncs()
+    for stream in (sys.stdout, sys.stderr):
+        if stream and not stream.closed:
+            stream.flush()
+    return status or 0

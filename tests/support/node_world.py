@@ -9,6 +9,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Iterator, Mapping
@@ -20,80 +21,11 @@ import pytest
 from sotbus.comm.registry import Registry
 from sotbus.comm.session import membership
 from sotbus.machine.processes import start_ticks
-from support.fork_server import start
+from support import fork_server
+from support.raw_client import FILE, HELLO, Wire, request
 from support.world import ENTRY, WAIT_S, World, until
 
-HELLO = (
-    b'{"v":1,"id":0,"kind":"req","op":"hello","payload":{"client_id":"sot-comm","last_seen_revision":0,"protocol":3,'
-    b'"app_version":"comm","host":"vm","os_user":"uid:%d","role":"cli","name":"projA-vm"}}\n' % os.geteuid()
-)
-"""The hello that every client sends (facts 11)."""
-
-FILE = (
-    b'{"v":1,"id":1,"kind":"req","op":"comm.file",'
-    b'"payload":{"from":"projA-vm","to":"far","text":"/slash msg","broadcast":false}}\n'
-)
-"""The request of facts 11, as it was seen on the wire."""
-
-
-def request(number: int, op: str, payload: Any) -> bytes:
-    """A request's frame."""
-    return json.dumps({"v": 1, "id": number, "kind": "req", "op": op, "payload": payload}).encode() + b"\n"
-
-
-class Wire:
-    """One connection to a node's socket, byte for byte."""
-
-    def __init__(self, path: str) -> None:
-        self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        self.sock.settimeout(WAIT_S)
-        try:
-            self.sock.connect(path)
-        except OSError:
-            self.sock.close()
-            raise
-        self._file = self.sock.makefile("rb")
-
-    def __enter__(self) -> Wire:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
-    def close(self) -> None:
-        self._file.close()
-        self.sock.close()
-
-    def say(self, data: bytes) -> None:
-        self.sock.sendall(data)
-
-    def hear(self) -> dict[str, Any] | None:
-        """The next frame; None at the connection's end."""
-        try:
-            line = self._file.readline()
-        except ConnectionResetError:
-            return None
-        return json.loads(line) if line else None
-
-    def greet(self) -> Wire:
-        """Say hello, and hear that it was taken."""
-        self.say(HELLO)
-        heard = self.hear()
-        assert heard is not None
-        assert "error" not in heard["payload"], heard
-        return self
-
-    def ask_later(self, op: str, payload: Any, number: int = 1) -> None:
-        """A request whose answer is heard later."""
-        self.say(request(number, op, payload))
-
-    def ask(self, op: str, payload: Any, number: int = 1) -> Any:
-        """The payload that answers a request."""
-        self.say(request(number, op, payload))
-        heard = self.hear()
-        assert heard is not None
-        assert (heard["id"], heard["kind"], heard["op"]) == (number, "res", op)
-        return heard["payload"]
+__all__ = ["FILE", "HELLO", "NodeProcess", "NodeWorld", "Wire", "nodes", "request"]
 
 
 class NodeProcess:
@@ -106,9 +38,14 @@ class NodeProcess:
         self._notify.setblocking(False)
         self.said: list[str] = []
         self.log = box.runtime / f"log-{time.monotonic_ns()}"
-        command, environ = [str(ENTRY), "serve", *words], {**box.environ(env), "NOTIFY_SOCKET": str(name)}
-        with self.log.open("wb") as errors, open(os.devnull, "rb") as nothing:
-            self.process = start(command, environ, box.base, (nothing.fileno(), errors.fileno(), errors.fileno()))
+        command, environ = (
+            [sys.executable, str(ENTRY), "serve", *words],
+            {**box.environ(env), "NOTIFY_SOCKET": str(name)},
+        )
+        with self.log.open("wb") as errors:
+            self.process = fork_server.Popen(
+                command, env=environ, cwd=box.base, stdin=subprocess.DEVNULL, stdout=errors, stderr=errors
+            )
         self.pid = self.process.pid
 
     def until_said(self, word: str) -> str:

@@ -14,6 +14,7 @@ from sotbus.comm.session.conversation import environ_at_start
 from sotbus.config import loader
 from sotbus.machine.box import Box
 from sotbus.plugin.assembly import assemble
+from support import fork_server
 
 
 class SetupHome:
@@ -35,7 +36,7 @@ class SetupHome:
 
     def run(self, *words, status=0, stdin=subprocess.DEVNULL, **environ):
         """The command's output and errors."""
-        done = subprocess.run(
+        done = fork_server.run(
             [sys.executable, "-m", "sotbus", *words],
             env=self.environ | environ,
             cwd=self.path,

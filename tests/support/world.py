@@ -21,6 +21,7 @@ from sotbus.comm.registry import Registry
 from sotbus.comm.session.project import project_of
 from sotbus.comm.settings import Settings
 from sotbus.machine.box import Box
+from support import fork_server
 
 MACHINE = "0123456789abcdef0123456789abcdef"
 OTHER = "f" * 32
@@ -109,7 +110,7 @@ class World:
         :param session: pin a self file of this name, as a launcher does; else the process's own session decides.
         """
         pin = {"SOT_COMM_SELF_FILE": str(self.home / "self" / f"pin-{session}.txt")} if session else {}
-        done = subprocess.run(
+        done = fork_server.run(
             [sys.executable, str(ENTRY), *words],
             cwd=cwd,
             env=self.environ({**pin, **(env or {})}),

@@ -4,16 +4,8 @@ import os
 import subprocess
 
 import pytest
-from support.fork_server import ForkServer
 
-STARTERS = (
-    (subprocess.Popen, "__init__"),
-    (os, "fork"),
-    (os, "forkpty"),
-    (os, "posix_spawn"),
-    (os, "system"),
-    (ForkServer, "start"),
-)
+STARTERS = ((subprocess.Popen, "__init__"), (os, "fork"), (os, "forkpty"), (os, "posix_spawn"), (os, "system"))
 
 
 @pytest.fixture(autouse=True)
