@@ -18,10 +18,10 @@ from sotbus.machine.box import Box
 from sotbus.machine.process_id import Processes
 from sotbus.machine.processes import start_ticks
 from sotbus.node.filing.unread_limit import UnreadLimit
+from sotbus.node.recipients.addresses import open_mailboxes
 from sotbus.node.recipients.children import Children
 from sotbus.node.recipients.hand_over import HandOver
 from sotbus.node.recipients.instances import Instances, Registration
-from sotbus.node.recipients.mailboxes import open_mailboxes
 from sotbus.node.recipients.reconciler import Reconciler
 from sotbus.node.recipients.services import Services
 from sotbus.node.store.store import Store

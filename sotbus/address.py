@@ -1,4 +1,4 @@
-"""The text that names a recipient, and the line that shows a sender (addressing and resolution; facts 1 and 2).
+"""The text that names a recipient, and the line that shows a sender (docs/addressing.md).
 
 An address is ``<recipient>[@<node>]``. :func:`parse` reads one, ``str()`` of what it returns writes the one canonical
 form. No I/O; only the standard library. Which recipient an address reaches is decided in :mod:`sotbus.resolve`.
@@ -16,10 +16,10 @@ SEPARATOR = " · "
 """Between a sender's label and its address."""
 
 MAX_SERVICE = 32
-"""Longest name of a service, in characters (Addressing & Resolution)."""
+"""Longest name of a service, in characters."""
 
 MAX_CHILD_BYTES = 128
-"""Longest child of a sub-address, in bytes of UTF-8 (decisions, One bus out of two systems)."""
+"""Longest child of a sub-address, in bytes of UTF-8."""
 
 MAX_NAME = 1024
 """Longest name that is read at all, in characters: no label is longer than 64, and an error repeats no more."""
@@ -33,12 +33,12 @@ PREFIXES = frozenset(
         *("opencode", "pi", "plugin", "service", "session", "svc"),
     ]
 )
-"""Words that other programs put before a colon to say a recipient's kind (decisions, Addressing 6). Addresses have no
+"""Words that other programs put before a colon to say a recipient's kind. Addresses have no
 kinds, so a text with one is refused: as a name it could be taken by a session whose label it is."""
 
 UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}", re.ASCII | re.IGNORECASE)
 FORK = re.compile(r"[2-9]|[1-9][0-9]{1,17}", re.ASCII)
-"""A fork's number: 2, 3, ... in decimal without leading zeros, at most 18 digits (decisions, Addressing 6)."""
+"""A fork's number: 2, 3, ... in decimal without leading zeros, at most 18 digits."""
 SERVICE = re.compile(rf"[A-Za-z0-9_-]{{1,{MAX_SERVICE}}}", re.ASCII)
 UNDASHED_UUID = re.compile(r"[0-9a-f]{32}", re.ASCII | re.IGNORECASE)
 NODE = re.compile(r"[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*", re.ASCII)

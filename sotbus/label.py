@@ -1,4 +1,4 @@
-"""What senders call themselves, made safe to show beside the part that is attested (Sender labels; facts 2).
+"""What senders call themselves, made safe to show beside the part that is attested (docs/addressing.md).
 
 A sender is shown as ``label · id@node``. The label is the sender's own text, the rest is what the node knows; since no
 label has ``@`` or ``·``, what follows the last ``·`` is always the attested part.

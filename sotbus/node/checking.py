@@ -7,6 +7,7 @@ import shlex
 import socket
 from typing import TYPE_CHECKING, NamedTuple
 
+from sotbus.client.node import NodeClient
 from sotbus.comm.lock import manager_record
 from sotbus.comm.lock.managers import inbox_lock_manager
 from sotbus.comm.session.former_hosts import former_hosts
@@ -20,7 +21,7 @@ from sotbus.node.setup import read
 from sotbus.node.sockets.listening import LOOK_S
 from sotbus.node.sockets.node_lock import NodeRunsError, is_locked, read_running
 from sotbus.node.sockets.unix_listener import is_listening
-from sotbus.wire.client import DaemonClient
+from sotbus.wire.operations import StatusRequest
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -224,11 +225,10 @@ def _misplaced(setup: Setup, client: Client) -> Iterator[Line]:
 def _clashes(setup: Setup, socket_path: str) -> Iterator[Line]:
     """The links whose ends have roles that do not fit, as the running node reports them."""
     try:
-        status = DaemonClient(f"unix:{socket_path}", setup.box.declared_host).ask("sotbus.status", {}, ASK_S).payload
+        status = NodeClient({}, setup.box.declared_host, socket=socket_path).call(StatusRequest(), ASK_S).status
     except SotbusError:
         return
-    report = status.get("status")
-    links = report.get("links") if isinstance(report, dict) else None
+    links = (status or {}).get("links")
     for link in links if isinstance(links, list) else ():
         if isinstance(link, dict) and link.get("clash"):
             hint = (

@@ -1,7 +1,7 @@
 """Stamps ``last_seen`` of the rows that this node watches: every minute, and at once when the set of them changes or
 the wall clock jumps (it was set, or the machine slept), since readers compare the stamps with that clock.
 
-One registry write stamps all of them. If it fails, that is logged once, and the next pass tries again (facts 2.7).
+One registry write stamps all of them. If it fails, that is logged once, and the next pass tries again.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ HANG_S = 5.0
 """A check takes milliseconds; past this many seconds the folder hangs."""
 
 LOCK_S = 1.0
-"""How long a pass waits for the registry lock (facts 3.7: the liveness stamp)."""
+"""How long a pass waits for the registry lock."""
 
 
 class Heartbeat:

@@ -12,8 +12,9 @@ import contextlib
 import os
 import signal
 import time
+from dataclasses import asdict
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import trio
 
@@ -22,39 +23,38 @@ from sotbus.comm.lock.gate import WriterGate
 from sotbus.errors import FilingFailed, NoThread, SotbusError
 from sotbus.node import conditions
 from sotbus.node import setup as setups
-from sotbus.node.background import keep_running
-from sotbus.node.deliver import Deliverer
-from sotbus.node.filing.batched_delivery import BatchedDelivery, own_delivery
+from sotbus.node.filing.folder_writer import FolderWriter
 from sotbus.node.filing.group_commit import Target
-from sotbus.node.filing.mailbox_writer import Workers
+from sotbus.node.filing.mailbox_writer import Workers, WriterStatistics
 from sotbus.node.filing.settling import settle_open
 from sotbus.node.folder_view import FolderView
 from sotbus.node.heartbeat import Heartbeat
-from sotbus.node.inbound import NodeInbound
-from sotbus.node.links import Links
-from sotbus.node.messages.rates import Rates
+from sotbus.node.peers.inbound import NodeInbound
+from sotbus.node.peers.links import OFFER_MORE_S, Links
+from sotbus.node.peers.reloading import Reloading
+from sotbus.node.peers.status import links_of, statistics_of
 from sotbus.node.recipients.addresses import Addresses
-from sotbus.node.reloading import Reloading
+from sotbus.node.send.admission import Rates
+from sotbus.node.send.routing import Router
 from sotbus.node.service import Service
-from sotbus.node.sockets.clients import Clients
+from sotbus.node.sockets.connection import Wire
+from sotbus.node.sockets.connections import Clients
 from sotbus.node.sockets.listening import AgentListening, Listening
 from sotbus.node.sockets.node_lock import NodeLock
-from sotbus.node.sockets.wire import Wire
 from sotbus.node.standstill import Standstill
-from sotbus.node.status import status_of, why_down
 from sotbus.node.store.rows import Rows
 from sotbus.node.store.store import Store
 from sotbus.runtime.mount_limits import Worker, limiter_of
 from sotbus.runtime.threads import run_in_thread
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
+    from collections.abc import AsyncIterator, Awaitable, Callable
 
     from sotbus.comm.client import Client
     from sotbus.node.log.log import EventLog
     from sotbus.node.sd_notify import Notifier
     from sotbus.node.setup import Setup
-    from sotbus.plugin.protocols import Delivery, Filing
+    from sotbus.plugin.protocols import Delivery
 
 DRAIN_S = 5.0
 """How long a node that ends waits for the requests under way."""
@@ -64,9 +64,6 @@ START_END_S = 1.0
 
 CLOSE_S = 2.0
 """How long a node that ends waits for its store to close. The next start settles what was not written."""
-
-GREET_S = 5.0
-"""How long a peer whose link came up has to send its role for this node."""
 
 EXPIRE_S = 3600.0
 """How often old message IDs are removed."""
@@ -85,13 +82,10 @@ class Node:
         self._run_scope = trio.CancelScope()
         self._ending = trio.Event()
         self._store_limiter = trio.CapacityLimiter(1)
-        self.deliveries: list[tuple[str, Delivery]] = []
         self.restarts: dict[str, int] = {}
-        self.links = Links([], setup.peers)
-        self.reloading = Reloading(setup, self.links, self.deliveries, log, notifier, self._links_changed)
+        self.links = Links({}, setup.peers)
+        self.reloading = Reloading(setup, self.links, log, notifier, self._links_changed)
         self.record = ""
-        self.own: BatchedDelivery
-        self.deliverer: Deliverer
         self.service: Service
         self.wire: Wire
         self.inbound: NodeInbound
@@ -146,7 +140,7 @@ class Node:
                 await Worker(limiter, START_END_S).run(lambda: self._begin(client))
                 await steps.run(lambda: self.addresses.load(client, self.log))
                 before = len(setup.troubles)
-                self.deliveries += await steps.run(lambda: setup.plugins.deliveries(setup.facts()))
+                self.links.deliveries = dict(await steps.run(lambda: setup.plugins.deliveries(setup.facts())))
                 if len(setup.troubles) > before:  # the config names this plugin, so there is no start without it
                     raise setup.troubles[before]
                 clients = await steps.run(lambda: (setup.make_client(), setup.make_client()))
@@ -162,27 +156,25 @@ class Node:
         """:param clients: of the comm folder, for the folder's view and for the heartbeat."""
         setup = self.setup
         client, stamping = clients
-        self.links.deliveries = [delivery for _, delivery in self.deliveries]
+        self.links.offer_s = client.settings.inbox_lock_wait_s + OFFER_MORE_S
         async with trio.open_nursery() as background:
-            folder = own_delivery(self.links.deliveries, setup.name, client)
-            target = Target(folder.folder, folder.manager, self.store, client.settings, known_as=self._known_as)
-            self.own = BatchedDelivery(setup.name, target, self._workers(limiter))
-            view = FolderView(client, limiter)
             self.heartbeat = Heartbeat(stamping, self.rows, limiter, self.log.warning)
-            self.deliverer = Deliverer(view, self.links, self.own, self._note_failure, self.heartbeat.sees_alive)
+            router = Router(
+                FolderView(client, limiter), self.links, self.addresses.recipients, self.heartbeat.sees_alive
+            )
+            folder = FolderWriter(self._folder, self._workers(limiter))
             on_state = await limiter_of(os.path.dirname(setup.store))
-            agents, mailboxes = self.addresses.open(self.deliverer, self.own, lambda: self._workers(on_state), self.log)
-            for mailbox in (self.own, *mailboxes):
-                await background.start(mailbox.run)
+            agents = self.addresses.open(router, folder, lambda: self._workers(on_state), self.log)
+            for writer in self.addresses.writers.values():
+                await background.start(writer.run)
             standstill = Standstill(noticed=lambda length_s: self.log.warning("stood still", took_s=round(length_s, 1)))
-            self.service = Service(self.deliverer, self.rows, self.log, partial(status_of, self), agents)
+            self.service = Service(agents, self.rows, self.log, self.status)
             self.inbound = NodeInbound(
                 self.service,
                 self.log.info,
                 standstill,
                 lambda peer: background.start_soon(self._greet, peer),
                 self.log.warning,
-                partial(why_down, self),
                 Rates(setup.config.peer_per_min, time.monotonic),
             )
             self.wire = Wire(self.service, setup.box.declared_host, standstill)
@@ -191,7 +183,8 @@ class Node:
                 if setup.config.http_socket or setup.config.http_listen is not None:
                     from sotbus.node.http.server import HttpServer  # an optional extra
 
-                    await front.start(HttpServer(self).run)
+                    http = HttpServer(setup, self.service, self.addresses, self.log)
+                    await front.start(http.run, self.lock, self.listening)
                 await sockets.start(self.listening, self.agent_listening)  # last, since programs wait for these
                 for task in (
                     self._forget_old_ids,
@@ -208,7 +201,7 @@ class Node:
                     self.addresses.wakes.run,
                 ):
                     background.start_soon(keep_running, task, partial(self._task_ended, task.__qualname__))
-                for name, delivery in self.deliveries:
+                for name, delivery in self.links.deliveries.items():
                     background.start_soon(self._keep_serving, name, delivery)
                 self.started_at = trio.current_time()
                 self.log.info("started", node=setup.name, socket=setup.socket, version=sotbus.__version__)
@@ -220,6 +213,7 @@ class Node:
                     self.log.info("draining", count=len(self.wire.connections))
                     self.service.draining = True
                     self.addresses.wakes.watchers.close()
+                    self.addresses.waiters.close()
                     sockets.stop()
                     with trio.move_on_after(DRAIN_S, shield=True):
                         await self.notifier.tell(self.notifier.stopping, "draining")
@@ -229,34 +223,72 @@ class Node:
             background.cancel_scope.cancel()
         self.log.info("stopped", node=setup.name, up_s=round(trio.current_time() - self.started_at, 1))
 
+    def status(self) -> dict[str, Any]:
+        """Everything that ``sotbus node`` shows. No I/O; it contains no message text and no key.
+
+        A filing is counted just after its sender has the response.
+        """
+        now = trio.current_time()
+        total, each = WriterStatistics(), {}
+        for writer in self.addresses.writers.values():
+            all_mailboxes, by_key = writer.mailboxes()
+            total.add(all_mailboxes)
+            each.update(by_key)
+        return {
+            "node": self.setup.name,
+            "pid": os.getpid(),
+            "up_s": round(now - self.started_at, 1),
+            "tasks": trio.lowlevel.current_statistics().tasks_living,
+            "comm_folder": self._folder.folder.root,
+            "folder_trouble": self.heartbeat.trouble(),
+            "under_way": max(0, self.service.under_way - 1),  # without the one that asks this
+            "record": self.record,
+            "socket": self.listening.path,
+            "clients": len(self.wire.connections),
+            "requests": dict(self.wire.requests),
+            "malformed": self.wire.malformed,
+            "notices": self.service.notices,
+            "watchers": len(self.addresses.wakes.watchers),
+            "woken": dict(self.addresses.wakes.woken),
+            "not_woken": {key.partition(" ")[0]: why for key, (_, why) in self.addresses.wakes.why_not.copy().items()},
+            "rows": sorted(self.heartbeat.held),
+            "filings": dict(self.addresses.counters.outcomes),
+            "filings_per_s": round(self.addresses.counters.rate.per_s(), 3),
+            "mailboxes": asdict(total),
+            "mailbox": {handle: asdict(one) for handle, one in each.items() if one.depth},
+            "store": asdict(self.store.statistics()),
+            "links": links_of(self.links),
+            "inbound": dict(self.inbound.counts),
+            "deliveries": {name: statistics_of(delivery) for name, delivery in self.links.deliveries.items()},
+            "restarts": dict(self.restarts),
+            "log": self.log.statistics(),
+        }
+
     def _workers(self, limiter: trio.CapacityLimiter) -> Workers:
         """:param limiter: of the mount that the mailboxes are on."""
         return Workers(
             limiter,
             on_cut=lambda handle, cut: self.log.warning("torn tail cut", handle=handle, size_bytes=cut),
             on_fault=lambda handle, error: self.log.exception("append failed", error, handle=handle),
-            on_written=lambda: self.addresses.wakes.filed(),
         )
 
     def _begin(self, client: Client) -> None:
         """In a thread: load the rows, write the lock-manager record, settle the intents of the node before this one."""
         self.rows.load()
-        self._known_as = os.path.realpath(client.folder.root)  # the same whatever path leads to the folder
+        known_as = os.path.realpath(client.folder.root)  # the same whatever path leads to the folder
         try:
             self.record = setups.claim_record(client)
         except FilingFailed as error:
             self.record = f"refused: {error}"
             self.log.warning("record refused", error=str(error), path=client.folder.manager_record)
         gate = WriterGate(client.folder, client.box, topology=client.topology)
+        self._folder = Target(client.folder, gate.manager, self.store, client.settings, known_as=known_as)
         bound_s = client.settings.inbox_lock_wait_s
-        settled = settle_open(self.store, client.folder, gate.manager, bound_s, self._known_as)
+        settled = settle_open(self.store, client.folder, gate.manager, bound_s, known_as)
         if settled.filed or settled.not_filed or settled.left:
             self.log.info("settled", count=settled.filed + settled.not_filed)
         for handle, trouble in settled.left.items():
             self.log.warning("not settled", handle=handle, error=str(trouble))
-
-    def _note_failure(self, filing: Filing, error: SotbusError) -> None:
-        self.log.warning("filing failed", handle=filing.to, code=error.code, error=str(error))
 
     async def _keep_serving(self, name: str, delivery: Delivery) -> None:
         """Run a delivery's ``serve``, and restart it when it ends."""
@@ -267,7 +299,7 @@ class Node:
             restarts += 1
             if restarts:
                 self.restarts[name] = restarts
-            await delivery.serve(self.inbound)
+            await delivery.serve(self.inbound.for_plugin(name))
 
         def ended(error: Exception | None, wait_s: float) -> None:
             if error is not None:
@@ -293,7 +325,7 @@ class Node:
     async def _greet(self, peer: str) -> None:
         """Exchange roles with a peer whose link is up, and log roles that do not fit."""
         with contextlib.suppress(SotbusError):  # the link is down again, or the peer's release has no such request
-            await self.links.greet(peer, GREET_S)
+            await self.links.greet(peer)
         clash = self.links.clash(peer)
         if clash:
             self.log.warning("link roles", peer=peer, role=self.links.role(peer), error=clash)
@@ -335,3 +367,40 @@ async def _bounded(work: Callable[[], object]) -> bool:
         except NoThread:
             work()
     return not bound.cancelled_caught
+
+
+RESTART_MIN_S, RESTART_MAX_S = 1.0, 30.0
+"""Waits before a task that ended is started again: doubled each time."""
+
+STEADY_S = 60.0
+"""A task that ran for this long is restarted after the shortest wait."""
+
+
+async def keep_running(
+    task: Callable[[], Awaitable[object]],
+    ended: Callable[[Exception | None, float], object],
+    *,
+    may_return: bool = False,
+) -> None:
+    """Run a task until cancelled, and restart it whenever it ends.
+
+    :param ended: called with the task's error, or None where it returned, and the seconds until the restart.
+    :param may_return: whether a task that returns within ``RESTART_MIN_S`` has nothing to do, and is not restarted.
+    """
+    wait_s = RESTART_MIN_S
+    while True:
+        began = trio.current_time()
+        failure: Exception | None = None
+        try:
+            await task()
+        except Exception as error:
+            failure = error
+        lasted_s = trio.current_time() - began
+        if failure is None and may_return and lasted_s < RESTART_MIN_S:
+            return
+        if lasted_s >= STEADY_S:
+            wait_s = RESTART_MIN_S
+        ended(failure, wait_s)
+        failure = None  # its traceback holds this frame
+        await trio.sleep(wait_s)
+        wait_s = min(wait_s * 2, RESTART_MAX_S)

@@ -6,9 +6,15 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
+import trio
+
+from sotbus.errors import MountHung
+from sotbus.runtime.threads import run_in_thread
+from sotbus.text import seconds
+
 if TYPE_CHECKING:
     from sotbus.machine.calling_process import CallingProcess
-    from sotbus.node.recipients.sender import Sender
+    from sotbus.node.send.sender import Sender
 
 R = TypeVar("R")
 S = TypeVar("S")
@@ -27,6 +33,18 @@ HTTP = "http"
 ANSWER_S = 4.5
 """How long the response to a client of a socket may take: the client waits for 5 s (sot-comm v1, The wire)."""
 
+GRACE_S = 0.2
+"""How long a delivery may exceed its deadline, so that it can report the outcome itself."""
+
+FILE_S = 10.0
+"""How long one filing may take, even if its sender waits longer."""
+
+LINK_S = 4.0
+"""How long one filing may take for another box's daemon that does not give its deadline.
+
+The daemon forwards a request of its own client, which waits 5 s in all and would get a later response too late.
+"""
+
 
 class Caller(NamedTuple):
     """Who sent a request: ``kind`` is ``AGENT``, ``HTTP``, one of ``CLIENTS``, or the role of a node over a link.
@@ -35,7 +53,7 @@ class Caller(NamedTuple):
     agent's ``process`` is the one that connected; over HTTP, ``sender`` is who calls.
 
     ``respond_now`` takes the payload of a successful response from any thread, before the handler returns. It may do
-    nothing, and does nothing once the request's task has responded.
+    nothing, and does nothing once the request's task has responded. ``disconnected`` returns once the caller has gone.
     """
 
     kind: str
@@ -45,6 +63,10 @@ class Caller(NamedTuple):
     process: CallingProcess | None = None
     respond_now: Callable[[dict[str, Any]], object] = lambda _payload: None
     sender: Sender | None = None
+    disconnected: Callable[[], Awaitable[object]] = trio.sleep_forever
+
+
+Handler = Callable[[S, R, Caller, float], Awaitable[dict[str, Any] | None]]
 
 
 @dataclass(frozen=True)
@@ -57,5 +79,20 @@ class Operation(Generic[S, R]):
     name: str
     callers: frozenset[str]
     read: Callable[[Mapping[str, Any]], R]
-    handler: Callable[[S, R, Caller, float], Awaitable[dict[str, Any]]]
+    handler: Handler[S, R]
     bound_s: float
+
+
+async def in_thread(work: Callable[[], R], bound_s: float, threads: trio.CapacityLimiter) -> R:
+    """Run an operation's blocking work. *Errors*: those of the work; MountHung, outcome unknown, after ``bound_s``."""
+    with trio.move_on_after(max(0.0, bound_s)):
+        return await run_in_thread(work, threads)
+    raise hung(bound_s)
+
+
+def hung(bound_s: float) -> MountHung:
+    return MountHung(
+        f"the node's store did not answer within {seconds(bound_s)}; the outcome is unknown",
+        hint="look at the disk of the state folder; the same request may be sent again",
+        outcome_unknown=True,
+    )

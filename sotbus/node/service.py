@@ -16,30 +16,28 @@ import sotbus
 from sotbus.comm.session.handles import is_handle
 from sotbus.comm.topology import GUEST, HUB, LINKED, PEER
 from sotbus.errors import Busy, FilingFailed, FolderError, MountHung, Refused, SotbusError
-from sotbus.node.operation import AGENT, ANSWER_S, CLIENTS, HTTP, SESSION, Operation
-from sotbus.node.recipients import agents
-from sotbus.runtime.threads import run_in_thread
+from sotbus.node.operation import AGENT, ANSWER_S, CLIENTS, FILE_S, HTTP, SESSION, Operation, in_thread
+from sotbus.node.recipients.agents import AgentService
+from sotbus.node.send.outgoing import Outgoing
 from sotbus.text import bounded, seconds
-from sotbus.wire import agent_operations as asked
-from sotbus.wire.operations import FILE, HELLO, JOIN, NOTICE, ROW, STATUS, WAKES, FileRequest, JoinRequest, RowRequest
+from sotbus.wire import operations as ops
+from sotbus.wire import results
 from sotbus.wire.response import refusal_payload
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
+    from collections.abc import Callable, Mapping
 
-    from sotbus.node.deliver import Deliverer
     from sotbus.node.log.log import EventLog
-    from sotbus.node.operation import Caller
-    from sotbus.node.recipients.agents import AgentService
+    from sotbus.node.operation import Caller, Handler
     from sotbus.node.store.rows import Rows
+    from sotbus.wire.fields import Request
 
-T = TypeVar("T")
+R = TypeVar("R", bound="Request[Any]")
+
+AGENTS = frozenset([AGENT])
 
 BOXES = frozenset([HUB, LINKED, GUEST])
 """The nodes over links that exchange mail with this one."""
-
-FILE_S = 10.0
-"""How long one filing may take, even if its sender waits longer."""
 
 ADDRESSEE = frozenset({"to", "handle"})
 """Keys of a notice for an addressee: any value under them makes it mail."""
@@ -61,29 +59,31 @@ class Service:
     :param agents: carries out the requests of ``agent.sock``.
     """
 
-    def __init__(
-        self,
-        deliverer: Deliverer,
-        rows: Rows,
-        log: EventLog,
-        status: Callable[[], dict[str, Any]],
-        agents: AgentService | None = None,
-    ) -> None:
+    def __init__(self, agents: AgentService, rows: Rows, log: EventLog, status: Callable[[], dict[str, Any]]) -> None:
         self.agents = agents
-        self.deliverer = deliverer
+        self.pipeline = pipeline = agents.pipeline
+        self.links = pipeline.router.links
+        self.name = pipeline.router.recipients.node
         self.draining = False
         self.under_way = 0
         self.notices = 0
         self.outcomes: Counter[tuple[str, str]] = Counter()
         self._rows = rows
         self._log = log
-        self._status = status
+        self.status_now = status
         self._saving = trio.CapacityLimiter(1)
 
     async def respond(
         self, name: str, payload: Mapping[str, Any], caller: Caller, age_s: float = 0.0
     ) -> dict[str, Any]:
-        """The payload of the response to a request; errors become refusals.
+        """The payload of the response to a request; errors become refusals."""
+        try:
+            return {"ok": True, **await self.perform(name, payload, caller, age_s)}
+        except SotbusError as error:
+            return refusal_payload(error)
+
+    async def perform(self, name: str, payload: Mapping[str, Any], caller: Caller, age_s: float) -> dict[str, Any]:
+        """The result of a request. *Errors*: SotbusError.
 
         :param name: the operation's.
         :param age_s: how long ago the request may have been sent, in seconds.
@@ -101,43 +101,37 @@ class Service:
                     f"do, and its sender waits {seconds(caller.waits_s)}; nothing was filed"
                 )
             bound_s = max(0.0, min(operation.bound_s, caller.bound_s) - age_s)
-            response = {"ok": True, **await operation.handler(self, operation.read(payload), caller, bound_s)}
+            result = await operation.handler(self, operation.read(payload), caller, bound_s)
         except SotbusError as error:
             self.outcomes[known, error.code] += 1
-            return refusal_payload(error)
+            raise
         self.outcomes[known, "ok"] += 1
-        return response
+        return result or {}
 
-    def status_now(self) -> dict[str, Any]:
-        """What ``sotbus node`` shows."""
-        return self._status()
-
-    async def file(self, request: FileRequest, caller: Caller, bound_s: float) -> dict[str, Any]:
-        """File a message here, or have another node file it: :meth:`Deliverer.deliver`."""
-        origin = None if caller.kind == SESSION else caller.name
-        filed = partial(caller.respond_now, {"ok": True})
-        request = request.attested_by(origin)
-        await self.deliverer.deliver(request, origin=origin, bound_s=bound_s, on_filed=filed)
-        return {}
+    async def file(self, request: ops.FileRequest, caller: Caller, bound_s: float) -> None:
+        """Send sot-comm mail: :meth:`Pipeline.send`."""
+        peer = "" if caller.kind == SESSION else caller.name
+        new = Outgoing.of_file(request, self.name, peer, trio.current_time() + bound_s)
+        await self.pipeline.send(new, lambda _sent: caller.respond_now({"ok": True}))
 
     async def hello(self, payload: Mapping[str, Any], caller: Caller, _: float) -> dict[str, Any]:
         """The two ends of a link exchange which role each has for the other."""
         await trio.lowlevel.checkpoint()
-        self.deliverer.links.note_called(caller.name, payload.get("role"))
-        return {"role": self.deliverer.links.role(caller.name)}
+        self.links.note_called(caller.name, payload.get("role"))
+        return {"role": self.links.role(caller.name)}
 
-    async def join(self, request: JoinRequest, _: Caller, bound_s: float) -> dict[str, Any]:
+    async def join(self, request: ops.JoinRequest, _: Caller, bound_s: float) -> None:
         """A row's session declares its handle; or, with an empty ``workspace_id``, asks whether a handle is free.
 
         *Durability*: a declaration is synced before the response.
-        *Errors*: BadHandle; Refused: ``unknown_workspace``, ``held_by_row``, ``persist_failed`` (facts 11);
+        *Errors*: BadHandle; Refused: ``unknown_workspace``, ``held_by_row``, ``persist_failed``;
         FolderError; MountHung after ``bound_s``.
         *Cancellation*: the handle may be declared.
         """
         begun = trio.current_time()
         try:
             with trio.fail_after(bound_s):
-                seen = await self.deliverer.view.look(since=begun)
+                seen = await self.pipeline.router.view.look(since=begun)
         except OSError as error:
             raise FolderError(f"the comm folder cannot be read: {error.strerror or error}") from error
         except trio.TooSlowError:
@@ -149,23 +143,10 @@ class Service:
             self._rows.ask(request.handle, seen.agents, request.own_row)
         else:
             declare = partial(self._rows.declare, request.workspace_id, request.handle, seen.agents)
-            await self._save(declare, begun + bound_s)
-        return {}
-
-    async def _save(self, change: Callable[[], T], deadline: float) -> T:
-        """Change the rows in a thread. *Errors*: as of the change; MountHung, outcome unknown."""
-        try:
-            with trio.fail_at(deadline):
-                return await run_in_thread(change, self._saving)
-        except trio.TooSlowError:
-            raise MountHung(
-                f"the node's store was not written within {ANSWER_S:g}s; the outcome is unknown",
-                hint="look at the disk of the state folder; the same request may be sent again",
-                outcome_unknown=True,
-            ) from None
+            await in_thread(declare, begun + bound_s - trio.current_time(), self._saving)
 
     async def notice(self, payload: Mapping[str, Any], caller: Caller, _: float) -> dict[str, Any]:
-        """A notification for people's pages, never mail (decisions, sot-comm 18).
+        """A notification for people's pages, never mail.
 
         It is logged without its text, and counted in ``notices``. For clients of 0.6 a response without a list of
         ``receivers`` is a failure.
@@ -179,7 +160,7 @@ class Service:
         self._log.info("notice", client=caller.name)
         return {"receivers": []}
 
-    async def row(self, request: RowRequest, _: Caller, bound_s: float) -> dict[str, Any]:
+    async def row(self, request: ops.RowRequest, _: Caller, bound_s: float) -> results.Row:
         """The workspace id for a session of this box that joins. The node watches its process from then on.
 
         *Durability*: the row is synced before the response.
@@ -187,85 +168,70 @@ class Service:
         ``bound_s``.
         *Cancellation*: the process may have its row; the same request returns it.
         """
-        deadline = trio.current_time() + bound_s
-        return {"workspace_id": await self._save(lambda: self._rows.give(request.pid, request.start), deadline)}
+        give = partial(self._rows.give, request.pid, request.start)
+        return results.Row(workspace_id=await in_thread(give, bound_s, self._saving))
 
-    async def status(self, _: Mapping[str, Any], __: Caller, ___: float) -> dict[str, Any]:
+    async def status(self, _: ops.StatusRequest, __: Caller, ___: float) -> results.Status:
         """What ``sotbus node`` shows."""
         await trio.lowlevel.checkpoint()
-        return {"version": sotbus.__version__, "status": self._status()}
+        return results.Status(version=sotbus.__version__, status=self.status_now())
 
-    async def wakes(self, _: Mapping[str, Any], __: Caller, bound_s: float) -> dict[str, Any]:
-        """What ``sotbus doctor`` shows of the live agents."""
-        assert self.agents is not None
-        with trio.move_on_after(bound_s):
-            return await self.agents.check_wakes()
-        raise MountHung(f"the sessions could not be checked within {seconds(bound_s)}")
-
-    async def wait(self, _: asked.WaitRequest, caller: Caller, __: float) -> dict[str, Any]:
+    async def wait(self, _: ops.WaitRequest, caller: Caller, __: float) -> results.Woken:
         """A session's own watcher waits until mail comes: :meth:`Watchers.wait`. It does not hold up the node's end."""
-        assert self.agents is not None
         self.under_way -= 1
         try:
             return await self.agents.wait(caller, ANSWER_S)
         finally:
             self.under_way += 1
 
-    async def node(self, _: asked.NodeRequest, __: Caller, ___: float) -> dict[str, Any]:
+    async def node(self, _: ops.NodeRequest, __: Caller, ___: float) -> results.Node:
         """Which node this is, for an agent that looks for what is wrong."""
         await trio.lowlevel.checkpoint()
-        status = self._status()
-        links = [{name: link[name] for name in ("node", "role", "up", "why")} for link in status["links"]]
+        status = self.status_now()
+        links = [results.Link(**{name: link[name] for name in results.Link.fields}) for link in status["links"]]
         troubles = [status["folder_trouble"]] if status["folder_trouble"] else []
-        known = {name: status[name] for name in ("node", "up_s")}
-        return {**known, "version": sotbus.__version__, "links": links, "troubles": troubles}
+        version = sotbus.__version__
+        return results.Node(node=self.name, up_s=status["up_s"], version=version, links=links, troubles=troubles)
 
 
-def _for_agents(
-    name: str,
-    request: type[Any],
-    method: Callable[[AgentService, Any, Caller, float], Awaitable[dict[str, Any]]],
-    *others: str,
-) -> Operation[Service, Any]:
-    """An operation of ``agent.sock``. :param others: kinds of callers that may ask for it too."""
+def _own(
+    request: type[R], callers: frozenset[str], method: Handler[Service, R], bound_s: float = ANSWER_S
+) -> Operation[Service, R]:
+    return Operation(request.op, callers, request.read, method, bound_s)
 
-    async def handler(service: Service, request: Any, caller: Caller, bound_s: float) -> dict[str, Any]:
-        assert service.agents is not None
-        return await method(service.agents, request, caller, bound_s)
 
-    return Operation(name, frozenset([AGENT, *others]), asked.reader(request, name), handler, ANSWER_S)
+def _of_agents(request: type[R], callers: frozenset[str], method: Handler[AgentService, R]) -> Operation[Service, R]:
+    return _own(request, callers, lambda service, *arguments: method(service.agents, *arguments))
 
 
 OPERATIONS: dict[str, Operation[Service, Any]] = {
     operation.name: operation
     for operation in (
-        Operation(FILE, CLIENTS | BOXES, FileRequest.read, Service.file, FILE_S),
-        Operation(HELLO, BOXES | {PEER}, dict, Service.hello, math.inf),
-        Operation(JOIN, CLIENTS, JoinRequest.read, Service.join, ANSWER_S),
-        Operation(NOTICE, CLIENTS, dict, Service.notice, math.inf),
-        Operation(ROW, CLIENTS, RowRequest.read, Service.row, ANSWER_S),
-        Operation(STATUS, CLIENTS, dict, Service.status, ANSWER_S),
-        Operation(WAKES, CLIENTS, dict, Service.wakes, ANSWER_S),
-        _for_agents(asked.REGISTER, asked.RegisterRequest, agents.AgentService.register),
-        _for_agents(asked.SYNC, asked.SyncRequest, agents.AgentService.sync),
-        _for_agents(asked.RELEASE, asked.ReleaseRequest, agents.AgentService.release),
-        _for_agents(asked.SERVICE, asked.ServiceRequest, agents.AgentService.service),
-        _for_agents(asked.BIND, asked.BindRequest, agents.AgentService.bind),
-        _for_agents(asked.TURN, asked.TurnRequest, agents.AgentService.turn),
-        _for_agents(asked.TOOL, asked.ToolRequest, agents.AgentService.tool),
-        _for_agents(asked.SEND, asked.SendRequest, agents.AgentService.send, HTTP),
-        _for_agents(asked.RECIPIENTS, asked.RecipientsRequest, agents.AgentService.recipients, HTTP),
-        _for_agents(asked.RESOLVE, asked.ResolveRequest, agents.AgentService.resolve, HTTP),
-        _for_agents(asked.MESSAGE, asked.MessageRequest, agents.AgentService.message, HTTP),
-        _for_agents(asked.ACK, asked.AckRequest, agents.AgentService.ack, HTTP),
-        _for_agents(asked.REPLIES, asked.RepliesRequest, agents.AgentService.replies, HTTP),
-        _for_agents(asked.MAIL, asked.MailRequest, agents.AgentService.mail, HTTP),
-        Operation(asked.WAIT, frozenset([AGENT]), asked.reader(asked.WaitRequest, asked.WAIT), Service.wait, math.inf),
-        Operation(
-            asked.NODE, frozenset([AGENT, HTTP]), asked.reader(asked.NodeRequest, asked.NODE), Service.node, ANSWER_S
-        ),
-        _for_agents(asked.THREAD, asked.ThreadRequest, agents.AgentService.thread),
-        _for_agents(asked.MUTE, asked.MuteRequest, agents.AgentService.mute),
+        Operation(ops.HELLO, BOXES | {PEER}, dict, Service.hello, math.inf),
+        Operation(ops.NOTICE, CLIENTS, dict, Service.notice, math.inf),
+        _own(ops.FileRequest, CLIENTS | BOXES, Service.file, FILE_S),
+        _own(ops.JoinRequest, CLIENTS, Service.join),
+        _own(ops.RowRequest, CLIENTS, Service.row),
+        _own(ops.StatusRequest, CLIENTS, Service.status),
+        _own(ops.WaitRequest, AGENTS, Service.wait, math.inf),
+        _own(ops.NodeRequest, AGENTS | {HTTP}, Service.node),
+        _of_agents(ops.WakesRequest, CLIENTS, AgentService.check_wakes),
+        _of_agents(ops.RegisterRequest, AGENTS, AgentService.register),
+        _of_agents(ops.SyncRequest, AGENTS, AgentService.sync),
+        _of_agents(ops.ReleaseRequest, AGENTS, AgentService.release),
+        _of_agents(ops.ServiceRequest, AGENTS, AgentService.service),
+        _of_agents(ops.BindRequest, AGENTS, AgentService.bind),
+        _of_agents(ops.TurnRequest, AGENTS, AgentService.turn),
+        _of_agents(ops.ToolRequest, AGENTS, AgentService.tool),
+        _of_agents(ops.ThreadRequest, AGENTS, AgentService.thread),
+        _of_agents(ops.MuteRequest, AGENTS, AgentService.mute),
+        _of_agents(ops.SendRequest, AGENTS | {HTTP}, AgentService.send),
+        _of_agents(ops.RecipientsRequest, AGENTS | {HTTP}, AgentService.recipients),
+        _of_agents(ops.ResolveRequest, AGENTS | {HTTP}, AgentService.resolve),
+        _of_agents(ops.MessageRequest, AGENTS | {HTTP}, AgentService.message),
+        _of_agents(ops.AckRequest, AGENTS | {HTTP}, AgentService.ack),
+        _of_agents(ops.RepliesRequest, AGENTS | {HTTP}, AgentService.replies),
+        _of_agents(ops.MailRequest, AGENTS | {HTTP}, AgentService.mail),
     )
 }
 """Every operation, by its name on the wire."""
@@ -284,8 +250,8 @@ def operation_for(name: str, kind: str) -> Operation[Service, Any]:
 def names_handle(payload: Mapping[str, Any]) -> bool:
     """Whether a notice names a handle, which makes it mail (sot-comm v1, The wire).
 
-    The page does not name a key for that. So any value under ``ADDRESSEE`` counts, a handle under ``NAMING``, and ``@``
-    with a handle under any other key except ``WORDS``, however deep.
+    The specification does not name a key for that. So any value under ``ADDRESSEE`` counts, a handle under ``NAMING``,
+    and ``@`` with a handle under any other key except ``WORDS``, however deep.
     """
     if any(payload.get(key) for key in ADDRESSEE):
         return True

@@ -7,6 +7,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
+from sotbus.client.connection import NoDaemonError
+from sotbus.client.node import SOCKET, NodeClient
 from sotbus.comm.client import Client
 from sotbus.comm.lock import manager_record
 from sotbus.comm.lock.holder import name_in_record
@@ -24,7 +26,6 @@ from sotbus.node.store.database import state_folder
 from sotbus.plugin.assembly import assemble
 from sotbus.plugin.manager import Plugins
 from sotbus.plugin.protocols import BoxFacts
-from sotbus.wire.client import SOCKET, DaemonClient, NoDaemonError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -136,7 +137,7 @@ def read(
 def listening_path(environ: Mapping[str, str], config: Config, host: str) -> str:
     """The socket's path: the one that clients try first. *Errors*: ConfigError for an invalid ``$SOT_SOCKET``."""
     try:
-        return DaemonClient.own(environ, host, configured=config.node_socket).path
+        return NodeClient(environ, host, socket=config.node_socket).path
     except NoDaemonError as error:
         raise ConfigError(
             f"the node cannot listen where ${SOCKET} says: {error}", hint=f"unset {SOCKET}, or name a path in it"
@@ -160,7 +161,7 @@ def own_lock(folder: Folder, box: Box) -> str | None:
 
 
 def claim_record(client: Client) -> str:
-    """Write the lock-manager record by the rules of facts 4.1, at a node's start; returns what was done, for a person.
+    """Write the lock-manager record by sot-comm's rules, at a node's start; returns what was done, for a person.
 
     *Errors*: :class:`FilingFailed` where this box is the folder's hub and may not use the record. The node runs all the
     same, and refuses every filing with this text.

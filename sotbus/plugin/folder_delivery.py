@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import time
+from contextvars import ContextVar
 
 import trio
 
@@ -18,21 +19,40 @@ from sotbus.errors import BadRequest, FilingFailed, NoThread
 from sotbus.machine.box import Box
 from sotbus.plugin.protocols import BoxFacts, Destination, Filing, Inbound, LockManager, Receipt
 from sotbus.runtime.threads import run_in_thread
-from sotbus.text import quoted, seconds
+from sotbus.text import seconds
 from sotbus.wire import message
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
 
 DELIVERED = "delivered"
+
+NODE_WRITER: ContextVar[tuple[str, Callable[..., Awaitable[Receipt]]] | None] = ContextVar("node_writer", default=None)
+"""While a node calls a delivery: its comm folder, and the ``write`` of its batching writer for that folder.
+
+A context variable passes through any wrapper, which knows only the ``Delivery`` protocol.
+"""
+
+
+def line_of(filing: Filing, ts: str) -> bytes:
+    """A filing's line. *Errors*: BadRequest for text that is not valid Unicode and for an invalid message ID."""
+    if filing.message_id is not None:
+        message.check_message_id(filing.message_id)
+    to = "" if filing.broadcast else filing.to
+    try:
+        return message.encode(
+            filing.sender, to, filing.repo, filing.text, ts, filing.message_id, filing.via, filing.more
+        )
+    except UnicodeEncodeError as error:
+        raise BadRequest(f"sender, repo or text is not valid Unicode: {error.reason}; nothing was filed") from error
 
 
 class FolderDelivery:
     """Files into the mailboxes of one comm folder, in a worker thread.
 
-    The node whose own mailboxes these are files through it in batches
-    (:class:`~sotbus.node.filing.batched_delivery.BatchedDelivery`); by itself it files one message at a time.
+    By itself it files one message at a time. When the folder's own node calls :meth:`deliver`, also through a subclass
+    or a wrapper, concurrent messages for a mailbox share one lock hold and one sync.
 
     :param folder: the comm folder.
     :param node: the node whose mailboxes these are.
@@ -84,12 +104,9 @@ class FolderDelivery:
         *Cancellation*: an append that has begun runs to its end in its thread, and its answer is returned all the same.
         """
         handles.check(filing.to)
-        for name in (filing.sender, filing.repo):
-            if message.unicode_of(name) != name:
-                raise BadRequest(f"{quoted(name)} is not valid Unicode; nothing was sent")
+        if (lent := NODE_WRITER.get()) is not None and lent[0] == self.folder.root:
+            return await lent[1](filing, deadline_s, manager=self.manager)  # the node has applied its own limits
         message.check_sender(filing.sender)
-        if filing.message_id is not None:
-            message.check_message_id(filing.message_id)
         message.check_text(filing.text, self._max_text_bytes)
         deadline = time.monotonic() + deadline_s
         with trio.move_on_after(max(0.0, deadline_s)):  # ends the wait for a thread; one that runs is waited for
@@ -104,10 +121,7 @@ class FolderDelivery:
         )
 
     def _append(self, filing: Filing, deadline: float) -> None:
-        to = "" if filing.broadcast else filing.to
-        line = message.encode(
-            filing.sender, to, filing.repo, filing.text, message.stamp(), filing.message_id, filing.via, filing.more
-        )
+        line = line_of(filing, message.stamp())
         if not os.path.isdir(self.folder.inboxes):
             self.folder.ensure()
         inbox = Inbox(self.folder, filing.to, self.manager())

@@ -23,7 +23,7 @@ from sotbus.plugin.protocols import (
 )
 from sotbus.text import seconds
 from sotbus.wire import link_frames
-from sotbus.wire.operations import FILE, FileRequest
+from sotbus.wire.operations import FileRequest
 from sotbus.wire.response import read_response
 
 MAX_IN_FLIGHT = 128
@@ -73,7 +73,7 @@ class LinkDelivery:
         *Errors*: the node's refusal in its own words and under its code; others as of :meth:`ask`.
         *Cancellation*: a late answer is dropped; the message may be filed.
         """
-        answer = await self.ask(filing.node, FILE, request_of(filing).payload(), deadline_s)
+        answer = await self.ask(filing.node, FileRequest.op, request_of(filing).payload(), deadline_s)
         read_response(answer, filing.node).check()
         return Receipt("delivered", filing.node)
 
@@ -90,18 +90,15 @@ class LinkDelivery:
         self._in_flight[node] = self._in_flight.get(node, 0) + 1
         self._counts["asked"] += 1
         began = time.monotonic()
-        data: bytes | None = None
         try:
-            with trio.move_on_after(deadline_s):  # whatever the transport makes of its deadline
+            with trio.fail_after(max(0.0, deadline_s)):  # whatever the transport makes of its deadline
                 data = await self.transport.request(node, request, deadline_s)
-                if not isinstance(data, bytes):
-                    raise TypeError("what its transport returned is not bytes")
-            if data is None:
-                raise OutcomeUnknownError(f"{node} did not answer within {seconds(deadline_s)}; the outcome is unknown")
+            if not isinstance(data, bytes):
+                raise TypeError("what its transport returned is not bytes")
         except NotSentError:
             self._counts["not_sent"] += 1
             raise
-        except trio.TooSlowError:  # its own, which no transport should let out
+        except trio.TooSlowError:
             self._counts["unknown"] += 1
             raise OutcomeUnknownError(
                 f"{node} did not answer within {seconds(deadline_s)}; the outcome is unknown"
@@ -121,7 +118,7 @@ class LinkDelivery:
             answer = link_frames.decode_response(data)
         except BadRequest as error:
             self._counts["malformed"] += 1
-            raise OutcomeUnknownError(f"{node} answered what is no answer ({error}); the outcome is unknown") from error
+            raise OutcomeUnknownError(f"{node} sent an invalid response ({error}); the outcome is unknown") from error
         self._counts["answered"] += 1
         return answer
 
@@ -133,18 +130,3 @@ class LinkDelivery:
 def request_of(filing: Filing) -> FileRequest:
     """The request that has another node file a message."""
     return FileRequest(filing.sender, filing.to, filing.text, filing.broadcast, filing.message_id, more=filing.more)
-
-
-def filing_of(request: FileRequest, *, node: str = "", via: str = "") -> Filing:
-    """The filing that a node makes of a request: ``repo`` is a daemon's then (sot-comm v1, The inbox)."""
-    return Filing(
-        request.sender,
-        request.to,
-        "daemon",
-        request.text,
-        request.broadcast,
-        request.message_id,
-        node,
-        via,
-        request.more,
-    )

@@ -1,4 +1,4 @@
-"""The line that says which subagent a parent's mail was sent to (Local resolution order; decisions, Addressing 14).
+"""The line that says which subagent a parent's mail was sent to (docs/addressing.md).
 
 ``to=<P>/<child> agent_id=<agent_id>`` is the first line of the text. A sender's own text that begins like it gets a
 backslash in front, so that nobody can write such a line.

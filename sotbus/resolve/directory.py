@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from sotbus.address import Instance
 
 PARKABLE = frozenset({"antigravity", "claude", "codex"})
-"""Harnesses whose closed conversations can be resumed, so that mail for them waits (decisions, Addressing 17)."""
+"""Harnesses whose closed conversations can be resumed, so that mail for them waits."""
 
 
 @dataclass(frozen=True)
@@ -58,6 +58,12 @@ class Child:
     name: str
     agent_id: str
     active: bool = False
+
+
+def children_named(bound: Sequence[Child], text: str) -> list[Child]:
+    """The subagents that a text may mean. An ID outranks a name, and a subagent in a turn outranks its namesakes."""
+    found = [child for child in bound if child.agent_id == text] or [child for child in bound if child.name == text]
+    return [child for child in found if child.active] or found
 
 
 @dataclass(frozen=True)

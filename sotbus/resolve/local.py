@@ -1,4 +1,4 @@
-"""Which recipient of this node a text names (Local resolution order; decisions, Names in the resolver; facts 3).
+"""Which recipient of this node a text names (docs/addressing.md).
 
 An ID is only ever an ID. A name is looked up as a service, then as a handle of the registry, then as a session's label;
 the first kind that has it decides, so that no label changes where a service's or a handle's mail goes.
@@ -9,33 +9,43 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 
-from sotbus.address import Address, Instance, Name, Recipient, Subagent
+from sotbus.address import Address, AtHandle, Instance, Name, Recipient, Subagent, Target
 from sotbus.errors import NoLiveSession, SotbusError
-from sotbus.resolve.directory import Child, Directory, Session
+from sotbus.label import ANONYMOUS
+from sotbus.resolve.directory import Child, Directory, Session, children_named
 from sotbus.resolve.errors import Ambiguous, Gone, NotFound, Unavailable
 from sotbus.text import bounded
 
 INSTANCE, SERVICE, HANDLE, SUBAGENT = "instance", "service", "handle", "subagent"
 
+HERE, ANY_BOX = "", "*"
+"""In place of a node's name: this node; whichever linked box lists the handle."""
+
+LIST_HINT = "run 'sotbus recipients' to list addresses"
+
 
 @dataclass(frozen=True)
 class Destination:
-    """One mailbox of this node, and the recipient whose it is.
+    """A mailbox, its recipient, and the node that files there.
 
     :param kind: ``INSTANCE``, ``SERVICE``, ``HANDLE``, or ``SUBAGENT`` for the mailbox of its turn.
-    :param address: the recipient's canonical address.
+    :param address: the recipient's canonical address, or ``@name`` if that was the target.
     :param waits: why the mail is not read at once; ``""`` where the recipient is live.
     :param child: the subagent that the text named, where its parent gets the mail with a header that says so.
+    :param node: the node to forward the message to, or ``ANY_BOX``; ``HERE`` if this node files it.
     """
 
     kind: str
-    address: Address
+    address: Target
     waits: str = ""
     child: Child | None = None
+    node: str = HERE
 
     @property
     def mailbox(self) -> str:
         """The mailbox's key among those of its kind: an ID, a handle, a service's name in lower case, ``P/child``."""
+        if isinstance(self.address, AtHandle):
+            return self.address.name
         if self.kind == SUBAGENT and self.child is not None:
             return f"{self.child.parent}/{self.child.agent_id}"
         key = str(self.address.recipient)
@@ -50,6 +60,11 @@ class Resolution:
     steps: list[tuple[str, str]] = field(default_factory=list)
     """Each step's name and what it found."""
 
+    @property
+    def is_here(self) -> bool:
+        """Whether this node files the message."""
+        return isinstance(self.outcome, Destination) and self.outcome.node == HERE
+
     def destination(self) -> Destination:
         """The destination. *Errors*: the reason why there is none."""
         if isinstance(self.outcome, SotbusError):
@@ -57,22 +72,13 @@ class Resolution:
         return self.outcome
 
 
-def resolve(recipient: Recipient, directory: Directory) -> Resolution:
-    """The one recipient of this node that is meant; the sender's own session counts like any other."""
-    search = _Search(directory)
-    try:
-        outcome: Destination | SotbusError = search.find(recipient)
-    except SotbusError as error:
-        outcome = error
-    return Resolution(outcome, search.steps)
+def resolve(recipient: Recipient, directory: Directory, *, exact: bool = False) -> Resolution:
+    """The one recipient of this node that is meant; the sender's own session counts like any other.
 
-
-def exactly(recipient: Recipient, directory: Directory) -> Resolution:
-    """The recipient with this very identity, for a reply: no other session, service or handle takes its place.
-
-    A conversation is parked although forks of it are live, and a subagent that is not bound any more is its parent's.
+    :param exact: for a reply: no other session, service or handle takes the recipient's place. A conversation is then
+        parked even if its forks are live, and mail for a subagent that is no longer bound goes to its parent.
     """
-    search = _Search(directory, exact=True)
+    search = _Search(directory, exact=exact)
     try:
         outcome: Destination | SotbusError = search.find(recipient)
     except SotbusError as error:
@@ -81,7 +87,7 @@ def exactly(recipient: Recipient, directory: Directory) -> Resolution:
 
 
 class _Search:
-    """One search, which notes its steps. :param exact: as of :func:`exactly`."""
+    """One search, which notes its steps. :param exact: see :func:`resolve`."""
 
     def __init__(self, directory: Directory, *, exact: bool = False) -> None:
         self._in = directory
@@ -104,17 +110,18 @@ class _Search:
     def _live(self, sessions: Iterable[Session]) -> list[Session]:
         return [session for session in sessions if self._in.is_live(session)]
 
-    def _instance(self, wanted: Instance) -> Destination:
+    def _instance(self, wanted: Instance, subagent: Subagent | None = None) -> Destination:
+        """:param subagent: the target, if the instance gets the mail as its parent."""
         seen = self._in.sessions.get(wanted.uuid, ())
         same = [session for session in seen if session.instance == wanted]
         live = self._live(same)
         if len(live) > 1 and not self._exact:  # which has one mailbox all the same
             self._note("ID", f"{len(live)} live sessions")
-            raise Ambiguous(f"{wanted} runs in {len(live)} harnesses", [self._at(wanted)])
+            raise Ambiguous(f"{wanted} runs in {len(live)} harnesses", [self._at(subagent or wanted)])
         if live:
             self._note("ID", f"a live session of {live[0].harness}")
             return Destination(INSTANCE, self._at(wanted))
-        ask_forks = wanted.fork == 1 and not self._exact
+        ask_forks = wanted.fork == 1 and not self._exact and subagent is None
         forks = self._live(session for session in seen if session.instance != wanted) if ask_forks else []
         if forks:
             self._note("ID", f"the plain ID is free; {len(forks)} forks of it are live")
@@ -130,7 +137,7 @@ class _Search:
             self._note("seen before", "no")
             raise NotFound(
                 f"no session {wanted} is known here, or it was forgotten since nobody had seen it for so long",
-                hint="sotbus recipients lists who is",
+                hint=LIST_HINT,
             )
         last = seen[-1]
         if wanted.fork > 1:
@@ -144,24 +151,22 @@ class _Search:
         return Destination(INSTANCE, self._at(wanted), f"the conversation is parked; {last.harness} can resume it")
 
     def _subagent(self, wanted: Subagent) -> Destination:
+        if not self._exact:
+            self._check_forks(wanted)
         child = self._child(wanted.parent, wanted.child)
         if child is None and self._exact:
             child = Child(wanted.parent, "", wanted.child)
         if child is None:
-            self._check_forks(wanted)
             self._note("subagent", "not bound under its parent")
             raise NotFound(f"no subagent {bounded(wanted.child)} is bound under {wanted.parent}")
         if child.active:
             self._note("subagent", "in a turn")
             return Destination(SUBAGENT, self._at(wanted), "the subagent reads it in its turn", child)
         self._note("subagent", "not in a turn, so its parent gets the mail")
-        return replace(self._instance(wanted.parent), child=child)
+        return replace(self._instance(wanted.parent, wanted), child=child)
 
     def _child(self, parent: Instance, text: str) -> Child | None:
-        """The subagent with this ID or name; an ID decides before a name, which another one may have chosen."""
-        bound = self._in.children.get(parent, ())
-        by_id = [child for child in bound if child.agent_id == text]
-        found = by_id or [child for child in bound if child.name == text]
+        found = children_named(self._in.children.get(parent, ()), text)
         if len(found) > 1:
             self._note("subagent", f"{len(found)} with that name")
             raise Ambiguous(
@@ -175,16 +180,15 @@ class _Search:
         seen = self._in.sessions.get(wanted.parent.uuid, ())
         if wanted.parent.fork > 1 or self._live(one for one in seen if one.instance == wanted.parent):
             return
-        having = [
-            fork.instance
-            for fork in self._live(seen)
-            if any(wanted.child in (child.agent_id, child.name) for child in self._in.children.get(fork.instance, ()))
-        ]
+        having = []
+        for fork in self._live(seen):
+            found = children_named(self._in.children.get(fork.instance, ()), wanted.child)
+            having += [Subagent(fork.instance, one.agent_id if len(found) > 1 else wanted.child) for one in found]
         if having:
-            self._note("subagent", f"{len(having)} live forks of its parent have it")
+            self._note("subagent", f"{len(having)} under live forks of its parent")
             raise Ambiguous(
                 f"no session runs as {wanted.parent} itself, and forks of it have that subagent",
-                [self._at(Subagent(fork, wanted.child)) for fork in sorted(having)],
+                map(self._at, sorted(having)),
             )
 
     def _name(self, text: str) -> Destination:
@@ -228,4 +232,6 @@ class _Search:
                 f"{len(live)} live sessions have the label {bounded(text)}",
                 [self._at(session.instance) for session in sorted(live, key=lambda one: one.instance)],
             )
-        raise NotFound(f"nobody here has the name {bounded(text)}", hint="sotbus recipients lists who is")
+        if text == ANONYMOUS:
+            raise NotFound("an anonymous sender has no mailbox", hint="reply to its message: sotbus reply ID TEXT")
+        raise NotFound(f"nobody here has the name {bounded(text)}", hint=LIST_HINT)

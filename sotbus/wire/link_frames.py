@@ -1,6 +1,6 @@
 """What a link between two nodes carries: a request that names its operation, and its response, as JSON.
 
-Both have a version, so that a node of another version is refused and not misread (decisions, What a link carries).
+Both have a version, so that a node of another version is refused and not misread.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from sotbus.wire.strict_json import JSONError, encode, parse
 VERSION = 1
 
 MAX_BYTES = 1 << 20
-"""Longest request or response, as on the page's wire (facts 11)."""
+"""Longest request or response, as on sot-comm's socket."""
 
 
 class Request(NamedTuple):

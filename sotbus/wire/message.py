@@ -1,4 +1,4 @@
-"""A message as one JSON object on one line of a mailbox (sot-comm v1, The inbox; facts 5 and 6).
+"""A message as one JSON object on one line of a mailbox (sot-comm v1, The inbox).
 
 :func:`encode` writes it, :func:`parse` reads it, and :func:`counts` says whether it is unread mail.
 """
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 MAX_TEXT_BYTES = 256 * 1024
-"""Default bound on a message's text, in bytes of UTF-8 (decisions, sot-comm 7)."""
+"""Default bound on a message's text, in bytes of UTF-8."""
 
 MAX_SENDER = 256
 """Longest name of a sender, in characters: a label of 64, and an instance's ID with its node."""
@@ -54,7 +54,7 @@ def stamp(now_s: float | None = None) -> str:
 
 
 def is_stamp(text: str) -> bool:
-    """Whether text has the shape ``YYYY-MM-DDTHH:MM:SSZ`` in ASCII digits; the calendar is not asked (facts 2.7)."""
+    """Whether text has the shape ``YYYY-MM-DDTHH:MM:SSZ`` in ASCII digits; the calendar is not asked."""
     return len(text) == 20 and text.isascii() and text.encode().translate(_DIGITS_AS_0) == b"0000-00-00T00:00:00Z"
 
 
@@ -165,10 +165,10 @@ def encode(
     via: str = "",
     more: Mapping[str, object] = NO_FIELDS,
 ) -> bytes:
-    """The line with its newline: the page's five keys in its order, and one more, ``sotbus``, where it is needed.
+    """The line with its newline: sot-comm's five keys in its order, and one more, ``sotbus``, where it is needed.
 
     :param to: the recipient's handle, or ``""`` for a broadcast copy.
-    :param message_id: is ``id`` in ``sotbus`` (decisions, sot-comm 11).
+    :param message_id: is ``id`` in ``sotbus``.
     :param via: the node that handed the message on; ``""`` for a sender of this box.
     :param more: the other ``FIELDS`` of the message, and those that a node adds; each value is JSON.
     """
@@ -208,7 +208,7 @@ _decoder = Decoder(parse_constant=_refuse_constant, parse_int=_integer)
 def parse(line: bytes) -> dict[str, Any] | None:
     """A stored line (without its newline) as an object; None where it is not strict JSON, and so never shown.
 
-    Strict (decisions, sot-comm 17): UTF-8, no NaN or Infinity, no lone surrogate, and at most ``MAX_DEPTH`` objects and
+    Strict: UTF-8, no NaN or Infinity, no lone surrogate, and at most ``MAX_DEPTH`` objects and
     lists within each other. NUL bytes are dropped first, and so is the byte order mark of an editor.
     """
     if b"\0" in line:
@@ -266,7 +266,7 @@ def counts(line: bytes, handle: str) -> bool:
 
 
 def attested_sender(value: Mapping[str, Any]) -> str:
-    """The sender of a message to an address, ``label · id@node``; ``""`` for any other (Sender labels)."""
+    """The sender of a message to an address, ``label · id@node``; ``""`` for any other."""
     more = value.get("sotbus")
     origin = more.get("origin") if isinstance(more, dict) else None
     if not isinstance(origin, dict):
@@ -321,8 +321,7 @@ _escapes: dict[bool, dict[int, str]] = {}
 
 
 def shown(text: str, *, newlines: bool = False) -> str:
-    """Text for a terminal: controls, bidi and invisible characters, and lone surrogates, as visible escapes (decisions,
-    sot-comm 5 and 28).
+    """Text for a terminal: controls, bidi and invisible characters, and lone surrogates, as visible escapes.
 
     :param newlines: keep newline and tab as they are, as in a message's text.
     """

@@ -25,7 +25,7 @@ from sotbus.comm.lock.gate import WriterGate
 from sotbus.comm.lock.managers import FlockManager
 from sotbus.comm.settings import Settings
 from sotbus.comm.topology import NO_TOPOLOGY
-from sotbus.node.filing.batched_delivery import BatchedDelivery
+from sotbus.node.filing.folder_writer import FolderWriter
 from sotbus.node.filing.group_commit import Target
 from sotbus.node.filing.mailbox_writer import Workers
 from sotbus.node.filing.queue import body_hash, line_of
@@ -69,12 +69,12 @@ class Node:
 
     async def _file(self, batches: tuple[tuple[str, ...], ...], told: Callable[[str], object]) -> None:
         async def one(text: str) -> None:
-            await own.deliver(FILINGS[text], BOUND_S)
+            await own.write(FILINGS[text], BOUND_S)
             told(text)
 
         async with trio.open_nursery() as nursery:
             target = Target(self.world.folder, self.gate.manager, self.store, Settings(inbox_lock_wait_s=BOUND_S))
-            own = BatchedDelivery("u.vm", target, Workers(trio.CapacityLimiter(4)))
+            own = FolderWriter(target, Workers(trio.CapacityLimiter(4)))
             await nursery.start(own.run)
             for batch in batches:
                 async with trio.open_nursery() as callers:

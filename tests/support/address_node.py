@@ -8,7 +8,7 @@ import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
 import trio
 
@@ -19,24 +19,28 @@ from sotbus.errors import SotbusError
 from sotbus.machine.box import Box
 from sotbus.machine.process_id import Processes
 from sotbus.machine.processes import start_ticks
+from sotbus.node.filing.folder_writer import FolderWriter
 from sotbus.node.filing.mailbox_writer import Workers
 from sotbus.node.filing.unread_limit import UnreadLimit
 from sotbus.node.messages.index import MessageIndex
 from sotbus.node.messages.mutes import Mutes
-from sotbus.node.messages.rates import Rates
 from sotbus.node.messages.receipts import Receipts
-from sotbus.node.recipients.address_delivery import AddressDelivery
-from sotbus.node.recipients.admission import Admission
+from sotbus.node.peers.links import Links
+from sotbus.node.recipients.addresses import open_mailboxes
 from sotbus.node.recipients.children import Children
 from sotbus.node.recipients.directory import Recipients
 from sotbus.node.recipients.hand_over import HandOver
 from sotbus.node.recipients.instances import Instances, Known, Registration
-from sotbus.node.recipients.mailboxes import deliveries, open_mailboxes
-from sotbus.node.recipients.sender import Sender, anonymous
-from sotbus.node.recipients.sends import Dispatch, Sends
 from sotbus.node.recipients.services import Services
+from sotbus.node.send.admission import Admission, Rates
+from sotbus.node.send.deliveries import Deliveries
+from sotbus.node.send.outgoing import Dispatch, Outgoing
+from sotbus.node.send.pipeline import Pipeline
+from sotbus.node.send.repeats import Repeats
+from sotbus.node.send.routing import Router
+from sotbus.node.send.sender import Sender, anonymous
 from sotbus.node.store.store import Store
-from sotbus.wire.agent_operations import SendRequest
+from sotbus.wire.operations import SendRequest
 
 T = TypeVar("T")
 
@@ -46,11 +50,16 @@ BOUND_S = 20.0
 class Folder:
     """In place of the comm folder, in which nobody is listed."""
 
-    view = SimpleNamespace(client=SimpleNamespace(settings=Settings()))
+    client = SimpleNamespace(settings=Settings(), box=SimpleNamespace(declared_host="vm"), clock=time.time)
 
-    async def snapshot(self, _deadline: float, _since: float | None = None) -> Any:
-        await trio.lowlevel.checkpoint()
-        return SimpleNamespace(folder=SimpleNamespace(agents={}, at=trio.current_time()), is_live=lambda *_: False)
+    def recent(self):
+        return SimpleNamespace(agents={}, at=trio.current_time())
+
+
+def outgoing(sender, request, replied_to=None):
+    """A message from a session, or from an anonymous sender if that is ``""``."""
+    own = Sender("instance", Instance(sender), "u.vm") if sender else anonymous("ci", "u.vm")
+    return Outgoing.of_send(request, own, trio.current_time() + BOUND_S, replied_to)
 
 
 class AddressNode:
@@ -58,6 +67,7 @@ class AddressNode:
 
     def __init__(self, state: str, box: Box, max_unread: int = 100) -> None:
         self.state = state
+        self.view = Folder()
         self.store = Store(f"{state}/node.db")
         self.processes = Processes(box)
         self.instances = Instances(self.processes, self.store, time.time)
@@ -80,17 +90,22 @@ class AddressNode:
         process = self.processes.named(pid or os.getpid(), int(start_ticks(pid or os.getpid()) or 0))
         return self.instances.register(Registration("claude", conversation, process))
 
-    def run(self, work: Callable[[AddressDelivery], Awaitable[T]]) -> T:
+    def run(self, work: Callable[[Pipeline], Awaitable[T]]) -> T:
         """Do some work while this node delivers. *Errors*: SotbusError of the work."""
 
         async def main() -> T:
-            mailboxes = deliveries("u.vm", self.targets, lambda: Workers(trio.CapacityLimiter(4)))
-            sends, folder = Sends(self.store, time.time), cast("Any", Folder())
-            admission = Admission(self.mutes, Rates(600, time.monotonic), Rates(60, time.monotonic))
-            delivery = AddressDelivery(
-                self.recipients, folder, mailboxes, sends, self.store, time.time, self.hand_over, admission,
-                self.receipts,
-            )  # fmt: skip
+            mailboxes = {
+                kind: FolderWriter(one, Workers(trio.CapacityLimiter(4))) for kind, one in self.targets.items()
+            }
+            links, no_folder = Links({}, []), SimpleNamespace(target=SimpleNamespace(folder=SimpleNamespace(root="")))
+            delivery = Pipeline(
+                Repeats(self.store, no_folder, self.receipts.is_taken),
+                Router(self.view, links, self.recipients, lambda _handle: False),
+                Admission(self.mutes, Rates(600, time.monotonic), Rates(60, time.monotonic)),
+                Deliveries("u.vm", links, {**mailboxes, "handle": no_folder}, self.receipts, self.hand_over),
+                [self.receipts.filed],
+                lambda _new, _error: None,
+            )
             async with trio.open_nursery() as nursery:
                 for mailbox in mailboxes.values():
                     await nursery.start(mailbox.run)
@@ -108,12 +123,10 @@ class AddressNode:
     def send(self, sender: str, to: str, text: str = "once", **named: Any) -> Dispatch:
         """File a text from a session, or from an anonymous sender where that is ``""``."""
 
-        async def work(delivery: AddressDelivery) -> Dispatch:
+        async def work(delivery: Pipeline) -> Dispatch:
             request = SendRequest(to, text, **named)
             replied_to = self.receipts.index.find(request.re) if request.re else None
-            own = Sender("instance", Instance(sender)) if sender else anonymous("ci")
-            deadline = trio.current_time() + BOUND_S
-            return await delivery.send(own, request, deadline, replied_to=replied_to)
+            return await delivery.send(outgoing(sender, request, replied_to))
 
         return self.run(work)
 

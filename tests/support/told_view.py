@@ -1,20 +1,24 @@
-"""A comm folder as a test tells it to a node's deliverer: no disk, no thread; and a service of that alone."""
+"""A comm folder as a test tells it to a node's pipeline: no disk, no thread; and a service of that alone."""
 
 from __future__ import annotations
 
-from typing import Any, cast
+from types import SimpleNamespace
+from typing import Any
 
 import trio
 
 from sotbus.comm.lock.managers import FlockManager
 from sotbus.errors import SotbusError
-from sotbus.node.deliver import Deliverer
 from sotbus.node.folder_view import Seen
-from sotbus.node.log.log import EventLog
+from sotbus.node.peers.links import Links
+from sotbus.node.send.deliveries import Deliveries
+from sotbus.node.send.events import Counters
+from sotbus.node.send.outgoing import Outgoing
+from sotbus.node.send.pipeline import Pipeline
+from sotbus.node.send.repeats import Repeats
+from sotbus.node.send.routing import Router
 from sotbus.node.service import Service
-from sotbus.node.store.rows import Rows
 from sotbus.wire import message
-from sotbus.wire.operations import FileRequest
 from sotbus.wire.response import refusal_payload
 from support.world import World
 
@@ -54,17 +58,28 @@ def entry(**more: object) -> dict[str, object]:
     return {"host": "vm", "last_seen": message.stamp(), "root": "/x"} | more
 
 
-def service_of(deliverer: object) -> Service:
-    """A service that files mail, and has no rows and no log."""
-    return Service(cast("Deliverer", deliverer), cast("Rows", None), cast("EventLog", None), dict)
+def pipeline_of(view, links, writer, sees_alive=lambda _handle: False, warn=lambda _event, **_fields: None):
+    """A pipeline for ``comm.file`` alone. ``writer`` stands in for the comm folder's."""
+    writer.target = SimpleNamespace(folder=view.client.folder)
+    links.offer_s = view.client.settings.inbox_lock_wait_s + 1
+    router = Router(view, links, SimpleNamespace(node="u.vm"), sees_alive)
+    deliveries = Deliveries("u.vm", links, {"handle": writer}, None, None)
+    return Pipeline(Repeats(None, writer, None), router, None, deliveries, (), Counters(warn).failed)
 
 
-async def response_of(
-    deliverer: Deliverer, request: FileRequest, *, origin: str | None = None, bound_s: float = 5.0
-) -> dict[str, Any]:
-    """What a node responds to whoever has it file a message."""
+def fake_pipeline(send=None, view=None):
+    return SimpleNamespace(send=send, router=Router(view, Links({}, []), SimpleNamespace(node="u.vm"), None))
+
+
+def service_of(pipeline, rows=None, log=None):
+    """A service without the operations of ``agent.sock``."""
+    return Service(SimpleNamespace(pipeline=pipeline), rows, log, dict)
+
+
+async def response_of(pipeline, request, *, origin=None, bound_s=5.0):
+    """A node's response to ``comm.file``."""
     try:
-        await deliverer.deliver(request, origin=origin, bound_s=bound_s)
+        await pipeline.send(Outgoing.of_file(request, "u.vm", origin or "", trio.current_time() + bound_s))
     except SotbusError as error:
         return refusal_payload(error)
     return {"ok": True}

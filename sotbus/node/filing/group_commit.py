@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 STILL_OPEN = "an earlier filing with this message ID may stand and could not be looked for, so the outcome is unknown"
 
 
-@dataclass(frozen=True)
+@dataclass
 class Target:
     """The comm folder that a node writes to, and what it needs for that.
 

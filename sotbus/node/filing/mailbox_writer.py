@@ -70,7 +70,6 @@ class Workers:
     :param nursery: where a writer waits for a thread while all of them are taken.
     :param on_cut: called with the handle and how many bytes of a dead writer's torn tail were cut.
     :param on_fault: called with the handle and an unexpected error. The filings that met it are FAILED.
-    :param on_written: called after each batch that has written lines.
 
     The callbacks must not raise. Threads that wait for an inbox lock of another process count against ``lock_waiters``
     instead of the mount's, so that mailboxes whose locks are free are written meanwhile.
@@ -80,7 +79,6 @@ class Workers:
     nursery: trio.Nursery | None = None
     on_cut: Callable[[str, int], object] = lambda _handle, _bytes: None
     on_fault: Callable[[str, Exception], object] = lambda _handle, _error: None
-    on_written: Callable[[], object] = lambda: None
     lock_waiters: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(LOCK_WAITERS))
     deadlines: Deadlines = field(default_factory=Deadlines)
 
@@ -284,8 +282,6 @@ class MailboxWriter:
             self._forget(waiting)
             counts.failed += waiting.error is not None
             waiting.finish()
-        if commit.lines:
-            self._workers.on_written()
         counts.batches += commit.lines > 0
         counts.lines += commit.lines
         counts.largest_batch = max(counts.largest_batch, commit.lines)

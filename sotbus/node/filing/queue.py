@@ -8,9 +8,9 @@ from collections import deque
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from sotbus.errors import BadRequest, SotbusError
+from sotbus.errors import SotbusError
 from sotbus.node.standstill import elapsed_s
-from sotbus.wire import message
+from sotbus.plugin.folder_delivery import line_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -32,19 +32,6 @@ class Limits:
     queue_bytes: int = 32 << 20
     batch_lines: int = 256
     batch_bytes: int = 4 << 20
-
-
-def line_of(filing: Filing, ts: str) -> bytes:
-    """A filing's line. *Errors*: BadRequest for text that is not valid Unicode and for an invalid message ID."""
-    if filing.message_id is not None:
-        message.check_message_id(filing.message_id)
-    to = "" if filing.broadcast else filing.to
-    try:
-        return message.encode(
-            filing.sender, to, filing.repo, filing.text, ts, filing.message_id, filing.via, filing.more
-        )
-    except UnicodeEncodeError as error:
-        raise BadRequest(f"sender, repo or text is not valid Unicode: {error.reason}; nothing was filed") from error
 
 
 def body_hash(filing: Filing) -> bytes:

@@ -1,4 +1,4 @@
-"""Finds out by its inbox whether a message was filed whose result is not known (decisions, Filing once).
+"""Finds out by its inbox whether a message was filed whose result is not known.
 
 An intent is open where the process died between its commit and its result, and where a filing failed although its line
 may be written. The line is looked for first at its intended offset, then by its message ID in the whole file, since a

@@ -1,4 +1,4 @@
-"""How much unread mail a mailbox of the state folder may have (decisions, Bounds of a state mailbox)."""
+"""How much unread mail a mailbox of the state folder may have, so that a parked session cannot fill the disk."""
 
 from __future__ import annotations
 

@@ -6,6 +6,7 @@ import json
 import math
 from dataclasses import dataclass
 from functools import partial
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -15,13 +16,14 @@ from sotbus.address import Name
 from sotbus.errors import BadRequest, Busy, Refused, SotbusError
 from sotbus.label import clean_from
 from sotbus.node.http import errors, metrics, openapi
-from sotbus.node.http.body import body_of
+from sotbus.node.http.guard import body_of
 from sotbus.node.http.routes import EVENTS, JSON, SERVICE
 from sotbus.node.operation import ANSWER_S, HTTP, Caller
-from sotbus.node.recipients.sender import ANONYMOUS, Sender, anonymous
+from sotbus.node.send.events import LONGEST_WAIT_S, REPLY
+from sotbus.node.send.sender import Sender, anonymous
 from sotbus.resolve import local
 from sotbus.text import quoted
-from sotbus.wire.agent_operations import MAIL, RECIPIENTS, REPLIES
+from sotbus.wire.operations import MailRequest, RecipientsRequest, RepliesRequest
 from sotbus.wire.response import refusal_payload
 
 if TYPE_CHECKING:
@@ -32,16 +34,11 @@ if TYPE_CHECKING:
     from sotbus.node.http.guard import Guard
     from sotbus.node.http.metrics import Metrics
     from sotbus.node.http.routes import Route
-    from sotbus.node.log.log import EventLog
-    from sotbus.node.messages.arrivals import Arrivals
+    from sotbus.node.send.events import Waiters
     from sotbus.node.service import Service
 
-LONGEST_WAIT_S = 60.0
 MOST_WAITERS = 128
 """Requests that may wait for mail at a time; event streams apart."""
-
-LOOK_EVERY_S = 5.0
-"""How often a request that waits looks by itself, should an arrival have been missed."""
 
 BUSY_RETRY_S = 1
 """``Retry-After`` when the node cannot know how long it will be busy."""
@@ -55,17 +52,9 @@ class Doors:
     """What all listeners of a node share."""
 
     service: Service
-    arrivals: Arrivals
+    waiters: Waiters
     metrics: Metrics
-    log: EventLog
-    waiters: int = 0
-
-
-class Refusal(Exception):
-    """A refusal of the node, as its payload has it."""
-
-    def __init__(self, payload: Mapping[str, Any]) -> None:
-        self.payload = payload
+    waiting: int = 0
 
 
 class Api:
@@ -99,17 +88,15 @@ class Api:
                     hint="sotbus service register NAME --token",
                 )
             given = await self._given(route, request)
-            sender = _sender(service, given)
+            sender = _sender(service, self._doors.service.name, given)
             arguments = route.arguments(request.path_params, given)
-            if request.method == "HEAD" and route.operation.request == MAIL:
+            if request.method == "HEAD" and route.operation.request == MailRequest.op:
                 arguments["peek"] = True
             special = self._special.get(route.operation.name)
             if special is not None:
                 return await special(sender, arguments, request)
             found = await self._ask(sender, route.operation.request, _fields(route, arguments))
             return _json(_result(route, found), route.status)
-        except Refusal as refused:
-            return refusal(refused.payload)
         except SotbusError as error:
             return refusal(refusal_payload(error))
 
@@ -125,18 +112,14 @@ class Api:
         return await body_of(request)
 
     async def _ask(self, sender: Sender, operation: str, payload: Mapping[str, Any]) -> dict[str, Any]:
-        """What the node's service returns. *Errors*: :class:`Refusal`."""
+        """What the node's service returns. *Errors*: SotbusError."""
         service = self._doors.service
         caller = Caller(HTTP, sender.principal, math.inf, ANSWER_S, sender=sender)
         service.under_way += 1
         try:
-            found = await service.respond(operation, payload, caller)
+            return await service.perform(operation, payload, caller, 0.0)
         finally:
             service.under_way -= 1
-        if "error" in found:
-            raise Refusal(found)
-        del found["ok"]
-        return found
 
     async def _health(self, _: Sender, __: dict[str, Any], ___: Request) -> Response:
         await trio.lowlevel.checkpoint()
@@ -154,26 +137,25 @@ class Api:
         found: list[dict[str, Any]] = []
         more = True
         while more:
-            page = await self._ask(sender, RECIPIENTS, {**given, "skip": len(found)})
+            page = await self._ask(sender, RecipientsRequest.op, {**given, "skip": len(found)})
             found += page["recipients"]
             more = page["more"]
         return _json({"recipients": found})
 
     async def _replies(self, sender: Sender, given: dict[str, Any], request: Request) -> Response:
         wait_s = given.pop("wait", 0)
-        where = (ANONYMOUS, given["id"]) if sender.kind == ANONYMOUS else _mailbox(sender)
-        look = partial(self._ask, sender, REPLIES, given)
-        return _json(await self._until("replies", where, wait_s, look, request))
+        look = partial(self._ask, sender, RepliesRequest.op, given)
+        return _json(await self._until("replies", (REPLY, given["id"]), wait_s, look, request))
 
     async def _inbox(self, sender: Sender, given: dict[str, Any], request: Request) -> Response:
         wait_s = given.pop("wait", 0)
-        look = partial(self._ask, sender, MAIL, given)
+        look = partial(self._ask, sender, MailRequest.op, given)
         return _json(await self._until("messages", _mailbox(sender), wait_s, look, request))
 
     async def _confirm(self, sender: Sender, given: dict[str, Any], _: Request) -> Response:
         if not given["after"]:
             raise BadRequest("the position is empty", hint="use the id of an event, or the position of a message")
-        await self._ask(sender, MAIL, given)
+        await self._ask(sender, MailRequest.op, given)
         return _json({"confirmed": given["after"]})
 
     async def _until(
@@ -186,35 +168,33 @@ class Api:
     ) -> dict[str, Any]:
         """What ``look`` returns, once it has something under ``name``, or after the wait, or once the client has gone.
 
-        *Errors*: Busy where too many wait; BadRequest; :class:`Refusal`.
+        *Errors*: Busy where too many wait; BadRequest; those of ``look``.
         """
         if wait_s > LONGEST_WAIT_S:
             raise BadRequest(f"a request waits for at most {LONGEST_WAIT_S:g}s")
-        end = trio.current_time() + wait_s
-        arrival = self._doors.arrivals.next(*where)
-        found = await look()
-        if found[name] or not wait_s or request.method == "HEAD":
-            return found
-        if self._doors.waiters >= MOST_WAITERS:
+        doors = self._doors
+        if not wait_s or request.method == "HEAD":
+            return await look()
+        if doors.waiting >= MOST_WAITERS:
+            if (found := await look())[name]:
+                return found
             raise Busy(f"{MOST_WAITERS} requests wait already", hint="ask without wait, or use /v1/events")
-        self._doors.waiters += 1
+
+        async def disconnected() -> None:
+            while (await request.receive())["type"] != "http.disconnect":
+                pass
+
+        doors.waiting += 1
         try:
-            while not found[name] and trio.current_time() < end and not self._doors.service.draining:
-                with trio.move_on_at(min(end, trio.current_time() + LOOK_EVERY_S)):
-                    await arrival.wait()
-                arrival = self._doors.arrivals.next(*where)
-                found = await look()
-                if await request.is_disconnected():
-                    break
+            return await doors.waiters.long_poll(where, look, itemgetter(name), wait_s, disconnected)
         finally:
-            self._doors.waiters -= 1
-        return found
+            doors.waiting -= 1
 
     async def _events(self, sender: Sender, given: dict[str, Any], request: Request) -> Response:
         """A stream of the service's mail. The first look is part of the response, so that it can still be refused."""
         where, after = _mailbox(sender), request.headers.get("last-event-id", "")
-        arrival = self._doors.arrivals.next(*where)
-        page = await self._ask(sender, MAIL, {**given, "after": after})
+        arrival = self._doors.waiters.next(*where)
+        page = await self._ask(sender, MailRequest.op, {**given, "after": after})
 
         async def stream() -> AsyncIterator[bytes]:
             nonlocal after, arrival, page
@@ -225,16 +205,16 @@ class Api:
                 for message in page["messages"]:
                     after = message["position"]
                     yield b"id: %s\ndata: %s\n\n" % (after.encode(), json.dumps(message).encode())
-                while not (page["messages"] or arrival.is_set()):
+                if not page["messages"]:
                     with trio.move_on_after(COMMENT_S) as waiting:
                         await arrival.wait()
                     if waiting.cancelled_caught:
                         yield b": nothing new\n\n"
-                arrival = self._doors.arrivals.next(*where)
+                arrival = self._doors.waiters.next(*where)
                 try:
                     self._guard.check(request)  # the token may have been replaced
-                    page = await self._ask(sender, MAIL, {**given, "after": after})
-                except (Refusal, SotbusError):
+                    page = await self._ask(sender, MailRequest.op, {**given, "after": after})
+                except SotbusError:
                     return  # the client connects again, and hears why
 
         return StreamingResponse(stream(), media_type=EVENTS, headers={**SAFE, "x-accel-buffering": "no"})
@@ -258,16 +238,16 @@ def refusal(payload: Mapping[str, Any]) -> Response:
     return made
 
 
-def _sender(service: str | None, given: dict[str, Any]) -> Sender:
+def _sender(service: str | None, node: str, given: dict[str, Any]) -> Sender:
     """Who calls. *Errors*: BadRequest; BadSender."""
     named = given.pop("from", None)
     if service is not None:
         if named is not None:
             raise BadRequest(f"your token says who you are, {service}, so that there is no from")
-        return Sender(local.SERVICE, Name(service))
+        return Sender(local.SERVICE, Name(service), node)
     if named is not None and not isinstance(named, str):
         raise BadRequest(f"send takes from as text, not {quoted(named)}")
-    return anonymous(clean_from(named) if named is not None else "")
+    return anonymous(clean_from(named) if named is not None else "", node)
 
 
 def _mailbox(sender: Sender) -> tuple[str, str]:

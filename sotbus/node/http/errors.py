@@ -1,4 +1,4 @@
-"""Refusals as HTTP says them: a status, and a body that a program can act on (decisions, Addressing 18 and 19)."""
+"""Refusals as HTTP says them: a status, and a body that a program can act on."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ if TYPE_CHECKING:
 
 STATUSES = {
     "bad_request": 400,
+    "bad_handle": 400,
     "bad_sender": 400,
     "no_forward": 400,
     "unauthorized": 401,
@@ -16,6 +17,7 @@ STATUSES = {
     "op_denied": 403,
     "peer_rejected": 403,
     "not_found": 404,
+    "not_here": 404,
     "unknown_node": 404,
     "method_not_allowed": 405,
     "ambiguous": 409,

@@ -46,9 +46,7 @@ class Metrics(Collector):
         for (operation, outcome), count in sorted(self._requests.items()):
             requests.add_metric((operation, outcome), count)
         yield requests
-        filings = CounterMetricFamily(
-            "sotbus_filings", "Messages for handles, by what became of them.", labels=("outcome",)
-        )
+        filings = CounterMetricFamily("sotbus_filings", "Sends by outcome.", labels=("outcome",))
         for outcome, count in sorted(status["filings"].items()):
             filings.add_metric((outcome,), count)
         yield filings

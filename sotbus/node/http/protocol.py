@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+import trio
 from hypercorn.protocol.events import Event, Response
 from hypercorn.protocol.h11 import H11Protocol
 from hypercorn.trio.tcp_server import TCPServer
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, MutableMapping
+
+    from starlette.types import ASGIApp
+
+    Message = MutableMapping[str, Any]
     import h11
 
 
@@ -36,3 +42,42 @@ class Protocol(TCPServer):
         )
         await super()._read_data()
         await self.idle_task.stop()  # it would keep a closed connection until the idle timeout
+
+
+class Draining:
+    """Runs an application, and takes what it leaves of a request's body.
+
+    Hypercorn passes a body through a queue of ten pieces and waits when that is full, even while it ends the request.
+    The connection would stay open for ever after an early response.
+    """
+
+    def __init__(self, app: ASGIApp) -> None:
+        self._app = app
+
+    async def __call__(
+        self,
+        scope: MutableMapping[str, Any],
+        receive: Callable[[], Awaitable[Message]],
+        send: Callable[[Message], Awaitable[None]],
+    ) -> None:
+        """One request, as of ASGI."""
+        has_ended = False
+
+        async def take() -> Message:
+            nonlocal has_ended
+            message = await receive()
+            has_ended = message["type"] != "http.request" or not message.get("more_body", False)
+            return message
+
+        async def drain() -> None:
+            while not has_ended:
+                await take()
+
+        async with trio.open_nursery() as nursery:
+
+            async def give(message: Message) -> None:
+                if message["type"] == "http.response.body" and not message.get("more_body", False):
+                    nursery.start_soon(drain)  # at the same time: the end of the response waits for it
+                await send(message)
+
+            await self._app(scope, take, give)

@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING, Any
 
 from sotbus.errors import BadRequest
 from sotbus.text import quoted
-from sotbus.wire.surface import COUNT, DURATION, FLAG, MESSAGE, MESSAGES, OPERATIONS, Argument, Operation
+from sotbus.wire.operations import MailRequest, RepliesRequest
+from sotbus.wire.results import Replies
+from sotbus.wire.surface import COUNT, DURATION, FLAG, MESSAGE, MESSAGES, OPERATIONS, Argument, Operation, schema_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -83,7 +85,7 @@ _OWN_MESSAGE: Schema = {
 INBOX = Operation(
     "inbox",
     "The next messages in your mailbox. Nothing counts as read until you name its position in the next request.",
-    "mail",
+    MailRequest.op,
     {"after": AFTER, "wait": WAIT},
     (),
     {**MESSAGES, "properties": {**MESSAGES["properties"], "messages": {"type": "array", "items": _OWN_MESSAGE}}},
@@ -92,7 +94,7 @@ EVENT_STREAM = Operation(
     "events",
     "Your new messages as server-sent events, each as in the inbox, as they come. The id of an event is the position "
     "of its message; with it in Last-Event-ID the stream goes on after that message.",
-    "mail",
+    MailRequest.op,
     {"confirm": Argument("messages stay unread until you confirm them at /v1/inbox/confirm", FLAG, field="peek")},
     (),
     _OWN_MESSAGE,
@@ -100,7 +102,7 @@ EVENT_STREAM = Operation(
 CONFIRM = Operation(
     "confirm",
     "Mark your messages as read, up to and including a position.",
-    "mail",
+    MailRequest.op,
     {"position": replace(AFTER, field="after")},
     ("position",),
     _object(confirmed=_TEXT),
@@ -108,14 +110,14 @@ CONFIRM = Operation(
 REPLIES = Operation(
     "replies",
     "The replies to a message that you have sent, oldest first.",
-    "replies",
+    RepliesRequest.op,
     {
         "id": OPERATIONS["message"].arguments["id"],
         "after": Argument("the id of the last reply that you have"),
         "wait": WAIT,
     },
     ("id",),
-    _object(replies={"type": "array", "items": MESSAGE}),
+    schema_of(Replies),
     ("not_found", "not_recipient"),
     changes=False,
 )
@@ -123,6 +125,7 @@ _SEND = _without(OPERATIONS["send"], "as")
 SEND = replace(_SEND, arguments={**_SEND.arguments, "from": FROM}, errors=(*_SEND.errors, "bad_sender"))
 REPLY = _without(OPERATIONS["reply"], "as")
 ACK = _without(OPERATIONS["ack"], "as")
+RESOLVE = replace(OPERATIONS["resolve"], errors=("bad_handle", "unknown_node", "file_failed"))
 HEALTH = Operation("healthz", "Whether the node serves.", "", {}, (), _object(status=_TEXT), changes=False)
 METRICS = Operation(
     "metrics", "Counters for Prometheus, without addresses and texts.", "", {}, (), _TEXT, changes=False
@@ -136,7 +139,7 @@ ROUTES = (
     Route("POST", "/v1/messages/{id}/replies", REPLY, 202, SERVICE),
     Route("POST", "/v1/messages/{id}/ack", ACK, 200, SERVICE),
     Route("GET", "/v1/recipients", OPERATIONS["list"]),
-    Route("GET", "/v1/resolve", OPERATIONS["resolve"]),
+    Route("GET", "/v1/resolve", RESOLVE),
     Route("GET", "/v1/inbox", INBOX, 200, SERVICE),
     Route("POST", "/v1/inbox/confirm", CONFIRM, 200, SERVICE),
     Route("GET", "/v1/events", EVENT_STREAM, 200, SERVICE, EVENTS),

@@ -15,10 +15,9 @@ from starlette.exceptions import HTTPException
 from starlette.routing import Route as StarletteRoute
 
 from sotbus.node.http.api import Api, Doors, refusal
-from sotbus.node.http.draining import Draining
 from sotbus.node.http.guard import Guard
 from sotbus.node.http.metrics import Metrics
-from sotbus.node.http.protocol import Protocol
+from sotbus.node.http.protocol import Draining, Protocol
 from sotbus.node.http.routes import ROUTES
 from sotbus.node.http.settings import is_loopback, read_token
 from sotbus.node.http.stream import HttpStream
@@ -32,7 +31,12 @@ if TYPE_CHECKING:
     from starlette.responses import Response
 
     from sotbus.node.http.routes import Route
-    from sotbus.node.node import Node
+    from sotbus.node.log.log import EventLog
+    from sotbus.node.recipients.addresses import Addresses
+    from sotbus.node.service import Service
+    from sotbus.node.setup import Setup
+    from sotbus.node.sockets.listening import Listening
+    from sotbus.node.sockets.node_lock import NodeLock
     from sotbus.node.sockets.unix_listener import UnixListener
     from sotbus.node.sockets.unix_stream import UnixStream
 
@@ -60,23 +64,25 @@ class HttpListening(AgentListening):
 class HttpServer:
     """Serves HTTP as the config says."""
 
-    def __init__(self, node: Node) -> None:
-        config = node.setup.config
-        self._node = node
-        self._log = node.log
+    def __init__(self, setup: Setup, service: Service, addresses: Addresses, log: EventLog) -> None:
+        config = setup.config
+        self._setup = setup
+        self._service_of = addresses.services.held_with
+        self._log = log
         self._open = 0
         self._hypercorn = _hypercorn_config()
         self._context = WorkerContext(None)
         self._token_file = config.http_token_file
         self._listen = config.http_listen
-        service = node.service
-        self._doors = Doors(service, node.addresses.arrivals, Metrics(service.status_now, service.outcomes), node.log)
+        self._doors = Doors(service, addresses.waiters, Metrics(service.status_now, service.outcomes))
 
-    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def run(
+        self, lock: NodeLock, beside: Listening, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> None:
         """Serve until cancelled. *Errors*: ConfigError, FolderError: nobody can listen there; at the start only."""
         async with trio.open_nursery() as nursery:
-            if self._node.setup.config.http_socket:
-                listening = HttpListening(self._node.setup, self._node.lock, self._log, self._node.listening)
+            if self._setup.config.http_socket:
+                listening = HttpListening(self._setup, lock, self._log, beside)
                 await nursery.start(partial(listening.run, partial(self._accept_unix, nursery)))
             if self._listen is not None:
                 await self._serve_tcp(self._listen, nursery)
@@ -98,12 +104,9 @@ class HttpServer:
         )
         if not is_loopback(host):
             self._log.warning("serves other machines", address=f"{host} port {port}", hint="HTTP is not encrypted")
-        names = ("localhost", self._node.setup.box.declared_host)
+        names = ("localhost", self._setup.box.declared_host)
         guard = Guard(names, lambda: read_token(path) if path is not None else "", self._service_of)
         nursery.start_soon(partial(trio.serve_listeners, partial(self._serve, self._app(guard)), [listener]))
-
-    def _service_of(self, token: str) -> str | None:
-        return self._node.addresses.services.held_with(token)
 
     def _app(self, guard: Guard) -> ASGIWrapper:
         """The application of one listener."""

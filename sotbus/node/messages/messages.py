@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import time
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from sotbus.bus.data import as_data
 from sotbus.bus.values import message_of
@@ -15,9 +15,10 @@ from sotbus.errors import BadRequest, Refused
 from sotbus.node.messages.ids import canonical_id
 from sotbus.node.messages.receipts import FILED, MAX_NOTE, state_of
 from sotbus.resolve.errors import NotFound
-from sotbus.resolve.local import SUBAGENT
+from sotbus.resolve.local import HANDLE, SUBAGENT
 from sotbus.text import bounded
 from sotbus.wire import message
+from sotbus.wire.results import Fact, Message, Receipt, Thread
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -68,12 +69,12 @@ class Messages:
 
     def canonical(self, typed: str) -> str:
         """The ID of the message that was meant: :func:`canonical_id`."""
-        lookups = (self.receipts.recent.find, self.receipts.kept_reply, self._index.find)
+        lookups = (self.receipts.recent.get, self.receipts.kept_reply, self._index.find)
         return canonical_id(typed, lambda message_id: any(find(message_id) for find in lookups))
 
     def got(self, party: Party, message_id: str) -> Indexed:
         """A message that this party has got, as it was sent: what it replies to, or has seen to."""
-        recent = self.receipts.recent.find(message_id)
+        recent = self.receipts.recent.get(message_id)
         one = recent or self._index.find(message_id)
         if one is None:
             raise unknown(message_id)
@@ -89,11 +90,12 @@ class Messages:
             raise BadRequest(f"a note has at most {MAX_NOTE} characters; nothing was noted")
         self.receipts.ack([self.got(party, message_id).message_id for message_id in message_ids], note)
 
-    def facts(self, party: Party, message_id: str) -> dict[str, Any] | None:
+    def facts(self, party: Party, message_id: str) -> Receipt | None:
         """What became of a message; None where no mailbox has it."""
-        one, recent = self._index.find(message_id), self.receipts.recent.find(message_id)
-        if one is None and recent is not None and party.may_see(recent):  # its mailbox is being written
-            return {"state": FILED, "address": f"{recent.mailbox}@{party.node}", "facts": []}
+        one, recent = self._index.find(message_id), self.receipts.recent.get(message_id)
+        if one is None and recent is not None and party.may_see(recent):  # its mailbox is locked, or on another box
+            address = f"@{recent.mailbox}" if recent.kind == HANDLE else f"{recent.mailbox}@{party.node}"
+            return Receipt(id=message_id, state=FILED, address=address, facts=[])
         if one is None:
             return self._kept(party, message_id)
         self._index.update(*dict.fromkeys((*FOLDERS, one.kind)))  # replies are in no handle's mailbox
@@ -101,10 +103,9 @@ class Messages:
             raise Refused(f"{bounded(message_id)} is neither from you nor for you", "not_recipient")
         one = self._index.first_of(one)
         facts = self.receipts.of(one)
-        address = f"{one.mailbox}@{party.node}"
-        return {"state": state_of(facts), "address": address, "facts": [fact.payload() for fact in facts]}
+        return Receipt(id=message_id, state=state_of(facts), address=f"{one.mailbox}@{party.node}", facts=facts)
 
-    def _kept(self, party: Party, message_id: str) -> dict[str, Any] | None:
+    def _kept(self, party: Party, message_id: str) -> Receipt | None:
         """The same of a reply that is in no mailbox."""
         kept = self.receipts.kept_reply(message_id)
         value = message.parse(kept[1]) if kept is not None else None
@@ -113,15 +114,15 @@ class Messages:
         origin = value["sotbus"]["origin"]
         if (origin["node"], origin["id"]) != (party.node, party.address):
             raise Refused(f"{bounded(message_id)} is neither from you nor for you", "not_recipient")
-        fact = {"state": FILED, "at": str(value["ts"]), "by": f"kept with {kept[0]}"}
-        return {"state": FILED, "address": f"{value['to']}@{party.node}", "facts": [fact]}
+        fact = Fact(state=FILED, at=str(value["ts"]), by=f"kept with {kept[0]}")
+        return Receipt(id=message_id, state=FILED, address=f"{value['to']}@{party.node}", facts=[fact])
 
-    def replies(self, party: Party, message_id: str, after: str) -> list[dict[str, Any]]:
+    def replies(self, party: Party, message_id: str, after: str) -> list[Message]:
         """The replies to a message of this party as data, oldest first.
 
         :param after: the ID of the last one that it has, or ``""``.
         """
-        one = self._index.find(message_id) or self.receipts.recent.find(message_id)
+        one = self._index.find(message_id) or self.receipts.recent.get(message_id)
         if one is None:
             raise unknown(message_id)
         if not party.has_sent(one):
@@ -137,9 +138,9 @@ class Messages:
         if after and after not in ids:
             raise NotFound(f"{bounded(after)} is no reply to {bounded(message_id)}")
         now = message.stamp(time.time())
-        return [as_data(reply, now) for reply in found[ids.index(after) + 1 if after else 0 :]]
+        return [Message(**as_data(reply, now)) for reply in found[ids.index(after) + 1 if after else 0 :]]
 
-    def thread(self, party: Party, message_id: str, skip: int) -> dict[str, Any]:
+    def thread(self, party: Party, message_id: str, skip: int) -> Thread:
         """The lines of a message's thread from the ``skip``-th on, oldest first; ``""`` for one that was pruned.
 
         ``copies`` has the location of each readable copy of the message itself, by the copy's ID.
@@ -168,7 +169,7 @@ class Messages:
         if one := self._index.known(message_id):  # again: a prune may have moved its line
             copies |= {copy.message_id: f"the mailbox of {copy.mailbox}" for copy in self._index.copies_of(one)}
         more = skip + len(lines) < len(several) + len(kept)
-        return {"thread": thread, "lines": lines, "more": more, "copies": copies}
+        return Thread(thread=thread, lines=lines, more=more, copies=copies)
 
 
 def unknown(message_id: str) -> NotFound:

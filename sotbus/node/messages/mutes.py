@@ -1,4 +1,4 @@
-"""From whom a session or a service takes no mail (decisions, Mutes). The sender hears so; nothing is dropped."""
+"""From whom a session or a service takes no mail. The sender hears so; nothing is dropped."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 from sotbus.errors import Refused
 
 if TYPE_CHECKING:
-    import sqlite3
     from collections.abc import Callable
 
     from sotbus.node.store.store import Store
@@ -44,7 +43,7 @@ class Mutes:
         until = self._clock() + for_s if for_s else FOREVER
         sender = _plain(sender)
         sql = "INSERT OR REPLACE INTO mutes (recipient, sender, until) VALUES (?, ?, ?)"
-        self._change(lambda database: database.execute(sql, (recipient, sender, until)))
+        self._store.change(lambda database: database.execute(sql, (recipient, sender, until)))
         with self._mutex:
             self._until = {**self._until, (recipient, sender): until}
 
@@ -54,7 +53,7 @@ class Mutes:
         if (recipient, sender) not in self._until:
             return False
         sql = "DELETE FROM mutes WHERE recipient = ? AND sender = ?"
-        self._change(lambda database: database.execute(sql, (recipient, sender)))
+        self._store.change(lambda database: database.execute(sql, (recipient, sender)))
         with self._mutex:
             self._until = {pair: until for pair, until in self._until.items() if pair != (recipient, sender)}
         return True
@@ -75,17 +74,16 @@ class Mutes:
     def check(self, recipient: str, sender: str) -> None:
         """*Errors*: Refused under ``op_denied`` where the recipient takes nothing from the sender."""
         if self.until(recipient, sender) is not None:
-            raise Refused("this recipient takes nothing from you; nothing was filed", "op_denied")
+            raise Refused("the recipient has muted you; nothing was filed", "op_denied")
 
     def expire(self) -> None:
         """Forget those that have ended."""
         now = self._clock()
-        self._change(lambda database: database.execute("DELETE FROM mutes WHERE until > 0 AND until <= ?", (now,)))
+        self._store.change(
+            lambda database: database.execute("DELETE FROM mutes WHERE until > 0 AND until <= ?", (now,))
+        )
         with self._mutex:
             self._until = {pair: until for pair, until in self._until.items() if until == FOREVER or until > now}
-
-    def _change(self, work: Callable[[sqlite3.Connection], object]) -> None:
-        self._store.change(work)
 
 
 def _plain(sender: str) -> str:

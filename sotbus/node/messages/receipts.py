@@ -1,16 +1,20 @@
-"""What became of a message, from what is on disk (decisions, Receipts). No state is guessed."""
+"""What became of a message, from what is on disk. No state is guessed."""
 
 from __future__ import annotations
 
 import os
-from dataclasses import dataclass
+from collections import OrderedDict
 from typing import TYPE_CHECKING
 
 from sotbus.comm import cursor
 from sotbus.comm.folder import open_regular
+from sotbus.comm.state_mail import FOLDERS
 from sotbus.label import ANONYMOUS
-from sotbus.node.messages.recent import Recent
+from sotbus.node.messages.lines import Indexed
+from sotbus.node.send.sender import CLAIMED
+from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE
 from sotbus.wire import message
+from sotbus.wire.results import Fact
 
 if TYPE_CHECKING:
     import sqlite3
@@ -18,8 +22,8 @@ if TYPE_CHECKING:
 
     from sotbus.comm.folder import Folder
     from sotbus.node.messages.index import MessageIndex
-    from sotbus.node.messages.lines import Indexed
     from sotbus.node.messages.mutes import Mutes
+    from sotbus.node.send.outgoing import Dispatch, Outgoing
     from sotbus.node.store.store import Store
 
 FILED, SHOWN, ACKED, REPLIED = "filed", "shown", "acked", "replied"
@@ -28,20 +32,16 @@ HANDED_OVER, EXPIRED, MUTED, UNKNOWN = "handed over", "expired unread", "muted",
 MAX_KEPT = 100
 """Replies to senders that have gone, in one thread."""
 
+MAX_RECENT = 10_000
+"""Messages that are indexed in memory, so that a quick reply need not search the mailboxes."""
+
 MAX_NOTE = 1000
 """Longest note of an ack, in characters."""
 
 
-@dataclass(frozen=True)
-class Fact:
-    """A state of a message, when it came to be (UTC, ``""`` where no time is known), and what shows it."""
-
-    state: str
-    at: str
-    shown_by: str
-
-    def payload(self) -> dict[str, str]:
-        return {"state": self.state, "at": self.at, "by": self.shown_by}
+def _fact(state: str, at: str, by: str) -> Fact:
+    """A state of a message, when it began (UTC, ``""`` if unknown), and the evidence."""
+    return Fact(state=state, at=at, by=by)
 
 
 class Receipts:
@@ -52,10 +52,28 @@ class Receipts:
 
     def __init__(self, index: MessageIndex, store: Store, mutes: Mutes, clock: Callable[[], float]) -> None:
         self.index = index
-        self.recent = Recent()
+        self.recent: OrderedDict[str, Indexed] = OrderedDict()
         self._store = store
         self._mutes = mutes
         self._clock = clock
+
+    def filed(self, new: Outgoing, sent: Dispatch) -> None:
+        """Add an attested message to ``recent``, without its position. No I/O. A subagent's may still be moved."""
+        if new.sender.kind == CLAIMED or sent.kind not in (HANDLE, INSTANCE, SERVICE):
+            return
+        thread, re = (new.replied_to.thread, new.replied_to.message_id) if new.replied_to else (sent.message_id, "")
+        sender, node = str(new.sender.recipient), new.sender.node
+        one = Indexed(sent.message_id, sent.kind, sent.mailbox, 0, 0, thread, re, sender, node, "", message.stamp(), "")
+        self.recent[sent.message_id] = one
+        if len(self.recent) > MAX_RECENT:
+            self.recent.popitem(last=False)
+
+    def is_taken(self, message_id: str) -> bool:
+        """Whether a message has this ID."""
+        if message_id in self.recent:
+            return True
+        self.index.update(*FOLDERS)
+        return self.index.known(message_id) is not None
 
     def ack(self, message_ids: Iterable[str], note: str) -> None:
         """Note that the recipient has seen to some messages. The first time stays; a later note replaces the first.
@@ -117,25 +135,25 @@ class Receipts:
 
     def of(self, one: Indexed) -> list[Fact]:
         """Everything that is known of a message, in the order in which it happens."""
-        facts = [Fact(FILED, one.ts, self._place(one))]
+        facts = [_fact(FILED, one.ts, self._place(one))]
         moved = self.index.moved_to(one)
         is_moving = moved is None and bool(one.moved) and self._store.intent_of(one.moved) is not None
         if moved is not None or is_moving:
             place = self._place(moved) if moved is not None else "its session's mailbox, which is being written"
-            facts.append(Fact(HANDED_OVER, moved.ts if moved is not None else "", place))
+            facts.append(_fact(HANDED_OVER, moved.ts if moved is not None else "", place))
         names = [name for name in (one.message_id, one.moved) if name]
         marks = ", ".join("?" * len(names))
         acks = self._store.read(f"SELECT at, note FROM acks WHERE message_id IN ({marks})", names)
         kept = self._store.read(f"SELECT at, message_id FROM kept_replies WHERE re IN ({marks})", names)
-        later = [Fact(ACKED, message.stamp(at), note) for at, note in acks]
-        later += [Fact(REPLIED, reply.ts, reply.message_id) for reply in self.index.replies_to(*names)]
-        later += [Fact(REPLIED, message.stamp(at), f"{reply}, kept here: {_why_kept(one)}") for at, reply in kept]
+        later = [_fact(ACKED, message.stamp(at), note) for at, note in acks]
+        later += [_fact(REPLIED, reply.ts, reply.message_id) for reply in self.index.replies_to(*names)]
+        later += [_fact(REPLIED, message.stamp(at), f"{reply}, kept here: {_why_kept(one)}") for at, reply in kept]
         seen = None if is_moving else self._seen(moved or one, [fact.at for fact in later])
         facts += [seen, *later] if seen is not None else later
         if (seen is None or seen.state != SHOWN) and one.exp and one.exp <= message.stamp(self._clock()):
-            facts.append(Fact(EXPIRED, one.exp, "nobody has read it before"))
+            facts.append(_fact(EXPIRED, one.exp, "nobody has read it before"))
         if self._mutes.until(one.mailbox.partition("/")[0], one.sender) is not None:
-            facts.append(Fact(MUTED, "", "its recipient takes nothing from its sender now"))
+            facts.append(_fact(MUTED, "", "its recipient takes nothing from its sender now"))
         return facts
 
     def _folder(self, one: Indexed) -> Folder:
@@ -159,18 +177,18 @@ class Receipts:
             os.close(open_regular(path))
             read = cursor.read(path)
             if read.stamp:
-                return Fact(UNKNOWN, "", f"{path} has a time and no count")
+                return _fact(UNKNOWN, "", f"{path} has a time and no count")
         except FileNotFoundError:
             return None
         except OSError as error:
-            return Fact(UNKNOWN, "", f"{error.filename or path} cannot be read: {error.strerror}")
+            return _fact(UNKNOWN, "", f"{error.filename or path} cannot be read: {error.strerror}")
         if (read.count or 0) < one.number:
             return None
         if read.count == one.number and read.hash and read.hash != cursor.cksum(self.index.line_of(one) or b""):
             return None  # the line that it counted was cut back, and this one is new
         if (read.count or 0) > self.index.lines_in(folder.inbox(one.mailbox)):
-            return Fact(UNKNOWN, "", f"{path} counts more lines than the mailbox has")
-        return Fact(SHOWN, min([at, *later]), f"the cursor {path}")
+            return _fact(UNKNOWN, "", f"{path} counts more lines than the mailbox has")
+        return _fact(SHOWN, min([at, *later]), f"the cursor {path}")
 
 
 def _why_kept(one: Indexed) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from sotbus.bus.data import as_data
 from sotbus.bus.workers import parts
@@ -13,6 +13,7 @@ from sotbus.comm.snapshot import Snapshot, snapshot_of
 from sotbus.errors import BadRequest
 from sotbus.text import quoted
 from sotbus.wire import message
+from sotbus.wire.results import Message, Messages
 
 if TYPE_CHECKING:
     from sotbus.comm.client import Client
@@ -32,7 +33,7 @@ class ServiceMailbox:
         self._client = client
         self._key = key
 
-    def read(self, after: str, *, peek: bool = False) -> dict[str, Any]:
+    def read(self, after: str, *, peek: bool = False) -> Messages:
         """The next ``messages``, each with its ``position``, and whether there are ``more``.
 
         :param after: the position of the last message that the service has. The cursor moves there, never back. ``""``:
@@ -51,16 +52,16 @@ class ServiceMailbox:
                 raise _unknown(after)
         if after and seen.offset and not peek:
             self._advance(seen)
-        found: list[dict[str, Any]] = []
+        found: list[Message] = []
         size, now = 0, message.stamp(self._client.clock())
         for part in parts(seen, self._key):
             size += len(part.message.text)
             if found and (len(found) == AT_MOST or size > AT_MOST_BYTES):
-                return {"messages": found, "more": True}
-            data = as_data(part.message, now)
+                return Messages(messages=found, more=True)
+            data = {"position": f"{part.seen.total}.{cksum(part.seen.last)}", **as_data(part.message, now)}
             origin = part.message.raw.get("sotbus", {}).get("origin")
-            found.append({"position": f"{part.seen.total}.{cksum(part.seen.last)}", **data, "origin": origin})
-        return {"messages": found, "more": False}
+            found.append(Message.read(data | {"origin": origin}))
+        return Messages(messages=found, more=False)
 
     def _advance(self, seen: Snapshot) -> None:
         """Move the cursor to where a snapshot begins."""

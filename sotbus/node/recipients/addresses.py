@@ -5,31 +5,36 @@ from __future__ import annotations
 import os
 import time
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import trio
 
 from sotbus.comm.settings import Settings
-from sotbus.comm.state_mail import announce_state, state_of
+from sotbus.comm.state_mail import FOLDERS, StateMail, announce_state, state_of
 from sotbus.errors import SotbusError
 from sotbus.machine.process_id import Processes
+from sotbus.node.filing.folder_writer import FolderWriter
+from sotbus.node.filing.group_commit import Target
+from sotbus.node.filing.settling import settle_open
 from sotbus.node.filing.unread_limit import UnreadLimit
 from sotbus.node.messages.index import MessageIndex
 from sotbus.node.messages.mutes import Mutes
-from sotbus.node.messages.rates import Rates
 from sotbus.node.messages.receipts import Receipts
-from sotbus.node.recipients.address_delivery import AddressDelivery
-from sotbus.node.recipients.admission import Admission
 from sotbus.node.recipients.agents import AgentService
 from sotbus.node.recipients.callers import Callers
 from sotbus.node.recipients.children import Children
 from sotbus.node.recipients.directory import Recipients
 from sotbus.node.recipients.hand_over import HandOver
 from sotbus.node.recipients.instances import Instances
-from sotbus.node.recipients.mailboxes import deliveries, open_mailboxes
 from sotbus.node.recipients.reconciler import Reconciler
-from sotbus.node.recipients.sends import Sends
 from sotbus.node.recipients.services import Services
+from sotbus.node.send.admission import Admission, Rates
+from sotbus.node.send.authentication import Authenticator
+from sotbus.node.send.deliveries import Deliveries
+from sotbus.node.send.events import Counters, Waiters
+from sotbus.node.send.pipeline import Pipeline
+from sotbus.node.send.repeats import Repeats
 from sotbus.node.store.schema import LOST
 from sotbus.node.store.store import KEPT_S
 from sotbus.node.wake.activity import Activity
@@ -38,17 +43,18 @@ from sotbus.node.wake.loop import LOOK_S, WakeLoop
 from sotbus.node.wake.mail import SessionMail
 from sotbus.node.wake.records import Wakes
 from sotbus.node.wake.watchers import Watchers
-from sotbus.resolve.local import HANDLE, INSTANCE
+from sotbus.resolve.local import HANDLE, HERE, INSTANCE
 from sotbus.runtime.threads import run_in_thread
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from sotbus.comm.client import Client
-    from sotbus.node.deliver import Deliverer
-    from sotbus.node.filing.batched_delivery import BatchedDelivery
+    from sotbus.comm.settings import Settings
     from sotbus.node.filing.mailbox_writer import Workers
     from sotbus.node.log.log import EventLog
+    from sotbus.node.send.outgoing import Dispatch, Outgoing
+    from sotbus.node.send.routing import Router
     from sotbus.node.setup import Setup
     from sotbus.node.store.store import Store
     from sotbus.plugin.protocols import Waker
@@ -86,7 +92,6 @@ class Addresses:
             self.children,
             lambda: [session for harness in harnesses for session in harness.sessions(setup.environ)],
         )
-        self.sends = Sends(store, time.time)
         self._callers = Callers(processes, self.instances, self.services)
         self._limit = UnreadLimit(config.max_unread, config.max_unread_bytes)
         self._receipts_s = config.receipts_days * DAY_S
@@ -134,23 +139,34 @@ class Addresses:
         announce_state(client, state)
 
     def open(
-        self, deliverer: Deliverer, folder: BatchedDelivery, make_workers: Callable[[], Workers], log: EventLog
-    ) -> tuple[AgentService, list[BatchedDelivery]]:
-        """What carries out the requests of ``agent.sock``, and the deliveries that have to run for it.
+        self, router: Router, folder: FolderWriter, make_workers: Callable[[], Workers], log: EventLog
+    ) -> AgentService:
+        """Assemble the pipeline and the operations of ``agent.sock``. The caller runs the ``writers``.
 
-        :param folder: the delivery into the comm folder.
+        :param folder: the writer of the comm folder.
         """
-        own = deliveries(self.recipients.node, self._targets, make_workers)
-        mailboxes = {**own, HANDLE: folder}
-        delivery = AddressDelivery(
-            self.recipients, deliverer, mailboxes, self.sends, self._store, time.time, self._hand_over,
-            self._admission, self._receipts,
-        )  # fmt: skip
-        self.arrivals = delivery.arrivals
-        self.wakes = self._wake_loop(delivery, log)
-        return AgentService(self._callers, delivery, self.wakes, self._reconciler), list(own.values())
+        receipts = self._receipts
+        self.writers = {kind: FolderWriter(target, make_workers()) for kind, target in self._targets.items()}
+        self.writers[HANDLE] = folder
+        self.counters, self.waiters = Counters(log.warning), Waiters()
+        self.wakes = self._wake_loop(router, log)
+        self._repeats = Repeats(self._store, folder, receipts.is_taken)
+        pipeline = Pipeline(
+            self._repeats,
+            router,
+            self._admission,
+            Deliveries(self.recipients.node, router.links, self.writers, receipts, self._hand_over),
+            on_filed=(self.counters.filed, receipts.filed, self.waiters.filed, self._wake),
+            on_failed=self.counters.failed,
+        )
+        auth = Authenticator(self._callers, router)
+        return AgentService(auth, pipeline, receipts, self.waiters, self.wakes, self._reconciler, self._hand_over)
 
-    def _wake_loop(self, delivery: AddressDelivery, log: EventLog) -> WakeLoop:
+    def _wake(self, _: Outgoing, sent: Dispatch) -> None:
+        if sent.node == HERE:
+            self.wakes.filed()
+
+    def _wake_loop(self, router: Router, log: EventLog) -> WakeLoop:
         """What wakes idle sessions: by their own watchers, else by plugins in the config's order, else by a program."""
         setup, watchers = self._setup, Watchers()
         wakers: list[tuple[str, Waker]] = [("hook", watchers)] if setup.config.wake_hook else []
@@ -161,7 +177,7 @@ class Addresses:
             )
 
         async def agents() -> Mapping[str, Any]:
-            return (await delivery.snapshot(trio.current_time() + LOOK_AT_FOLDER_S)).folder.agents
+            return (await router.snapshot(trio.current_time() + LOOK_AT_FOLDER_S)).folder.agents
 
         mail = SessionMail(self._receipts.index.clients, self.services, self._reconciler)
         return WakeLoop(
@@ -195,10 +211,25 @@ class Addresses:
 
     def expire(self) -> None:
         """In a thread: forget what is too old. *Errors*: StoreError, OSError."""
-        self.sends.expire()
+        self._repeats.expire()
         self.instances.forget()
         self.children.forget()
         self._mutes.expire()
         self._receipts.expire(time.time() - self._receipts_s)
         self._hand_over.remove_old(time.time() - 2 * KEPT_S)
         self._reconciler.records.remove_old(time.time() - self._remember_s)
+
+
+def open_mailboxes(state: str, store: Store, settings: Settings, limit: UnreadLimit) -> dict[str, Target]:
+    """Create the state folder's mail folders and settle open intents; returns the target for each kind.
+
+    *Errors*: FolderError, FilingFailed, StoreError.
+    """
+    targets = {}
+    for kind in FOLDERS:
+        folder = StateMail(state, kind)
+        folder.ensure()
+        manager = partial(getattr, folder, "manager")
+        settle_open(store, folder, manager, settings.inbox_lock_wait_s)
+        targets[kind] = Target(folder, manager, store, settings, unread_limit=limit)
+    return targets

@@ -1,4 +1,4 @@
-"""Who is calling: the session or the service that a client of ``agent.sock`` belongs to (facts 12; decisions).
+"""Who is calling: the session or the service that a client of ``agent.sock`` belongs to.
 
 The kernel says which process connected. The nearest registered process among it and its ancestors owns the call. Where
 that one runs several conversations, the call's environment says which, as the harness put it there. Nobody names its
@@ -128,7 +128,7 @@ class Callers:
         """The conversation that a harness's process has named for a call, as valid Unicode; ``""`` where it has not.
 
         A server that the harness runs for all its conversations is told of each call's by the harness alone, so its own
-        word counts (decisions, Addressing 30).
+        word counts.
         """
         named = named_above(harness, family.below(process), self.processes.proc)
         if not named and family.ids[1:2] == (process,):

@@ -1,4 +1,4 @@
-"""The subagents of this node's sessions: which are bound, which have a turn, and whose a tool use is (facts 4).
+"""The subagents of this node's sessions: which are bound, which have a turn, and whose a tool use is.
 
 A turn belongs to the process that its session ran in when it began, so that it is over once that process has ended,
 also where nobody says so.
@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from sotbus.address import MAX_CHILD_BYTES, Instance, is_child
 from sotbus.errors import BadRequest, Busy
 from sotbus.machine.process_id import ProcessId
-from sotbus.resolve.directory import Child
+from sotbus.resolve.directory import Child, children_named
 from sotbus.resolve.errors import NotFound
 from sotbus.text import quoted
 
@@ -98,9 +98,9 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
         return self._child(one) if one is not None else None
 
     def named(self, parent: Instance, text: str) -> list[Child]:
-        """Those that a text names below their parent: the one with this ID, else those with this name."""
+        """The subagents of a parent that a text may mean: :func:`children_named`."""
         one = self.find(parent, text)
-        return [one] if one is not None else [child for child in self.get(parent, ()) if child.name == text]
+        return [one] if one is not None else children_named(self.get(parent, ()), text)
 
     def bind(self, parent: Instance, agent_id: str, name: str = "") -> Child:
         """Have a session's subagent known, by its harness's ID of it and a name.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Any
 
 from sotbus.address import Address, Instance, Name, Subagent, parse
@@ -13,6 +12,7 @@ from sotbus.errors import BadRequest
 from sotbus.label import clean
 from sotbus.resolve.directory import PARKABLE, Directory, Handle
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT, Destination, resolve
+from sotbus.wire.results import Listed
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -79,25 +79,16 @@ class Handles(Mapping[str, Handle]):
         return len(self._agents)
 
 
-@dataclass(frozen=True)
-class Listed:
-    """One recipient as ``sotbus recipients`` shows it.
+def _listed(
+    kind: str, address: object, label: str, waits: bool, since: float = 0.0, busy: bool | None = None
+) -> Listed:
+    """A row of ``sotbus recipients``. A subagent is live during its turn, and never parked.
 
-    ``address`` reaches it as it is. ``since`` is when it was seen first, in seconds since the epoch, 0 for handles and
-    subagents. A subagent is ``live`` in its turn, and never ``parked``. ``busy`` is whether a live session works now,
-    None where its harness does not show it.
+    :param since: when it was first seen, in seconds since the epoch; 0 for handles and subagents.
+    :param busy: whether a live session is working; None if its harness does not show that.
     """
-
-    kind: str
-    address: str
-    label: str
-    live: bool
-    parked: bool
-    since: float
-    busy: bool | None = None
-
-    def payload(self) -> dict[str, Any]:
-        return asdict(self)
+    parked = waits and kind != SUBAGENT
+    return Listed(kind=kind, address=str(address), label=label, live=not waits, parked=parked, since=since, busy=busy)
 
 
 class Recipients:
@@ -172,13 +163,13 @@ class Recipients:
         for key in self.services:
             registered, outcome = self.services.registered(key), _outcome(Name(key), directory)
             if registered is not None and outcome is not None:
-                found.append(Listed(SERVICE, str(outcome.address), "", True, False, registered.since))
+                found.append(_listed(SERVICE, outcome.address, "", False, registered.since))
         for name in filter(_is_name, directory.handles):
             outcome = _outcome(Name(name), directory)
             if outcome is not None and outcome.kind != SERVICE and name in directory.handles:
                 entry, waits = entry_of(agents, name) or {}, bool(outcome.waits)
                 works = busy.get((entry.get("pid"), text_of(entry, "instance").partition("~")[0]))
-                found.append(Listed(HANDLE, f"{name}@{self.node}", "", not waits, waits, 0.0, works))
+                found.append(_listed(HANDLE, f"{name}@{self.node}", "", waits, 0.0, works))
         sessions: dict[Instance, Known] = {}
         for one in self.instances:  # one ID may be known in two harnesses
             before = sessions.get(one.instance)
@@ -189,13 +180,13 @@ class Recipients:
             if outcome is not None:
                 waits, label = bool(outcome.waits), label_of(one, agents)
                 works = busy.get((one.process.pid, one.instance.uuid)) if one.process is not None else None
-                found.append(Listed(INSTANCE, str(outcome.address), label, not waits, waits, one.since, works))
+                found.append(_listed(INSTANCE, outcome.address, label, waits, one.since, works))
                 found += map(self._listed_child, self.children.get(one.instance, ()) if not waits else ())
         return found
 
     def _listed_child(self, child: Child) -> Listed:
         address = Address(Subagent(child.parent, child.agent_id), self.node)
-        return Listed(SUBAGENT, str(address), clean(child.name) or "", child.active, False, 0.0)
+        return _listed(SUBAGENT, address, clean(child.name) or "", not child.active)
 
 
 def instance_of(text: str) -> Instance | None:
@@ -218,24 +209,3 @@ def _is_name(text: str) -> bool:
 def _outcome(recipient: Recipient, directory: Directory) -> Destination | None:
     found: Resolution = resolve(recipient, directory)
     return found.outcome if isinstance(found.outcome, Destination) else None
-
-
-def resolution_payload(found: Resolution) -> dict[str, Any]:
-    """What ``sotbus resolve`` shows: each step, then the destination, or the error with its candidates."""
-    steps = [{"step": step, "found": what} for step, what in found.steps]
-    outcome = found.outcome
-    if isinstance(outcome, Destination):
-        return {"steps": steps, "destination": destination_payload(outcome)}
-    error: dict[str, Any] = {"error": outcome.code, "detail": str(outcome)}
-    candidates = getattr(outcome, "candidates", ())
-    if candidates:
-        error["candidates"] = list(candidates)
-    if outcome.hint:
-        error["hint"] = outcome.hint
-    return {"steps": steps, **error}
-
-
-def destination_payload(one: Destination) -> dict[str, Any]:
-    """A recipient as answers name it."""
-    child = {"agent_id": one.child.agent_id} if one.child is not None else {}
-    return {"kind": one.kind, "address": str(one.address), "live": not one.waits, "waits": one.waits, **child}

@@ -1,5 +1,4 @@
-"""Gives a session the mail that its subagent has not read by the end of its turn, each message once (decisions,
-Addressing 14).
+"""Gives a session the mail that its subagent has not read by the end of its turn, each message once.
 
 The messages are filed in the session's mailbox like any others, under IDs that follow from the lines, and then the
 subagent's cursor is moved past them. A node that was killed in between begins again, and finds those IDs on disk.

@@ -1,4 +1,4 @@
-"""The instances: sessions of agents that were seen on this node (facts 3 and 12; decisions, Addressing 8 to 10 and 17).
+"""The instances: sessions of agents that were seen on this node.
 
 An instance has its conversation's UUID for ever, whichever process runs it. While one process does, another that
 presents the same conversation becomes a fork of it, ``~2``, ``~3``, ...; a fork's number is never given again.
@@ -24,8 +24,7 @@ if TYPE_CHECKING:
     from sotbus.node.store.store import Store
 
 REMEMBER_S = 90 * 86_400.0
-"""How long a session is remembered after it was last seen, unless the config says otherwise (decisions, Memory of who
-was seen)."""
+"""How long a session is remembered after it was last seen, unless the config says otherwise."""
 
 _COLUMNS = "uuid, fork, harness, native, own_label, handle, cwd, pid, start, pidns, boot, shared, ended, since, seen"
 
@@ -70,7 +69,7 @@ class Known(Session):
 
     @property
     def key(self) -> tuple[Instance, str]:
-        """What tells it from all others: one ID may run in two harnesses (decisions, Addressing 9)."""
+        """What tells it from all others: one ID may run in two harnesses."""
         return self.instance, self.harness
 
     @property
@@ -266,7 +265,7 @@ class Instances:
         return found or str(uuid.uuid4())
 
     def _free(self, conversation: str, process: ProcessId) -> Instance:
-        """The plain ID where no other process runs under it; else the next fork's (decisions, Addressing 8).
+        """The plain ID where no other process runs under it; else the next fork's.
 
         In whichever harness it runs: the mailbox is the ID's.
         """

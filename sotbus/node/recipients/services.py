@@ -1,7 +1,7 @@
-"""The services of a node: names that processes hold (facts 12; decisions, Addressing 3 to 5).
+"""The services of a node: names that processes hold.
 
 A name stays registered until it is released, up or down, so that its mail never goes to a session with that label. A
-service without a process is whoever shows its token, over HTTP (decisions, Security).
+service without a process is whoever shows its token, over HTTP.
 """
 
 from __future__ import annotations

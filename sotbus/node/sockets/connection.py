@@ -1,7 +1,4 @@
-"""One client's connection on ``sotbus.sock``, from its hello to its end, and its bounds.
-
-Sources: sot-comm v1, The wire; facts 11; decisions, sot-comm 18, 19 and 23.
-"""
+"""The protocol of a node's sockets (docs/protocol.md): each connection from its hello to its end, and its bounds."""
 
 from __future__ import annotations
 
@@ -11,21 +8,24 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.node.deadlines import Deadline
+import sotbus
+from sotbus.node.deadlines import Deadline, Deadlines
+from sotbus.node.operation import AGENT, ANSWER_S, DAEMON, LINK_S, SESSION, Caller
+from sotbus.node.peers.links import WRITE_WAIT_S
+from sotbus.node.service import OPERATIONS
 from sotbus.node.sockets.frame_writer import FrameWriter, Response, enter
-from sotbus.node.standstill import elapsed_s
+from sotbus.node.standstill import Standstill, elapsed_s
 from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
 from sotbus.text import seconds
-from sotbus.wire.agent_operations import SEND, WAIT
 from sotbus.wire.frames import Decoder, Frame, FrameError, encode
-from sotbus.wire.operations import FILE
+from sotbus.wire.operations import FileRequest, SendRequest, WaitRequest
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
     from sotbus.machine.calling_process import CallingProcess
+    from sotbus.node.service import Service
     from sotbus.node.sockets.unix_stream import UnixStream
-    from sotbus.node.sockets.wire import Wire
 
 PROTOCOL = 3
 """The wire's protocol number in a hello and in its answer."""
@@ -41,18 +41,18 @@ HELLO_S = 10.0
 FRAME_S = 30.0
 """How long a client may take to send the rest of a frame, or to read one that is written to it."""
 
+HANG_UP_S = 1.0
+"""How often a long poll checks for a hang-up that reading does not show, as after a client's shutdown(2)."""
+
 SLOW_S = 0.005
 """How long a response may take before the next request of its connection is read."""
-
-WRITE_WAIT_S = 1.0
-"""How long a request to a client waits while other frames are written to it; past that nothing was sent."""
 
 
 class Connection:
     """One client: frames in, frames out. ``hello`` is the payload of its hello.
 
     ``opened_at`` is when it was accepted and ``active_at`` when the last frame came or went, by trio's clock. An
-    ``is_watcher`` waits to wake its session, and is open for as long as that.
+    ``is_watcher`` waits for a reply or to wake its session, and is open for as long as that.
 
     :param wire: responds to its requests.
     :param process: the one that connected, where this is the socket for addresses.
@@ -78,6 +78,7 @@ class Connection:
         self._next_id = 0
         self._read_since = elapsed_s()
         self._over = False
+        self._read_all = trio.Event()
         self._responding = 0
         self._waited_s = 0.0
         self._waits_since = math.inf
@@ -141,6 +142,7 @@ class Connection:
     ) -> tuple[bool, Frame | None]:
         """Act on what was read; returns whether to go on reading, and the last request, which has room."""
         if read is None:
+            self._read_all.set()
             return False, None
         frames, wrong = read
         request: Frame | None = None
@@ -185,9 +187,9 @@ class Connection:
         self._wire.service.under_way += 1
         self._responding += 1
         response = Response(frame)
-        self.is_watcher = self.is_watcher or frame.op == WAIT
+        self.is_watcher = self.is_watcher or frame.op == WaitRequest.op
         try:
-            if frame.op in (FILE, SEND) and self._stream.has_gone():
+            if frame.op in (FileRequest.op, SendRequest.op) and self._stream.has_gone():
                 return  # the client counts the message as FAILED
             respond_now = partial(self._writer.respond_now, response)
             payload = await self._wire.respond(frame.op, frame.payload, self, elapsed_s() - since, respond_now)
@@ -218,7 +220,7 @@ class Connection:
             raise
 
     async def ask(self, op: str, payload: dict[str, Any], bound_s: float) -> dict[str, Any]:
-        """Send the client a request: a box of another release that dialled in for offers (decisions, sot-comm 23).
+        """Send the client a request: a box of another release that dialled in for offers.
 
         :param bound_s: seconds for the write and the response, after a wait of at most ``WRITE_WAIT_S`` for other
             frames.
@@ -255,6 +257,13 @@ class Connection:
             responses.append(dict(frame.payload))
             over.set()
 
+    async def disconnected(self) -> None:
+        """Return once the client has closed the connection. One that has only stopped writing still gets responses."""
+        self.is_watcher = True
+        while not self._stream.has_gone():
+            with trio.move_on_after(HANG_UP_S):
+                await (trio.sleep_forever() if self._read_all.is_set() else self._read_all.wait())
+
     def gone(self) -> None:
         """The client is gone: end the waits for its responses."""
         self._over = True
@@ -284,6 +293,74 @@ class Connection:
         if self._waited_s + now - self._waits_since > FRAME_S:
             return f"it has not sent the rest of a frame for {FRAME_S:g}s"
         return ""
+
+
+class Wire:
+    """The clients of the node's socket: their hello, and their requests.
+
+    :param service: carries out the requests.
+    :param host: this box's declared host.
+    :param standstill: knows how old a request that is read now may be.
+
+    ``requests`` counts them by operation, and ``malformed`` the connections that broke the framing. ``slow`` watches
+    for requests that take long; whoever runs connections runs it.
+    """
+
+    def __init__(self, service: Service, host: str, standstill: Standstill | None = None) -> None:
+        self.service = service
+        self.standstill = standstill or Standstill()
+        self.slow = Deadlines()
+        self.malformed = 0
+        self.requests: dict[str, int] = {}
+        self.connections: set[Connection] = set()
+        self._links = service.links
+        self._host = host
+
+    def hello_response(self) -> dict[str, Any]:
+        """The payload of the response to a hello."""
+        return {
+            "session_id": f"sotbus-{self._host}",
+            "revision": 0,
+            "snapshot_pending": False,
+            "host": self._host,
+            "protocol": PROTOCOL,
+            "app_version": f"sotbus {sotbus.__version__}",
+        }
+
+    def joined(self, connection: Connection) -> None:
+        """A connection said hello."""
+        self.connections.add(connection)
+        if connection.is_link:
+            self._links.clients[connection.name] = connection
+
+    def left(self, connection: Connection) -> None:
+        """A connection has ended."""
+        self.connections.discard(connection)
+        connection.gone()
+        if self._links.clients.get(connection.name) is connection:
+            del self._links.clients[connection.name]
+
+    async def respond(
+        self,
+        op: str,
+        payload: Mapping[str, Any],
+        connection: Connection,
+        age_s: float,
+        respond_now: Callable[[dict[str, Any]], object],
+    ) -> dict[str, Any]:
+        """The payload that responds to a request of a client; as :meth:`Service.respond`.
+
+        :param respond_now: see :class:`Caller`.
+        """
+        kind, bound_s = (DAEMON, LINK_S) if connection.is_link else (SESSION, ANSWER_S)
+        if connection.process is not None:
+            kind, bound_s = AGENT, ANSWER_S
+        known = op if op in OPERATIONS and kind in OPERATIONS[op].callers else "unknown"
+        self.requests[known] = self.requests.get(known, 0) + 1
+        caller = Caller(
+            kind, connection.name, bound_s, bound_s, connection.process, respond_now, None, connection.disconnected
+        )
+        return await self.service.respond(op, payload, caller, age_s)
 
 
 def _encoded(request: Frame, payload: dict[str, Any]) -> bytes:

@@ -1,6 +1,6 @@
 """The locks that keep a second node away from a socket and a comm folder on this box.
 
-Sources: decisions, "A shared home shares files that must not be shared"; facts 11; flock(2).
+They are flock(2) locks of one box, since nodes of other boxes may share the home folder.
 """
 
 from __future__ import annotations

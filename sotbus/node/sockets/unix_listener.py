@@ -1,4 +1,4 @@
-"""A node's private Unix socket. Sources: decisions, Security; unix(7)."""
+"""A node's private Unix socket. See unix(7)."""
 
 from __future__ import annotations
 

@@ -45,7 +45,7 @@ class StoreHeld(StoreError):
 
 
 def state_folder(environ: Mapping[str, str], configured: str | None, mountinfo: str | None) -> str:
-    """The node's state folder (decisions, State): the configured one, else ``$XDG_STATE_HOME/sotbus`` on its own disk.
+    """The node's state folder: the configured one, else ``$XDG_STATE_HOME/sotbus`` on its own disk.
 
     :param configured: ``node.state`` of the config, which may be on any mount.
     :param mountinfo: proc_pid_mountinfo(5), None where it cannot be read: every folder is accepted then.

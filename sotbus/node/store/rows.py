@@ -1,9 +1,9 @@
 """The rows: the sessions of this box that this node watches, by the process that their join recorded.
 
 A handle is held while its process lives. The registry entries of this host name the process (``pid``, ``start``,
-``pidns``), so that a node finds the sessions that joined before its start, and rewrites none (decisions, A row's
-workspace_id). A row that declared its handle by ``agent.join`` is kept in the node's store too, since the entry of a
-0.6.6 session does not name its process.
+``pidns``), so that a node finds the sessions that joined before its start, and rewrites none. A row that declared
+its handle by ``agent.join`` is kept in the node's store too, since the entry of a 0.6.6 session does not name its
+process.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from sotbus.node.store.store import Store
 
 ROW_PREFIX = "ws-"
-"""How the workspace id of a session that a node watches begins (decisions, One bus out of two systems)."""
+"""How the workspace id of a session that a node watches begins."""
 
 
 @dataclass(frozen=True)
@@ -111,7 +111,7 @@ class Rows:
 
         :param agents: the registry's entries.
 
-        *Errors*: BadHandle; :class:`Refused` under ``unknown_workspace`` and ``persist_failed`` (facts 11): it is valid
+        *Errors*: BadHandle; :class:`Refused` under ``unknown_workspace`` and ``persist_failed``: it is valid
         until this node ends, and the next change saves it.
         """
         _check(handle)
@@ -174,7 +174,7 @@ class Rows:
     def _keep(self, rows: Iterable[Row]) -> None:
         """Replace the rows, without dead ones, and save them. The caller holds ``_changing``.
 
-        *Errors*: Refused under ``persist_failed``: they are in memory, and the next change saves them (facts 11).
+        *Errors*: Refused under ``persist_failed``: they are in memory, and the next change saves them.
         """
         alive = tuple(row for row in rows if self._runs(row))
         self._rows = {row.workspace_id: row for row in alive}

@@ -93,6 +93,7 @@ MIGRATIONS: tuple[tuple[str, ...], ...] = (
         " session TEXT PRIMARY KEY, totals TEXT NOT NULL, at REAL NOT NULL, is_repeat INTEGER NOT NULL,"
         " by TEXT NOT NULL) WITHOUT ROWID",
     ),
+    ("ALTER TABLE sends ADD COLUMN node TEXT NOT NULL DEFAULT ''",),
 )
 """The statements that make each version of the schema from the one before. Only add to it."""
 

@@ -1,7 +1,7 @@
-"""The node's store: one SQLite database on a disk of this box, opened by the node alone (decisions, State).
+"""The node's store: one SQLite database on a disk of this box, opened by the node alone.
 
 For each message ID it keeps which line is about to be written where (the intent), and the result. So a request that is
-repeated is filed once (decisions, Filing once). And it keeps the rows, with the handles that they declared.
+repeated is filed once. And it keeps the rows, with the handles that they declared.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ OPEN, FILED, NOT_FILED = 0, 1, 2
 """The result of a message ID's filing. ``OPEN``: only its inbox shows whether its line was written."""
 
 KEPT_S = 86_400.0
-"""Message IDs are kept for 24 h (decisions, Filing once)."""
+"""Message IDs are kept for 24 h: longer than any retry, and the store stays small."""
 
 EXPIRED_AT_ONCE = 2000
 """Message IDs that one transaction removes, so that a filing never waits long for it."""

@@ -1,1 +1,1 @@
-"""Wakes idle sessions that have mail: whom, when and how (sot-comm v1, Waking; decisions, sot-comm 29 to 31)."""
+"""Wakes idle sessions that have mail: whom, when and how (sot-comm v1, Waking)."""

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.node.messages.rates import RateLimited, Rates
+from sotbus.node.send.admission import RateLimited, Rates
 from sotbus.plugin.protocols import WakeOutcome
 
 if TYPE_CHECKING:

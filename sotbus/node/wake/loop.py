@@ -1,6 +1,4 @@
-"""Wakes idle sessions with unread mail: once for each batch, and once more after ten minutes (sot-comm v1, Waking;
-facts 13).
-"""
+"""Wakes idle sessions with unread mail: once for each batch, and once more after ten minutes (sot-comm v1, Waking)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What mail of a session would wake it. For worker threads; nothing is locked, and no cursor moves (facts 13)."""
+"""What mail of a session would wake it. For worker threads; nothing is locked, and no cursor moves."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 """What each session was woken for last, kept in the node's store: a node that restarts neither wakes twice for a batch
-nor forgets an Enter that is owed (decisions, sot-comm 30).
+nor forgets an Enter that is owed.
 """
 
 from __future__ import annotations

@@ -1,16 +1,16 @@
 """Wakes a session by its own watcher: ``sotbus hook wait``, which ends with status 2 once it is told to.
 
-Claude Code starts it as a hook that wakes the session by that status, so no keystroke is needed (decisions, sot-comm
-29).
+Claude Code starts it as a hook that wakes the session by that status, so no keystroke is needed.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import trio
 
 from sotbus.plugin.protocols import WakeOutcome
+from sotbus.wire.results import Woken
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -41,7 +41,7 @@ class Watchers:
     def __len__(self) -> int:
         return len(self._waiting)
 
-    async def wait(self, session: Known, runs: Callable[[], bool]) -> dict[str, Any]:
+    async def wait(self, session: Known, runs: Callable[[], bool]) -> Woken:
         """Wait until a session is to wake; an older watcher of it is over at once.
 
         :param runs: whether the watcher's process still runs. A wake given to a killed one would be lost.
@@ -56,7 +56,7 @@ class Watchers:
         finally:
             if self._waiting.get(key) is own:
                 del self._waiting[key]
-        return {"why": own.why}
+        return Woken(why=own.why)
 
     def facts(self, _: Mapping[str, str]) -> dict[str, str]:
         return {}

@@ -49,7 +49,7 @@ def test_a_failure_says_what_to_do(one: Parent, two: Parent) -> None:
         ("send", {"to": V, "text": "x", "quiet": "yes"}),
         ("send", {"to": V, "text": "x", "expires": "soon"}),
     )
-    assert unknown == "not_found: nobody here has the name nosuch\nhint: sotbus recipients lists who is"
+    assert unknown == "not_found: nobody here has the name nosuch\nhint: run 'sotbus recipients' to list addresses"
     assert tool.startswith('bad_request: there is no tool "steal"')
     assert argument.startswith('bad_request: send has no argument "from"')
     assert missing == "bad_request: reply needs text"

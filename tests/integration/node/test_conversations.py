@@ -162,12 +162,12 @@ def test_a_muted_sender_hears_so_until_it_is_unmuted(bench: Bench, one: Parent, 
     for options in ((), ("--as", "reviewer")):
         for to in (V, "two", "design"):
             two.run("register", "--label", "design", "--conversation", V)
-            refused = f"FAILED -> {to}: this recipient takes nothing from you; nothing was filed\n"
+            refused = f"FAILED -> {to}: the recipient has muted you; nothing was filed\n"
             assert one.run("send", *options, to, "x") == (1, refused, "")
     assert states(one, before) == ["filed", "muted"]
     assert two.run("reply", before, "x")[0] == 0
     (reply,) = ID.findall(poll(one))
-    assert "takes nothing" in one.run("reply", reply, "x")[1]
+    assert "muted" in one.run("reply", reply, "x")[1]
     assert bench.node.end(signal.SIGKILL) != 0
     bench.node = bench.nodes.serve()
     assert one.run("send", V, "x")[0] == 1

@@ -325,6 +325,8 @@ def test_a_box_that_dialled_in_over_the_socket_is_shown_among_the_links(nodes: N
             "node": "sotd-one",
             "role": "link",
             "way": "dials in over the socket",
+            "clash": "",
+            "fault": "",
             "address": "",
             "up": True,
             "why": "",

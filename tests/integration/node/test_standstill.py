@@ -6,19 +6,17 @@ import json
 import os
 import signal
 import socket
-from types import SimpleNamespace
 from typing import Any
 
 import trio
 import trio.testing
 from support.node_world import HELLO, NodeWorld, request
-from support.told_view import service_of
+from support.told_view import fake_pipeline, service_of
 from support.world import Clock
 
 from sotbus.machine.runtime_folder import peer_of
-from sotbus.node.sockets.connection import Connection
+from sotbus.node.sockets.connection import Connection, Wire
 from sotbus.node.sockets.unix_stream import UnixStream
-from sotbus.node.sockets.wire import Wire
 from sotbus.node.standstill import DRAIN_S, TICK_S, Standstill
 from sotbus.wire.client import RESPONSE_WAIT_S
 
@@ -43,16 +41,15 @@ class Asked:
 
     def __init__(self, clock: Clock) -> None:
         self.bounds: list[float] = []
-        deliverer = SimpleNamespace(deliver=self._file, links=SimpleNamespace(clients={}))
-        self.wire = Wire(service_of(deliverer), "vm", Standstill(clock))
+        self.wire = Wire(service_of(fake_pipeline(self._file)), "vm", Standstill(clock))
         near, far = socket.socketpair()
         self.near, self.far = UnixStream(near, peer_of(near)), UnixStream(far, peer_of(far))
         self.connection = Connection(self.far, self.wire)
         self._buffer = b""
 
-    async def _file(self, *_: object, bound_s: float, **__: object) -> None:
+    async def _file(self, new, _respond) -> None:
         await trio.lowlevel.checkpoint()
-        self.bounds.append(bound_s)
+        self.bounds.append(new.deadline - trio.current_time())
 
     async def ask(self, data: bytes) -> dict[str, Any]:
         await self.near.send_all(data)

@@ -24,7 +24,7 @@ from sotbus.comm.snapshot import snapshot_of
 from sotbus.errors import BadRequest, Busy, FilingFailed
 from sotbus.machine.box import Box
 from sotbus.machine.process_id import ProcessId
-from sotbus.node.filing.batched_delivery import BatchedDelivery
+from sotbus.node.filing.folder_writer import FolderWriter
 from sotbus.node.recipients import children as limits
 from sotbus.node.recipients.children import Children
 from sotbus.plugin.protocols import Filing, Receipt
@@ -184,11 +184,11 @@ def unread(mail: AddressNode) -> list[str]:
 @pytest.mark.spec("X20", "X21", "X22")
 def test_mail_for_a_subagent_is_its_own_in_its_turn_and_its_parents_otherwise(mail: AddressNode) -> None:
     session = mail.register(U)
-    before = mail.send(V, f"{U}/reviewer", "before").payload()
+    before = mail.send(V, f"{U}/reviewer", "before")
     mail.children.begin(session, "a1")
-    during = mail.send(V, f"{U}/a1", "during").payload()
-    assert (before["outcome"], before["to"]["address"]) == ("delivered", f"{U}@u.vm")
-    assert (during["outcome"], during["to"]["address"]) == ("queued", f"{U}/a1@u.vm")
+    during = mail.send(V, f"{U}/a1", "during")
+    assert (bool(before.waits), before.address) == (False, f"{U}@u.vm")
+    assert (bool(during.waits), during.address) == (True, f"{U}/a1@u.vm")
     assert texts(mail, "subagent", f"{U}/a1") == ["during"]
     assert texts(mail, "instance", U) == [f"{HEADER}\nbefore"]
     mail.children.end(session.instance, "a1")
@@ -211,14 +211,14 @@ def test_nobody_can_write_the_header_of_a_subagents_mail(mail: AddressNode) -> N
 def test_mail_is_in_one_mailbox_when_the_turn_ends_between_its_check_and_its_filing(mail: AddressNode) -> None:
     session = mail.register(U)
     mail.children.begin(session, "a1")
-    deliver = BatchedDelivery.deliver
+    deliver = FolderWriter.write
 
-    async def late(own: BatchedDelivery, filing: Filing, deadline_s: float, _: None = None) -> Receipt:
+    async def late(own: FolderWriter, filing: Filing, deadline_s: float, _: None = None) -> Receipt:
         mail.children.end(session.instance, "a1")
         mail.hand_over.run(f"{U}/a1")
         return await deliver(own, filing, deadline_s)
 
-    with patch.object(BatchedDelivery, "deliver", late):
+    with patch.object(FolderWriter, "write", late):
         sent = mail.send(V, f"{U}/reviewer", "late", key="k")
     for _ in range(2):
         assert texts(mail, "instance", U) == [f"{HEADER}\nlate"]

@@ -13,8 +13,8 @@ from support.world import until
 
 from sotbus.doctor import checkup
 from sotbus.errors import NoThread
-from sotbus.node.background import RESTART_MAX_S, STEADY_S, keep_running
 from sotbus.node.log.log import EventLog
+from sotbus.node.node import RESTART_MAX_S, STEADY_S, keep_running
 from sotbus.runtime.threads import run_in_thread, start_thread
 
 

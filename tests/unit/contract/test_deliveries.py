@@ -15,10 +15,11 @@ import trio.testing
 from sotbus.api import Delivery, Destination, Filing, FilingFailed, FlockManager, FolderDelivery, NotHere, SotbusError
 from sotbus.comm.folder import Folder
 from sotbus.comm.settings import Settings
-from sotbus.node.filing.batched_delivery import BatchedDelivery
+from sotbus.node.filing.folder_writer import FolderWriter
 from sotbus.node.filing.group_commit import Target
 from sotbus.node.filing.mailbox_writer import Workers
 from sotbus.node.store.store import Store
+from sotbus.plugin.folder_delivery import NODE_WRITER
 from sotbus.plugin.guards import GuardedDelivery
 from sotbus.testing import DeliveryContract, FakeDelivery, FakeInbound, Mailbox
 
@@ -63,10 +64,11 @@ class TestOwnMailboxes(TestFolder):
         manager = FlockManager("none@0123456789abcdef0123456789abcdef")
         store = Store(str(tmp_path / "state" / "node.db"))
         target = Target(folder, lambda: manager, store, Settings())
-        batched = BatchedDelivery("vm", target, Workers(trio.CapacityLimiter(8)))
+        batched = FolderWriter(target, Workers(trio.CapacityLimiter(8)))
         async with trio.open_nursery() as nursery:
             await nursery.start(batched.run)
-            yield batched
+            NODE_WRITER.set((folder.root, batched.write))  # fixtures share the test's context
+            yield FolderDelivery(folder, "vm", lambda: manager)
             nursery.cancel_scope.cancel()
         store.close()
 

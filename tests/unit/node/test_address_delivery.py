@@ -9,8 +9,7 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
-import trio
-from support.address_node import BOUND_S, AddressNode
+from support.address_node import AddressNode, outgoing
 from support.agents import U, V
 
 from sotbus.address import Instance
@@ -18,10 +17,9 @@ from sotbus.machine.box import Box
 from sotbus.node.filing import unread_limit
 from sotbus.node.filing.unread_limit import MailboxFull
 from sotbus.node.messages.lines import Indexed
-from sotbus.node.recipients.address_delivery import AddressDelivery
-from sotbus.node.recipients.sender import Sender
-from sotbus.node.recipients.sends import Dispatch
-from sotbus.wire.agent_operations import SendRequest
+from sotbus.node.send.outgoing import Dispatch
+from sotbus.node.send.pipeline import Pipeline
+from sotbus.wire.operations import SendRequest
 
 MAX_UNREAD = 4
 
@@ -47,14 +45,13 @@ def test_a_sender_has_its_response_from_the_thread_that_filed_the_text(
     found: list[Indexed | None] = []
     responses: list[Dispatch] = []
 
-    async def work(delivery: AddressDelivery) -> Dispatch:
+    async def work(delivery: Pipeline) -> Dispatch:
         def respond(sent: Dispatch) -> None:
             assert [line["msg"] for line in node.mail("instance", U)] == ["x"]
             found.append(node.receipts.index.find(sent.message_id))
             responses.append(sent)
 
-        deadline = trio.current_time() + BOUND_S
-        return await delivery.send(Sender("instance", Instance(V)), SendRequest(U, "x", **named), deadline, respond)
+        return await delivery.send(outgoing(V, SendRequest(U, "x", **named)), respond)
 
     sent = node.run(work)
     assert responses == [sent]
@@ -64,10 +61,9 @@ def test_a_sender_has_its_response_from_the_thread_that_filed_the_text(
 def test_a_text_for_a_subagent_is_handed_over_before_its_sender_has_the_response(node: AddressNode) -> None:
     early: list[Dispatch] = []
 
-    async def work(delivery: AddressDelivery) -> Dispatch:
-        deadline = trio.current_time() + BOUND_S
+    async def work(delivery: Pipeline) -> Dispatch:
         request = SendRequest(f"{U}/a1", "x")
-        return await delivery.send(Sender("instance", Instance(V)), request, deadline, early.append)
+        return await delivery.send(outgoing(V, request), early.append)
 
     assert node.run(work).kind == "subagent"
     assert early == []

@@ -6,20 +6,19 @@ import json
 import socket
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import trio
 import trio.testing
 from support.node_world import HELLO
-from support.told_view import service_of
+from support.told_view import fake_pipeline, service_of
 
 from sotbus.machine.runtime_folder import peer_of
 from sotbus.node.sockets.connection import FRAME_S, WRITE_WAIT_S, Connection
+from sotbus.node.sockets.connection import Wire as NodeWire
 from sotbus.node.sockets.connections import LOOK_S, Connections
 from sotbus.node.sockets.unix_stream import UnixStream
-from sotbus.node.sockets.wire import Wire as NodeWire
 from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
 from sotbus.wire.client import RESPONSE_WAIT_S
 from sotbus.wire.frames import MAX_FRAME_BYTES, encode
@@ -56,7 +55,7 @@ def node_wire(answer_s: float = 0.0) -> NodeWire:
     async def file(*_: object, **__: object) -> None:
         await trio.sleep(answer_s)
 
-    return NodeWire(service_of(SimpleNamespace(deliver=file, links=SimpleNamespace(clients={}))), "vm")
+    return NodeWire(service_of(fake_pipeline(file)), "vm")
 
 
 @asynccontextmanager
@@ -143,16 +142,14 @@ async def line_of(stream: UnixStream) -> bytes:
 
 
 @pytest.mark.parametrize("hello", [HELLO, LINK], ids=["a session", "another box's daemon"])
-async def test_a_filing_is_answered_before_the_session_that_sends_it_gives_up(hello: bytes) -> None:
+async def test_a_filing_is_answered_before_the_session_that_sends_it_gives_up(hello: bytes, mock_clock) -> None:
     bounds: list[float] = []
     wire = node_wire()
-    real = wire.service.deliverer.deliver
 
-    async def file(*words: Any, bound_s: float, **more: Any) -> None:
-        bounds.append(bound_s)
-        await real(*words, bound_s=bound_s, **more)
+    async def send(new, _respond):
+        bounds.append(new.deadline - trio.current_time())
 
-    wire.service.deliverer.deliver = file  # type: ignore[method-assign]
+    wire.service.pipeline.send = send
     async with client_of(wire, hello) as client:
         payload = {"from": "a", "to": "b", "text": "t", "forwarded": hello == LINK}
         await client.stream.send_all(encode(1, "req", "comm.file", payload))

@@ -6,21 +6,19 @@ import json
 import socket
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
 import trio
 import trio.testing
 from support.node_world import HELLO
-from support.told_view import service_of
+from support.told_view import fake_pipeline, service_of
 
 from sotbus.errors import FilingFailed
 from sotbus.machine.runtime_folder import peer_of
-from sotbus.node.sockets.connection import MAX_IN_FLIGHT, Connection
+from sotbus.node.sockets.connection import MAX_IN_FLIGHT, Connection, Wire
 from sotbus.node.sockets.frame_writer import FrameWriter, Response, enter
 from sotbus.node.sockets.unix_stream import UnixStream
-from sotbus.node.sockets.wire import Wire
 from sotbus.wire.frames import Frame, encode
 
 LARGE = "x" * (1 << 19)
@@ -133,11 +131,10 @@ class Filing:
         self.error: FilingFailed | None = None
         near, far = socket.socketpair()
         self.client, self.stream = UnixStream(near, peer_of(near)), UnixStream(far, peer_of(far))
-        deliverer = SimpleNamespace(deliver=self._deliver, links=SimpleNamespace(clients={}))
-        self.connection = Connection(self.stream, Wire(service_of(deliverer), "vm"))
+        self.connection = Connection(self.stream, Wire(service_of(fake_pipeline(self._deliver)), "vm"))
 
-    async def _deliver(self, *_: object, on_filed: Callable[[], object], **__: object) -> None:
-        self.filed.append(on_filed)
+    async def _deliver(self, _new, respond) -> None:
+        self.filed.append(lambda: respond(None))
         await self.over.wait()
         if self.error is not None:
             raise self.error

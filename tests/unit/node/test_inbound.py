@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import trio
 import trio.testing
-from support.told_view import response_of, service_of
+from support.told_view import pipeline_of, response_of, service_of
 from support.world import EXT4, World
 
 from sotbus.comm.client import Client
@@ -19,11 +19,10 @@ from sotbus.comm.topology import Topology
 from sotbus.config.peers import Peer
 from sotbus.errors import FilingFailed
 from sotbus.node import setup
-from sotbus.node.deliver import Deliverer
 from sotbus.node.folder_view import FolderView
-from sotbus.node.inbound import MAX_IN_FLIGHT, NodeInbound
-from sotbus.node.links import Links
-from sotbus.node.messages.rates import Rates
+from sotbus.node.peers.inbound import MAX_IN_FLIGHT, NodeInbound
+from sotbus.node.peers.links import Links
+from sotbus.node.send.admission import Rates
 from sotbus.node.standstill import DRAIN_S, Standstill
 from sotbus.plugin.link_delivery import LinkDelivery
 from sotbus.plugin.protocols import Filing
@@ -38,22 +37,22 @@ MESSAGE = {"from": "a", "to": "b", "text": "t", "broadcast": False}
 
 
 class Near:
-    """A node's deliverer, its inbound side, what it appended, and the node ``far`` that it may be linked to."""
+    """A node's pipeline, its inbound side, what it appended, and the node ``far`` that it may be linked to."""
 
     def __init__(self, client: Client, roles: dict[str, str]) -> None:
         self.client = client
         self.transport, self.far_end = FakeTransport.pair("near", "u.far")
         peers = [Peer("u", node.removeprefix("u."), "", role) for node, role in roles.items()]
-        self.links = Links([LinkDelivery(self.transport)], peers)
-        self.deliverer = Deliverer(FolderView(client, trio.CapacityLimiter(4)), self.links, self)  # type: ignore[arg-type]
+        self.links = Links({"link": LinkDelivery(self.transport)}, peers)
+        self.pipeline = pipeline_of(FolderView(client, trio.CapacityLimiter(4)), self.links, self)  # type: ignore[arg-type]
         self.reported: list[tuple[str, dict[str, Any]]] = []
-        self.service = service_of(self.deliverer)
+        self.service = service_of(self.pipeline)
         self.inbound = NodeInbound(self.service, lambda event, **fields: self.reported.append((event, fields)))
         self.appended: list[Filing] = []
         self.gate: trio.Event | None = None
         self.error: FilingFailed | None = None
 
-    async def deliver(self, filing: Filing, bound_s: float, _on_filed: object = None) -> None:
+    async def write(self, filing: Filing, bound_s: float, _on_filed: object = None) -> None:
         await trio.lowlevel.checkpoint()
         if self.gate is not None:
             await self.gate.wait()
@@ -96,7 +95,7 @@ async def test_each_node_has_what_its_role_allows(world: World) -> None:
     assert (stranger["code"], stranger["error"]) == ("peer_rejected", "this node does not know u.stranger")
     assert (await near.ask("u.peer", MESSAGE))["code"] == "op_denied"
     assert len(near.appended) == 3
-    assert near.appended[0] == Filing("a", "b", "daemon", "t", via="u.hub")
+    assert near.appended[0] == Filing("a", "b", "daemon", "t", node="u.vm", via="u.hub")
     assert near.inbound.counts == {"requests": 5, "malformed": 0, "refused": 2, "busy": 0}
     near.links.replace([])
     assert (await near.ask("u.hub", MESSAGE))["code"] == "peer_rejected", "the peers as they are now"
@@ -288,7 +287,7 @@ async def test_a_guest_never_writes_the_record_and_forwards_once_what_it_cannot_
         await trio.testing.wait_all_tasks_blocked()
 
         async def file(to: str, forwarded: bool = False) -> dict[str, Any]:
-            return await response_of(near.deliverer, FileRequest("a", to, "t", forwarded=forwarded))
+            return await response_of(near.pipeline, FileRequest("a", to, "t", forwarded=forwarded))
 
         assert await file("b") == {"ok": True}
         assert await file("unlisted here") != {"ok": True}
@@ -313,13 +312,13 @@ def of_links(world: World, clock: Callable[[], float]) -> tuple[Near, list[float
     near = Near(client, {"u.box": "linked"})
     near.inbound = NodeInbound(near.service, lambda _event, **_fields: None, Standstill(clock))
     bounds: list[float] = []
-    real = near.deliverer.deliver
+    real = near.pipeline.send
 
-    async def file(*words: Any, bound_s: float, **more: Any) -> None:
-        bounds.append(bound_s)
-        await real(*words, bound_s=bound_s, **more)
+    async def send(new, respond):
+        bounds.append(new.deadline - trio.current_time())
+        await real(new, respond)
 
-    near.deliverer.deliver = file  # type: ignore[method-assign]
+    near.pipeline.send = send
     return near, bounds
 
 
@@ -338,7 +337,7 @@ async def test_a_link_refuses_what_was_sent_while_the_node_stood_still(world: Wo
     assert await near.ask("u.box", stale) == {"ok": True}
 
 
-async def test_a_link_answers_before_its_sender_gives_up(world: World) -> None:
+async def test_a_link_answers_before_its_sender_gives_up(world: World, mock_clock) -> None:
     near, bounds = of_links(world, lambda: 1000.0)
     for left_s in (3.0, 0.1, 60.0, None):
         assert await near.ask("u.box", encode_request("comm.file", MESSAGE, left_s)) == {"ok": True}

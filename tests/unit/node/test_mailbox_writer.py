@@ -30,7 +30,7 @@ from sotbus.comm.settings import Settings
 from sotbus.comm.topology import NO_TOPOLOGY
 from sotbus.errors import BadRequest, Busy, Conflict, FilingFailed, InboxLockHeld, SotbusError
 from sotbus.node.filing import group_commit
-from sotbus.node.filing.batched_delivery import IDLE_KEPT, BatchedDelivery
+from sotbus.node.filing.folder_writer import IDLE_KEPT, FolderWriter
 from sotbus.node.filing.group_commit import GroupCommit, Target
 from sotbus.node.filing.mailbox_writer import LOCK_WAITERS, MailboxWriter, Workers
 from sotbus.node.filing.queue import FilingQueue, Limits, WaitingFiling, body_hash, copy_of, line_of
@@ -88,10 +88,10 @@ class Node:
         )
         settings = more.pop("settings", Settings(inbox_lock_wait_s=LONG_S))
         target = Target(world.folder, self.gate.manager, store, settings, **more)
-        self.own = BatchedDelivery("u.vm", target, workers)
+        self.own = FolderWriter(target, workers)
 
     async def file(self, one: Filing, deadline_s: float = LONG_S) -> Receipt:
-        return await self.own.deliver(one, deadline_s)
+        return await self.own.write(one, deadline_s)
 
     def texts(self, handle: str = "b") -> list[str]:
         """The texts in an inbox, every line of which is whole; ``""`` for a bare newline."""
@@ -272,7 +272,7 @@ async def test_the_thread_that_files_a_lone_message_notifies_after_the_sync(
     notified: list[str] = []
 
     async def file(one: Filing) -> None:
-        await node.own.deliver(one, LONG_S, lambda: notified.append(f"{one.text} {node.states('id 1')}"))
+        await node.own.write(one, LONG_S, lambda: notified.append(f"{one.text} {node.states('id 1')}"))
 
     async with node_of(world, store) as node:
         await file(filing("first"))

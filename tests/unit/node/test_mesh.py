@@ -7,13 +7,13 @@ from typing import Any
 import pytest
 import trio
 import trio.testing
-from support.told_view import View, entry, response_of, service_of
+from support.told_view import View, entry, pipeline_of, response_of, service_of
 from support.world import World
 
 from sotbus.config.peers import Peer
-from sotbus.node.deliver import Deliverer
-from sotbus.node.inbound import NodeInbound
-from sotbus.node.links import Links
+from sotbus.node.peers.inbound import NodeInbound
+from sotbus.node.peers.links import Links
+from sotbus.node.send.pipeline import Pipeline
 from sotbus.plugin.link_delivery import LinkDelivery
 from sotbus.plugin.protocols import Filing, NotSentError
 from sotbus.testing import FakeTransport
@@ -33,20 +33,20 @@ class Mesh:
     def __init__(self, world: World, size: int, *, old: int = 0) -> None:
         self.asked = 0
         self.nodes: dict[str, NodeInbound] = {}
-        self.deliverers: list[Deliverer] = []
+        self.pipelines: list[Pipeline] = []
         self.filed: list[tuple[str, str]] = []
         self.old = {f"u.b{at}" for at in range(old)}
         peers = [Peer("u", f"b{at}", "", "linked") for at in range(size)]
         for at, own in enumerate(peers):
-            links = Links([LinkDelivery(Side(self, own.name))], [peer for peer in peers if peer is not own])
+            links = Links({"link": LinkDelivery(Side(self, own.name))}, [peer for peer in peers if peer is not own])
             view = View(world, {f"s{at}": entry()})
 
-            self.deliverers.append(Deliverer(view, links, Mailboxes(own.name, self.filed)))  # type: ignore[arg-type]
-            self.nodes[own.name] = NodeInbound(service_of(self.deliverers[-1]), lambda _event, **_fields: None)
+            self.pipelines.append(pipeline_of(view, links, Mailboxes(own.name, self.filed)))  # type: ignore[arg-type]
+            self.nodes[own.name] = NodeInbound(service_of(self.pipelines[-1]), lambda _event, **_fields: None)
 
     async def send(self, at: int, to: str) -> dict[str, Any]:
         """A session of a box sends."""
-        return await response_of(self.deliverers[at], FileRequest(f"s{at}", to, "t"), bound_s=4.5)
+        return await response_of(self.pipelines[at], FileRequest(f"s{at}", to, "t"), bound_s=4.5)
 
 
 class Mailboxes:
@@ -56,7 +56,7 @@ class Mailboxes:
         self.node = node
         self.filed = filed
 
-    async def deliver(self, filing: Filing, _deadline_s: float, _on_filed: object = None) -> None:
+    async def write(self, filing: Filing, _deadline_s: float, _on_filed: object = None) -> None:
         await trio.lowlevel.checkpoint()
         self.filed.append((self.node, filing.to))
 

@@ -19,8 +19,8 @@ from sotbus.machine.box import Box
 from sotbus.node.messages.index import FILE, MessageIndex
 from sotbus.node.messages.lines import Indexed
 from sotbus.node.messages.mutes import Mutes
-from sotbus.node.messages.rates import RateLimited, Rates
 from sotbus.node.messages.receipts import Receipts, state_of
+from sotbus.node.send.admission import RateLimited, Rates
 
 U = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 V = "018f6d2a-77c1-7b3e-9d40-5a1c2b3d4e5f"
@@ -176,7 +176,7 @@ def test_a_mute_ends_by_itself_and_outlives_a_node(node: AddressNode) -> None:
     mutes = Mutes(node.store, lambda: now)
     mutes.load()
     for sender in (V, f"{V}/a1", "guard"):
-        with pytest.raises(Refused, match="takes nothing from you"):
+        with pytest.raises(Refused, match="muted"):
             mutes.check(U, sender)
     mutes.check(V, "guard")
     now += 60
@@ -210,5 +210,5 @@ def test_receipts_are_of_this_message_alone(node: AddressNode) -> None:
     node.receipts.ack([one.message_id], "first")
     node.receipts.ack([one.message_id], "")
     receipts: Receipts = node.receipts
-    assert [(fact.state, fact.shown_by) for fact in receipts.of(one)][1:] == [("acked", "first")]
+    assert [(fact.state, fact.by) for fact in receipts.of(one)][1:] == [("acked", "first")]
     assert state_of(receipts.of(other)) == "filed"

@@ -7,17 +7,16 @@ import re
 import threading
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 import pytest
 import trio
 import trio.testing
 from support.paths import ROOT
+from support.told_view import fake_pipeline, service_of
 from support.world import World
 
 from sotbus.machine.processes import start_ticks
-from sotbus.node.deliver import Deliverer
-from sotbus.node.log.log import EventLog
 from sotbus.node.node import DRAIN_S
 from sotbus.node.operation import AGENT, ANSWER_S, CLIENTS, SESSION, Caller
 from sotbus.node.service import BOXES, OPERATIONS, Service, names_handle
@@ -58,7 +57,7 @@ class Ops:
         self.clock = trio.testing.MockClock()
         self.look_s = 0.0
         self.service: Service
-        self._deliverer = SimpleNamespace(view=SimpleNamespace(look=self._look))
+        self._pipeline = fake_pipeline(view=SimpleNamespace(look=self._look))
         self._log = SimpleNamespace(info=lambda event, **fields: self.told.append((event, fields)))
 
     async def _look(self, *, since: float) -> Any:
@@ -94,7 +93,7 @@ class Ops:
 
     def run(self, test: Callable[[], Awaitable[None]]) -> None:
         async def whole() -> None:
-            self.service = Service(cast("Deliverer", self._deliverer), self.rows, cast("EventLog", self._log), dict)
+            self.service = service_of(self._pipeline, self.rows, self._log)
             await test()
 
         trio.run(whole, clock=self.clock)

@@ -8,10 +8,11 @@ from support.told_view import MANAGER, entry
 from sotbus.config.peers import Peer
 from sotbus.errors import SotbusError
 from sotbus.node.folder_view import MISSING, UNREADABLE, Seen
-from sotbus.node.links import Links
-from sotbus.node.route import HERE, OFFER, TO_HUB, Route, Snapshot, route
+from sotbus.node.peers.links import Links
+from sotbus.node.send.outgoing import Hop
+from sotbus.node.send.routing import Snapshot, route
+from sotbus.resolve.local import ANY_BOX, HERE
 from sotbus.wire.message import stamp
-from sotbus.wire.operations import FileRequest
 
 NOW_S = 1_800_000_000.0
 AGENTS = {"b": entry(last_seen=stamp(NOW_S)), "stale": entry(last_seen=stamp(NOW_S - 3600)), "null": None, "odd": {}}
@@ -26,9 +27,6 @@ ALONE: dict[str, str] = {}
 BOX = {"u.hub": "hub", "u.other": "peer"}
 HUB = {"u.one": "linked", "u.two": "linked", "u.guest": "guest"}
 
-TO_U_HUB = Route(TO_HUB, ("u.hub",))
-BOTH = Route(OFFER, ("u.one", "u.two"))
-
 PLAIN, FORWARDED, OFFERED, OFFER_ALONE = (False, False), (True, False), (True, True), (False, True)
 """Whether a request is marked as forwarded, and as an offer."""
 
@@ -36,8 +34,8 @@ PLAIN, FORWARDED, OFFERED, OFFER_ALONE = (False, False), (True, False), (True, T
 @pytest.mark.parametrize(
     ("folder", "peers", "to", "marks", "origin", "expected"),
     [
-        (OWN, ALONE, "b", PLAIN, None, Route(HERE)),
-        (OWN, BOX, "b", OFFERED, "u.hub", Route(HERE)),
+        (OWN, ALONE, "b", PLAIN, None, HERE),
+        (OWN, BOX, "b", OFFERED, "u.hub", HERE),
         (OWN, BOX, "stale", PLAIN, None, "no_live_session"),
         (OWN, ALONE, "seen", PLAIN, None, "not_here"),
         (OWN, ALONE, "far", PLAIN, None, "not_here"),
@@ -46,35 +44,35 @@ PLAIN, FORWARDED, OFFERED, OFFER_ALONE = (False, False), (True, False), (True, T
         (EMPTY, ALONE, "b", PLAIN, None, "not_here"),
         (UNREAD, HUB, "b", PLAIN, None, "file_failed"),
         # a linked box
-        (OWN, BOX, "far", PLAIN, None, TO_U_HUB),
+        (OWN, BOX, "far", PLAIN, None, "u.hub"),
         (OWN, BOX, "far", FORWARDED, None, "not_here"),
         (OWN, BOX, "far", OFFERED, "u.hub", "not_here"),
         (OWN, BOX, "far", PLAIN, "u.hub", "not_here"),
         # the hub
-        (OWN, HUB, "far", PLAIN, None, BOTH),
-        (OWN, HUB, "far", FORWARDED, "u.guest", BOTH),
-        (OWN, HUB, "far", FORWARDED, "u.one", Route(OFFER, ("u.two",))),
+        (OWN, HUB, "far", PLAIN, None, ANY_BOX),
+        (OWN, HUB, "far", FORWARDED, "u.guest", ANY_BOX),
+        (OWN, HUB, "far", FORWARDED, "u.one", ANY_BOX),
+        (OWN, {"u.one": "linked"}, "far", FORWARDED, "u.one", "not_here"),
         (OWN, HUB, "far", OFFERED, "u.one", "not_here"),
-        (EMPTY, HUB, "b", PLAIN, None, BOTH),
+        (EMPTY, HUB, "b", PLAIN, None, ANY_BOX),
         # a box that may not append
         (FOREIGN, BOX, "b", PLAIN, None, "file_failed"),
         (FOREIGN, HUB, "far", PLAIN, None, "file_failed"),
-        (GUEST, BOX, "b", PLAIN, None, TO_U_HUB),
-        (GUEST, BOX, "far", PLAIN, None, TO_U_HUB),
+        (GUEST, BOX, "b", PLAIN, None, "u.hub"),
+        (GUEST, BOX, "far", PLAIN, None, "u.hub"),
         (GUEST, BOX, "b", FORWARDED, "u.other", "file_failed"),
         (GUEST, BOX, "b", OFFER_ALONE, "u.other", "file_failed"),
         (GUEST, ALONE, "b", PLAIN, None, "file_failed"),
     ],
 )
 def test_a_request_has_one_destination_or_one_refusal(
-    folder: Seen, peers: dict[str, str], to: str, marks: tuple[bool, bool], origin: str | None, expected: Route | str
+    folder: Seen, peers: dict[str, str], to: str, marks: tuple[bool, bool], origin: str | None, expected: str
 ) -> None:
-    links = Links([], [Peer("u", node.removeprefix("u."), "", role) for node, role in peers.items()])
-    request = FileRequest("a", to, "t", forwarded=marks[0], offer=marks[1])
-    found = route(request, origin, Snapshot(folder, links, "vm", NOW_S, "seen".__eq__))
+    links = Links({}, [Peer("u", node.removeprefix("u."), "", role) for node, role in peers.items()])
+    found = route(to, Hop(origin or "", *marks), Snapshot(folder, links, "vm", NOW_S, "seen".__eq__))
     assert (found.code if isinstance(found, SotbusError) else found) == expected
 
 
 def test_a_session_that_the_node_sees_alive_is_live_whatever_its_stamp_says() -> None:
-    snapshot = Snapshot(OWN, Links([], []), "vm", NOW_S, "stale".__eq__)
-    assert route(FileRequest("a", "stale", "t"), None, snapshot) == Route(HERE)
+    snapshot = Snapshot(OWN, Links({}, []), "vm", NOW_S, "stale".__eq__)
+    assert route("stale", Hop(), snapshot) == HERE

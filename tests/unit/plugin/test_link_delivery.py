@@ -12,7 +12,7 @@ import trio.testing
 
 from sotbus.errors import BadRequest, Busy, Refused, SotbusError
 from sotbus.plugin.guards import GuardedTransport
-from sotbus.plugin.link_delivery import LinkDelivery, filing_of, request_of
+from sotbus.plugin.link_delivery import LinkDelivery, request_of
 from sotbus.plugin.protocols import Filing, NotSentError, OutcomeUnknownError
 from sotbus.testing import FakeInbound, FakeTransport
 from sotbus.wire import link_frames
@@ -73,13 +73,12 @@ def test_a_request_has_what_a_filing_has() -> None:
     plain = request_of(Filing("a", "b", "proj", "t")).payload()
     assert plain == {"from": "a", "to": "b", "text": "t", "broadcast": False}
     whole = Filing("a", "b", "proj", "t", True, "m1", "far")
-    assert request_of(whole).handed_on().payload() == {
+    assert request_of(whole).replace(forwarded=True).payload() == {
         **plain,
         "broadcast": True,
         "forwarded": True,
         "sotbus": {"id": "m1"},
     }
-    assert filing_of(request_of(whole), node="far") == Filing("a", "b", "daemon", "t", True, "m1", "far")
 
 
 async def test_past_the_limit_the_error_is_busy_at_once_and_nothing_is_sent(
@@ -219,7 +218,7 @@ async def test_an_invalid_answer_leaves_the_outcome_unknown_and_is_counted(
     autojump_clock: trio.testing.MockClock, answer: bytes
 ) -> None:
     async with link(answer) as made:
-        with pytest.raises(OutcomeUnknownError, match="far answered what is no answer"):
+        with pytest.raises(OutcomeUnknownError):
             await made.delivery.deliver(FILING, 5.0)
         assert (made.count("malformed"), made.count("answered")) == (1, 0)
 

@@ -7,14 +7,13 @@ from typing import Any
 
 import pytest
 import trio
-from support.told_view import View, entry, response_of
+from support.told_view import View, entry, pipeline_of, response_of
 from support.world import World
 
 from sotbus.config.peers import Peer
-from sotbus.errors import FilingFailed, InboxLockHeld, SotbusError
-from sotbus.node.deliver import Deliverer
+from sotbus.errors import FilingFailed, InboxLockHeld
 from sotbus.node.folder_view import MISSING, UNREADABLE
-from sotbus.node.links import Links
+from sotbus.node.peers.links import Links
 from sotbus.plugin.link_delivery import LinkDelivery
 from sotbus.plugin.protocols import Filing, NotSentError, OutcomeUnknownError
 from sotbus.testing import FakeTransport
@@ -50,7 +49,7 @@ class Boxes(FakeTransport):
 
 
 class Bench:
-    """A deliverer, what it appended, and the boxes it may ask."""
+    """A pipeline, what it appended, and the boxes it may ask."""
 
     def __init__(self, view: View, boxes: Boxes | None = None, roles: dict[str, str] | None = None) -> None:
         self.view = view
@@ -60,26 +59,20 @@ class Bench:
         peers = [Peer("u", node.removeprefix("u."), "", role) for node, role in (roles or {}).items()]
         self.known: set[str] = set()
         self.store_hangs = False
-        links = Links([LinkDelivery(self.boxes)], peers)
+        links = Links({"link": LinkDelivery(self.boxes)}, peers)
         self.failures: list[tuple[str, str]] = []
         self.alive: set[str] = set()
-        self.deliverer = Deliverer(
-            view,  # type: ignore[arg-type]
-            links,
-            self,  # type: ignore[arg-type]
-            self._note,
-            self.alive.__contains__,
-        )
+        self.pipeline = pipeline_of(view, links, self, self.alive.__contains__, self._note)
 
-    async def deliver(self, filing: Filing, bound_s: float, *_: object) -> None:
+    async def write(self, filing: Filing, bound_s: float, *_: object) -> None:
         await trio.lowlevel.checkpoint()
         assert bound_s > 0
         if self.append_error is not None:
             raise self.append_error
         self.appended.append(filing)
 
-    def _note(self, filing: Filing, error: SotbusError) -> None:
-        self.failures.append((filing.to, error.code))
+    def _note(self, _event, handle, code, error):
+        self.failures.append((handle, code))
 
     async def was_filed(self, filing: Filing) -> bool:
         await (trio.sleep_forever() if self.store_hangs else trio.lowlevel.checkpoint())
@@ -95,7 +88,7 @@ class Bench:
         message_id: str | None = None,
     ) -> Any:
         request = FileRequest("a", to, text, message_id=message_id, forwarded=forwarded)
-        return await response_of(self.deliverer, request, origin=origin)
+        return await response_of(self.pipeline, request, origin=origin)
 
 
 @pytest.fixture

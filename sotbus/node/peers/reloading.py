@@ -8,18 +8,16 @@ import trio
 
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.files import is_there
-from sotbus.plugin.link_delivery import LinkDelivery
 from sotbus.runtime.threads import run_in_thread
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable
 
     from sotbus.config.peers import Peer
-    from sotbus.node.links import Links
     from sotbus.node.log.log import EventLog
+    from sotbus.node.peers.links import Links
     from sotbus.node.sd_notify import Notifier
     from sotbus.node.setup import Setup
-    from sotbus.plugin.protocols import Delivery
 
 RELOAD_S = 10.0
 """How long the peers file and what the deliveries read (a key file) are waited for, in seconds."""
@@ -28,24 +26,16 @@ RELOAD_S = 10.0
 class Reloading:
     """Reloads one node whenever ``wanted`` is set.
 
-    :param deliveries: the node's, by name; those over links get the new peers too.
     :param log: its file is opened again, too.
     :param done: called after each reload.
     """
 
     def __init__(
-        self,
-        setup: Setup,
-        links: Links,
-        deliveries: Sequence[tuple[str, Delivery]],
-        log: EventLog,
-        notifier: Notifier,
-        done: Callable[[], object],
+        self, setup: Setup, links: Links, log: EventLog, notifier: Notifier, done: Callable[[], object]
     ) -> None:
         self.wanted = trio.Event()
         self._setup = setup
         self._links = links
-        self._deliveries = deliveries
         self._log = log
         self._notifier = notifier
         self._done = done
@@ -97,5 +87,5 @@ class Reloading:
             )
         peers = setup.read_peers()
         facts = setup.facts(peers)
-        over_links = [(name, one) for name, one in self._deliveries if isinstance(one, LinkDelivery)]
+        over_links = [(name, one) for name, one in self._links.deliveries.items() if hasattr(one, "prepare")]
         return peers, [one.prepare(setup.plugins.facts_of(facts, name)) for name, one in over_links]

@@ -4,56 +4,52 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.errors import BadRequest, MountHung, Refused
+from sotbus.errors import BadRequest, Refused
 from sotbus.node.messages.messages import Party
+from sotbus.node.operation import in_thread
 from sotbus.node.recipients.callers import Family, Unattested, family_of
-from sotbus.node.recipients.sender import SAID, TOOL, Sender, sender_of
+from sotbus.node.send.sender import SAID, TOOL, Sender, sender_of
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE
-from sotbus.runtime.threads import run_in_thread
-from sotbus.text import quoted, seconds
+from sotbus.text import quoted
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from sotbus.machine.process_id import ProcessId
     from sotbus.node.operation import Caller
-    from sotbus.node.recipients.address_delivery import AddressDelivery
     from sotbus.node.recipients.callers import Callers
     from sotbus.node.recipients.instances import Known
-
-T = TypeVar("T")
+    from sotbus.node.send.routing import Router
 
 THREADS = 8
-"""Threads that may look at processes or change the store for agents at a time."""
+"""Threads that may inspect processes at a time."""
 
 
-class Attested:
-    """Base of :class:`AgentService`, with the threads that its work runs in."""
+class Authenticator:
+    """Identifies callers by their processes. HTTP does so by a token, and a link by its transport."""
 
-    def __init__(self, callers: Callers, delivery: AddressDelivery) -> None:
-        self._callers = callers
-        self._delivery = delivery
-        self._recipients = delivery.recipients
-        self._children = delivery.recipients.children
+    def __init__(self, callers: Callers, router: Router) -> None:
+        self.callers = callers
+        self._router = router
+        self._recipients = router.recipients
+        self._children = router.recipients.children
         self._threads = trio.CapacityLimiter(THREADS)
 
-    def _party(self, sender: Sender, caller: Caller) -> Party:
+    def party(self, sender: Sender, caller: Caller) -> Party:
         """Whoever has a message, with its mailboxes: a session has those of its handle and its services too."""
         mailboxes = {(sender.kind, str(sender.recipient))}
         if sender.kind == SERVICE:
             mailboxes = {(SERVICE, str(sender.recipient).lower())}
         elif sender.kind == INSTANCE:
-            held = map(self._recipients.services.held_by, self._family(caller).session)
+            held = map(self._recipients.services.held_by, self.family(caller).session)
             mailboxes |= {(SERVICE, name.lower()) for name in held if name}
             if sender.handle:
                 mailboxes.add((HANDLE, sender.handle))
         return Party(str(sender.recipient), self._recipients.node, frozenset(mailboxes))
 
-    async def _sender(self, caller: Caller, bound_s: float, child: str = "", tool: str = "") -> Sender:
+    async def sender(self, caller: Caller, bound_s: float, child: str = "", tool: str = "") -> Sender:
         """The session that calls, or its subagent.
 
         :param child: which one, by the session's own word; ``""`` for none.
@@ -66,9 +62,9 @@ class Attested:
         if caller.process is not None and caller.process.family is not None:
             owner = self._owner(caller)
         else:  # reading a process's command line may block
-            owner = await self._in_thread(partial(self._owner, caller), bound_s)
-        snapshot = await self._delivery.snapshot(trio.current_time() + bound_s)
-        sender = sender_of(owner, snapshot.folder.agents)
+            owner = await in_thread(partial(self._owner, caller), bound_s, self._threads)
+        snapshot = await self._router.snapshot(trio.current_time() + bound_s)
+        sender = sender_of(owner, self._recipients.node, snapshot.folder.agents)
         parent = None if isinstance(owner, str) else owner.instance
         if child:
             named = self._children.named(parent, child) if parent is not None else []
@@ -80,7 +76,7 @@ class Attested:
         user = self._children.user_of(parent, tool) if parent is not None and tool else None
         return sender.child(user, TOOL) if user is not None else sender
 
-    def _session(self, caller: Caller) -> Known:
+    def session(self, caller: Caller) -> Known:
         """The session that a call is of, which alone speaks for its subagents. *Errors*: Unattested; BadRequest."""
         owner = self._owner(caller)
         if isinstance(owner, str):
@@ -88,12 +84,12 @@ class Attested:
         return owner
 
     def _owner(self, caller: Caller) -> Known | str:
-        owner = self._callers.owner(self._family(caller))
+        owner = self.callers.owner(self.family(caller))
         if not isinstance(owner, str):
             self._recipients.instances.note_call(owner)
         return owner
 
-    def _family(self, caller: Caller) -> Family:
+    def family(self, caller: Caller) -> Family:
         """The process that connected, with its ancestors as they were at its first request.
 
         *Errors*: Unattested, also where it has ended, so that another process uses its connection.
@@ -101,16 +97,16 @@ class Attested:
         process = caller.process
         if process is None or not process.runs():
             raise Unattested("the process that opened the connection has ended, or cannot be seen from here")
-        family: Family = process.family or family_of(process.pid, self._callers.processes, process.conversation)
+        family: Family = process.family or family_of(process.pid, self.callers.processes, process.conversation)
         process.family = family
         return family
 
-    def _subject(self, family: Family, pid: int, start: int) -> tuple[ProcessId, str]:
+    def subject(self, family: Family, pid: int, start: int) -> tuple[ProcessId, str]:
         """The process that a registration is about, and which harness it is, or ``""``.
 
         *Errors*: Refused for a process that is not of the caller's session, and not below it either.
         """
-        processes = self._callers.processes
+        processes = self.callers.processes
         if not pid:
             pid, start = family.session[-1][:2] if family.harnesses else family.caller[:2]
         process = processes.named(pid, start)
@@ -124,19 +120,3 @@ class Attested:
             f"process {pid} is neither of the caller's session nor below the caller; nothing was registered",
             "op_denied",
         )
-
-    async def _in_thread(self, work: Callable[[], T], bound_s: float, threads: trio.CapacityLimiter | None = None) -> T:
-        """*Errors*: those of the work; MountHung, outcome unknown."""
-        try:
-            with trio.fail_after(bound_s):
-                return await run_in_thread(work, threads or self._threads)
-        except trio.TooSlowError:
-            raise hung(bound_s) from None
-
-
-def hung(bound_s: float) -> MountHung:
-    return MountHung(
-        f"the node's store did not answer within {seconds(bound_s)}; the outcome is unknown",
-        hint="look at the disk of the state folder; the same request may be sent again",
-        outcome_unknown=True,
-    )

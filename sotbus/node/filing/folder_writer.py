@@ -1,4 +1,4 @@
-"""The delivery into a node's own mailboxes: a plugin's folder delivery, which files in batches here."""
+"""Writes the mailboxes of one folder in batches, with a :class:`MailboxWriter` for each."""
 
 from __future__ import annotations
 
@@ -7,8 +7,6 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.comm.lock.gate import WriterGate
-from sotbus.comm.session import handles
 from sotbus.errors import FilingFailed, NoThread
 from sotbus.node.filing.group_commit import STILL_OPEN
 from sotbus.node.filing.mailbox_writer import MailboxWriter, WriterStatistics
@@ -16,19 +14,18 @@ from sotbus.node.filing.queue import body_hash
 from sotbus.node.filing.settling import ids_on_disk
 from sotbus.node.store.database import StoreError
 from sotbus.node.store.store import NOT_FILED, OPEN
-from sotbus.plugin.folder_delivery import DELIVERED, FolderDelivery
-from sotbus.plugin.guards import GuardedDelivery
-from sotbus.plugin.protocols import Destination, Receipt
+from sotbus.plugin.folder_delivery import DELIVERED
+from sotbus.plugin.protocols import Receipt
 from sotbus.runtime.threads import run_in_thread
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable
 
-    from sotbus.comm.client import Client
+    from sotbus.comm.lock.protocol import LockManager
     from sotbus.node.filing.group_commit import Target
     from sotbus.node.filing.mailbox_writer import Workers
     from sotbus.node.filing.queue import OnFiled
-    from sotbus.plugin.protocols import Delivery, Filing
+    from sotbus.plugin.protocols import Filing
 
 IDLE_KEPT = 64
 """Idle writers that are kept, the last ones used; each is a few kilobytes."""
@@ -37,34 +34,12 @@ STORE_THREADS = 4
 """Threads that may ask the store at a time: it may be on another disk than the folder."""
 
 
-def own_delivery(deliveries: Iterable[Delivery], node: str, client: Client) -> FolderDelivery:
-    """The folder delivery that a plugin has for a node's own mailboxes.
+class FolderWriter:
+    """Files for many senders at once. ``await nursery.start(writer.run)`` first."""
 
-    Where none has one (no plugin for that kind of mount is loaded), the same over the folder's lock manager.
-    """
-    for delivery in deliveries:
-        inner = delivery.inner if isinstance(delivery, GuardedDelivery) else delivery
-        if not isinstance(inner, FolderDelivery) or inner.folder.root != client.folder.root:
-            continue
-        if inner.reaches(Destination(node, "any")):
-            return inner
-    return FolderDelivery(client.folder, node, WriterGate(client.folder, client.box, client.topology).manager)
-
-
-class BatchedDelivery(FolderDelivery):
-    """Files into a node's own mailboxes, for many senders at once. ``await nursery.start(delivery.run)`` first.
-
-    :param target: the folder and the lock manager of :func:`own_delivery`, and the node's store.
-    :param check: refuses a key that no mailbox of the folder can have.
-    """
-
-    def __init__(
-        self, node: str, target: Target, workers: Workers, check: Callable[[str], object] = handles.check
-    ) -> None:
-        super().__init__(target.folder, node, target.manager, workers.threads)
-        self._target = target
+    def __init__(self, target: Target, workers: Workers) -> None:
+        self.target = target
         self._workers = workers
-        self._check = check
         self._writers: OrderedDict[str, MailboxWriter] = OrderedDict()
         self._dropped = WriterStatistics()
         self._store_threads = trio.CapacityLimiter(STORE_THREADS)
@@ -88,9 +63,19 @@ class BatchedDelivery(FolderDelivery):
                         for writer in self._writers.values():
                             ending.start_soon(writer.stop)
 
-    async def deliver(self, filing: Filing, deadline_s: float, on_filed: OnFiled | None = None) -> Receipt:
-        """File one message; see :meth:`MailboxWriter.write`."""
-        self._check(filing.to)
+    async def write(
+        self,
+        filing: Filing,
+        deadline_s: float,
+        on_filed: OnFiled | None = None,
+        manager: Callable[[], LockManager] | None = None,
+    ) -> Receipt:
+        """File one message for a valid mailbox key; see :meth:`MailboxWriter.write`.
+
+        :param manager: a plugin's source of the folder's lock manager, which replaces the target's.
+        """
+        if manager is not None:
+            self.target.manager = manager
         if self._workers.nursery is None:
             raise FilingFailed("the node does not write now — nothing was appended")
         writer = self._writer(filing.to)
@@ -98,7 +83,7 @@ class BatchedDelivery(FolderDelivery):
             await writer.write(filing, deadline_s, on_filed)
         finally:
             self._drop_idle(writer)
-        return Receipt(DELIVERED, self.folder.inbox(filing.to))
+        return Receipt(DELIVERED, self.target.folder.inbox(filing.to))
 
     async def was_filed(self, filing: Filing) -> bool:
         """Whether a filing repeats one that is on disk: it is filed then, although its recipient may have gone since.
@@ -109,7 +94,7 @@ class BatchedDelivery(FolderDelivery):
         if message_id is None:
             return False
         try:
-            known = await run_in_thread(lambda: self._target.store.intent_of(message_id), self._store_threads)
+            known = await run_in_thread(lambda: self.target.store.intent_of(message_id), self._store_threads)
         except (StoreError, NoThread) as error:
             raise FilingFailed(f"{error}; the outcome is unknown", outcome_unknown=True) from error
         if known is None or known.state == NOT_FILED:
@@ -118,7 +103,7 @@ class BatchedDelivery(FolderDelivery):
             return False
         if known.state == OPEN:
             raise FilingFailed(STILL_OPEN, outcome_unknown=True)
-        path = self.folder.inbox(filing.to)
+        path = self.target.folder.inbox(filing.to)
         try:
             return bool(await run_in_thread(lambda: ids_on_disk(path, [known]), self._workers.threads))
         except (FilingFailed, NoThread) as error:
@@ -135,7 +120,7 @@ class BatchedDelivery(FolderDelivery):
     def _writer(self, handle: str) -> MailboxWriter:
         writer = self._writers.get(handle)
         if writer is None:
-            writer = self._writers[handle] = MailboxWriter(self._target, handle, self._workers, self._drop_idle)
+            writer = self._writers[handle] = MailboxWriter(self.target, handle, self._workers, self._drop_idle)
         return writer
 
     def _drop_idle(self, writer: MailboxWriter) -> None:

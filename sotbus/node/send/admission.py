@@ -1,16 +1,23 @@
-"""How many messages a minute a sender may send (decisions, Limits): two agents may respond to each other for ever."""
+"""Admits a new message by its sender's rate, since two agents may answer each other for ever, and by mutes."""
 
 from __future__ import annotations
 
 import math
 from collections import OrderedDict
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+from sotbus.comm.registry import entry_of, text_of
 from sotbus.errors import EX_TRY_AGAIN, SotbusError
+from sotbus.node.send.sender import ANONYMOUS
+from sotbus.resolve.local import HANDLE
 from sotbus.text import seconds
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
+
+    from sotbus.node.messages.mutes import Mutes
+    from sotbus.node.send.sender import Sender
+    from sotbus.resolve.local import Destination
 
 SENDERS_KEPT = 10_000
 """Senders whose last messages are remembered; any other one may send a minute's number at once."""
@@ -49,3 +56,29 @@ class Rates:
         if left < 1:
             wait_s = math.ceil((1 - left) * 60 / self._per_minute)
             raise RateLimited(f"you have sent {self._per_minute} messages within a minute; nothing was filed", wait_s)
+
+
+class Admission:
+    """For new messages; a repeat of one that was filed is responded to before.
+
+    :param rates: of attested senders, and ``anonymous`` of the others.
+    """
+
+    def __init__(self, mutes: Mutes, rates: Rates, anonymous: Rates) -> None:
+        self.mutes = mutes
+        self._rates = rates
+        self._anonymous = anonymous
+
+    def count(self, sender: Sender) -> None:
+        """Count a message of a sender, one of a subagent as its session's. *Errors*: :class:`RateLimited`."""
+        (self._anonymous if sender.kind == ANONYMOUS else self._rates).take(sender.principal)
+
+    def check(self, sender: Sender, to: Destination, agents: Mapping[str, Any]) -> None:
+        """*Errors*: Refused under ``op_denied`` where the recipient takes nothing from the sender.
+
+        :param agents: the registry's entries, which say whose a handle is.
+        """
+        recipient = to.mailbox.partition("/")[0]
+        if to.kind == HANDLE:
+            recipient = text_of(entry_of(agents, to.mailbox), "instance") or recipient
+        self.mutes.check(recipient, str(sender.recipient))

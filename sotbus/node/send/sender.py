@@ -1,9 +1,8 @@
-"""Who sends a message to an address, as far as the node has found out."""
+"""The sender of a message."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.address import Address, Name, Subagent
 from sotbus.comm.registry import text_of
@@ -24,26 +23,30 @@ SAID, TOOL = "session", "tool"
 ANONYMOUS = "anonymous"
 """The kind of a sender that nobody attests: a script that sends over HTTP without a token."""
 
+CLAIMED = "claimed"
+"""The kind of a sender of ``comm.file``, which names itself. It has no rate limit or keys, and cannot be muted."""
 
-@dataclass(frozen=True)
-class Sender:
+
+class Sender(NamedTuple):
     """Who sends, as far as the node has found out.
 
-    :param kind: ``instance``, ``service``, ``subagent`` or ``anonymous``.
+    :param kind: ``instance``, ``service``, ``subagent``, ``anonymous`` or ``claimed``.
+    :param node: the node that vouches for it: this one, or the peer that sent the request.
     :param handle: its handle in the comm folder, and ``repo`` its project there; ``""`` without one.
     :param proof: how the node knows which subagent it is: by ``SAID``, its session's word, or by a ``TOOL`` use.
     """
 
     kind: str
     recipient: Recipient
+    node: str
     label: str = ""
     handle: str = ""
     repo: str = "daemon"
     proof: str = ""
 
-    def origin(self, node: str) -> dict[str, Any]:
+    def origin(self) -> dict[str, Any]:
         """What the line says of the sender, so that a reader can show it in the one canonical form."""
-        parts: dict[str, Any] = {"kind": self.kind, "id": str(self.recipient), "node": node}
+        parts: dict[str, Any] = {"kind": self.kind, "id": str(self.recipient), "node": self.node}
         if self.label:
             parts["label"] = self.label
         if self.proof:
@@ -53,37 +56,39 @@ class Sender:
     @property
     def principal(self) -> str:
         """Whose messages are counted together, and whose keys are its own: a session's, a service's, or those of all
-        anonymous senders that call themselves the same (decisions, Addressing 16).
+        anonymous senders that call themselves the same.
         """
         if self.kind == ANONYMOUS:
             return f"http:{self.label}"
         return str(self.recipient.parent if isinstance(self.recipient, Subagent) else self.recipient)
 
-    def name(self, node: str) -> str:
+    @property
+    def name(self) -> str:
         """What the line says for programs that know no origins: a handle, or the address, with an anonymous name."""
-        address = str(Address(self.recipient, node))
-        return self.handle or (shown(self.label or None, address) if self.kind == ANONYMOUS else address)
+        if self.handle or self.kind == CLAIMED:
+            return self.handle
+        return shown(self.label if self.kind == ANONYMOUS else None, str(Address(self.recipient, self.node)))
 
     def child(self, child: Child, proof: str) -> Sender:
         """The sender that its subagent is. It is answered to by its ID, which no other one takes."""
         recipient = Subagent(child.parent, child.agent_id)
-        return Sender(SUBAGENT, recipient, clean(child.name) or "", repo=self.repo, proof=proof)
+        return Sender(SUBAGENT, recipient, self.node, clean(child.name) or "", repo=self.repo, proof=proof)
 
 
-def anonymous(label: str) -> Sender:
+def anonymous(label: str, node: str) -> Sender:
     """A sender that nobody attests. :param label: as :func:`sotbus.label.clean_from` returned it, or ``""``."""
-    return Sender(ANONYMOUS, Name(ANON), label)
+    return Sender(ANONYMOUS, Name(ANON), node, label)
 
 
-def sender_of(owner: Known | str, agents: Mapping[str, Any]) -> Sender:
+def sender_of(owner: Known | str, node: str, agents: Mapping[str, Any]) -> Sender:
     """The sender that a call's owner is.
 
     :param agents: the registry's entries: a session that has a handle there is answered to by it, also by programs that
         know no addresses.
     """
     if isinstance(owner, str):
-        return Sender(SERVICE, Name(owner))
+        return Sender(SERVICE, Name(owner), node)
     entry = own_entry(owner, agents)
     if entry is None:
-        return Sender(INSTANCE, owner.instance, owner.label or "")
-    return Sender(INSTANCE, owner.instance, label_of(owner, agents), owner.handle, text_of(entry, "repo"))
+        return Sender(INSTANCE, owner.instance, node, owner.label or "")
+    return Sender(INSTANCE, owner.instance, node, label_of(owner, agents), owner.handle, text_of(entry, "repo"))

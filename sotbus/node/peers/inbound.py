@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from collections import Counter
+from copy import copy
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import trio
 
 from sotbus.comm.topology import PEER
 from sotbus.errors import BadRequest, Busy, Refused, SotbusError
-from sotbus.node.operation import Caller
-from sotbus.node.service import FILE_S
-from sotbus.node.sockets.wire import LINK_S
+from sotbus.node.operation import FILE_S, LINK_S, Caller
+from sotbus.node.peers.status import why_down
 from sotbus.node.standstill import Standstill
 from sotbus.text import bounded
 from sotbus.wire import link_frames
@@ -20,7 +20,7 @@ from sotbus.wire.response import refusal_payload
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from sotbus.node.messages.rates import Rates
+    from sotbus.node.send.admission import Rates
     from sotbus.node.service import Service
 
 T = TypeVar("T")
@@ -41,7 +41,6 @@ class NodeInbound:
     :param log: takes an event and its fields; ``warn`` takes one that a person should look at.
     :param standstill: knows how old a request that is read now may be.
     :param greet: called with each peer whose link came up; it must not block or raise.
-    :param why_down: returns why a peer's link is down, or ``""``.
     :param rates: bounds the requests of the nodes of role ``peer``.
     """
 
@@ -52,20 +51,25 @@ class NodeInbound:
         standstill: Standstill | None = None,
         greet: Callable[[str], object] = lambda _peer: None,
         warn: Callable[..., object] | None = None,
-        why_down: Callable[[str], str] = lambda _peer: "",
         rates: Rates | None = None,
     ) -> None:
         self._service = service
-        self._links = service.deliverer.links
+        self._links = service.links
         self._log = log
         self._warn = warn or log
-        self._why_down = why_down
+        self._plugin = ""
         self._rates = rates
         self._standstill = standstill or Standstill()
         self.greet = greet
         self._in_flight: Counter[str] = Counter()
         self._filing: Counter[tuple[str, str]] = Counter()
         self.counts = {"requests": 0, "malformed": 0, "refused": 0, "busy": 0}
+
+    def for_plugin(self, plugin: str) -> NodeInbound:
+        """The inbound for one plugin's ``serve``. Limits and counts are shared; its links go up and down separately."""
+        own = copy(self)
+        own._plugin = plugin
+        return own
 
     async def answer(self, peer: str, request: bytes) -> bytes:
         """The response to a node's request, also to one that is malformed.
@@ -121,21 +125,24 @@ class NodeInbound:
     def _caller(self, peer: str, role: str, left_s: float | None) -> Caller:
         """:param left_s: for how long the peer waits for the response, None where the request does not have it."""
         if left_s is None:
-            return Caller(role, peer, self._service.deliverer.offer_s, LINK_S)  # no sender waits for less
+            return Caller(role, peer, self._links.offer_s, LINK_S)  # no sender waits for less
         return Caller(role, peer, left_s, min(FILE_S, left_s - min(RETURN_S, left_s / 2)))
 
     def up(self, peer: str) -> None:
         """A node's link came up."""
-        self._links.up[peer] = trio.current_time()
+        self._links.up.setdefault(peer, {})[self._plugin] = trio.current_time()
         self._log("link up", peer=peer, role=self._links.role(peer))
         self.greet(peer)
 
     def down(self, peer: str) -> None:
         """A node's link went down."""
-        since = self._links.up.pop(peer, None)
+        up = self._links.up.pop(peer, {})
+        since = up.pop(self._plugin, None)
+        if up:
+            self._links.up[peer] = up
         up_s = trio.current_time() - since if since is not None else 0.0
         log = self._log if self._service.draining else self._warn
-        why = self._why_down(peer) or "its transport does not say why"
+        why = why_down(self._links, peer) or "its transport does not say why"
         log("link down", peer=peer, role=self._links.role(peer), up_s=round(up_s, 1), reason=why)
 
 

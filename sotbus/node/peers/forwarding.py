@@ -1,0 +1,111 @@
+"""Has another node file mail for a handle: the hub, or whichever linked box lists it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import trio
+
+from sotbus.errors import BadRequest, Busy, FilingFailed, NotHere, Refused, SotbusError
+from sotbus.node.peers.links import WRITE_WAIT_S
+from sotbus.wire.response import NOT_HERE
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from sotbus.node.peers.links import Links
+    from sotbus.wire.operations import FileRequest
+    from sotbus.wire.response import Response
+
+FILED, REFUSED, NOT_LISTED, NO_ANSWER, NOT_SENT = "filed", "refused", "not listed", "no answer", "not sent"
+"""The result of an offer to one box: it filed the message; it lists the handle and refused; it does not list the
+handle; it did not answer, or with nothing that is certain; it was not sent the offer."""
+
+LISTED = frozenset({"no_live_session", "file_failed", "too_large"})
+"""The codes of a listing box's refusal, with the ``bad_*`` codes."""
+
+
+class Offered:
+    """The result of an offer to one box, with the text and the code of its response or error.
+
+    A refusal with any code but those of ``LISTED`` says nothing certain about the message, which the box has, and
+    counts as no answer. ``unsure`` says that the box may have filed the message.
+    """
+
+    __slots__ = ("code", "hint", "node", "result", "unsure", "words")
+
+    def __init__(self, node: str, response: Response | SotbusError) -> None:
+        self.node = node
+        self.words, self.code, self.hint = str(response), response.code, response.hint
+        self.unsure = response.outcome_unknown
+        if isinstance(response, SotbusError):
+            self.result = NO_ANSWER if response.outcome_unknown else NOT_SENT
+            return
+        self.words = response.error or ""
+        if response.ok:
+            self.result = FILED
+        elif response.code in LISTED or response.code.startswith("bad_"):
+            self.result = REFUSED
+        elif response.code == NOT_HERE and not response.outcome_unknown:
+            self.result = NOT_LISTED
+        else:
+            self.result, self.unsure = NO_ANSWER, True
+
+
+async def forward(links: Links, hub: str, request: FileRequest, deadline: float) -> None:
+    """Send a message to the hub. *Errors*: the hub's own refusal; FilingFailed if it does not answer."""
+    try:
+        response = await links.ask(hub, request, deadline - trio.current_time())
+    except (Busy, BadRequest):
+        raise
+    except SotbusError as error:
+        text = f"the hub did not answer at {hub}: {error}"
+        raise FilingFailed(text, hint=error.hint, outcome_unknown=error.outcome_unknown) from error
+    response.check()
+
+
+async def offer(links: Links, boxes: Sequence[str], request: FileRequest, deadline: float) -> None:
+    """Ask all boxes at once, and return as soon as one has filed the message. *Errors*: see :func:`_refusal`."""
+    write_s = WRITE_WAIT_S if links.clients else 0.0
+    bound_s = min(links.offer_s, deadline - write_s - trio.current_time())
+    results: dict[str, Offered] = {}
+
+    async def ask(box: str) -> None:
+        try:
+            results[box] = Offered(box, await links.ask(box, request, bound_s))
+        except SotbusError as error:
+            results[box] = Offered(box, error)
+        if results[box].result == FILED:
+            nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        for box in boxes:
+            nursery.start_soon(ask, box)
+    if all(one.result != FILED for one in results.values()):
+        raise _refusal(request.to, [results[box] for box in boxes])
+
+
+def _refusal(to: str, results: Sequence[Offered]) -> SotbusError:
+    """Why no box has filed an offer: the refusal of the box that lists the handle, else a box that did not answer, else
+    that no box lists the handle (sot-comm v1, The wire). The outcome is unknown where any box may have filed the
+    message.
+    """
+    unsure = next((one for one in results if one.unsure), None)
+    silent = next((one for one in results if one.result == NO_ANSWER), None)
+    refused = [one for one in results if one.result == REFUSED]
+    if refused:
+        first = max(refused, key=lambda one: one.unsure)
+        words = first.words
+        if unsure is not None and not first.unsure:
+            words += f"; {unsure.node} did not answer, so the outcome is unknown"
+        return Refused(words, first.code, hint=first.hint, outcome_unknown=unsure is not None)
+    if silent is not None:
+        return FilingFailed(f"{silent.node} did not answer: {silent.words}", hint=silent.hint, outcome_unknown=True)
+    not_sent = [one for one in results if one.result == NOT_SENT]
+    for one in not_sent:
+        if one.code == Busy.code:
+            return Busy(f"{one.node} was not asked: {one.words}")
+    unknown = f"no box knows that handle: {to}"
+    if not_sent:
+        unknown += f" (no link is up to {', '.join(sorted(one.node for one in not_sent))})"
+    return NotHere(unknown)

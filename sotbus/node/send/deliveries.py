@@ -1,0 +1,129 @@
+"""Takes a message to its destination: a mailbox of this node, another node, or the store for a kept reply."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+import trio
+
+from sotbus.comm.folder import Folder
+from sotbus.errors import Refused, SotbusError
+from sotbus.node.messages.receipts import MAX_KEPT
+from sotbus.node.peers.forwarding import forward, offer
+from sotbus.node.peers.links import deliver_by
+from sotbus.node.send.sender import ANONYMOUS
+from sotbus.plugin.folder_delivery import NODE_WRITER, FolderDelivery
+from sotbus.plugin.protocols import Destination
+from sotbus.resolve.local import ANY_BOX, HANDLE, HERE, SUBAGENT
+from sotbus.runtime.threads import run_in_thread
+from sotbus.wire import message
+from sotbus.wire.operations import FileRequest
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from sotbus.node.filing.folder_writer import FolderWriter
+    from sotbus.node.filing.queue import OnFiled
+    from sotbus.node.messages.receipts import Receipts
+    from sotbus.node.peers.links import Links
+    from sotbus.node.recipients.hand_over import HandOver
+    from sotbus.node.send.outgoing import Dispatch, Outgoing
+    from sotbus.plugin.protocols import Delivery, Filing
+
+THREADS = 4
+"""Threads that may keep replies or hand mail over at a time."""
+
+
+class Deliveries:
+    """The ways out of one node's pipeline.
+
+    :param writers: of the node's mailboxes, by kind of recipient. The comm folder's is used through a plugin's
+        delivery; the state folder is the node's own.
+    """
+
+    def __init__(
+        self, node: str, links: Links, writers: Mapping[str, FolderWriter], receipts: Receipts, hand_over: HandOver
+    ) -> None:
+        self._node = node
+        self._links = links
+        self._writers = writers
+        self._receipts = receipts
+        self._hand_over = hand_over
+        self._threads = trio.CapacityLimiter(THREADS)
+        self._root = writers[HANDLE].target.folder.root
+        self._plugins = list(_for_folder(links.deliveries.values(), self._root))
+
+    async def deliver(self, new: Outgoing, sent: Dispatch, on_filed: OnFiled | None) -> None:
+        """Return once the message is on disk. :param on_filed: see :meth:`MailboxWriter.write`; it may not be called.
+
+        *Errors*: SotbusError: not filed, unless ``outcome_unknown``.
+        """
+        bound_s = max(0.0, new.deadline - trio.current_time())
+        if sent.node != HERE:
+            await self._to_peer(new, sent)
+        elif sent.kind == HANDLE:
+            await self._to_folder(new.filing(sent, self._node), not sent.waits, bound_s, on_filed)
+        elif sent.kind == ANONYMOUS:
+            if not await self.keep(new, sent.message_id):
+                raise Refused(f"{MAX_KEPT} replies are kept with that thread; nothing was sent", "mailbox_full")
+        elif sent.kind == SUBAGENT:
+            await self._writers[SUBAGENT].write(new.filing(sent), bound_s)
+            if self._hand_over.is_due(sent.mailbox):  # its turn has ended meanwhile
+                with suppress(SotbusError):  # the message is filed, and handed over later
+                    await run_in_thread(partial(self._hand_over.run, sent.mailbox), self._threads)
+        else:
+            await self._writers[sent.kind].write(new.filing(sent), bound_s, on_filed)
+
+    async def _to_peer(self, new: Outgoing, sent: Dispatch) -> None:
+        is_offer = sent.node == ANY_BOX
+        request = FileRequest(
+            sent.name, sent.mailbox, new.text, new.broadcast, sent.message_id or None, True, is_offer, new.fields
+        )
+        if is_offer:
+            await offer(self._links, self._links.linked(new.hop.peer), request, new.deadline)
+        else:
+            await forward(self._links, sent.node, request, new.deadline)
+
+    async def _to_folder(self, filing: Filing, live: bool, bound_s: float, on_filed: OnFiled | None) -> None:
+        """File through the first plugin that reaches the mailbox, lending it the node's batching writer."""
+        writer, destination = self._writers[HANDLE], Destination(self._node, filing.to, live)
+        for delivery, is_plain in self._plugins:
+            if delivery.reaches(destination):
+                lent = NODE_WRITER.set((self._root, partial(writer.write, on_filed=on_filed if is_plain else None)))
+                try:
+                    await (delivery.deliver(filing, bound_s) if is_plain else deliver_by(delivery, filing, bound_s))
+                finally:
+                    NODE_WRITER.reset(lent)
+                return
+        await writer.write(filing, bound_s, on_filed)  # a plugin may provide only the lock manager
+
+    async def keep(self, reply: Outgoing, message_id: str = "") -> bool:
+        """Store a reply whose recipient has no mailbox with its thread; false if the thread has too many.
+
+        :param message_id: by default derived from the reply, so that a repeat is kept once.
+        """
+        sender, to = reply.sender, reply.replied_to
+        assert to is not None
+        same = [sender.name, to.message_id, reply.id, reply.key, reply.text]
+        message_id = message_id or hashlib.sha256(json.dumps(same).encode()).hexdigest()
+        ts = message.stamp()
+        line = message.encode(sender.name, to.sender, sender.repo, reply.text, ts, message_id, more=reply.fields)
+        keep = partial(self._receipts.keep, message_id, to.message_id, to.thread, line[:-1])
+        return await run_in_thread(keep, self._threads)
+
+
+def _for_folder(deliveries: Iterable[Delivery], root: str) -> Iterable[tuple[Delivery, bool]]:
+    """The deliveries that may file into a comm folder: all but links, and those that name another folder.
+
+    Each comes with whether its ``deliver`` is the ready-made one, which does nothing after the sync. Only then may the
+    sender get its response before ``deliver`` returns.
+    """
+    for delivery in deliveries:
+        inner = getattr(delivery, "inner", delivery)
+        folder = getattr(inner, "folder", None)
+        if not hasattr(delivery, "ask") and not (isinstance(folder, Folder) and folder.root != root):
+            yield delivery, getattr(getattr(inner, "deliver", None), "__func__", None) is FolderDelivery.deliver

@@ -1,0 +1,123 @@
+"""The one way of a message through a node, from either socket, HTTP or a link (docs/adr/0012-send-pipeline.md).
+
+authenticate -> recognise a repeat -> resolve -> admit -> deliver -> "filed" event
+
+The interface authenticates the sender and makes an :class:`Outgoing`; :meth:`Pipeline.send` does the rest.
+"""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING
+
+from sotbus.errors import Refused, SotbusError
+from sotbus.node.messages.ids import new_ulid
+from sotbus.node.send.outgoing import Dispatch
+from sotbus.node.send.repeats import Once
+from sotbus.node.send.sender import CLAIMED
+from sotbus.node.standstill import asleep_s
+from sotbus.node.store.store import NOT_FILED
+from sotbus.resolve.errors import Gone, NotFound
+from sotbus.resolve.local import HERE
+from sotbus.wire.message import check_text
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from sotbus.node.send.admission import Admission
+    from sotbus.node.send.deliveries import Deliveries
+    from sotbus.node.send.outgoing import Outgoing
+    from sotbus.node.send.repeats import Repeats
+    from sotbus.node.send.routing import Router
+    from sotbus.resolve.local import Resolution
+
+    Respond = Callable[[Dispatch], object]
+
+
+@dataclass
+class Pipeline:
+    """The stages of one node.
+
+    :param on_filed: the subscribers of the "filed" event, which follows every successful send. They and ``on_failed``
+        run on the trio thread, and must neither block nor raise.
+    """
+
+    repeats: Repeats
+    router: Router
+    admission: Admission
+    deliveries: Deliveries
+    on_filed: Sequence[Callable[[Outgoing, Dispatch], object]]
+    on_failed: Callable[[Outgoing, SotbusError], object]
+
+    async def send(self, new: Outgoing, respond: Respond = lambda _sent: None) -> Dispatch:
+        """File a message here, or have another node file it. A repeat gets the first result, whoever has left since.
+
+        :param respond: may get the result early, from the thread that synced the line. It must neither block nor raise.
+
+        *Durability*: the line is synced when this returns.
+        *Errors*: SotbusError: nothing was filed, unless ``outcome_unknown``.
+        *Cancellation*: the message may be filed.
+        """
+        try:
+            check_text(new.text, self.router.view.client.settings.max_text_bytes)
+            if (once := Once.of(new)) is None:
+                sent = await self._send_new(new, new.id, None, respond)
+            else:
+                async with self.repeats.claim(once, new.deadline) as earlier:
+                    if earlier is not None and await self.repeats.state(earlier) != NOT_FILED:
+                        sent = await self._repeat(new, earlier, respond)
+                    else:
+                        sent = await self._send_new(new, earlier.message_id if earlier else new.id, once, respond)
+        except SotbusError as error:
+            self.on_failed(new, error)
+            raise
+        for subscriber in self.on_filed:
+            subscriber(new, sent)
+        return sent
+
+    async def _send_new(self, new: Outgoing, message_id: str | None, once: Once | None, respond: Respond) -> Dispatch:
+        slept_s = asleep_s()
+        is_plain = new.sender.kind == CLAIMED  # sot-comm has no limits or mutes, and its lines get no ID
+        if not is_plain:
+            self.admission.count(new.sender)  # first, so that sends to nobody count too
+            message_id = message_id or new_ulid(time.time())
+        found = await self._resolve(new)
+        if not found.is_here and (filed := await self.repeats.in_mailbox(new)):
+            return filed
+        destination = found.destination()
+        if not is_plain:
+            self.admission.check(new.sender, destination, (await self.router.snapshot(new.deadline)).folder.agents)
+        sent = Dispatch.to(destination, message_id or "", new.sender.name)
+        if once is not None:
+            await self.repeats.record(once, sent)
+        new.deadline -= max(0.0, asleep_s() - slept_s)  # trio's clock stops during a suspend; the sender's does not
+        try:
+            await self.deliveries.deliver(new, sent, partial(respond, sent))
+        except SotbusError as error:
+            if once is not None and sent.node != HERE and not error.outcome_unknown:
+                with suppress(SotbusError):  # no other node has it, so a retry may resolve again
+                    await self.repeats.record(once, sent._replace(node=HERE))
+            raise
+        return sent
+
+    async def _repeat(self, new: Outgoing, sent: Dispatch, respond: Respond) -> Dispatch:
+        """Deliver to the first destination again, which knows the ID. Any other could file a second copy."""
+        try:
+            await self.deliveries.deliver(new, sent, partial(respond, sent))
+        except SotbusError as error:
+            if sent.node != HERE and not error.outcome_unknown:
+                why = f"{error}; an earlier attempt may have been filed, so the outcome is unknown"
+                raise Refused(why, error.code, hint=error.hint, outcome_unknown=True) from error
+            raise
+        return sent
+
+    async def _resolve(self, new: Outgoing) -> Resolution:
+        if new.replied_to is None:
+            return await self.router.resolve(new.to, new.deadline, new.hop)
+        found = await self.router.resolve_reply(new.replied_to, new.deadline)
+        if isinstance(found.outcome, Gone | NotFound) and await self.deliveries.keep(new):
+            raise Gone(f"{found.outcome}. Your reply is kept with the message: sotbus thread {new.replied_to.thread}")
+        return found

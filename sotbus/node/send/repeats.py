@@ -1,0 +1,180 @@
+"""Recognises a repeated message by its ID or idempotency key, so that it is filed once and gets the first response.
+
+A name may resolve differently the next time, so the dispatch is stored before the message is delivered. Whether the
+line was then written is known from the intent that the mailbox's writer commits under the inbox lock. ``comm.file``
+names its mailbox itself and needs only that intent, which saves it a commit.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any
+from weakref import WeakValueDictionary
+
+import trio
+
+from sotbus.errors import BadRequest, Conflict, FilingFailed
+from sotbus.node.send.outgoing import Dispatch
+from sotbus.node.send.sender import ANONYMOUS, CLAIMED
+from sotbus.node.store.store import KEPT_S, NOT_FILED, OPEN
+from sotbus.resolve.local import HANDLE, HERE
+from sotbus.runtime.threads import run_in_thread
+from sotbus.text import bounded
+from sotbus.wire.message import check_message_id
+
+if TYPE_CHECKING:
+    import sqlite3
+    from collections.abc import AsyncIterator, Callable, Sequence
+
+    from sotbus.node.filing.folder_writer import FolderWriter
+    from sotbus.node.send.outgoing import Outgoing
+    from sotbus.node.store.store import Store
+
+MAX_KEY = 128
+"""Maximum length of an idempotency key, in characters."""
+
+STORE_THREADS = 4
+
+_SENT = ", ".join(Dispatch._fields)
+
+
+@dataclass(frozen=True)
+class Once:
+    """What makes two requests one: a key belongs to a sender and an address as it was written, an ID to one message."""
+
+    sender: str
+    target: str
+    text_hash: bytes
+    key: str | None
+    message_id: str | None
+
+    @classmethod
+    def of(cls, new: Outgoing) -> Once | None:
+        """None if the message's dispatch need not be stored. *Errors*: BadRequest."""
+        sender = new.sender
+        if sender.kind == CLAIMED or (new.id is None and new.key is None):
+            return None
+        if new.id is not None:
+            check_message_id(new.id)
+        if new.key is not None and not (new.key.isprintable() and 0 < len(new.key) <= MAX_KEY):
+            raise BadRequest(f"a key is 1 to {MAX_KEY} printable characters; nothing was sent")
+        owner = sender.principal if sender.kind == ANONYMOUS else str(sender.recipient)
+        return cls(owner, new.to, hashlib.sha256(new.text.encode()).digest(), new.key, new.id)
+
+
+class Repeats:
+    """The messages of the last 24 h that have a key, or an ID that their sender chose.
+
+    :param folder: the writer of the comm folder.
+    :param is_taken: whether an older message has an ID, and can still be replied to by it. It may block.
+
+    *Errors*: StoreError; :class:`Conflict` if the key or the ID is another message's.
+    """
+
+    def __init__(self, store: Store, folder: FolderWriter, is_taken: Callable[[str], bool]) -> None:
+        self._store = store
+        self._folder = folder
+        self._is_taken = is_taken
+        self._threads = trio.CapacityLimiter(STORE_THREADS)
+        self._sending: WeakValueDictionary[tuple[str, str, bytes], trio.Lock] = WeakValueDictionary()
+
+    @asynccontextmanager
+    async def claim(self, once: Once, deadline: float) -> AsyncIterator[Dispatch | None]:
+        """Yield the earlier dispatch of a message, if any, and exclude requests that may be the same message.
+
+        *Errors*: FilingFailed, outcome unknown, if such a request has not ended by the deadline.
+        """
+        mutex = self._sending.setdefault((once.sender, once.target, once.text_hash), trio.Lock())
+        with trio.move_on_at(deadline) as waiting:
+            await mutex.acquire()
+        if waiting.cancelled_caught:
+            why = "another request is still sending this text; the outcome is unknown"
+            raise FilingFailed(why, outcome_unknown=True)
+        try:
+            yield await run_in_thread(partial(self._earlier, once), self._threads)
+        finally:
+            mutex.release()
+
+    def _earlier(self, once: Once) -> Dispatch | None:
+        by_key, by_id = _find(self._store.read, once)
+        if by_key is None and by_id is not None and once.key:  # the key names that message from now on
+            self._store.change(partial(_note_key, once, by_id.message_id))
+        if not (by_key or by_id) and once.message_id and self._is_taken(once.message_id):
+            raise Conflict(f"the message ID {bounded(once.message_id)} was used before; nothing was sent")
+        return by_key or by_id
+
+    async def by_id(self, message_id: str) -> Dispatch | None:
+        """The stored dispatch of a message."""
+        read = partial(self._store.read, f"SELECT {_SENT} FROM sends WHERE message_id = ?", (message_id,))
+        rows = await run_in_thread(read, self._threads)
+        return Dispatch(*rows[0]) if rows else None
+
+    async def state(self, sent: Dispatch) -> int:
+        """``FILED`` or ``NOT_FILED``; ``OPEN`` while the line is being written, and if only another node knows."""
+        if sent.node != HERE or sent.message_id in self._store.flights:
+            return OPEN
+        intent = await run_in_thread(partial(self._store.intent_of, sent.message_id), self._threads)
+        return NOT_FILED if intent is None else intent.state
+
+    async def in_mailbox(self, new: Outgoing) -> Dispatch | None:
+        """The dispatch of a ``comm.file`` that this node has filed before. *Errors*: FilingFailed, outcome unknown."""
+        if new.sender.kind != CLAIMED or new.id is None:
+            return None
+        sent = Dispatch(new.id, HANDLE, new.to[1:], new.to, "", new.sender.name)
+        with trio.move_on_at(new.deadline):
+            return sent if await self._folder.was_filed(new.filing(sent)) else None
+        raise FilingFailed(f"the node's store did not answer in time for {new.to}", outcome_unknown=True)
+
+    async def record(self, once: Once, sent: Dispatch) -> None:
+        """Store or replace a message's dispatch. *Durability*: synced when this returns."""
+
+        def work(database: sqlite3.Connection) -> None:
+            _find(lambda query, values: database.execute(query, values).fetchall(), once)
+            values = (*sent, once.sender, once.target, once.text_hash, self._store.clock())
+            marks = ", ".join("?" * len(values))
+            database.execute(
+                f"INSERT OR REPLACE INTO sends ({_SENT}, sender, target, text_hash, at) VALUES ({marks})", values
+            )
+            if once.key:
+                _note_key(once, sent.message_id, database)
+
+        await run_in_thread(partial(self._store.change, work), self._threads)
+
+    def expire(self) -> None:
+        """In a thread: forget those of more than 24 h ago."""
+        before = self._store.clock() - KEPT_S
+
+        def work(database: sqlite3.Connection) -> None:
+            database.execute("DELETE FROM sends WHERE at < ?", (before,))
+            database.execute("DELETE FROM send_keys WHERE message_id NOT IN (SELECT message_id FROM sends)")
+
+        self._store.change(work)
+
+
+def _note_key(once: Once, message_id: str, database: sqlite3.Connection) -> None:
+    values = (once.sender, once.target, once.key, message_id)
+    database.execute("INSERT OR REPLACE INTO send_keys (sender, target, key, message_id) VALUES (?, ?, ?, ?)", values)
+
+
+def _find(read: Callable[[str, Sequence[object]], list[Any]], once: Once) -> tuple[Dispatch | None, Dispatch | None]:
+    """The message that the key names, and the one that the ID names.
+
+    :param read: returns the rows that a query finds. *Errors*: Conflict where one of them is another message.
+    """
+
+    def named(what: str, name: str | None, where: str, *values: str) -> Dispatch | None:
+        query = f"SELECT {_SENT}, sender, target, text_hash FROM sends WHERE message_id = {where}"
+        rows = read(query, (*values, name)) if name else []
+        if not rows:
+            return None
+        *sent, sender, target, text_hash = rows[0]
+        if (sender, target, text_hash) != (once.sender, once.target, once.text_hash):
+            which = f"{what} {bounded(name or '')}"
+            raise Conflict(f"the {which} is that of another message (another address or text); nothing was sent")
+        return Dispatch(*sent)
+
+    by_key = "(SELECT message_id FROM send_keys WHERE sender = ? AND target = ? AND key = ?)"
+    return named("key", once.key, by_key, once.sender, once.target), named("message ID", once.message_id, "?")
