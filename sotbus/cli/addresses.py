@@ -1,4 +1,4 @@
-"""The commands for addresses, but for ``send`` (docs/addressing.md)."""
+"""The commands that register, list, resolve and mute addresses (docs/addressing.md)."""
 
 from __future__ import annotations
 
@@ -7,17 +7,18 @@ import os
 import shlex
 from typing import TYPE_CHECKING
 
-from sotbus.bus.recipients import listed
 from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm import own_record, service_claims
-from sotbus.comm.addresses import agent_client, register_session, subject
+from sotbus.comm.addresses import register_session
+from sotbus.comm.own_daemon import node_of
 from sotbus.comm.service_claims import SERVICE_VARIABLE
 from sotbus.comm.state_mail import state_of
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.machine.processes import start_ticks
-from sotbus.wire import agent_operations as ask
+from sotbus.wire import message
+from sotbus.wire.operations import MuteRequest, ReleaseRequest, ResolveRequest, ServiceRequest
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -34,7 +35,7 @@ def run_register(given: Namespace, box: Box | None) -> int:
 
 
 def run_release(given: Namespace, box: Box | None) -> int:
-    agent_client(open_client(box)).ask(ask.RELEASE, {"ended": "closed" if given.closed else "released"})
+    node_of(open_client(box)).call(ReleaseRequest("closed" if given.closed else "released"))
     return 0
 
 
@@ -46,37 +47,36 @@ def run_service(given: Namespace, box: Box | None) -> int:
     if given.token and given.action != "register":
         raise UsageError("sotbus service: --token goes with 'register'", hint="sotbus service register NAME --token")
     client = open_client(box)
-    node = agent_client(client)
+    node = node_of(client)
     if given.token:
-        answer = node.ask(ask.SERVICE, {"action": "register", "name": given.name, "token": True})
-        output.out(f"{answer['address']}\n{answer['token']}")
+        answer = node.call(ServiceRequest("register", given.name, token=True))
+        output.out(f"{answer.address}\n{answer.token}")
         return 0
     if given.action is None:
-        for one in node.ask(ask.SERVICE, {"action": "list"})["services"]:
-            output.out(f"{one['name']:<32}  {'up' if one['up'] else 'down'}")
+        for one in node.call(ServiceRequest("list")).services:
+            output.out(f"{one.name:<32}  {'up' if one.up else 'down'}")
         return 0
     if given.action == "release":
-        node.ask(ask.SERVICE, {"action": "release", "name": given.name})
+        node.call(ServiceRequest("release", given.name))
         with own_record.Editing(client) as record:
             record.services.pop(given.name.lower(), None)
         output.out(f"released {given.name}")
         return 0
-    holder = subject(client)
+    client.session.check_named()
+    pid, start = client.session.running_in
     if given.action == "run":  # the command has the pid of this process
-        holder = {"pid": os.getpid(), "start": int(start_ticks(os.getpid(), client.box.proc) or 0)}
-    elif "pid" not in holder:
+        pid, start = os.getpid(), start_ticks(os.getpid(), client.box.proc) or "0"
+    elif not pid:
         raise SotbusError(
             "no process can hold the service: whatever started this command has exited or is hidden",
             hint=f"run the service's program with: sotbus service run {shlex.quote(given.name)} -- COMMAND",
         )
-    answer = node.ask(
-        ask.SERVICE, {"action": "register", "name": given.name, "pid": holder["pid"], "start": holder["start"]}
-    )
+    answer = node.call(ServiceRequest("register", given.name, pid, int(start)))
     if given.action == "run":
         return _become(given.command, {**os.environ, SERVICE_VARIABLE: given.name})
     with own_record.Editing(client) as record:
         record.services[given.name.lower()] = service_claims.read(state_of(client)[0], given.name) or ""
-    output.out(str(answer["address"]))
+    output.out(answer.address)
     return 0
 
 
@@ -92,32 +92,50 @@ def _become(command: list[str], environ: Mapping[str, str]) -> int:
 
 
 def run_recipients(given: Namespace, box: Box | None) -> int:
-    found = listed(open_client(box))
-    width = max((len(one["address"]) for one in found), default=0)
+    found = node_of(open_client(box)).recipients()
+    width = max((len(one.address) for one in found), default=0)
     for one in found:
         if given.json:
             output.out(json.dumps(one))
         else:
-            live = "busy" if one.get("busy") else "live"
-            state = live if one["live"] else "parked" if one["parked"] else "idle"
-            waits = f"  ({one['unread']} unread since {one['unread_since']})" if "unread" in one else ""
-            output.out(f"{one['kind']:<8}  {one['address']:<{width}}  {state:<6}  {one['label']}{waits}".rstrip())
+            live = "busy" if one.busy else "live"
+            state = live if one.live else "parked" if one.parked else "idle"
+            waits = f"  ({one.unread} unread since {one.unread_since})" if one.unread else ""
+            output.out(f"{one.kind:<8}  {one.address:<{width}}  {state:<6}  {one.label}{waits}".rstrip())
     return 0
 
 
 def run_resolve(given: Namespace, box: Box | None) -> int:
-    found = agent_client(open_client(box)).ask(ask.RESOLVE, {"to": given.address})["resolution"]
-    status = EX_FAILED if "error" in found else 0
+    found = node_of(open_client(box)).call(ResolveRequest(given.address)).resolution
+    status = EX_FAILED if found.error else 0
     if given.json:
         output.out(json.dumps(found))
         return status
-    for step in found["steps"]:
-        output.out(f"{step['step']}: {step['found']}")
-    if status:
-        output.err(f"{found['detail']} ({found['error']})")
-        if "hint" in found:
-            output.err(f"hint: {found['hint']}")
+    for step in found.steps:
+        output.out(f"{step.step}: {step.found}")
+    destination = found.destination
+    if destination is None:
+        output.err(f"{found.detail} ({found.error})")
+        if found.hint:
+            output.err(f"hint: {found.hint}")
         return status
-    destination = found["destination"]
-    output.out(f"-> {destination['address']}" + (f": {destination['waits']}" if destination["waits"] else ""))
+    output.out(f"-> {destination.address}" + (f": {destination.waits}" if destination.waits else ""))
+    return 0
+
+
+def run_mute(given: Namespace, box: Box | None) -> int:
+    asked = MuteRequest("add", given.address, given.for_s or 0)
+    output.out(f"muted {node_of(open_client(box)).call(asked).address}")
+    return 0
+
+
+def run_unmute(given: Namespace, box: Box | None) -> int:
+    asked = MuteRequest("remove", given.address)
+    output.out(f"unmuted {node_of(open_client(box)).call(asked).address}")
+    return 0
+
+
+def run_mutes(given: Namespace, box: Box | None) -> int:
+    for one in node_of(open_client(box)).call(MuteRequest("list")).muted:
+        output.out(f"{one.address}  {'until ' + message.stamp(one.until) if one.until else 'until unmuted'}")
     return 0

@@ -5,11 +5,12 @@ from __future__ import annotations
 import os
 
 from sotbus.cli import output
+from sotbus.client.connection import NoDaemonError
+from sotbus.client.node import RELAY_ENDPOINT, NodeClient
 from sotbus.comm.folder import Folder
 from sotbus.config import loader as configuration
 from sotbus.errors import EX_FAILED
 from sotbus.machine.box import Box as ThisBox
-from sotbus.wire.client import RELAY_ENDPOINT, DaemonClient, NoDaemonError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -29,37 +30,40 @@ def run_bridge(given: Namespace, box: Box | None) -> int:
     if given.print == "relay" and os.environ.get(RELAY_ENDPOINT):
         output.out(os.environ[RELAY_ENDPOINT])
         return 0
+    if given.endpoint == "":
+        return _failed("--endpoint needs unix:PATH")
     try:
-        daemon = own_node(here) if given.endpoint is None else DaemonClient(given.endpoint, here.declared_host)
+        daemon = own_node(here) if given.endpoint is None else NodeClient({}, here.declared_host, socket=given.endpoint)
         if given.print:
             output.out(_path(daemon) if given.print == "socket" else f"unix:{_path(daemon)}")
             return 0
-        sock = daemon.connect()
+        connection = daemon.connect()
     except NoDaemonError as error:
         return _failed(str(error))
     from sotbus.wire.bridge import join
 
     try:
-        join(sock)
+        join(connection.sock)
     finally:
-        sock.close()
+        connection.close()
     return 0
 
 
-def own_node(box: Box) -> DaemonClient:
-    """Asks this box's node. *Errors*: NoDaemonError, ConfigError, FolderError."""
+def own_node(box: Box) -> NodeClient:
+    """Asks this box's node. *Errors*: ConfigError, FolderError."""
     config = configuration.load(configuration.find(os.environ, box.declared_host))
     home = Folder.of(os.environ, config.comm_home).root
-    return DaemonClient.own(os.environ, box.declared_host, configured=config.node_socket, comm_home=home)
+    return NodeClient(os.environ, box.declared_host, socket=config.node_socket, comm_home=home)
 
 
-def _path(daemon: DaemonClient) -> str:
+def _path(daemon: NodeClient) -> str:
     """Where it listens, or would where it does not."""
     try:
-        daemon.connect(LOOK_S).close()
+        connection = daemon.connect(LOOK_S)
     except NoDaemonError:
-        return daemon.candidates()[-1]
-    return daemon.path
+        return daemon.path
+    connection.close()
+    return connection.path
 
 
 def _failed(why: str) -> int:

@@ -45,8 +45,8 @@ def parse(words: list[str]) -> Namespace:
     try:
         return _root().parse_args(words)
     except InvalidArguments as error:
-        if not error.hint:
-            output.err(error.parser.format_usage().rstrip())
+        if error.usage:
+            output.err(error.usage().rstrip())
         raise
 
 
@@ -138,7 +138,7 @@ def _checked(read: Callable[[str], object]) -> Callable[[str], object]:
         except ValueError as error:
             raise ArgumentTypeError(str(error)) from None
         except re.error as error:
-            raise ArgumentTypeError(f"{text!r} is not a regular expression: {error}") from None
+            raise ArgumentTypeError(f"{text!r} is no regular expression: {error}") from None
 
     return convert
 
@@ -238,7 +238,7 @@ def _with_text(parser: Parser, options: list[str], to: list[str], text: list[str
 
 
 def _not_sent(parser: Parser, text: str, hint: str = "") -> UsageError:
-    return InvalidArguments(parser, f"{text}; nothing was sent", hint or f"{parser.prog} --help")
+    return InvalidArguments(f"{text}; nothing was sent", EX_FAILED, hint or f"{parser.prog} --help")
 
 
 def _no_target(parser: Parser, words: list[str]) -> UsageError:
@@ -251,7 +251,7 @@ def _no_target(parser: Parser, words: list[str]) -> UsageError:
     if word[:1] not in ("", "-", "@"):
         hint = f"for the session @{word} write @{word}; " if is_handle(word) else ""
         hint += "'sotbus list' shows the handles, 'sotbus recipients' the addresses"
-    return InvalidArguments(parser, "no target; use @name or --broadcast", hint)
+    return InvalidArguments("no target; use @name or --broadcast", EX_FAILED, hint)
 
 
 def _read_note(parser: Parser, words: list[str]) -> Namespace:
@@ -527,7 +527,7 @@ def _export(parser: Parser) -> None:
     parser.add("--format", "jsonl: each line as it is stored; md: Markdown", choices=("jsonl", "md"), default="jsonl")
 
 
-@command(MESSAGES, "mutes", "refuse messages from a sender")
+@command(MESSAGES, "addresses", "refuse messages from a sender")
 def _mute(parser: Parser) -> None:
     parser.describe(
         "Take no mail from a session, its subagents or a service, until 'sotbus unmute'. Whoever writes to you by an "
@@ -539,7 +539,7 @@ def _mute(parser: Parser) -> None:
     parser.add("--for", "for how long, such as 1h", dest="for_s", type=whole_seconds, metavar="DURATION")
 
 
-@command(MESSAGES, "mutes", "accept messages from a sender again")
+@command(MESSAGES, "addresses", "accept messages from a sender again")
 def _unmute(parser: Parser) -> None:
     parser.describe(
         "Take mail from a muted sender again.",
@@ -548,7 +548,7 @@ def _unmute(parser: Parser) -> None:
     parser.add("address", "whom, as 'sotbus mutes' lists it", "handle")
 
 
-@command(MESSAGES, "mutes", "list muted senders")
+@command(MESSAGES, "addresses", "list muted senders")
 def _mutes(parser: Parser) -> None:
     parser.describe(
         "List from whom this session takes no mail.", "  sotbus mutes\n\nexit status: 0 listed, 1 no node runs"

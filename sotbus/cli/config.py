@@ -231,12 +231,13 @@ def _node_state(row: Row, config: Config, here: Box, environ: Mapping[str, str])
 
 def _node_socket(row: Row, config: Config, here: Box, environ: Mapping[str, str]) -> Row:
     """The socket that a node would serve, and where commands would find it."""
-    from sotbus.wire.client import SOCKET, DaemonClient, NoDaemonError
+    from sotbus.client.connection import NoDaemonError
+    from sotbus.client.node import SOCKET, NodeClient
 
     if environ.get(SOCKET):
         row = _over(row, None, SOCKET)
     try:
-        row.value = DaemonClient.own(environ, here.declared_host, configured=config.node_socket).path
+        row.value = NodeClient(environ, here.declared_host, socket=config.node_socket).path
     except NoDaemonError as error:
         row.value, row.note = None, f"{error}; {row.note}" if row.note else str(error)
     return row

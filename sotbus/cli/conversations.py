@@ -6,15 +6,15 @@ import json
 import math
 from typing import TYPE_CHECKING
 
-from sotbus.bus import conversation
 from sotbus.cli import messages, output
 from sotbus.cli.context import open_client
 from sotbus.cli.send import Results, read_text, send_request
 from sotbus.cli.watchdog import watchdog
-from sotbus.comm.addresses import agent_client
+from sotbus.client import waiting
+from sotbus.comm.own_daemon import node_of
 from sotbus.errors import EX_TRY_AGAIN, Refused, SotbusError, UsageError
 from sotbus.wire import message
-from sotbus.wire.agent_operations import ACK
+from sotbus.wire.operations import AckRequest, MessageRequest
 
 if TYPE_CHECKING:
     from argparse import Namespace
@@ -29,23 +29,24 @@ def run_ask(given: Namespace, box: Box | None) -> int:
     except (SotbusError, OSError) as error:
         return Results(given).fail(error)
     watchdog.stop()  # it would take the wait for a hung file system
-    found = conversation.wait_for(client, str(sent["id"]), "replied", given.wait or math.inf)
+    found = waiting.wait_for(node_of(client), sent.id, "replied", given.wait or math.inf)
     if found is None:
-        late = Refused(f"no reply yet; see: sotbus message {sent['id']}", "timeout")
+        late = Refused(f"no reply yet; see: sotbus message {sent.id}", "timeout")
         output.report(late)
         if given.json:
-            output.json_error(late, id=sent["id"])
+            output.json_error(late, id=sent.id)
         return EX_TRY_AGAIN
-    line = conversation.first_reply(client, found)
+    line = waiting.first_reply(node_of(client), found)
     _print([line], given, client.clock())
     output.flush()
-    conversation.pass_over(client, line, given.child or "")
+    from sotbus.bus.workers import pass_over
+
+    pass_over(client, line, given.child or "")
     return 0
 
 
 def run_ack(given: Namespace, box: Box | None) -> int:
-    named = {"child": given.child} if given.child else {}
-    agent_client(open_client(box)).ask(ACK, {"ids": [given.id], "note": " ".join(given.note), **named})
+    node_of(open_client(box)).call(AckRequest([given.id], " ".join(given.note), given.child or ""))
     return 0
 
 
@@ -56,21 +57,21 @@ def run_message(given: Namespace, box: Box | None) -> int:
     status = 0
     if given.wait is not None:
         watchdog.stop()
-        if conversation.wait_for(client, given.id, given.wait, given.within or math.inf) is None:
+        if waiting.wait_for(node_of(client), given.id, given.wait, given.within or math.inf) is None:
             status = EX_TRY_AGAIN
-    found = conversation.receipt(client, given.id)
+    found = node_of(client).call(MessageRequest(given.id))
     if given.json:
-        output.out(json.dumps({key: value for key, value in found.items() if key != "ok"}))
+        output.out(json.dumps(found))
         return status
-    output.out(f"{found['state']} -> {found['address']}")
-    for fact in found["facts"]:
-        output.out(output.shown(f"  {fact['state']:<14} {fact['at']:<20}  {fact['by']}".rstrip()))
+    output.out(f"{found.state} -> {found.address}")
+    for fact in found.facts:
+        output.out(output.shown(f"  {fact.state:<14} {fact.at:<20}  {fact.by}".rstrip()))
     return status
 
 
 def run_thread(given: Namespace, box: Box | None) -> int:
     client = open_client(box)
-    _print(conversation.thread(client, given.id), given, client.clock())
+    _print(node_of(client).thread(given.id), given, client.clock())
     return 0
 
 

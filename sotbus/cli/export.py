@@ -8,11 +8,11 @@ import re
 from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
-from sotbus.bus import conversation
 from sotbus.bus.values import message_of
 from sotbus.cli import messages, output
 from sotbus.cli.context import open_client
 from sotbus.comm.folder import remove_quietly, sync_folder, write_whole
+from sotbus.comm.own_daemon import node_of
 from sotbus.comm.own_mail import merged_lines, own_mailboxes
 from sotbus.errors import SotbusError
 from sotbus.files import sync_file
@@ -38,7 +38,7 @@ def run_export(given: Namespace, box: Box | None) -> int:
     client = open_client(box)
     with ExitStack() as opened:
         if given.thread is not None:
-            lines: Iterable[bytes] = [line.encode() for line in conversation.thread(client, given.thread) if line]
+            lines: Iterable[bytes] = [line.encode() for line in node_of(client).thread(given.thread) if line]
         else:
             lines = _own(client, opened)
         parts = map(as_markdown, lines) if given.format == "md" else (line + b"\n" for line in lines)

@@ -15,7 +15,7 @@ from sotbus.config import key_file, peers, peers_edit
 from sotbus.config import loader as configuration
 from sotbus.config.node_name import own_user
 from sotbus.config.peers import Peer
-from sotbus.errors import EX_USAGE, BadRequest, FolderError
+from sotbus.errors import BadRequest, FolderError, SotbusError, UsageError
 from sotbus.machine.box import Box as ThisBox
 from sotbus.machine.mounts import mount_of
 
@@ -175,14 +175,14 @@ def _trust(given: Namespace, here: Here) -> int:
     """Change the peers file. *Errors*: BadRequest, ConfigError."""
     if given.remove:
         if given.replace or any(getattr(given, key) for key in peers.KEYS if key != "user"):
-            return _usage("--remove takes the name alone")
+            raise UsageError("sotbus keys trust: --remove takes the name alone")
         old = peers_edit.remove(here.peers_file, given.name)
         if old is None:
             raise BadRequest(f"{given.name} is not in {here.peers_file}; nothing was changed")
         output.answer(f"removed     {old.name}")
         return _done(here)
     if given.public_key is None:
-        return _usage("a PUBLIC_KEY is needed, or --remove")
+        raise UsageError("sotbus keys trust: a PUBLIC_KEY is needed, or --remove")
     old, peer = _wanted(given, here)
     peers_edit.put(here.peers_file, peer)
     output.answer(f"trusted     {peer.name} ({_described(peer)})")
@@ -254,21 +254,14 @@ def _done(here: Here) -> int:
 
 def _node_pid(here: Here) -> int | None:
     """The process ID of this box's node, None where none runs."""
-    from sotbus.wire.client import DaemonClient, NoDaemonError
+    from sotbus.cli.bridge import own_node
 
     try:
-        home = Folder.of(os.environ, here.config.comm_home).root
-        daemon = DaemonClient.own(os.environ, here.host, configured=here.config.node_socket, comm_home=home)
-    except (FolderError, NoDaemonError):
+        sockets = [path for path in own_node(here.box).candidates() if os.path.exists(path)]
+    except SotbusError:
         return None
-    sockets = [path for path in daemon.candidates() if os.path.exists(path)]
     if not sockets:
         return None  # the usual case on a box without a node, without the import
     from sotbus.node.checking import running_node
 
     return next((node.pid for path in sockets if (node := running_node(path)) is not None), None)
-
-
-def _usage(text: str) -> int:
-    output.err(f"sotbus keys trust: {text}")
-    return EX_USAGE

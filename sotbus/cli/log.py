@@ -56,14 +56,18 @@ class Wanted:
     def __call__(self, value: dict[str, Any]) -> bool:
         more = value.get("sotbus")
         more = more if isinstance(more, dict) else {}
-        origin = more.get("origin")
-        names = [value.get("from"), *(origin.get(name) for name in ("id", "label") if isinstance(origin, dict))]
         return (
             (self._text is None or self._text.search(str(message.text_of(value))) is not None)
-            and (self._sender is None or self._sender.removeprefix("@") in names)
+            and (self._sender is None or _is_from(value, self._sender))
             and str(value.get("ts", "")) >= self._since
             and (self._thread is None or self._thread in (more.get("thread"), more.get("id")))
         )
+
+
+def _is_from(value: dict[str, Any], sender: str) -> bool:
+    from sotbus.label import is_from  # slow to import
+
+    return is_from(value, sender)
 
 
 Shown = tuple[str, bool, bytes, "dict[str, Any]"]

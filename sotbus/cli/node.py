@@ -6,8 +6,14 @@ import json
 import os
 
 from sotbus.cli import output
+from sotbus.cli.bridge import own_node
+from sotbus.client.connection import RESTART_HINT, NoDaemonError, version_problem
+from sotbus.comm.autostart import start_hint
+from sotbus.config.loader import setup_record
 from sotbus.errors import NeedsNode, SotbusError, UsageError
 from sotbus.machine import HAS_NODE, NO_NODE
+from sotbus.machine.box import Box as ThisBox
+from sotbus.wire.operations import StatusRequest
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -19,14 +25,6 @@ if TYPE_CHECKING:
 
 def run_node(given: Namespace, box: Box | None) -> int:
     """Print the node's state. Exit 1 where no node responds."""
-    from sotbus.cli.bridge import own_node
-    from sotbus.comm.autostart import start_hint
-    from sotbus.config.loader import setup_record
-    from sotbus.machine.box import Box as ThisBox
-    from sotbus.wire.agent_client import RESTART_HINT, version_problem
-    from sotbus.wire.client import NoDaemonError
-    from sotbus.wire.operations import STATUS
-
     box = box or ThisBox.here(os.environ)
     if given.action:
         if given.json:
@@ -34,20 +32,19 @@ def run_node(given: Namespace, box: Box | None) -> int:
         return _control(given.action, box)
     daemon = own_node(box)
     try:
-        response = daemon.ask(STATUS, {})
+        response = daemon.call(StatusRequest())
     except NoDaemonError as error:
         hint = start_hint(setup_record(os.environ, box.declared_host))
         raise NeedsNode(f"no node answers on this box: {error}", hint=hint) from error
-    response.check()
-    status = response.payload.get("status")
-    if not isinstance(status, dict):
+    status = response.status
+    if status is None:
         raise NeedsNode("the daemon of this box is not sotbus's: it has no state to show")
     if given.json:
         output.out(json.dumps(status, ensure_ascii=True).replace("\x7f", "\\u007f"))
     else:
         for line in lines_of(status):
             output.out(line)
-    if problem := version_problem(response.payload):
+    if problem := version_problem(response.version):
         output.report(SotbusError(problem, hint=RESTART_HINT), "warning: ")
     return 0
 

@@ -124,18 +124,22 @@ class Parser(argparse.ArgumentParser):
         return self.read(self, list(args)), []
 
     def error(self, message: str) -> NoReturn:
-        raise InvalidArguments(self, f"{self.prog}: {message.replace(LITERAL, '')}")
+        raise InvalidArguments(
+            f"{self.prog}: {message.replace(LITERAL, '')}", self.usage_status, usage=self.format_usage
+        )
 
     def _get_value(self, action: argparse.Action, arg_string: str) -> Any:
         return super()._get_value(action, arg_string.removeprefix(LITERAL))
 
     def _file(self, path: str) -> str:
-        return path or self.error("--config needs a FILE")
+        if not path:
+            raise InvalidArguments("sotbus: --config needs a FILE", EX_USAGE if self.usage_status else 0)
+        return path
 
 
 class InvalidArguments(UsageError):
-    """A usage error with the exit status of its command."""
+    """A usage error with the exit status of its command. ``usage`` returns a synopsis to print before it."""
 
-    def __init__(self, parser: Parser, text: str, hint: str = "") -> None:
+    def __init__(self, text: str, status: int, hint: str = "", usage: Callable[[], str] | None = None) -> None:
         super().__init__(text, hint=hint)
-        self.parser, self.exit_status = parser, parser.usage_status
+        self.exit_status, self.usage = status, usage

@@ -111,11 +111,11 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
 
 def _acknowledge(client: Client, message_ids: list[str]) -> None:
     """Tell the senders. *Errors*: Refused; the messages were shown, and do not come again."""
-    from sotbus.comm.addresses import agent_client
-    from sotbus.wire.agent_operations import ACK
+    from sotbus.comm.own_daemon import node_of
+    from sotbus.wire.operations import AckRequest
 
     try:
-        agent_client(client).ask(ACK, {"ids": message_ids})
+        node_of(client).call(AckRequest(message_ids))
     except SotbusError as error:
         raise Refused(f"the messages were shown, and not acknowledged: {error}", error.code, hint=error.hint) from error
 

@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING
 
 from sotbus.bus.values import message_of
 from sotbus.comm import pruning
-from sotbus.comm.addresses import agent_client
+from sotbus.comm.own_daemon import node_of
 from sotbus.comm.own_mail import own_mailboxes
 from sotbus.comm.subagent_mailboxes import subagent_mailboxes
 from sotbus.errors import Refused, SotbusError
 from sotbus.node.messages.ids import canonical_id
 from sotbus.node.messages.lines import moved_id
 from sotbus.text import bounded
-from sotbus.wire.agent_operations import THREAD
+from sotbus.wire.operations import ThreadRequest
 
 if TYPE_CHECKING:
     from sotbus.comm.client import Client
@@ -61,7 +61,7 @@ def _copies_at_node(client: Client, message_id: str) -> dict[str, str] | None:
     Asking also makes the node index the message, so that receipts and replies work after its line is gone.
     """
     try:
-        return agent_client(client).ask(THREAD, {"id": message_id}).get("copies")
+        return node_of(client).call(ThreadRequest(message_id)).copies
     except SotbusError:
         return None
 

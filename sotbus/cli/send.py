@@ -21,11 +21,11 @@ from sotbus.wire import message
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
-    from collections.abc import Callable, Mapping, Sequence
-    from typing import Any
+    from collections.abc import Callable, Sequence
 
     from sotbus.comm.client import Client
     from sotbus.machine.box import Box
+    from sotbus.wire.results import Sent
 
 UNKNOWN = "the outcome is unknown"
 """The result of a line that was handed over and for which no response came."""
@@ -101,7 +101,7 @@ def _append(outbox: Outbox, given: Namespace, to: str, text: str) -> str:
             error.hint = error.hint or _close_to(to[1:], outbox)
         raise
     if given.json:
-        return _as_json({"id": given.id, "outcome": "delivered", "to": {"kind": "handle", "address": to}})
+        return _as_json({"id": given.id, "outcome": "delivered", "to": {"kind": "handle", "address": to, "live": True}})
     return f"  filed -> {to}" if here else f"filed -> {to}"
 
 
@@ -113,27 +113,21 @@ def _through_node(client: Client, given: Namespace, to: str, text: str) -> str:
             error.hint = f"{error.hint}; or write to the handle: sotbus send @{handle} 'TEXT'"
         raise
     if given.json:
-        return _as_json({key: value for key, value in sent.items() if key != "ok"})
+        return _as_json(sent)
     if _is_for_handle(given, to):
         return f"filed -> {to}"
-    return f"{sent['outcome']} -> {sent['to']['address']}" + (f": {sent['waits']}" if "waits" in sent else "")
+    return f"{sent.outcome} -> {sent.to.address}" + (f": {sent.waits}" if sent.waits else "")
 
 
-def send_request(client: Client, given: Namespace, to: str, text: str) -> Mapping[str, Any]:
-    from sotbus.comm.addresses import agent_client
-    from sotbus.wire.agent_operations import SEND
+def send_request(client: Client, given: Namespace, to: str, text: str) -> Sent:
+    """Have the node send the text. *Errors*: SotbusError; nothing was sent, unless ``outcome_unknown`` is set."""
+    from sotbus.comm.own_daemon import node_of
+    from sotbus.wire.operations import SendRequest
 
-    named = {
-        "id": given.id,
-        "key": given.key,
-        "child": given.child,
-        "expires_s": given.expires,
-        "quiet": given.quiet or None,
-    }
-    asked = {key: value for key, value in named.items() if value is not None}
-    return agent_client(client).ask(
-        SEND, {"to": "", "text": text, "re" if given.subcommand == "reply" else "to": to, **asked}
+    request = SendRequest(
+        to, text, given.id, given.key, child=given.child or "", expires_s=given.expires or 0, quiet=given.quiet
     )
+    return node_of(client).call(request.replace(to="", re=to) if given.subcommand == "reply" else request)
 
 
 def _as_json(result: object) -> str:
@@ -144,18 +138,16 @@ def _as_json(result: object) -> str:
 
 def _check_recipients(client: Client, given: Namespace) -> None:
     """Send nothing unless every recipient exists: they may be the first words of an unquoted text with ``--`` in it."""
-    from sotbus.comm.addresses import agent_client
-    from sotbus.wire.agent_operations import RESOLVE
+    from sotbus.comm.own_daemon import node_of
+    from sotbus.wire.operations import ResolveRequest
 
     if given.id is not None:
         raise BadRequest(f"an ID is one message's, so --id does not go with several recipients; {NOTHING_SENT}")
     hint = "before -- there are recipients only; a text that has -- in it goes into quotes"
     for to in given.targets:
-        if to.startswith("@") and to[1:] not in client.entries():
-            raise NotHere(f"no such handle: {to}, so nothing was sent to anybody", hint=hint)
-        found = {} if to.startswith("@") else agent_client(client).ask(RESOLVE, {"to": to})["resolution"]
-        if "error" in found:
-            raise Refused(f"{found['detail']}, so nothing was sent to anybody", found["error"], hint=hint)
+        is_listed = to.startswith("@") and to[1:] in client.entries()
+        if not is_listed and (found := node_of(client).call(ResolveRequest(to)).resolution).error:
+            raise Refused(f"{found.detail}, so nothing was sent to anybody", found.error, hint=hint)
 
 
 def _close_to(to: str, outbox: Outbox) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from contextlib import suppress
 from importlib import import_module
 
 from sotbus.cli import output
@@ -15,7 +14,7 @@ from sotbus.comm.spawning import IDENTITY_VARIABLES, Spawn, Spawned
 from sotbus.errors import SotbusError, UsageError
 from sotbus.machine import terminals
 from sotbus.plugin.harnesses import IN_TREE
-from sotbus.wire.operations import STATUS
+from sotbus.wire.operations import StatusRequest
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -108,10 +107,11 @@ def _check_exit(terminal: terminals.Terminal, spawn: Spawn, name: str) -> None:
 
 
 def _has_node(client: Client) -> bool:
-    with suppress(SotbusError):
-        node = own_daemon.own_daemon(client)
-        return node is not None and node.ask(STATUS, {}, own_daemon.WAIT_S).ok
-    return False
+    try:
+        own_daemon.node_of(client).call(StatusRequest(), own_daemon.WAIT_S)
+    except SotbusError:
+        return False
+    return True
 
 
 def run_despawn(given: Namespace, box: Box | None) -> int:

@@ -8,35 +8,28 @@ import select
 import stat
 import sys
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import trio
 
 from sotbus.bus.bus import HEARTBEAT_S
-from sotbus.bus.mail import BUSY_PAUSE_S
-from sotbus.bus.workers import Follower, Reader, keep_live
+from sotbus.bus.mail import IDLE_S, follow, read_when_free, worker_of
+from sotbus.bus.workers import Reader, keep_live
 from sotbus.cli import messages, output
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
-from sotbus.comm.own_mail import merged_lines
-from sotbus.errors import InboxBusy
 from sotbus.runtime.mount_limits import DISK_S, Worker, limiter_of
 from sotbus.runtime.watch import MailWatch, Watches
 from sotbus.wire import message
 
 if TYPE_CHECKING:
     from argparse import Namespace
-    from collections.abc import Callable, Sequence
+    from collections.abc import Sequence
 
     from sotbus.comm.client import Client
     from sotbus.comm.own_mail import Mailbox
     from sotbus.comm.snapshot import Snapshot
     from sotbus.machine.box import Box
-
-T = TypeVar("T")
-
-READER_CHECK_S = 1.0
-"""How often a pipe is asked whether somebody still reads it, while there is nothing to print."""
 
 SILENT_S = 10.0
 """How long one read may take before a note says that the file system does not respond."""
@@ -66,18 +59,12 @@ async def _print(boxes: Sequence[Mailbox], *, unread: bool, raw: bool, as_json: 
     await follow(boxes, show, unread=unread, idle=_check_reader, worker=worker)
 
 
-async def worker_of(client: Client) -> Worker:
-    """The worker that reads the mailbox. *Errors*: OSError."""
-    grace_s = client.settings.inbox_read_wait_s + DISK_S
-    return Worker(await limiter_of(client.folder.root), grace_s, reads=True)
-
-
 async def report_silence(client: Client, worker: Worker) -> None:
     """Print a note when a read hangs, and when reads work again; never returns."""
     bound_s = max(SILENT_S, client.settings.inbox_read_wait_s + DISK_S)
     begun, since, is_silent = 0, trio.current_time(), False
     while True:
-        await trio.sleep(READER_CHECK_S)
+        await trio.sleep(IDLE_S)
         now = trio.current_time()
         if not worker.busy or worker.begun != begun:
             begun, since = worker.begun, now
@@ -89,53 +76,6 @@ async def report_silence(client: Client, worker: Worker) -> None:
                 f"note: the file system of {client.folder.root} has not answered for {bound_s:g}s; waiting for it"
             )
             is_silent = True
-
-
-async def follow(
-    boxes: Sequence[Mailbox],
-    show: Callable[[bytes], None],
-    *,
-    unread: bool = False,
-    idle: Callable[[], None] = lambda: None,
-    worker: Worker | None = None,
-) -> None:
-    """Hand each stored line of these mailboxes to ``show`` as it is filed; never returns.
-
-    :param unread: begin with the lines after the cursor; else with those that are filed from now on.
-    :param idle: called about every second while nothing comes.
-    :param worker: reads the mailbox; a new one by default.
-
-    *Errors*: SotbusError where the inbox cannot be read; whatever ``show`` and ``idle`` raise.
-    *Cancellation*: leaves nothing behind.
-    """
-    worker = worker or await worker_of(boxes[0].client)
-    followers = [Follower(box.client, box.key, unread=unread, is_ours=box.is_ours) for box in boxes]
-    watch = Watches([MailWatch(box.client.folder, box.key, box.client.box, worker) for box in boxes])
-    try:
-        while True:
-            with trio.move_on_after(READER_CHECK_S) as pause:
-                await watch.wait()
-            if pause.cancelled_caught:
-                idle()
-                continue
-            new = [await read_when_free(worker, one.client, one.handle, one.lines) for one in followers]
-            for line in merged_lines(new):
-                show(line)
-    finally:
-        watch.close()
-
-
-async def read_when_free(worker: Worker, client: Client, handle: str, read: Callable[[], T]) -> T:
-    """What ``read`` returns in its thread; tried again for as long as the inbox is being written."""
-    is_noted = False
-    while True:
-        try:
-            return await worker.run(read)
-        except InboxBusy:
-            if not is_noted:
-                client.notify(f"note: the inbox of @{handle} is being written; waiting for its lock")
-            is_noted = True
-            await trio.sleep(BUSY_PAUSE_S)
 
 
 def _check_reader() -> None:

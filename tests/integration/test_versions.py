@@ -19,7 +19,7 @@ PROJECT = tomli.loads((versions.ROOT / "pyproject.toml").read_text())["project"]
 
 def test_every_dependency_says_its_oldest_version_and_the_code_the_same_of_trio() -> None:
     pins = dict(pin.split("==", 1) for pin in versions.oldest(PROJECT["dependencies"]))
-    assert pins.keys() == {"pluggy", "psutil", "pyzmq", "tomli", "tomlkit", "trio"}
+    assert pins.keys() == {"pluggy", "psutil", "pyzmq", "shtab", "tomli", "tomlkit", "trio"}
     assert pins["trio"] == ".".join(map(str, OLDEST_TRIO))
     with pytest.raises(ValueError, match="'trio' in pyproject"):
         versions.oldest(["trio"])

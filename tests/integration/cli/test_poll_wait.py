@@ -6,14 +6,13 @@ import json
 import math
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 import trio
 import trio.testing
-from support.world import ENTRY, World
+from support.world import ENTRY, World, until
 
 from sotbus.bus.bus import HEARTBEAT_S
 from sotbus.cli.watch import wait_for_mail
@@ -97,8 +96,7 @@ async def test_a_wait_keeps_the_handle_live_from_its_start_and_again_and_again(
         assert is_live(last_seen(world))
         last_seen(world, OLD)
         trio.from_thread.run_sync(mock_clock.jump, HEARTBEAT_S + 1)
-        while last_seen(world) == OLD:
-            time.sleep(0.01)
+        until(lambda: last_seen(world) != OLD)
         sender.send("b", "hello")
         trio.from_thread.run_sync(setattr, mock_clock, "rate", 1)  # a jump would time out the stamp being written
 
@@ -134,9 +132,7 @@ def test_the_command_shows_what_came_and_moves_the_cursor(world: World, sender: 
         stderr=subprocess.PIPE,
         text=True,
     )
-    while last_seen(world) == OLD:
-        assert process.poll() is None
-        time.sleep(0.01)
+    until(lambda: last_seen(world) != OLD)
     Outbox(world.client("a")).send("b", "hello")
     out, err = process.communicate()
     assert (process.returncode, json.loads(out)["msg"], err) == (0, "hello", "")

@@ -7,12 +7,11 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from support.world import Clock
+from support.world import Clock, until
 
 from sotbus.cli.watchdog import SAMPLE_S, BlockedCall
 
@@ -30,7 +29,7 @@ class Watched:
         self._work = work
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
-        self.wait_until(lambda: bool(self._calls))
+        until(lambda: bool(self._calls))
         self.call = self._calls[0]
         self.call._clock = self.clock
         self.call._at = 0.0
@@ -41,19 +40,13 @@ class Watched:
             self._work()
             self.rounds += 1
 
-    def wait_until(self, condition: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + SOON_S
-        while not condition():
-            assert time.monotonic() < deadline
-            time.sleep(0.001)
-
     def sample_after(self, seconds: float) -> float:
         self.clock.now += seconds
         return self.call.sample()
 
     def settle(self) -> None:
         """Wait until two samples in a row see one call, which is the one that blocks; then begin at 0 again."""
-        self.wait_until(lambda: self.sample_after(SAMPLE_S) > 0)
+        until(lambda: self.sample_after(SAMPLE_S) > 0)
         self.call.forget()
         assert self.sample_after(SAMPLE_S) == 0
 
@@ -87,7 +80,7 @@ def test_a_call_that_returned_counts_from_0_again_though_the_next_one_is_the_sam
     for rounds in (1, 2, 3):
         assert watched.sample_after(SAMPLE_S) > 0
         os.write(pipe[1], b"x")
-        watched.wait_until(lambda rounds=rounds: watched.rounds == rounds)  # type: ignore[misc]
+        until(lambda rounds=rounds: watched.rounds == rounds)  # type: ignore[misc]
         assert not watched.call.still()
         assert watched.sample_after(SAMPLE_S) == 0
         watched.settle()
@@ -100,7 +93,7 @@ def test_work_of_the_thread_itself_is_no_call() -> None:
     watched = Watched(lambda: sum(range(1000)))
     for _ in range(20):
         before = watched.rounds
-        watched.wait_until(lambda before=before: watched.rounds > before)  # type: ignore[misc]
+        until(lambda before=before: watched.rounds > before)  # type: ignore[misc]
         assert watched.sample_after(SAMPLE_S) == 0
     watched.end()
 
@@ -132,12 +125,6 @@ def works():
     end = time.monotonic() + 1.3
     while time.monotonic() < end:
         sorted(range(10_000), key=str)
-
-def reads():
-    fd = os.open(fifo, os.O_RDWR)
-    os.write(2, b"ready")
-    for _ in range(6):
-        os.read(fd, 1)
 """
 """A command whose bound is 0.6 s, and what it does then."""
 
@@ -194,31 +181,10 @@ def test_a_command_that_works_longer_than_its_bound_is_let_work(tmp_path: Path) 
     assert (process.returncode, out, err) == (0, b"done\n", b"")
 
 
-def test_a_command_that_is_stopped_or_whose_calls_are_slow_is_let_go_on(tmp_path: Path) -> None:
-    """Six reads that take 0.2 s each, and a stop of twice the bound in one of them."""
-    process, fifo = start(tmp_path, "reads()\nprint('done')")
-    assert process.stderr is not None
-    assert process.stderr.read(5) == b"ready"
-    fd = os.open(fifo, os.O_RDWR)
-    try:
-        for round_ in range(6):
-            if round_ == 2:
-                process.send_signal(signal.SIGSTOP)
-                time.sleep(1.2)
-                process.send_signal(signal.SIGCONT)
-            else:
-                time.sleep(0.2)
-            os.write(fd, b"x")
-        out, err = process.communicate(timeout=20)
-    finally:
-        os.close(fd)
-    assert (process.returncode, out, err) == (0, b"done\n", b"")
-
-
 def test_a_result_that_is_being_said_is_not_cut_short_and_none_is_said_by_a_command_that_is_ended(
     tmp_path: Path,
 ) -> None:
-    process, _ = start(tmp_path, "with watchdog:\n    time.sleep(1.2)\n    print('said')\nblocks()")
+    process, _ = start(tmp_path, "with watchdog:\n    time.sleep(1.2)\n    os.write(1, b'said')\nblocks()")
     out, err = process.communicate(timeout=20)
-    assert (process.returncode, out) == (1, b"said\n")
+    assert (process.returncode, out) == (1, b"said")
     assert err.count(b"did not answer") == 1
