@@ -17,9 +17,7 @@ export PYTHONDONTWRITEBYTECODE :=
 demo: $(VENV)/.run        ## two sessions ask, wake and reply through a node
 	@$(BIN)/python demo/demo.py
 
-test: $(VENV)/.dev        ## the whole suite but for what is marked lab and slow
-	@# pytest rewrites a test file once and keeps it; else each worker would do so for itself, at the same time.
-	@find tests/unit tests/integration -name 'test_*.py' | xargs -P $$(nproc) -n 70 $(PYTEST) --collect-only --quiet >/dev/null || true
+test: $(VENV)/.compiled   ## the whole suite but for what is marked lab and slow
 	$(PYTEST) -m "not lab and not slow" -n $(WORKERS) --dist worksteal --durations 15
 
 compat: $(VENV)/.dev      ## check the working tree against each release, installed from git history
@@ -64,6 +62,10 @@ $(VENV)/.run: pyproject.toml $(VENV)/bin/python
 
 $(VENV)/.dev: pyproject.toml $(VENV)/bin/python
 	@$(PIP) install -e '.[dev]' && $(BIN)/python -m compileall -q sotbus plugins && touch $@ $(VENV)/.run
+
+# pytest caches each rewritten test module. Without this step, every worker would rewrite the same ones at once.
+$(VENV)/.compiled: $(shell find tests/unit tests/integration tests/faults tests/lab -name 'test_*.py') | $(VENV)/.dev
+	@$(PYTEST) --collect-only -qqq $? >/dev/null; touch $@
 
 clean:
 	rm -rf $(VENV) .mypy_cache .ruff_cache .hypothesis dist

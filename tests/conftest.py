@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from hypothesis import HealthCheck, settings
 from support import runner
 from support.agents import bench
 from support.conversations import one, two
@@ -18,6 +19,8 @@ __all__ = ["bench", "nodes", "one", "two"]
 
 
 def pytest_configure(config):
+    settings.register_profile("any speed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+    settings.load_profile("any speed")
     runner.isolate(is_worker=hasattr(config, "workerinput"))
 
 

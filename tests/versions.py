@@ -38,7 +38,7 @@ def oldest(dependencies: Iterable[str]) -> list[str]:
     """Requirements of the form ``name>=version``, pinned to that version. *Errors*: ValueError for another form."""
     pins = []
     for one in dependencies:
-        found = re.fullmatch(r"([A-Za-z0-9_-]+)>=([0-9.]+)(;.*)?", one)
+        found = re.fullmatch(r"([A-Za-z0-9_-]+)>=([0-9.]+)(?:,<[0-9.]+)?(;.*)?", one)
         if found is None:
             raise ValueError(f"{one!r} in pyproject.toml does not say its oldest version; expected NAME>=VERSION")
         pins.append(f"{found[1]}=={found[2]}{found[3] or ''}")

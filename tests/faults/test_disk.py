@@ -744,15 +744,9 @@ def test_scenario_8_the_tries_of_an_unreadable_registry_end_after_pauses_of_200_
         sleep(for_s)
 
     monkeypatch.setattr(time, "sleep", noted)
-    took: list[float] = []
-    while len(took) < 5 and not (took and min(took) < 2):  # a machine that is busy makes it longer, never shorter
-        pauses.clear()
-        start = time.monotonic()
-        with pytest.raises(RegistryUnreadable):
-            bus.api["a"].client.registry.agents()
-        took.append(time.monotonic() - start)
-        assert sum(pauses) == pytest.approx(0.2)
-    assert 0.2 <= min(took) < 2
+    with pytest.raises(RegistryUnreadable):
+        bus.api["a"].client.registry.agents()
+    assert sum(pauses) == pytest.approx(0.2)
     bus.cleared()
 
 

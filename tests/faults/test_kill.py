@@ -189,7 +189,7 @@ def self_file_of(world: World) -> bytes:
 
 
 def self_files_of(world: World, client: Client) -> dict[str, bytes]:
-    """The self files that a join of the session @a-vm writes, by their paths: the page's three lines."""
+    """The self files that a join of the session @a-vm writes, by their paths: sot-comm's three lines."""
     nothing_there(world)
     by_another_process(lambda: membership.join(client))
     paths = [path for path in (client.session.own_path, client.session.shared_path) if path]

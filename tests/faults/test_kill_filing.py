@@ -1,4 +1,4 @@
-"""SIGKILL of a node between any two system calls of a filing with a message ID: it is filed once (decisions).
+"""SIGKILL of a node between any two system calls of a filing with a message ID: it is filed once.
 
 The operation is what a node does: open the store, settle what a crash left open, take three filings of which two share
 a batch, append them, and answer each. Whatever it was killed at, the next process opens the store, settles it, and is

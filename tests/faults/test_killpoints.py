@@ -8,7 +8,6 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -16,6 +15,7 @@ import pytest
 from faults import killpoints
 from faults.killpoints import KillPoint, answer, kill_at_each_call
 from support.tools import require_tool
+from support.world import until
 
 
 def children() -> set[str]:
@@ -150,9 +150,7 @@ def test_a_process_started_by_the_operation_dies_with_it(tmp_path: Path) -> None
 
     def check(point: KillPoint) -> None:
         if (tmp_path / "pid").exists() and (pid := (tmp_path / "pid").read_text()):
-            deadline = time.monotonic() + 10
-            while runs(pid):
-                assert time.monotonic() < deadline
+            until(lambda: not runs(pid))
 
     def prepare() -> None:
         (tmp_path / "pid").unlink(missing_ok=True)
@@ -170,7 +168,7 @@ def test_an_operation_that_fails_is_told_with_its_traceback(tmp_path: Path) -> N
 def test_an_operation_that_hangs_is_ended_and_told(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(killpoints, "HANG_SECONDS", 1)
     with pytest.raises(AssertionError, match=r"run 2 .* hung for 1 s"):
-        kill_at_each_call(lambda: time.sleep(60), prepare=nothing, check=nothing)
+        kill_at_each_call(signal.pause, prepare=nothing, check=nothing)
 
 
 def test_a_stopped_child_does_not_outlive_an_interrupted_run(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -179,7 +177,7 @@ def test_a_stopped_child_does_not_outlive_an_interrupted_run(monkeypatch: pytest
 
     monkeypatch.setattr(killpoints, "_entered", interrupted)
     with pytest.raises(KeyboardInterrupt):
-        kill_at_each_call(lambda: time.sleep(60), prepare=nothing, check=nothing)
+        kill_at_each_call(signal.pause, prepare=nothing, check=nothing)
 
 
 def test_too_many_calls_are_told(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""Mail between a hub, boxes linked to it and guests of its folder, by the command line: each answer is the page's."""
+"""Mail between a hub, boxes linked to it and guests of its folder, by the command line: each answer is sot-comm's."""
 
 from __future__ import annotations
 

@@ -3,7 +3,7 @@
 import sys
 
 PROGRAM = """\
-#!{python}
+#!{python} -S
 import json, os, sys
 words, home = sys.argv[1:], os.environ["HOME"]
 with open(home + "/calls", "a") as calls:

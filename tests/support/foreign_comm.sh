@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # A second, independent client of the sot-comm v1 folder, so that tests can let it and sotbus share one.
 # It is written from the protocol's pages alone, with flock(1), link(1), cksum(1), jq 1.6 and coreutils.
-# "S" cites the spec page's sections, "facts n" the facts page, "D n" the decisions (sot-comm part).
+# "S" cites a section of the sot-comm specification.
 #
 #   foreign_comm.sh ensure | join HANDLE ROOT | leave HANDLE | touch HANDLE | send FROM TO TEXT | poll HANDLE
 #                   unread HANDLE | lock-hold SECS | record LINE1 | hash
@@ -34,10 +34,10 @@ nap() { read -rt "$1" <> <(:) || :; }
 now_ms() { read -r NOW _ <"/proc/uptime"; NOW=$((10#${NOW/./} * 10)); }
 # Sets MS from a number of seconds, fractions allowed.
 to_ms() { local w=${1%%.*} f=${1#"${1%%.*}"}; f=${f#.}000; MS=$((10#${w:-0} * 1000 + 10#${f:0:3})); }
-# A bound from the environment: the value of variable $1 when it is a number, else $2 (facts 14).
+# A bound from the environment: the value of variable $1 when it is a number, else $2.
 bound() { local v=${!1-}; [[ $v =~ ^[0-9]+(\.[0-9]+)?$ ]] && BOUND=$v || BOUND=$2; }
 
-# --- names (S Handles; facts 3.1, 9) ---------------------------------------------------------------------------------
+# --- names (S Handles) ---------------------------------------------------------------------------------
 
 valid_handle() { [[ $1 =~ ^[A-Za-z0-9._-]{1,64}$ && $1 != *..* && $1 != -* ]]; }
 
@@ -46,7 +46,7 @@ if [[ -z $HOST ]]; then HOST=$(uname -n); HOST=${HOST%%.*}; HOST=${HOST//[[:spac
 MACHINE=${FOREIGN_MACHINE_ID-}
 [[ -n ${FOREIGN_MACHINE_ID+set} ]] || { read -r MACHINE </etc/machine-id; } 2>/dev/null
 
-# --- the folder and an empty registry (S Layout; facts 1, 2.5) -------------------------------------------------------
+# --- the folder and an empty registry (S Layout) -------------------------------------------------------
 
 ensure() {
   local new=$REG.new.$$.$RANDOM
@@ -58,7 +58,7 @@ ensure() {
   rm -f -- "$new"
 }
 
-# --- the mount under a folder (facts 3.5, 4) -------------------------------------------------------------------------
+# --- the mount under a folder -------------------------------------------------------------------------
 
 unoctal() { # decodes \ooo of $1 into OUT
   local s=$1 c
@@ -88,7 +88,7 @@ mount_of() {
   done <"$MOUNTINFO"
 }
 
-# Does the mount found last prove a fresh read? 1 with MOUNT_WHY when not (facts 3.5).
+# Does the mount found last prove a fresh read? 1 with MOUNT_WHY when not.
 proves_fresh_read() {
   MOUNT_WHY="the comm home's filesystem (${M_FS:-unknown}) does not prove a fresh read"
   case $M_FS in ext2 | ext3 | ext4 | xfs | btrfs | zfs | f2fs | tmpfs | nfs | nfs4) ;; *) return 1 ;; esac
@@ -96,7 +96,7 @@ proves_fresh_read() {
   [[ ,$M_VFS,$M_SUPER, != *,nocto,* ]]
 }
 
-# The lock manager of the mount found last (facts 4), into OWN.
+# The lock manager of the mount found last, into OWN.
 lock_manager() {
   OWN=none${MACHINE:+@$MACHINE}
   case $M_FS in
@@ -105,7 +105,7 @@ lock_manager() {
   esac
 }
 
-# --- the registry lock: records and judgement (S The registry lock; facts 3.1, 3.3, 3.4; D 4) ------------------------
+# --- the registry lock: records and judgement (S The registry lock) ------------------------
 
 # Start tick of pid $1 into START: field 22, the 20th after the last ")". 1: no such pid. 2: it cannot be read.
 start_of() {
@@ -182,7 +182,7 @@ judge() {
   fi
 }
 
-# --- the registry lock: take, reclaim, release (facts 3.2, 3.6, 3.7, 3.8) --------------------------------------------
+# --- the registry lock: take, reclaim, release --------------------------------------------
 
 # Puts our record at $1 by link(2), which never replaces anything. 0: ours. 1: it exists. 2: error in LINK_ERR.
 link_record() {
@@ -255,7 +255,7 @@ step() {
   rm -f -- "$LOCK"
 }
 
-# The one FAILED line of a take that ended at its deadline (facts 3.8).
+# The one FAILED line of a take that ended at its deadline.
 lock_failed() {
   local rc age=unknown mtime name machine boot ns pid start
   local hand="If its holder is dead, remove $LOCK by hand and retry."
@@ -309,7 +309,7 @@ trap 'exit 129' HUP
 trap 'exit 130' INT
 trap 'exit 143' TERM
 
-# --- the registry (S registry.json; facts 2) -------------------------------------------------------------------------
+# --- the registry (S registry.json) -------------------------------------------------------------------------
 
 # One good read into REGISTRY: up to three more tries in 200 ms on an error or zero bytes. 1 is unreadable.
 registry_read() {
@@ -345,7 +345,7 @@ registry_update() {
   return "$ok"
 }
 
-cmd_join() { # HANDLE ROOT: the whole entry is replaced (facts 2.2)
+cmd_join() { # HANDLE ROOT: the whole entry is replaced
   local root repo
   root=$(realpath -e -- "$2") || die "FAILED: $2 is not a folder"
   repo=$(basename -- "$2")
@@ -358,7 +358,7 @@ cmd_join() { # HANDLE ROOT: the whole entry is replaced (facts 2.2)
   printf 'Joined sot-comm as @%s  (%s on %s).\n  inbox: %s\n' "$1" "$repo" "$HOST" "$ROOT/inbox/$1.jsonl"
 }
 
-cmd_leave() { # the row only: inbox and cursor stay (facts 8.6)
+cmd_leave() { # the row only: inbox and cursor stay
   ensure
   registry_read || die 'FAILED: the registry could not be read; nothing was removed'
   jq -e --arg h "$1" '.agents | has($h)' <<<"$REGISTRY" >/dev/null ||
@@ -368,13 +368,13 @@ cmd_leave() { # the row only: inbox and cursor stay (facts 8.6)
   echo "Removed @$1 from the registry."
 }
 
-cmd_touch() { # only last_seen, only of an entry that exists; the lock's bound is 1 s (facts 2.2, 3.7)
+cmd_touch() { # only last_seen, only of an entry that exists; the lock's bound is 1 s
   registry_update 1 --arg h "$1" --arg now "$(stamp now)" \
     'if .agents | has($h) then .agents[$h].last_seen = $now else . end'
 }
 touch_quietly() { cmd_touch "$1" >/dev/null 2>&1 || :; } # best effort, after a send or a poll
 
-# --- the inbox (S The inbox; facts 4.1, 5) ---------------------------------------------------------------------------
+# --- the inbox (S The inbox) ---------------------------------------------------------------------------
 
 first_line() { LINE1=; { IFS= read -r LINE1 <"$1"; } 2>/dev/null; }
 
@@ -430,7 +430,7 @@ append() {
   return "$rc"
 }
 
-cmd_send() { # FROM TO TEXT (facts 8.2): liveness first, then the line, then the append
+cmd_send() { # FROM TO TEXT: liveness first, then the line, then the append
   local state line
   not_sent() { die "FAILED -> @$TO: $1"; }
   TO=$2
@@ -438,7 +438,7 @@ cmd_send() { # FROM TO TEXT (facts 8.2): liveness first, then the line, then the
   valid_handle "$2" || not_sent "not a handle: \"$2\""
   ensure
   registry_read || not_sent "the registry could not be read, so @$2 could not be routed; nothing was sent"
-  # Listed: a non-empty host. Live: a stamp sorting after the one 600 s ago (S registry.json; facts 2.3, 2.7).
+  # Listed: a non-empty host. Live: a stamp sorting after the one 600 s ago (S registry.json).
   state=$(jq -r --arg t "$2" --arg old "$(stamp '600 seconds ago')" '.agents[$t]
     | if type != "object" or (.host | type) != "string" or .host == "" then "unlisted"
       elif (.last_seen | type) == "string" and .last_seen > $old and
@@ -459,7 +459,7 @@ cmd_send() { # FROM TO TEXT (facts 8.2): liveness first, then the line, then the
   touch_quietly "$1"
 }
 
-# --- lines: strict JSON, one object a line (facts 6; D 17) -----------------------------------------------------------
+# --- lines: strict JSON, one object a line -----------------------------------------------------------
 
 # stdin: lines; stdout: each as one JSON string for jq's fromjson, or "" when it is not strict JSON. jq 1.6 alone takes
 # NaN, 01, .5, lone surrogates, raw control bytes and broken UTF-8, and its -R breaks characters at 4 KiB.
@@ -485,7 +485,7 @@ documents() {
 }
 PARSED='inputs | (try fromjson catch null)' # jq: each line's value
 
-# --- the cursor (S The inbox; facts 7; D 3) --------------------------------------------------------------------------
+# --- the cursor (S The inbox) --------------------------------------------------------------------------
 
 hash_of() { local h; h=$(tr -d '\n\000' | cksum); printf '%s-%s' "${h% *}" "${h#* }"; }
 hash_line() { head -n "$1" "$SNAP" | tail -n 1 | hash_of; }
@@ -532,7 +532,7 @@ find_offset() {
 
 batch() { head -n "$TOTAL" "$SNAP" | tail -n "+$((OFFSET + 1))"; } # this way round nobody gets a SIGPIPE
 
-# Directed, unread mail (facts 6): an object, to is the handle, from is not. A NUL becomes a control byte, which no
+# Directed, unread mail: an object, to is the handle, from is not. A NUL becomes a control byte, which no
 # strict document holds, so its line never counts.
 cmd_unread() {
   local rc
@@ -544,7 +544,7 @@ cmd_unread() {
     jq -n --arg h "$1" "[$PARSED"' | select(type == "object" and .to == $h and .from != $h)] | length')"
 }
 
-cmd_poll() { # facts 8.1
+cmd_poll() {
   local rc tmp=$ROOT/read/$1.cursor.tmp.$$ shown
   ensure
   if [[ ! -e $ROOT/inbox/$1.jsonl ]]; then echo 'No messages.'; touch_quietly "$1"; return; fi
@@ -566,7 +566,7 @@ cmd_poll() { # facts 8.1
   touch_quietly "$1"
 }
 
-cmd_record() { # LINE1: inbox-lock-manager by an exclusive create, only if absent (facts 4.1)
+cmd_record() { # LINE1: inbox-lock-manager by an exclusive create, only if absent
   local tmp=$ROOT/.inbox-lock-manager.${MACHINE:-none}.$$.$RANDOM
   ensure
   if (set -C; printf '%s\n%s' "$1" "${MACHINE:+$MACHINE$'\n'}" >"$tmp") 2>/dev/null && sync -- "$tmp" &&

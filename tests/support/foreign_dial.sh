@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # A client of sot-comm 0.6, and a box that links to this one, as far as they dial: neither opens a socket itself.
-# They know one command, sotd, and the pages' wire (facts 11); jq makes the frames.
+# They know one command, sotd, and sot-comm's wire; jq makes the frames.
 #
 #   foreign_dial.sh send FROM TO TEXT    one line: filed, FAILED: REASON, or nothing came
 #   foreign_dial.sh link NAME HANDLE FILE    hold a link, and file offers for HANDLE into FILE until the link ends

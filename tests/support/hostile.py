@@ -1,4 +1,4 @@
-"""What no client and no node sends: bytes for the page's wire and for a link, to see what they do to whom."""
+"""What no client and no node sends: bytes for sot-comm's wire and for a link, to see what they do to whom."""
 
 from __future__ import annotations
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import shlex
+import signal
 import subprocess
 import sys
 import termios
@@ -35,6 +36,8 @@ def draw(text: str, width: int) -> None:
 
 def main() -> None:
     run("JOIN")
+    if "slow" in sys.argv:
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
     log = open(sys.argv[1], "ab", buffering=0)  # noqa: SIM115 - for as long as it runs
     text = "half a line" if "draft" in sys.argv else ""
     before = termios.tcgetattr(0)
@@ -51,7 +54,7 @@ def main() -> None:
             if keys == b"\x03":
                 return
             if "slow" in sys.argv:
-                time.sleep(5)
+                signal.sigwait([signal.SIGUSR1])
             if keys.endswith(b"\r"):
                 run("TURN")
             text = "" if keys.endswith(b"\r") else text + keys.decode("utf-8", "replace")

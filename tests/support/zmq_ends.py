@@ -26,7 +26,10 @@ PATIENT = Settings(reconnect_min_s=0.02, reconnect_max_s=0.2)
 """The usual heartbeats; only the waits between dials are short."""
 
 PATIENT_S = 30.0
-"""What only a fault takes."""
+"""A wait that lasts this long has hung."""
+
+NEVER_S = 3600.0
+"""A timeout that must not be what ends a wait."""
 
 
 @dataclass

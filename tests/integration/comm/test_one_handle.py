@@ -1,4 +1,4 @@
-"""A session holds one handle: whoever joins under another name gives the first one back (decisions, sot-comm 26)."""
+"""A session holds one handle: whoever joins under another name gives the first one back."""
 
 from __future__ import annotations
 

@@ -7,15 +7,14 @@ import json
 import os
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from support import tools
+from support import fork_server, tools
 from support.comm.prune import NFS, Mailbox, line, lines
 from support.paths import SUPPORT
-from support.world import ENTRY, MACHINE, World
+from support.world import ENTRY, MACHINE, World, until
 
 from sotbus.comm import cursor, folder, pruning
 from sotbus.wire import message
@@ -59,7 +58,7 @@ class Others:
         told = {"FOREIGN_MOUNTINFO": str(self.world.mountinfo), "FOREIGN_MACHINE_ID": MACHINE}
         told |= {"SOT_COMM_SELF_FILE": str(self.world.home / "self" / f"pin-{session}.txt")}
         told |= dict.fromkeys(("SOT_LOCK_WAIT_SECS", "SOT_INBOX_LOCK_WAIT_SECS", "SOT_INBOX_READ_WAIT_SECS"), "60")
-        process = subprocess.Popen(
+        process = fork_server.Popen(
             argv,
             cwd=self.world.project(session),
             env=self.world.environ(told),
@@ -73,10 +72,7 @@ class Others:
     def until_one_waits_at(self, path: str) -> None:
         """Until a process is blocked on a file's lock, as the kernel says (proc_locks(5))."""
         inode = f":{os.stat(path).st_ino} "
-        end = time.monotonic() + 30
-        while not any("->" in one and inode in one for one in Path("/proc/locks").read_text().splitlines()):
-            assert time.monotonic() < end, "nobody came to the lock within 30 s"
-            time.sleep(0.005)
+        until(lambda: any("->" in one and inode in one for one in Path("/proc/locks").read_text().splitlines()))
 
     def close(self) -> None:
         for process in self.started:

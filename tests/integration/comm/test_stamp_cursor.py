@@ -1,4 +1,4 @@
-"""A cursor in the old timestamp form: no line that is filed after a poll may hide behind it (facts 7)."""
+"""A cursor in the old timestamp form: no line that is filed after a poll may hide behind it."""
 
 from __future__ import annotations
 

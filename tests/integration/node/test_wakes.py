@@ -6,6 +6,7 @@ import time
 from pathlib import Path
 
 import pytest
+import trio
 from sotbus_codex.waker import LINE as CODEX_LINE
 from sotbus_codex.waker import CodexWaker
 from support.agents import Bench, U, V
@@ -13,6 +14,7 @@ from support.conversations import poll, send
 from support.subagents import Parent
 from support.world import until
 
+from sotbus.machine.processes import is_alive, start_ticks
 from sotbus.node.wake import command
 from sotbus.node.wake.command import CommandWaker
 from sotbus.plugin.protocols import WakeOutcome
@@ -44,6 +46,18 @@ def waits(bench: Bench, count: int = 1) -> None:
     until(lambda: bench.nodes.state()["watchers"] == count)
 
 
+def full_pass(one: Parent, two: Parent, folder: Path) -> None:
+    """Wake ``one`` twice. By then the node has also considered ``two``, since each pass covers every session."""
+    for _ in range(2):
+        watcher = Watcher(one, folder)
+        send(two, U)
+        assert watcher.end() == (2, LINE)
+
+
+def wakes_of_two(bench: Bench) -> int:
+    return sum(event["address"] == V for event in bench.node.events("woken"))
+
+
 def test_a_session_is_woken_by_its_watcher_once_for_a_batch(
     bench: Bench, one: Parent, two: Parent, tmp_path: Path
 ) -> None:
@@ -53,13 +67,13 @@ def test_a_session_is_woken_by_its_watcher_once_for_a_batch(
     assert watcher.end() == (2, LINE)
     again = Watcher(two, tmp_path)
     waits(bench)
-    time.sleep(3)  # longer than a pass
+    full_pass(one, two, tmp_path)
     assert not again.has_ended
     send(one, V, "second")
     assert again.end() == (2, LINE)
     assert "second" in poll(two)
-    assert len(bench.node.events("woken")) == 2
-    assert "\nwoken     2 hook\n" in bench.nodes.command("node").stdout
+    until(lambda: wakes_of_two(bench) == 2)
+    assert "\nwoken     4 hook\n" in bench.nodes.command("node").stdout
 
 
 def test_no_broadcast_no_quiet_and_no_read_mail_wakes(bench: Bench, one: Parent, two: Parent, tmp_path: Path) -> None:
@@ -74,7 +88,7 @@ def test_no_broadcast_no_quiet_and_no_read_mail_wakes(bench: Bench, one: Parent,
     assert '"to":""' in broadcast
     with mailbox.open("a") as file:
         file.write(broadcast * 10_000)
-    time.sleep(3)
+    full_pass(one, two, tmp_path)
     assert not watcher.has_ended
     assert one.run("send", "@two", "now")[0] == 0
     assert watcher.end() == (2, LINE)
@@ -85,9 +99,8 @@ def test_a_session_that_works_is_woken_once_it_rests(bench: Bench, one: Parent, 
     watcher = Watcher(two, tmp_path)
     waits(bench)
     send(one, V)
-    time.sleep(3)
+    until(lambda: V in bench.nodes.state()["not_woken"])
     assert not watcher.has_ended
-    assert bench.nodes.state()["not_woken"] == {V: "it works"}
     assert two.run("status", "idle", CLAUDE_CODE_SESSION_ID=V)[0] == 0
     assert watcher.end() == (2, LINE)
 
@@ -117,13 +130,14 @@ def test_a_node_that_restarts_wakes_nobody_twice(bench: Bench, one: Parent, two:
     waits(bench)
     send(one, V)
     assert watcher.end()[0] == 2
+    until(lambda: wakes_of_two(bench))
     bench.node.end()
     bench.node = bench.nodes.serve()
     again = Watcher(two, tmp_path)
     waits(bench)
-    time.sleep(3)
+    full_pass(one, two, tmp_path)
     assert not again.has_ended
-    assert bench.node.events("woken") == []
+    assert wakes_of_two(bench) == 0
 
 
 @pytest.mark.parametrize("environ", [{"CLAUDE_CODE_SESSION_ATTENDED": "0"}, {"CLAUDE_CODE_ENTRYPOINT": "sdk-cli"}])
@@ -157,7 +171,7 @@ async def test_codex_takes_a_message_for_its_own_conversations(tmp_path: Path) -
     assert await CodexWaker(str(tmp_path / "none")).wake(own, 1) is WakeOutcome.REFUSED
 
 
-async def test_a_program_hears_whom_to_wake_and_no_message(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_program_hears_whom_to_wake_and_no_message(tmp_path: Path, mock_clock, nursery) -> None:
     said: list[str] = []
     recipient = {"handle": "a", "address": U}
     path = program(tmp_path / "notify", '#!/bin/sh\necho "$SOTBUS_WAKE_HANDLE $SOTBUS_WAKE_UNREAD" >"$0.log"\n')
@@ -167,13 +181,18 @@ async def test_a_program_hears_whom_to_wake_and_no_message(tmp_path: Path, monke
     program(path, "#!/bin/sh\necho no; exit 7\n")
     assert await waker.wake(recipient, 3) is WakeOutcome.REFUSED
     assert said == [f"{path} ended with 7: no"]
-    monkeypatch.setattr(command, "BOUND_S", 0.3)
-    program(path, '#!/bin/sh\nsleep 1000 & echo $! >"$0.pid"; wait\n')
+    program(path, '#!/bin/sh\nsleep 1000 & echo $! >"$0.new"; mv "$0.new" "$0.pid"; wait\n')
+
+    async def time_out() -> None:
+        await trio.to_thread.run_sync(until, (tmp_path / "notify.pid").exists)
+        mock_clock.jump(command.BOUND_S)
+
+    nursery.start_soon(time_out)
     assert await waker.wake(recipient, 3) is WakeOutcome.REFUSED
     left = int((tmp_path / "notify.pid").read_text())
-    until(lambda: not Path(f"/proc/{left}").exists() or " Z " in Path(f"/proc/{left}/stat").read_text())
+    until(lambda: not is_alive(left, start_ticks(left)))
     program(path, "#!/bin/sh\n")
-    for _ in range(30):
+    for _ in range(100):
         outcome = await waker.wake(recipient, 3)
         if outcome is WakeOutcome.HELD:
             break

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
+from support import fork_server
 from support.world import ENTRY, World
 
 from sotbus.comm.sending import Outbox
@@ -31,7 +32,7 @@ def sender(world: World) -> Outbox:
 def command(world: World, *words: str) -> Iterator[subprocess.Popen[bytes]]:
     """``sotbus watch`` as a process of @b's session."""
     pin = {"SOT_COMM_SELF_FILE": str(world.home / "self" / "pin-b.txt")}
-    process = subprocess.Popen(
+    process = fork_server.Popen(
         [sys.executable, str(ENTRY), "watch", *words],
         cwd=world.project("b"),
         env=world.environ(pin),

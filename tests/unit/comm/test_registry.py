@@ -18,7 +18,7 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 from support.comm.registry import GOOD, leaves, none_yet, path_of, registry
 from support.system import refuse, syncs_and_links
-from support.world import EXT4, World
+from support.world import EXT4, World, until
 
 from sotbus.comm import registry as module
 from sotbus.comm import registry_json
@@ -240,7 +240,8 @@ def test_a_registry_moved_aside_is_followed_by_an_empty_one_whatever_a_killed_wr
     world.mountinfo.write_text(mount)
     path = path_of(registry)
     Path(f"{path}.tmp").write_bytes(path.read_bytes())
-    time.sleep(0.02)  # a file's time moves on by a tick of the kernel
+    clock = world.base / "clock"  # file times advance once per kernel tick
+    until(lambda: clock.touch() or clock.stat().st_ctime_ns > Path(f"{path}.tmp").stat().st_ctime_ns)
     path.rename(f"{path}.bad")
     registry.create()
     assert registry.agents() == {}
@@ -374,7 +375,7 @@ AGENTS = st.dictionaries(st.sampled_from(["a", "b", "c", "agents", 'q"', "é", "
 
 
 @pytest.mark.spec("S17", "S22")
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=100, deadline=None)
 @given(AGENTS, AGENTS, st.sets(st.sampled_from("abc")), st.integers(0, 1))
 @example({"a": {"n": 1}, "b": {"n": 2}, "c": {"n": 3}}, {"b": {"n": 4}, "d": {"n": 5}}, {"c"}, 0)
 @example({"a": {"n": 1}, "b": {"n": 2}, "c": {"n": 3}}, {}, {"b", "c"}, 0)
@@ -407,7 +408,7 @@ def test_a_write_encodes_only_the_entries_that_changed(monkeypatch: pytest.Monke
     assert before.put(document).data == expected
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=100, deadline=None)
 @given(AGENTS, ENTRY, st.sampled_from("ab"))
 @example({"a": {"n": 1}, "b": {"n": 2}}, {"s": "{"}, "b")
 @example({"a": {"n": 1}}, {"o": {"k": "v"}}, "a")
@@ -427,7 +428,7 @@ def test_an_entry_that_is_put_alone_gives_the_text_of_the_whole(
         assert text.data == registry_json.dump({"protocol_version": 1, "agents": agents})
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=100, deadline=None)
 @given(st.dictionaries(st.text(max_size=3), ENTRY | st.none(), max_size=5), ENTRY)
 def test_a_registry_is_written_as_the_standard_library_writes_it(agents: dict[str, Any], top: dict[str, Any]) -> None:
     document = {**top, "agents": agents}

@@ -6,13 +6,13 @@ The witness is the program in the pane, which logs every key that it gets.
 from __future__ import annotations
 
 import os
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-import trio
 from hypothesis import given
 from hypothesis import strategies as st
 from sotbus_tmux import waker as timing
@@ -20,7 +20,7 @@ from sotbus_tmux.pane import Pane, plain
 from sotbus_tmux.waker import LINE, TmuxWaker
 from support.paths import SUPPORT
 from support.tools import require_tool
-from support.world import until
+from support.world import WAIT_S, until
 
 from sotbus.errors import SotbusError
 from sotbus.plugin.protocols import WakeOutcome
@@ -76,6 +76,7 @@ class PaneProgram:
 def tmux(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Tmux]:
     require_tool("tmux", "tmux")
     monkeypatch.setattr(timing, "STILL_S", 0.3)
+    monkeypatch.setattr(timing, "SHOWN_S", WAIT_S)
     made = Tmux(tmp_path)
     yield made
     subprocess.run(["tmux", "-S", made.socket, "kill-server"], capture_output=True, check=False)
@@ -97,7 +98,10 @@ async def test_the_line_and_an_enter_go_into_a_free_prompt_once(tmux: Tmux, how:
 
 @pytest.mark.spec("S99")
 @pytest.mark.parametrize(("how", "why"), [("draft", "a draft is in the prompt"), ("changing", "its screen changes")])
-async def test_nothing_is_typed_into_a_draft_or_a_screen_that_changes(tmux: Tmux, how: str, why: str) -> None:
+async def test_nothing_is_typed_into_a_draft_or_a_screen_that_changes(
+    tmux: Tmux, how: str, why: str, monkeypatch
+) -> None:
+    monkeypatch.setattr(timing, "STILL_S", WAIT_S)
     pane = tmux.pane(how)
     with pytest.raises(SotbusError, match=why):
         await pane.wake()
@@ -139,19 +143,22 @@ async def test_a_prompt_that_is_too_narrow_is_left_alone(tmux: Tmux) -> None:
     ids=["a draft is begun", "the pane is resized", "the session ends"],
 )
 async def test_what_happens_while_the_waker_waits_keeps_it_from_typing(
-    tmux: Tmux, words: tuple[str, ...], keys: str
+    tmux: Tmux, words: tuple[str, ...], keys: str, monkeypatch
 ) -> None:
     tmux.pane()  # which keeps the server alive
     pane = tmux.pane()
-    async with trio.open_nursery() as nursery:
+    view = Pane.view
 
-        async def meanwhile() -> None:
-            await trio.sleep(0.15)
-            await trio.to_thread.run_sync(tmux.run, words[0], "-t", pane.name, *words[1:])
+    async def view_then_change(self):
+        monkeypatch.setattr(Pane, "view", view)
+        seen = await view(self)
+        tmux.run(words[0], "-t", pane.name, *words[1:])
+        return seen
 
-        nursery.start_soon(meanwhile)
-        with pytest.raises(SotbusError, match="its screen changes"):
-            await pane.wake()
+    monkeypatch.setattr(Pane, "view", view_then_change)
+    monkeypatch.setattr(timing, "STILL_S", WAIT_S)
+    with pytest.raises(SotbusError, match="its screen changes"):
+        await pane.wake()
     assert pane.keys == keys
 
 
@@ -181,6 +188,7 @@ async def test_an_owed_enter_comes_only_where_the_prompt_holds_exactly_the_line(
     monkeypatch.setattr(timing, "SHOWN_S", 0.5)
     slow = tmux.pane("slow")
     assert await slow.wake() is WakeOutcome.OWED
+    os.kill(int(slow.pid), signal.SIGUSR1)
     until(lambda: LINE in tmux.run("capture-pane", "-p", "-t", slow.name))
     assert await slow.wake(owed="1") is WakeOutcome.WOKEN
     until(lambda: slow.keys == f"{LINE}\r")

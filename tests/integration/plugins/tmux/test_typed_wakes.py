@@ -115,10 +115,10 @@ def test_of_five_panes_only_the_one_with_a_free_prompt_is_typed_into_and_once(pa
     until(lambda: panes.keys("free") == WOKEN)
     prompts = {"a draft is in the prompt", "its screen changes", "its screen shows no prompt"}
     until(lambda: panes.why_not() == {*prompts, "no waker reaches it now"})
-    time.sleep(4)  # two passes more
-    assert {handle: panes.keys(handle) for handle in hows} == {**dict.fromkeys(hows, ""), "free": WOKEN}
+    assert panes.keys("copying") == ""
     panes.tmux("send-keys", "-t", "copying", "-X", "cancel")
     until(lambda: panes.keys("copying") == WOKEN)
+    assert {handle: keys for handle in hows if (keys := panes.keys(handle))} == {"free": WOKEN, "copying": WOKEN}
 
 
 def test_two_sessions_write_to_each_other_and_wake_each_other(panes: Panes) -> None:

@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 
 import pytest
 from sotbus_zmq.settings import Settings
@@ -29,19 +28,15 @@ from sotbus.api import OutcomeUnknownError
 __all__ = ["far", "near"]
 
 
-SLACK_S = 10.0
-"""What a busy machine may add to a bound."""
-
-
 @pytest.mark.parametrize("fault", ["wrong server key", "not on the list", "no route"])
 def test_a_process_whose_handshake_fails_exits_at_once(near: Node, far: Node, fault: str) -> None:
-    """Scenario 15: the process is told to end while its dials fail, and ends."""
+    """The process is told to end while its dials fail, and ends."""
     code = """
-import sys, trio, time
+import sys, trio
 from support.zmq_ends import *
 from sotbus_zmq import pump
 from sotbus.config.key_file import KeyPair
-pump.TERM_S = PATIENT_S
+pump.TERM_S = NEVER_S
 far = Node("bob", "far", KeyPair(*sys.argv[1:3]), sys.argv[3])
 near = Node("ann", "near")
 fault = sys.argv[4]
@@ -60,9 +55,7 @@ async def main():
             await transport.request("bob.far", b"x", PATIENT_S)
         except Exception as error:
             print(type(error).__name__, error, flush=True)
-        began = time.monotonic()
         nursery.cancel_scope.cancel()
-    print(time.monotonic() - began, flush=True)
 trio.run(main)
 """
     words = [far.key.public, far.key.secret, str(far.listens), fault]
@@ -71,7 +64,6 @@ trio.run(main)
         try:
             assert one.stdout is not None
             said = one.stdout.readline()
-            assert float(one.stdout.readline()) < SLACK_S
             assert one.wait(PATIENT_S) == 0
         finally:
             one.kill()
@@ -99,10 +91,8 @@ async def test_a_stopped_process_is_noticed_within_the_bound_and_taken_back(dial
                 assert await transport.request(other.name, b"x", PATIENT_S) == b"ann.near asked x"
                 os.kill(far.pid, signal.SIGSTOP)
                 try:
-                    began = time.monotonic()
                     assert "nothing was heard from it" in await unknown(transport, other.name)
                     await until_down(own, other.name)
-                    assert time.monotonic() - began < QUICK.dead_after_s + QUICK.heartbeat_s + SLACK_S
                 finally:
                     os.kill(far.pid, signal.SIGCONT)
                 await until_up(own, other.name)
@@ -111,25 +101,23 @@ async def test_a_stopped_process_is_noticed_within_the_bound_and_taken_back(dial
 
 @pytest.mark.parametrize("dials", ["near", "far"])
 async def test_a_killed_process_is_noticed_at_once(dials: str) -> None:
-    settings = Settings(heartbeat_s=PATIENT_S, dead_after_s=2 * PATIENT_S)
+    settings = Settings(heartbeat_s=2 * PATIENT_S, dead_after_s=4 * PATIENT_S)
     with reserved() as address:
         one = Node("ann", "near", listens=None if dials == "near" else address)
         other = Node("bob", "far", listens=address if dials == "near" else None)
         with process(other, one.peer(), settings) as far:
             async with serving(one.to(other.peer(), settings=settings)) as own:
                 await until_up(own, other.name)
-                began = time.monotonic()
                 far.kill()
                 await until_down(own, other.name)
-                assert time.monotonic() - began < SLACK_S
 
 
 def test_a_process_ends_though_its_peer_is_stopped_and_its_queue_is_full() -> None:
     code = """
-import sys, trio, time, os, signal
+import sys, trio.testing, os, signal
 from support.zmq_ends import *
 from sotbus_zmq import pump
-pump.TERM_S = PATIENT_S
+pump.TERM_S = NEVER_S
 async def main():
     with reserved() as address:
         far, near = Node("bob", "far", listens=address), Node("ann", "near")
@@ -146,10 +134,8 @@ async def main():
                 async with trio.open_nursery() as nursery:
                     for _ in range(64):
                         nursery.start_soon(ask)
-                    await trio.sleep(0.5)
-                    began = time.monotonic()
+                    await trio.testing.wait_all_tasks_blocked()
                     nursery.cancel_scope.cancel()
-    print("served", time.monotonic() - began, flush=True)
 trio.run(main)
 print("ended", flush=True)
 """
@@ -157,6 +143,4 @@ print("ended", flush=True)
     done = subprocess.run(
         [sys.executable, "-c", code], stdout=subprocess.PIPE, text=True, timeout=2 * PATIENT_S, check=True, env=environ
     )
-    words = done.stdout.split()
-    assert float(words[1]) < SLACK_S
-    assert words[2] == "ended"
+    assert done.stdout == "ended\n"

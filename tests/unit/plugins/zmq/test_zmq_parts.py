@@ -29,6 +29,7 @@ from sotbus_zmq.settings import Settings
 from sotbus_zmq.statistics import Counts
 from sotbus_zmq.tcp import Newcomers, Tcp
 from support.plugin_settings import settings_of
+from support.zmq_ends import eventually
 
 from sotbus.api import BadRequest, NotSentError, OutcomeUnknownError
 from sotbus.config.key_file import KeyPair
@@ -531,9 +532,7 @@ async def test_what_a_bounded_reading_leaves_is_the_readers() -> None:
                 other.send(b"%d" % number)
             pump.drain(2)
             assert len(heard) == 2 * BATCH
-            with trio.fail_after(10):
-                while len(heard) < 3 * BATCH:
-                    await trio.sleep(0.01)
+            await eventually(lambda: len(heard) >= 3 * BATCH)
             nursery.cancel_scope.cancel()
     assert heard == [b"%d" % number for number in range(3 * BATCH)]
 

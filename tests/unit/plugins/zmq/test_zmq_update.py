@@ -13,7 +13,7 @@ from sotbus_zmq.serving import Serving
 from sotbus_zmq.settings import Settings
 from sotbus_zmq.transport import ZmqTransport
 from sotbus_zmq.zap import Zap
-from support.zmq_ends import PATIENT, Node, eventually, reserved, serving, until_down, until_up
+from support.zmq_ends import PATIENT, PATIENT_S, Node, eventually, reserved, serving, until_down, until_up
 
 from sotbus.api import BadRequest, BoxFacts, NotSentError, OutcomeUnknownError
 from sotbus.comm.topology import HUB
@@ -52,7 +52,7 @@ async def test_a_new_peer_may_come_at_once_and_the_others_notice_nothing(hub: No
         assert server.reaches(two.name)
         await until_up(inbound, two.name)
         await until_up(new, hub.name)
-        assert await server.request(two.name, b"x", 5.0) == b"x"
+        assert await server.request(two.name, b"x", PATIENT_S) == b"x"
         assert inbound.changes == [("up", one.name), ("up", two.name)]
         assert server.peers[0].role == HUB
 
@@ -93,9 +93,9 @@ async def test_a_removed_peer_is_cut_off_at_once_told_why_and_does_not_come_back
         assert client.statistics().peers[0].failures["bye"] == 1
         assert server.statistics().refused["unknown key"] >= 2
         with pytest.raises(NotSentError, match="this node's key is not on its list"):
-            await client.request(hub.name, b"x", 5.0)
+            await client.request(hub.name, b"x", PATIENT_S)
         assert inbound.changes[-1] == ("down", one.name)
-        assert await server.request(two.name, b"x", 5.0) == b"x"
+        assert await server.request(two.name, b"x", PATIENT_S) == b"x"
 
 
 async def test_a_peer_that_was_dialled_and_is_removed_is_dialled_no_more(hub: Node, one: Node) -> None:
@@ -106,7 +106,7 @@ async def test_a_peer_that_was_dialled_and_is_removed_is_dialled_no_more(hub: No
         assert own.changes == [("up", hub.name), ("down", hub.name)]
         await until_down(theirs, one.name)
         connects = len(theirs.changes)
-        await trio.sleep(0.3)
+        await trio.sleep(0.3)  # longer than the longest pause between dials
         assert len(theirs.changes) == connects
         update(client, [hub.peer()])
         await until_up(own, hub.name)
@@ -133,7 +133,7 @@ async def test_a_peer_with_another_key_is_another_peer(hub: Node, one: Node) -> 
         await until_down(own, hub.name)
         async with serving(newer.to(hub.peer())) as new:
             await until_up(new, hub.name)
-            assert await server.request(one.name, b"x", 5.0) == b"x"
+            assert await server.request(one.name, b"x", PATIENT_S) == b"x"
             assert new.requests == [(hub.name, b"x")]
 
 
@@ -150,7 +150,7 @@ async def test_a_list_that_is_wrong_changes_nothing(hub: Node, one: Node, two: N
             with pytest.raises(BadRequest):
                 update(server, wrong, newer)
         assert server.peers == (one.peer(),)
-        assert await server.request(one.name, b"x", 5.0) == b"x"
+        assert await server.request(one.name, b"x", PATIENT_S) == b"x"
         assert inbound.changes == [("up", one.name)]
 
 
@@ -168,7 +168,7 @@ async def test_a_new_key_of_a_listener_takes_the_place_of_the_old_on_the_same_ad
         assert server.statistics().listening == hub.listens
         update(client, [newer.peer()])
         await until_up(own, hub.name)
-        assert await server.request(one.name, b"x", 5.0) == b"x"
+        assert await server.request(one.name, b"x", PATIENT_S) == b"x"
         async with serving(two.to(newer.peer())) as late:
             await until_up(late, hub.name)
 
@@ -207,7 +207,7 @@ async def test_the_same_key_again_ends_nothing(hub: Node, one: Node) -> None:
     async with serving(hub.to(one.peer())), serving(client) as own:
         await until_up(own, hub.name)
         update(client, [hub.peer()], KeyPair(one.key.public, one.key.secret))
-        assert await client.request(hub.name, b"x", 5.0) == b"x"
+        assert await client.request(hub.name, b"x", PATIENT_S) == b"x"
         assert own.changes == [("up", hub.name)]
 
 
@@ -228,7 +228,7 @@ async def test_a_node_without_key_and_peers_waits_for_both(hub: Node, one: Node)
             update(client, [hub.peer()])
         update(client, [hub.peer()], one.key)
         await until_up(inbound, hub.name)
-        assert await client.request(hub.name, b"x", 5.0) == b"x"
+        assert await client.request(hub.name, b"x", PATIENT_S) == b"x"
         nursery.cancel_scope.cancel()
 
 
@@ -257,7 +257,7 @@ async def test_a_reload_reads_the_key_file_again_and_takes_nothing_on_before_all
         assert own.changes == [("up", hub.name)]
         (folder / "one.key").chmod(0o600)
         take_on = client.prepare(box)
-        assert await client.request(hub.name, b"x", 5.0) == b"x"
+        assert await client.request(hub.name, b"x", PATIENT_S) == b"x"
         update(server, [replace(one, key=newer).peer()])
         take_on()
         await until_down(own, hub.name)
