@@ -76,6 +76,7 @@ class Setup:
             config_folder=folder,
             key_file=key_path(self.config.node_key_file, folder, self.box.declared_host),
             topology=client.topology,
+            lock_managers=client.box.lock_managers,
         )
 
     def read_peers(self) -> tuple[Peer, ...]:

@@ -84,6 +84,7 @@ class FolderDelivery:
         :param topology: overrides ``facts.topology``.
         """
         box = Box.here(os.environ, facts.machine_id)
+        box.lock_managers = facts.lock_managers
         folder = Folder(facts.comm_home)
         manager = inbox_lock_manager(folder.inboxes, box)
         if manager is None or not manager.identity.startswith(kind):

@@ -42,6 +42,8 @@ class BoxFacts:
     config_folder: str = ""
     key_file: str = ""
     topology: Topology = NO_TOPOLOGY
+    lock_managers: Sequence[Any] | None = field(default=None, compare=False, repr=False)
+    """The configured plugins' lock managers, for ``FolderDelivery.of``; None for the bundled ones."""
 
     @property
     def name(self) -> str:

@@ -85,10 +85,10 @@ class AddressNode:
         mailboxes = {kind: client.with_folder(target.folder) for kind, target in self.targets.items()}
         self.receipts = Receipts(MessageIndex(state, mailboxes), self.store, self.mutes, time.time)
 
-    def register(self, conversation: str, pid: int = 0) -> Known:
+    def register(self, conversation: str, pid: int = 0, label: str | None = None) -> Known:
         """A session; of this process, unless another one is named."""
         process = self.processes.named(pid or os.getpid(), int(start_ticks(pid or os.getpid()) or 0))
-        return self.instances.register(Registration("claude", conversation, process))
+        return self.instances.register(Registration("claude", conversation, process, label, shared=True))
 
     def run(self, work: Callable[[Pipeline], Awaitable[T]]) -> T:
         """Do some work while this node delivers. *Errors*: SotbusError of the work."""

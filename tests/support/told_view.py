@@ -60,7 +60,7 @@ def entry(**more: object) -> dict[str, object]:
 
 def pipeline_of(view, links, writer, sees_alive=lambda _handle: False, warn=lambda _event, **_fields: None):
     """A pipeline for ``comm.file`` alone. ``writer`` stands in for the comm folder's."""
-    writer.target = SimpleNamespace(folder=view.client.folder)
+    vars(writer).setdefault("target", SimpleNamespace(folder=view.client.folder))
     links.offer_s = view.client.settings.inbox_lock_wait_s + 1
     router = Router(view, links, SimpleNamespace(node="u.vm"), sees_alive)
     deliveries = Deliveries("u.vm", links, {"handle": writer}, None, None)

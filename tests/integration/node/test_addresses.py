@@ -9,7 +9,6 @@ import socket
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -586,11 +585,8 @@ def test_a_wait_for_two_mailboxes_shows_both_and_ends_by_an_interrupt(bench: Ben
     sent = [str(number) for number in range(4)] if words[0] == "watch" else []
     for text in sent:
         agent.run("send", V if text in "02" else "two", text)
-    begun = other.folder / "pid"
-    script = (
-        f"import os, sys; open({str(begun)!r}, 'w').write(str(os.getpid())); os.execv(sys.executable, sys.argv[1:])"
-    )
-    command = [sys.executable, "-c", script, sys.executable, str(ENTRY), *words]
+    begun, shown = other.folder / "pid", other.folder / "shown"
+    command = ["sh", "-c", 'echo -n $$ > pid; exec "$@" > shown', "sh", sys.executable, str(ENTRY), *words]
 
     def waits() -> bool:
         """Whether the command has a watch on its mailboxes."""
@@ -605,15 +601,15 @@ def test_a_wait_for_two_mailboxes_shows_both_and_ends_by_an_interrupt(bench: Ben
         until(lambda: begun.exists() and begun.read_text() != "")
         try:
             until(waits)
-            time.sleep(2)
+            until(lambda: shown.read_text().count("\n") == len(sent))
         finally:
             os.kill(int(begun.read_text()), signal.SIGINT)
 
     thread = threading.Thread(target=interrupt)
     thread.start()
-    status, out, errors = other.command(*command)
+    status, _, errors = other.command(*command)
     thread.join()
-    assert (status, [line.split()[-1] for line in out.splitlines()]) == (130, sent)
+    assert (status, [line.split()[-1] for line in shown.read_text().splitlines()]) == (130, sent)
     assert "Warning" not in errors
     assert "Group" not in errors
 

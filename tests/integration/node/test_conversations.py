@@ -10,7 +10,6 @@ import sqlite3
 import subprocess
 import sys
 import threading
-import time
 from pathlib import Path
 
 from support.agents import NODE, Bench, U, V
@@ -144,7 +143,6 @@ def test_a_poll_acknowledges_what_it_has_shown(one: Parent, two: Parent) -> None
 def test_old_news_is_shown_last_and_wakes_nobody(one: Parent, two: Parent) -> None:
     old = send(one, V, "stale", "--expires", "1s")
     send(one, V, "fresh", "--quiet")
-    time.sleep(max(0.0, 1.1 - time.time() % 1))
     until(lambda: states(one, old) == ["filed", "expired unread"])
     given = {"session_id": V, "cwd": str(two.folder)}
     assert two.hook("turn-end", "claude", given, CLAUDE_CODE_SESSION_ID=V) == ""
@@ -265,8 +263,8 @@ def test_a_wait_outlives_the_node(bench: Bench, one: Parent, two: Parent) -> Non
     found: list[tuple[int, str, str]] = []
     waits = threading.Thread(target=lambda: found.append(one.run("message", asked, "--wait", "acked")))
     waits.start()
+    until(lambda: bench.nodes.state()["requests"].get("message"))
     bench.node.end(signal.SIGKILL)
-    time.sleep(0.6)
     bench.node = bench.nodes.serve()
     assert two.run("ack", asked)[0] == 0
     waits.join()

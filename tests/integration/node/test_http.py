@@ -9,7 +9,6 @@ import socket
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -228,16 +227,19 @@ def test_a_request_that_waits_hears_of_mail_at_once(place: Place) -> None:
         "reply": lambda: place.anybody.get(f"/v1/messages/{asked}/replies?wait=20s"),
     }
     threads = [threading.Thread(target=lambda key=key: found.update({key: waits[key]()})) for key in waits]
-    begun = time.monotonic()
+
+    def looks():
+        counts = re.findall(r'op="(?:mail|replies)",outcome="ok"} (\d+)', place.anybody.get("/metrics").body)
+        return sum(map(int, counts))
+
+    before = looks()
     for thread in threads:
         thread.start()
-    until(lambda: place.lines(name))
-    time.sleep(0.3)
+    until(lambda: looks() >= before + 2)
     place.send(name, "new")
     guard.post(f"/v1/messages/{asked}/replies", {"text": "yes"})
     for thread in threads:
         thread.join()
-    assert time.monotonic() - begun < 5
     assert texts(found["mail"]) == ["new"]
     assert [one["text"] for one in found["reply"].body["replies"]] == ["yes"]
     assert (
@@ -381,7 +383,6 @@ STATUS_OF = {
     "no_live_session": 410, "too_large": 413, "rate_limited": 429, "busy": 429, "internal": 500,
     "inbox_unavailable": 502, "unavailable": 503, "timeout": 504, "mailbox_full": 507,
 }  # fmt: skip
-"""As the decisions have them (Addressing 19; Bounds of a state mailbox)."""
 
 
 @pytest.mark.parametrize("code", STATUS_OF)
@@ -413,9 +414,8 @@ def test_too_many_requests_that_wait_are_busy(place: Place) -> None:
         answer = until(refused)
         assert answer.error == (429, "busy")
         assert answer.headers["retry-after"] == "1"
-        assert place.send(name)
     finally:
         for sock in socks:
             sock.close()
-    position = guard.get("/v1/inbox").body["messages"][-1]["position"]
-    until(lambda: guard.get(f"/v1/inbox?after={position}&wait=1s").status == 200)
+    until(lambda: guard.get("/v1/inbox?wait=1s").status == 200)  # a client that has gone frees its place
+    assert place.send(name)

@@ -121,7 +121,7 @@ def no_file(nodes: NodeWorld) -> Iterator[NodeProcess]:
 def stopped(nodes: NodeWorld) -> Iterator[NodeProcess]:
     node = nodes.serve()
     node.tell(signal.SIGSTOP)
-    time.sleep(2)
+    time.sleep(2)  # the fault itself: a shorter standstill is not reported
     node.tell(signal.SIGCONT)
     yield node
 

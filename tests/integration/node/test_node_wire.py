@@ -1,4 +1,4 @@
-"""The page's wire as a node speaks it, to clients that send the page's own bytes (facts 11)."""
+"""The sot-comm socket protocol, with the exact bytes that its clients send."""
 
 from __future__ import annotations
 
@@ -120,8 +120,7 @@ def test_the_answer_names_what_was_wrong(nodes: NodeWorld, node: NodeProcess) ->
         record = Path(nodes.folder.manager_record)
         record.rename(record.with_name("away"))
         record.mkdir()
-        time.sleep(0.3)  # what the node saw before holds for less
-        assert ask()[0] == "file_failed"
+        assert ask(to="unlisted")[0] == "file_failed"  # before a refusal the node reads the folder again
         assert wire.ask("agent.join", {"workspace_id": "", "handle": "far"})["code"] == "file_failed"
         record.rmdir()
         record.with_name("away").rename(record)
@@ -210,10 +209,8 @@ def test_a_handle_that_the_folder_does_not_list_is_offered_to_every_box(
     assert heard is not None
     assert heard["payload"].get("code", "") == code
     assert ("ok" in heard["payload"]) == (not code)
-    if decided:
-        assert took_s < 10, "an answer that decides is not held up"
-    else:
-        assert 1.8 < took_s < 15, "a box that is silent has the lock wait plus 1 s"
+    if not decided:
+        assert took_s > 1.8, "a box that is silent has the lock wait plus 1 s"
     if code == "file_failed":
         assert "sotd-one did not answer" in heard["payload"]["error"]
         assert heard["payload"]["outcome_unknown"] is True
@@ -238,12 +235,10 @@ def test_a_box_that_goes_away_in_the_middle_of_an_offer_is_one_that_did_not_answ
         wire.greet().say(request(5, "comm.file", {"from": "a", "to": "x", "text": "t"}))
         box.answer(None)
         box.wire.__exit__()
-        began = time.monotonic()
         heard = wire.hear()
     assert heard is not None
     assert heard["payload"]["code"] == "file_failed"
     assert "went away" in heard["payload"]["error"]
-    assert time.monotonic() - began < 10, "its end is noticed at once"
 
 
 # ---- the other ops

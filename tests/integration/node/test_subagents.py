@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import sys
 import time
 from collections.abc import Iterator
@@ -162,7 +161,7 @@ def mail(tmp_path: Path) -> Iterator[AddressNode]:
     tmp_path.chmod(0o700)
     made = AddressNode(str(tmp_path), Box.here({}))
     made.children.bind(made.register(U).instance, "a1", "reviewer")
-    made.register(V, os.getppid())
+    made.register(V)
     yield made
     made.store.close()
 

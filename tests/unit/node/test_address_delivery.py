@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -32,7 +31,7 @@ def node(tmp_path: Path) -> Iterator[AddressNode]:
     session = made.register(U)
     made.children.bind(session.instance, "a1", "reviewer")
     made.children.begin(session, "a1")
-    made.register(V, os.getppid())
+    made.register(V)
     yield made
     made.store.close()
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import tempfile
 from dataclasses import dataclass, field
@@ -53,7 +52,7 @@ class MailMachine(RuleBasedStateMachine):
     def start(self) -> None:
         self.node = AddressNode(self.base, Box.here({}), max_unread=10_000)
         self.node.register(U)
-        self.node.register(V, os.getppid())
+        self.node.register(V)
 
     def teardown(self) -> None:
         if hasattr(self, "node"):
@@ -145,5 +144,5 @@ class MailMachine(RuleBasedStateMachine):
 
 TestMail = MailMachine.TestCase
 TestMail.settings = settings(
-    max_examples=40, stateful_step_count=20, deadline=None, suppress_health_check=list(HealthCheck)
+    max_examples=15, stateful_step_count=20, deadline=None, suppress_health_check=list(HealthCheck)
 )

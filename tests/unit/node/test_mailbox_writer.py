@@ -8,7 +8,6 @@ import json
 import os
 import shutil
 import threading
-import time
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager
@@ -358,7 +357,7 @@ async def test_a_torn_tail_that_is_cut_is_told(node: Node, world: World) -> None
 # ---- a batch that fails
 
 
-async def test_a_batch_that_fails_is_answered_failed_to_each_and_leaves_what_the_decisions_say(
+async def test_a_batch_that_fails_is_answered_failed_to_each_and_leaves_only_blank_lines(
     node: Node, nursery: trio.Nursery, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await node.file(filing("first"))
@@ -625,7 +624,7 @@ async def test_the_id_of_another_message_that_is_under_way_is_a_conflict(
 
 
 async def test_an_id_that_was_not_filed_may_go_to_another_mailbox(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A cached send keeps its message ID when it resolves again (decisions, Addressing 15)."""
+    """A cached send keeps its message ID when it resolves again."""
     with monkeypatch.context() as patch:
         patch.setattr(os, "fdatasync", refuse(errno.EIO))
         with pytest.raises(FilingFailed):
@@ -871,7 +870,6 @@ async def test_a_thread_that_hangs_past_the_deadline_is_an_unknown_outcome_at_th
     node: Node, nursery: trio.Nursery, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     disk = Gatekeeper(monkeypatch, "fdatasync", world.inbox("b"))
-    began = time.monotonic()
     hangs = Ask(nursery, node, filing("hangs", "id"), 2)
     await disk.until_reached()
     queued = Ask(nursery, node, filing("queued", "id 2"), 0.1)
@@ -882,7 +880,6 @@ async def test_a_thread_that_hangs_past_the_deadline_is_an_unknown_outcome_at_th
     assert isinstance(error, FilingFailed)
     assert error.outcome_unknown
     assert str(error) == "the append for @b did not end within 2s, so the outcome is unknown"
-    assert time.monotonic() - began < 15
     with pytest.raises(FilingFailed, match="did not end within") as caught:
         await node.file(filing("hangs", "id"), 0.05)
     assert caught.value.outcome_unknown

@@ -31,7 +31,7 @@ def node(tmp_path: Path) -> Iterator[AddressNode]:
     tmp_path.chmod(0o700)
     made = AddressNode(str(tmp_path), Box.here({}))
     made.register(U)
-    made.register(V, os.getppid())
+    made.register(V)
     yield made
     made.store.close()
 

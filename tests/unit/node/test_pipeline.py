@@ -1,22 +1,32 @@
-"""What a node answers to ``comm.file``: the order of the verdicts, and who is asked (facts 11)."""
+"""What a node answers to ``comm.file``: the order of the verdicts, and who is asked."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import closing
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import trio
-from support.told_view import View, entry, pipeline_of, response_of
+from support.told_view import MANAGER, View, entry, pipeline_of, response_of, service_of
 from support.world import World
 
+from sotbus.api import FolderDelivery
+from sotbus.comm.folder import Folder
 from sotbus.config.peers import Peer
 from sotbus.errors import FilingFailed, InboxLockHeld
+from sotbus.node.filing.folder_writer import FolderWriter
+from sotbus.node.filing.group_commit import Target
+from sotbus.node.filing.mailbox_writer import Workers
 from sotbus.node.folder_view import MISSING, UNREADABLE
-from sotbus.node.peers.links import Links
+from sotbus.node.peers.inbound import NodeInbound
+from sotbus.node.peers.links import Hello, Links
+from sotbus.node.send.events import REPLY, Waiters
+from sotbus.node.store.store import Store
 from sotbus.plugin.link_delivery import LinkDelivery
 from sotbus.plugin.protocols import Filing, NotSentError, OutcomeUnknownError
-from sotbus.testing import FakeTransport
+from sotbus.testing import FakeDelivery, FakeTransport
 from sotbus.text import quoted
 from sotbus.wire.link_frames import decode_request, encode_response
 from sotbus.wire.operations import FileRequest
@@ -163,7 +173,6 @@ async def test_an_append_that_fails_is_file_failed_in_its_own_words(listed: View
 
 
 async def test_a_missing_registry_lists_nobody_and_an_unreadable_one_is_a_failure(world: World) -> None:
-    """facts 2.3 and 11: the two are told apart."""
     missing, unreadable = View(world, {}, trouble=MISSING), View(world, {}, trouble=UNREADABLE)
     assert (await Bench(missing).ask())["code"] == "not_here"
     assert await Bench(unreadable).ask() == {
@@ -201,7 +210,7 @@ async def test_a_hub_whose_record_names_another_manager_refuses_every_filing_wit
     for to in ("b", "nobody"):
         for forwarded in (False, True):
             answer = await bench.ask(to, forwarded=forwarded)
-            assert answer == {"error": words, "code": "file_failed"}  # before "unknown handle" (facts 11)
+            assert answer == {"error": words, "code": "file_failed"}  # before "unknown handle"
     assert bench.appended == []
     assert bench.boxes.asked == []
 
@@ -313,7 +322,7 @@ def offered(view: View, *answers: dict[str, Any] | Exception | None) -> Bench:
         ([UNKNOWN, UNKNOWN], UNKNOWN),
     ],
 )
-async def test_the_answer_to_an_offer_is_chosen_in_the_pages_order(
+async def test_the_answer_to_an_offer_is_chosen_in_the_specified_order(
     listed: View,
     answers: Sequence[dict[str, Any] | Exception | None],
     expected: dict[str, Any],
@@ -449,3 +458,73 @@ async def test_a_filing_that_fails_is_told_of_and_one_that_is_refused_is_not(lis
     await bench.ask("stale")
     await bench.ask("no handle")
     assert bench.failures == [("b", "file_failed")]
+
+
+# ---- choosing a link
+
+
+@pytest.mark.parametrize(
+    ("first", "up", "asked", "filed"),
+    [
+        (OK, [], [1, 0], True),
+        (OK, ["second"], [0, 1], True),
+        (DOWN, ["first", "second"], [1, 1], True),
+        (SILENT, ["first", "second"], [1, 0], False),
+        (STALE, ["first", "second"], [1, 0], False),
+    ],
+)
+async def test_a_link_that_is_up_is_used_and_another_only_if_nothing_was_sent(
+    listed, first, up, asked, filed, autojump_clock
+):
+    bench, second = Bench(listed, Boxes({"u.hub": first}), {"u.hub": "hub"}), Boxes({"u.hub": OK})
+    links = bench.pipeline.router.links
+    links.deliveries = {"first": LinkDelivery(bench.boxes), "second": LinkDelivery(second)}
+    inbound = NodeInbound(service_of(bench.pipeline), lambda _event, **_fields: None)
+    for plugin in links.deliveries:
+        inbound.for_plugin(plugin).up("u.hub")
+    for plugin in links.deliveries.keys() - up:
+        inbound.for_plugin(plugin).down("u.hub")
+    assert ("u.hub" in links.up) == bool(up)
+    assert (await bench.ask("far") == OK) == filed
+    assert [len(bench.boxes.asked), len(second.asked)] == asked
+
+
+@pytest.mark.parametrize(("operation", "deadline_s"), [(Hello("hub"), 5), (FileRequest("a", "b", "t"), 10)])
+async def test_each_operation_has_a_deadline(operation, deadline_s, autojump_clock):
+    with pytest.raises(OutcomeUnknownError):
+        await Links({"link": LinkDelivery(Boxes({"u.hub": SILENT}))}, []).ask("u.hub", operation)
+    assert trio.current_time() == deadline_s
+
+
+@pytest.mark.parametrize(("node", "to"), [("u.vm", "b"), ("u.hub", "far")])
+async def test_any_delivery_gets_the_mail_that_it_reaches_and_cannot_hang_a_send(listed, node, to, autojump_clock):
+    own, writer = FakeDelivery(node), Bench(listed)
+    other_folder = FolderDelivery(Folder(f"{listed.client.folder.root}-other"), "u.vm", None)
+    pipeline = pipeline_of(listed, Links({"other": other_folder, "own": own}, [Peer("u", "hub", "", "hub")]), writer)
+    assert await response_of(pipeline, FileRequest("a", to, "t")) == OK
+    assert (list(own.mailboxes), writer.appended) == ([to], [])
+    own.deliver = lambda *_: trio.sleep_forever()
+    assert (await response_of(pipeline, FileRequest("a", to, "t")))["outcome_unknown"]
+
+
+async def test_the_batches_use_the_lock_manager_of_the_plugin(world, listed, nursery):
+    world.folder.ensure()
+    with closing(Store(str(world.base / "state" / "node.db"))) as store:
+        writer = FolderWriter(
+            Target(world.folder, None, store, listed.client.settings), Workers(trio.CapacityLimiter(1))
+        )
+        await nursery.start(writer.run)
+        links = Links({"own": FolderDelivery(world.folder, "u.vm", lambda: MANAGER)}, [])
+        assert await response_of(pipeline_of(listed, links, writer), FileRequest("a", "b", "t"), bound_s=60) == OK
+    assert writer.mailboxes()[0].batches == 1
+
+
+async def test_a_waiter_does_not_miss_a_reply_that_is_filed_while_it_looks(autojump_clock):
+    waiters, results = Waiters(), [["reply"], []]
+
+    async def look():
+        waiters.filed(SimpleNamespace(fields={"re": "M1"}), SimpleNamespace(kind="service", mailbox="guard"))
+        return results.pop()
+
+    assert await waiters.long_poll((REPLY, "m1"), look, bool, 60, trio.sleep_forever) == ["reply"]
+    assert trio.current_time() == 0

@@ -1,4 +1,4 @@
-"""Where a message goes: each case of a folder, links and a request, and its destination or its refusal (facts 11)."""
+"""Where a message goes: each case of a folder, links and a request, and its destination or its refusal."""
 
 from __future__ import annotations
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,8 +14,6 @@ from support.address_node import AddressNode, Folder, outgoing
 
 from sotbus.errors import Conflict
 from sotbus.machine.box import Box
-from sotbus.machine.processes import start_ticks
-from sotbus.node.recipients.instances import Registration
 from sotbus.node.send.outgoing import Dispatch
 from sotbus.node.send.pipeline import Pipeline
 from sotbus.node.send.repeats import Once, Repeats
@@ -38,9 +35,8 @@ class Node(AddressNode):
 
     def _move(self):
         self.asked += 1
-        for conversation, pid, is_one in ((U, os.getpid(), self.asked % 2), (V, os.getppid(), (self.asked + 1) % 2)):
-            process = self.processes.named(pid, int(start_ticks(pid) or 0))
-            self.instances.register(Registration("claude", conversation, process, "design" if is_one else ""))
+        self.register(U, label="design" if self.asked % 2 else "")
+        self.register(V, label="" if self.asked % 2 else "design")
         return Folder().recent()
 
     def lines(self) -> list[str]:

@@ -101,7 +101,7 @@ def test_a_text_comes_back_byte_for_byte_in_one_physical_line(text: str) -> None
 
 @pytest.mark.spec("S49")
 @settings(max_examples=100, deadline=None)
-@given(st.text(min_size=1))
+@given(st.text(st.characters(exclude_categories=["Cs"]), min_size=1))
 def test_any_unicode_text_comes_back(text: str) -> None:
     line = encode("a", "b", "r", text, NOW)
     assert line.index(b"\n") == len(line) - 1
