@@ -13,13 +13,12 @@ from sotbus.bus.values import Message, Sent, message_of
 from sotbus.comm import cursor, reading
 from sotbus.comm.child_mail import child_mailboxes
 from sotbus.comm.cursor import Cursor
-from sotbus.comm.lock.gate import RECENT_S
+from sotbus.comm.lock.manager_record import RECENT_S
 from sotbus.comm.offset_hint import Hint
 from sotbus.comm.own_mail import own_mailboxes
-from sotbus.comm.position import Position
 from sotbus.comm.registry_file import RegistryFile
 from sotbus.comm.sending import Outbox, touch
-from sotbus.comm.snapshot import Snapshot, snapshot_of
+from sotbus.comm.snapshot import Position, Snapshot, snapshot_of
 from sotbus.errors import FilingFailed, NotJoined, RegistryUnreadable, SotbusError
 from sotbus.wire import message
 

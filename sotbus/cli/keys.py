@@ -9,7 +9,7 @@ from dataclasses import asdict
 
 from sotbus.cli import output
 from sotbus.comm.folder import Folder
-from sotbus.comm.lock.identity import identity_of
+from sotbus.comm.lock.managers import identity_of
 from sotbus.comm.topology import GUEST, HUB, LINKED, Topology
 from sotbus.config import key_file, peers, peers_edit
 from sotbus.config import loader as configuration

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
     from typing import Any
 
-    from sotbus.comm.history import History
+    from sotbus.comm.reading import History
     from sotbus.machine.box import Box
 
 

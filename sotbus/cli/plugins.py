@@ -85,8 +85,7 @@ def _installed() -> list[dict[str, Any]]:
     for point in installed:
         if point.group != GROUP and offers(point.name, GROUP, installed):
             continue  # its other entry point has the row
-        name, version = (point.dist.name, point.dist.version) if point.dist else ("", "")
-        rows.append(_row(point.name, name, version, point.value))
+        rows.append(_row(point.name, point.distribution, point.version, point.value))
     return sorted(rows, key=lambda row: str(row["name"]))
 
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from sotbus.comm.client import Client
-    from sotbus.comm.prune_plan import Plan
+    from sotbus.comm.pruning import Plan
     from sotbus.machine.box import Box
 
 DAY_S = 86_400

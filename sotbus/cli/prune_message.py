@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING
 
 from sotbus.bus.values import message_of
 from sotbus.comm import pruning
+from sotbus.comm.child_mail import subagent_mailboxes
 from sotbus.comm.own_daemon import node_of
 from sotbus.comm.own_mail import own_mailboxes
-from sotbus.comm.subagent_mailboxes import subagent_mailboxes
 from sotbus.errors import Refused, SotbusError
 from sotbus.node.messages.ids import canonical_id
 from sotbus.node.messages.lines import moved_id
@@ -23,7 +23,7 @@ from sotbus.wire.operations import ThreadRequest
 if TYPE_CHECKING:
     from sotbus.comm.client import Client
     from sotbus.comm.own_mail import Mailbox, Mailboxes
-    from sotbus.comm.prune_plan import Plan, Progress
+    from sotbus.comm.pruning import Plan, Progress
 
 
 def prune_message(

@@ -1,7 +1,9 @@
-"""The mailbox of a subagent, which its session alone reads: nothing tells the two apart (decisions, Addressing 31)."""
+"""The mailboxes of subagents. Only their session reads them: a subagent has no identity apart from it."""
 
 from __future__ import annotations
 
+import os
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from sotbus.address import Subagent, parse
@@ -9,9 +11,10 @@ from sotbus.comm import own_record
 from sotbus.comm.own_daemon import node_of
 from sotbus.comm.own_mail import Mailbox, Mailboxes, own_mailboxes
 from sotbus.comm.state_mail import StateMail, state_of
-from sotbus.errors import NeedsNode, NotJoined, Refused
-from sotbus.files import is_there
+from sotbus.errors import FolderError, NeedsNode, NotJoined, Refused
+from sotbus.files import is_there, open_regular, reason_of
 from sotbus.text import quoted
+from sotbus.wire import message
 
 if TYPE_CHECKING:
     from sotbus.comm.client import Client
@@ -43,3 +46,26 @@ def child_mailboxes(client: Client, named: str) -> Mailboxes:
         box.key = f"{own}/{found.agent_id}"
     boxes[:] = [box]
     return boxes
+
+
+def subagent_mailboxes(client: Client, own: Mailboxes) -> Mailboxes:
+    """Every subagent's mailbox with a message, given the session's ``own``; needs no node. *Errors*: FolderError."""
+    folder = StateMail(state_of(client)[0], "subagent")
+    parents = tuple(f"{box.key}/" for box in own if box.owner is None)
+    try:
+        names = sorted(os.listdir(folder.root)) if parents else []
+        keys = [_recipient(f"{folder.root}/{name}") for name in names if name.endswith(".jsonl")]
+    except FileNotFoundError:
+        return Mailboxes()
+    except OSError as error:
+        raise FolderError(f"cannot read the subagents' mailboxes in {folder.root}: {reason_of(error)}") from error
+    return Mailboxes(Mailbox(client.with_folder(folder), key) for key in keys if key.startswith(parents))
+
+
+def _recipient(path: str) -> str:
+    """Whose mailbox a file is, or ``""``. Its name is a hash, so only its messages tell."""
+    with suppress(FileNotFoundError), open(open_regular(path), "rb") as file:
+        for line in file:
+            if value := message.parse(line.rstrip(b"\n")):
+                return str(value.get("to"))
+    return ""

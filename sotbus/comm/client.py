@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import time
 
-from sotbus.comm.lock.gate import WriterGate
+from sotbus.comm.lock.manager_record import WriterGate
 from sotbus.comm.registry import Registry, entry_of, text_of
 from sotbus.comm.session import self_file
 from sotbus.comm.session.key import session_here

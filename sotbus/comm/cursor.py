@@ -7,7 +7,7 @@ import os
 import time
 import zlib
 
-from sotbus.comm.folder import LEFT_S, open_regular, refresh_folder
+from sotbus.comm.folder import LEFT_S, read_start, refresh_folder
 from sotbus.wire import message
 
 READ_PAUSES_S = (0.0, 0.0, 0.0, 0.02, 0.04, 0.04, 0.1, 0.1)
@@ -68,11 +68,7 @@ def read(path: str) -> Cursor:
         if pause:
             time.sleep(pause)
         try:
-            fd = open_regular(path)
-            try:
-                data = os.read(fd, 1 << 16)
-            finally:
-                os.close(fd)
+            data = read_start(path)
             break
         except FileNotFoundError:
             if not _is_being_replaced(path):

@@ -263,6 +263,28 @@ def read_file(path: str) -> bytes:
         os.close(fd)
 
 
+def read_start(path: str, *, follow: bool = False) -> bytes:
+    """The first 64 KiB of a file that should be tiny. *Errors*: OSError."""
+    fd = open_regular(path, follow=follow)
+    try:
+        return os.read(fd, 1 << 16)
+    finally:
+        os.close(fd)
+
+
+def fresh_stat(path: str) -> os.stat_result | None:
+    """A file's status, or None if it cannot be opened. Unlike stat(2), an open makes a client ask its server."""
+    refresh_folder(os.path.dirname(path))
+    try:
+        fd = open_regular(path)
+    except OSError:
+        return None
+    try:
+        return os.fstat(fd)
+    finally:
+        os.close(fd)
+
+
 def write_synced(path: str, data: bytes) -> None:
     """Write a new private file in the place of another one or a link, and sync it.
 

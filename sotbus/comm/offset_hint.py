@@ -8,11 +8,11 @@ from __future__ import annotations
 import os
 
 from sotbus.comm.cursor import cksum
-from sotbus.comm.folder import make_folder, open_regular
+from sotbus.comm.folder import make_folder, open_regular, read_start
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from sotbus.comm.folder import Folder
+    from sotbus.comm.folder import Folder, read_start
 
 WORTH_BYTES = 64 * 1024
 """Inboxes shorter than this are counted from the start faster than a hint is written."""
@@ -50,11 +50,7 @@ def path_of(folder: Folder, handle: str) -> str:
 def read(folder: Folder, handle: str) -> Hint | None:
     """The hint for a handle; None where it is missing, unreadable or malformed."""
     try:
-        fd = open_regular(path_of(folder, handle))
-        try:
-            words = os.read(fd, 200).decode("ascii").split(" ")
-        finally:
-            os.close(fd)
+        words = read_start(path_of(folder, handle)).decode("ascii").split(" ")
         inode, count, start, end = (int(word) for word in words[:4])
         return Hint(inode, count, start, end, words[4])
     except (OSError, ValueError, IndexError):

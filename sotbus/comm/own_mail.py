@@ -9,10 +9,9 @@ from __future__ import annotations
 import os
 
 from sotbus.comm import own_record, reading, service_claims
-from sotbus.comm.position import Position
 from sotbus.comm.registry import text_of
 from sotbus.comm.session import record as records
-from sotbus.comm.snapshot import Snapshot
+from sotbus.comm.snapshot import Position, Snapshot
 from sotbus.comm.state_mail import StateMail, state_of
 from sotbus.errors import FolderError, GateRefused, NotJoined, RegistryUnreadable, SotbusError
 from sotbus.wire import message, plain_lines
@@ -24,7 +23,7 @@ if TYPE_CHECKING:
     from typing import Any, TypeVar
 
     from sotbus.comm.client import Client
-    from sotbus.comm.history import History
+    from sotbus.comm.reading import History
 
     T = TypeVar("T")
 
@@ -93,7 +92,7 @@ class Mailboxes(list[Mailbox]):
 
     def histories(self, opened: ExitStack, warn: Callable[[str], None]) -> list[History]:
         """Open the mailboxes that exist, until ``opened`` closes. *Errors*: as for :meth:`read`."""
-        from sotbus.comm.history import open_history
+        from sotbus.comm.reading import open_history
 
         found = (open_history(box.client, box.key, warn) for box in self)
         histories = [opened.enter_context(history) for history in found if history is not None]

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import os
 import time
 
-from sotbus.comm.folder import open_regular, refresh_folder
+from sotbus.comm.folder import fresh_stat
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -25,10 +24,7 @@ class RegistryFile:
         self._known: Signature = None
 
     def changed(self) -> bool:
-        """Whether it may have changed since the last call.
-
-        The file is opened, since an NFS client asks the server about it at an open (nfs(5)).
-        """
+        """Whether it may have changed since the last call."""
         before, self._known = self._known, self._look()
         return self._known is None or self._known != before
 
@@ -37,15 +33,7 @@ class RegistryFile:
         self._known = None
 
     def _look(self) -> Signature:
-        refresh_folder(os.path.dirname(self._path))
-        try:
-            fd = open_regular(self._path)
-        except OSError:
-            return None
-        try:
-            now = os.fstat(fd)
-        finally:
-            os.close(fd)
-        if abs(time.time() - now.st_mtime) < RACY_S:
+        now = fresh_stat(self._path)
+        if now is None or abs(time.time() - now.st_mtime) < RACY_S:
             return None
         return now.st_dev, now.st_ino, now.st_size, now.st_mtime_ns, now.st_ctime_ns

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from sotbus.machine import IS_MACOS
 
-ONE_MACHINE_FILE_SYSTEMS = frozenset(["ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs", "tmpfs", "overlay"])
-
 
 class Mount:
     """One line of mountinfo. ``options`` are the mount's own, ``super_options`` the file system's."""

@@ -15,9 +15,8 @@ from sotbus.bus.data import as_data
 from sotbus.bus.values import message_of
 from sotbus.bus.workers import parts
 from sotbus.comm import reading
-from sotbus.comm.child_mail import child_mailboxes
+from sotbus.comm.child_mail import child_mailboxes, subagent_mailboxes
 from sotbus.comm.own_mail import merged, own_mailboxes
-from sotbus.comm.subagent_mailboxes import subagent_mailboxes
 from sotbus.errors import BadRequest
 from sotbus.resolve.errors import NotFound
 from sotbus.text import quoted

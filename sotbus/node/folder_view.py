@@ -8,9 +8,8 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.comm.lock.boots import REMEDY, clone_in
-from sotbus.comm.lock.identity import NONE
 from sotbus.comm.lock.manager_record import allows, read, refusal
-from sotbus.comm.lock.managers import inbox_lock_manager
+from sotbus.comm.lock.managers import NONE, inbox_lock_manager
 from sotbus.comm.registry_file import RegistryFile
 from sotbus.comm.topology import GUEST
 from sotbus.errors import RegistryUnreadable

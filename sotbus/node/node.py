@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 import sotbus
-from sotbus.comm.lock.gate import WriterGate
+from sotbus.comm.lock.manager_record import WriterGate
 from sotbus.errors import FilingFailed, NoThread, SotbusError
 from sotbus.node import conditions
 from sotbus.node import setup as setups

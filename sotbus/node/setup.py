@@ -12,15 +12,14 @@ from sotbus.client.node import SOCKET, NodeClient
 from sotbus.comm.client import Client
 from sotbus.comm.lock import manager_record
 from sotbus.comm.lock.holder import name_in_record
-from sotbus.comm.lock.identity import folder_mount
 from sotbus.config import loader as configuration
 from sotbus.config.key_file import key_path
 from sotbus.config.node_name import own_user
 from sotbus.config.peers import Peer, peers_file
 from sotbus.config.peers import read as read_peers
 from sotbus.errors import ConfigError, FolderError
+from sotbus.machine import file_systems
 from sotbus.machine.box import Box, host_problem
-from sotbus.machine.mounts import ONE_MACHINE_FILE_SYSTEMS
 from sotbus.machine.runtime_folder import NODE_LOCK, runtime_folder
 from sotbus.node.store.database import state_folder
 from sotbus.plugin.assembly import assemble
@@ -155,8 +154,7 @@ def own_lock(folder: Folder, box: Box) -> str | None:
 
     It contains the box's name, because containers that share a folder have a node each, and often no machine id.
     """
-    mount = folder_mount(folder.root, box)
-    if mount is None or mount.fstype not in ONE_MACHINE_FILE_SYSTEMS:
+    if not file_systems.of_mount(box.mount_of(folder.root)).one_machine:
         return None
     return f"{folder.state}/{NODE_LOCK}{name_in_record(box.declared_host)}.{box.machine_id or ''}.lock"
 

@@ -31,10 +31,6 @@ class EntryPoint:
         self.distribution, self.version = distribution, version
 
     @property
-    def dist(self) -> EntryPoint:
-        return EntryPoint("", self.distribution, "", "", self.version)
-
-    @property
     def module(self) -> str:
         return self.value.partition("[")[0].partition(":")[0].strip()
 

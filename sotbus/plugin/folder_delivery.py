@@ -10,7 +10,7 @@ import trio
 
 from sotbus.comm.folder import Folder
 from sotbus.comm.inbox import Inbox
-from sotbus.comm.lock.gate import WriterGate
+from sotbus.comm.lock.manager_record import WriterGate
 from sotbus.comm.lock.managers import inbox_lock_manager
 from sotbus.comm.message_ids import append_once
 from sotbus.comm.session import handles

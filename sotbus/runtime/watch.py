@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.comm.folder import open_regular, refresh_folder
+from sotbus.comm.folder import fresh_stat
 from sotbus.machine import file_systems
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from sotbus.comm.folder import Folder
+    from sotbus.comm.folder import Folder, fresh_stat
     from sotbus.machine.box import Box
     from sotbus.runtime.mount_limits import Worker
 
@@ -158,17 +158,9 @@ class MailWatch:
                     about, self._wd, self._next_check = True, -1, trio.current_time()
 
     def _signature(self) -> Signature:
-        """What changes when the inbox grows. The file is opened because an NFS client asks its server then (nfs(5))."""
-        refresh_folder(self._folder)
-        try:
-            fd = open_regular(self.path)
-        except OSError:
-            return None
-        try:
-            there = os.fstat(fd)
-        finally:
-            os.close(fd)
-        return there.st_dev, there.st_ino, there.st_size, there.st_mtime_ns
+        """What changes when the inbox grows."""
+        there = fresh_stat(self.path)
+        return there and (there.st_dev, there.st_ino, there.st_size, there.st_mtime_ns)
 
 
 class Watches:

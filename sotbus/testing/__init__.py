@@ -22,21 +22,21 @@ from sotbus import public_names
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from sotbus.testing.delivery import FakeDelivery as FakeDelivery
     from sotbus.testing.delivery_contract import DeliveryContract as DeliveryContract
     from sotbus.testing.delivery_contract import Mailbox as Mailbox
-    from sotbus.testing.harness import FakeHarness as FakeHarness
+    from sotbus.testing.fakes import FakeDelivery as FakeDelivery
+    from sotbus.testing.fakes import FakeHarness as FakeHarness
+    from sotbus.testing.fakes import FakeInbound as FakeInbound
+    from sotbus.testing.fakes import FakeTransport as FakeTransport
+    from sotbus.testing.fakes import FakeWaker as FakeWaker
     from sotbus.testing.harness_contract import HarnessCall as HarnessCall
     from sotbus.testing.harness_contract import HarnessContract as HarnessContract
     from sotbus.testing.harness_contract import HarnessExamples as HarnessExamples
-    from sotbus.testing.inbound import FakeInbound as FakeInbound
     from sotbus.testing.lock_manager import FakeLockManager as FakeLockManager
     from sotbus.testing.lock_manager import Hold as Hold
     from sotbus.testing.lock_manager_contract import LockManagerContract as LockManagerContract
-    from sotbus.testing.transport import FakeTransport as FakeTransport
     from sotbus.testing.transport_contract import Ends as Ends
     from sotbus.testing.transport_contract import TransportContract as TransportContract
-    from sotbus.testing.waker import FakeWaker as FakeWaker
     from sotbus.testing.waker_contract import WakerContract as WakerContract
 
 if "pytest" in sys.modules:
@@ -49,16 +49,12 @@ if "pytest" in sys.modules:
 __all__, __getattr__, __dir__ = public_names(
     __name__,
     {
-        "sotbus.testing.delivery": "FakeDelivery",
+        "sotbus.testing.fakes": "FakeDelivery FakeHarness FakeInbound FakeTransport FakeWaker",
         "sotbus.testing.delivery_contract": "DeliveryContract Mailbox",
-        "sotbus.testing.harness": "FakeHarness",
         "sotbus.testing.harness_contract": "HarnessCall HarnessContract HarnessExamples",
-        "sotbus.testing.inbound": "FakeInbound",
         "sotbus.testing.lock_manager": "FakeLockManager Hold",
         "sotbus.testing.lock_manager_contract": "LockManagerContract",
-        "sotbus.testing.transport": "FakeTransport",
         "sotbus.testing.transport_contract": "Ends TransportContract",
-        "sotbus.testing.waker": "FakeWaker",
         "sotbus.testing.waker_contract": "WakerContract",
     },
 )

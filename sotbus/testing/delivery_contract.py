@@ -12,7 +12,7 @@ import trio
 
 from sotbus.errors import SotbusError
 from sotbus.plugin.protocols import Delivery, Destination, Filing, Receipt
-from sotbus.testing.inbound import FakeInbound
+from sotbus.testing.fakes import FakeInbound
 from sotbus.testing.io_watch import io_of
 
 LONG_S = 20.0

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from sotbus.plugin.protocols import BoxFacts, NotSentError, OutcomeUnknownError, Transport, member
-from sotbus.testing.inbound import Answer, FakeInbound
+from sotbus.testing.fakes import Answer, FakeInbound
 from sotbus.testing.io_watch import io_of
 
 LONG_S = 30.0

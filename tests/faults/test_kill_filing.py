@@ -21,7 +21,7 @@ from faults.killpoints import KillPoint, answer
 from faults.survival import survive
 from support.world import MACHINE, World
 
-from sotbus.comm.lock.gate import WriterGate
+from sotbus.comm.lock.manager_record import WriterGate
 from sotbus.comm.lock.managers import FlockManager
 from sotbus.comm.settings import Settings
 from sotbus.comm.topology import NO_TOPOLOGY

@@ -21,7 +21,7 @@ from support.world import LOCAL, MACHINE, World
 from sotbus.comm import cursor, offset_hint, pruning, reading
 from sotbus.comm.client import Client
 from sotbus.comm.inbox import Inbox
-from sotbus.comm.lock.gate import WriterGate
+from sotbus.comm.lock.manager_record import WriterGate
 from sotbus.comm.lock.managers import FlockManager
 from sotbus.comm.snapshot import Snapshot
 from sotbus.errors import FolderError

@@ -25,8 +25,8 @@ from lab.server import EXPORT
 from sotbus.comm import cursor, folder, inbox, reading
 from sotbus.comm.client import Client
 from sotbus.comm.folder import replace_file
-from sotbus.comm.history import open_history
 from sotbus.comm.lock import holder, manager_record, record_file
+from sotbus.comm.reading import open_history
 from sotbus.comm.sending import Outbox
 from sotbus.comm.session.membership import join
 from sotbus.config.loader import Config

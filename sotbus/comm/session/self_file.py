@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from sotbus.comm.folder import open_regular, replace_file
+from sotbus.comm.folder import read_start, replace_file
 from sotbus.comm.session.handles import HANDLE_BYTES, is_handle
 from sotbus.errors import FolderError
 from sotbus.files import reason_of
@@ -68,11 +68,7 @@ def _lines(path: str) -> list[str]:
     *Errors*: :class:`FolderError`.
     """
     try:
-        fd = open_regular(path, follow=True)  # a launcher may pin a link
-        try:
-            return os.fsdecode(os.read(fd, 1 << 16)).split("\n")
-        finally:
-            os.close(fd)
+        return os.fsdecode(read_start(path, follow=True)).split("\n")  # a launcher may pin a link
     except (FileNotFoundError, NotADirectoryError):
         return [""]
     except OSError as error:

@@ -8,7 +8,7 @@ import time
 
 from sotbus.comm.blocks import end_of_last_line, newlines_between
 from sotbus.comm.cursor import Cursor
-from sotbus.comm.folder import open_regular
+from sotbus.comm.folder import open_regular, read_start
 from sotbus.comm.lock.flock import LockTimeoutError
 from sotbus.doctor.check import Check, NotChecked, counted, fault, ok, size, some
 from sotbus.doctor.place import Place
@@ -167,11 +167,7 @@ def cursor_end(place: Place) -> Check:
 
 def _read_cursor(path: str) -> Cursor:
     """*Errors*: OSError, which :func:`sotbus.comm.cursor.read` takes for an empty cursor."""
-    fd = open_regular(path)
-    try:
-        return Cursor.parse(os.read(fd, 1 << 16).decode("utf-8", "replace"))
-    finally:
-        os.close(fd)
+    return Cursor.parse(read_start(path).decode("utf-8", "replace"))
 
 
 def _lines(path: str) -> int:

@@ -10,29 +10,21 @@ from collections.abc import Generator, Sequence
 from contextlib import closing, suppress
 from dataclasses import asdict
 
-from sotbus.doctor.check import FAULT, OK, Check, NotProved, ok
+import sotbus
+from sotbus.comm.lock.managers import NONE
+from sotbus.doctor.check import FAULT, OK, Check, NotChecked, NotProved, fault, ok
+from sotbus.doctor.checks.folder import file_system_checks
 from sotbus.doctor.place import Place
-from sotbus.doctor.prove import party, proofs
+from sotbus.doctor.prove import proofs
 from sotbus.doctor.prove.pair import PEER_FILES, Pair, Party
-from sotbus.doctor.prove.party import party_here
 from sotbus.doctor.prove.probe import Steps, prove_all
+from sotbus.machine import file_systems
+from sotbus.machine.mounts import Mount
 
 WAIT_S = 60.0
 """How long to wait for the other box, unless another time is given."""
 
 FOUND = "peer-found"
-STEPS: Steps = (
-    ("peer-names", party.names),
-    ("peer-own-checks", party.own_checks),
-    ("peer-lock-manager", party.lock_managers),
-    ("peer-exclusion", proofs.exclusion),
-    ("peer-readers", proofs.readers),
-    ("peer-append", proofs.append),
-    ("peer-rename", proofs.rename),
-    ("peer-death", proofs.death),
-)
-"""What follows when the other box is found. The names are for programs and do not change."""
-
 REFUTED = {
     "peer-names": "they have one name",
     "peer-own-checks": "one of them is unfit by its own checks",
@@ -44,6 +36,137 @@ REFUTED = {
     "peer-death": "the lock of a killed process is not free for the other",
 }
 """What a proved fault means, for the verdict."""
+
+
+def bearing() -> tuple[str, ...]:
+    """A box's own checks whose fault makes it unfit to share the folder, whatever the two of them prove."""
+    return ("mount", *file_system_checks(), "probe-exclusion", "probe-readers", "probe-append", "probe-death")
+
+
+def party_here(place: Place, own: Sequence[Check]) -> Party:
+    """This box. *Errors*: :class:`NotChecked` where there is no comm folder.
+
+    :param own: what this box's own checks found.
+    """
+    box = place.box
+    manager = place.lock_manager
+    try:
+        mount = place.mount
+    except NotChecked:
+        mount = Mount("", "", "", (), ())
+    return Party(
+        version=sotbus.__version__,
+        host=box.declared_host,
+        machine=box.machine_id or "",
+        boot=box.boot_id or "",
+        lock_manager=manager.identity if manager is not None else "",
+        fstype=mount.fstype,
+        source=mount.source,
+        point=mount.point,
+        client=file_systems.of_mount(mount).client_name(),
+        faults=[
+            (check.name, check.text, check.remedy, check.proved)
+            for check in own
+            if check.status == FAULT and check.name in bearing()
+        ],
+    )
+
+
+def names(pair: Pair) -> Check:
+    """Host, machine id and the name at the file server tell the two boxes apart."""
+    (first, second), labels = pair.parties, pair.labels
+    if first.machine and first.machine == second.machine:
+        return fault(
+            f"both boxes have the machine id {first.machine}: one is a clone of the other, and no box can prove that a "
+            "process of either is dead",
+            f"give {labels[1]} one of its own, as root: rm /etc/machine-id && systemd-machine-id-setup",
+        )
+    if first.host == second.host:
+        return fault(
+            f"both boxes go by the host name {first.host}, so their sessions would share self files",
+            "give one of them another host name, or set SOT_SELF_HOST there",
+        )
+    if first.boot != second.boot and first.client and first.client == second.client:
+        kind = file_systems.of_type(first.fstype)
+        return fault(
+            f"both boxes' {kind.name} clients go by one name ({first.client.split()[0]}), so the server takes one "
+            "for the other after a restart and drops its locks",
+            kind.client_remedy,
+        )
+    one_kernel = first.boot and first.boot == second.boot
+    kernel = "; both run on one kernel, so this proves nothing for two kernels" if one_kernel else ""
+    return ok(f"{labels[0]} is machine {first.machine or '-'}, {labels[1]} is {second.machine or '-'}{kernel}")
+
+
+def own_checks(pair: Pair) -> Check:
+    """Neither box has a fault of its own that bears on sharing the folder.
+
+    *Errors*: :class:`NotProved` where none of the faults is proved.
+    """
+    found = [
+        (not proved, f"on {label} {name} is at fault ({text})", f"on {label}: {remedy}")
+        for party, label in zip(pair.parties, pair.labels, strict=True)
+        for name, text, remedy, proved in party.faults
+    ]
+    if not found:
+        return ok(f"none of {', '.join(bearing())} is at fault on either box")
+    found.sort(key=lambda one: one[0])
+    texts = "; ".join(text for _, text, _ in found)
+    unproved, _, remedy = found[0]
+    if unproved:
+        raise NotProved(texts, remedy)
+    return fault(texts, remedy)
+
+
+def lock_managers(pair: Pair) -> Check:
+    """Both have one lock manager for ``inbox/`` (sot-comm v1, The lock manager)."""
+    if _is_one(pair.parties):
+        return ok(f"{pair.parties[0].lock_manager} on both")
+    both = (
+        f"{label} has {party.lock_manager or 'none that is known'} "
+        + (f"({party.fstype} {party.source} on {party.point})" if party.fstype else "(its mount is not known)")
+        for party, label in zip(pair.parties, pair.labels, strict=True)
+    )
+    return fault(f"they do not have one and the same lock manager: {', '.join(both)}", pair.remedy)
+
+
+def _is_one(parties: Sequence[Party]) -> bool:
+    first, second = parties
+    return first.lock_manager == second.lock_manager and first.lock_manager not in ("", NONE)
+
+
+def mounting(parties: Sequence[Party], labels: Sequence[str]) -> str:
+    """What to mount how, so that the lock of the one may exclude the other."""
+    source = parties[0].source
+    if _is_one(parties):
+        return f"let one box alone file into this folder, until the locks of {parties[0].lock_manager} work"
+    steps, usual = [], file_systems.for_sharing()
+    for party, label in zip(parties, labels, strict=True):
+        kind = file_systems.of_type(party.fstype)
+        if file_systems.of_lock(party.lock_manager).network:
+            continue
+        if kind.mount_options:
+            steps.append(f"on {label} mount {party.source} on {party.point} with {kind.mount_options}")
+        elif kind.own_disk:
+            steps.append(f"on {label}, whose own disk it is on, mount the export as the other box does, and use that")
+        else:
+            steps.append(f"on {label} put the folder on {usual.shared_as}, not on {party.fstype or 'this'}")
+    return (
+        "; ".join(steps) or f"name server and export alike on both: on {labels[1]} mount {source} as {labels[0]} does"
+    )
+
+
+STEPS: Steps = (
+    ("peer-names", names),
+    ("peer-own-checks", own_checks),
+    ("peer-lock-manager", lock_managers),
+    ("peer-exclusion", proofs.exclusion),
+    ("peer-readers", proofs.readers),
+    ("peer-append", proofs.append),
+    ("peer-rename", proofs.rename),
+    ("peer-death", proofs.death),
+)
+"""What follows when the other box is found. The names are for programs and do not change."""
 
 
 def run(place: Place, own: Sequence[Check], wait_s: float = WAIT_S) -> Generator[Check]:
@@ -85,7 +208,7 @@ def _introduced(pair: Pair, mine: Party) -> Check:
         )
     alike = first.host == second.host
     pair.labels = [f"{one.host} ({one.machine[:8] or one.boot[:8]})" if alike else one.host for one in pair.parties]
-    pair.remedy = party.mounting(pair.parties, pair.labels)
+    pair.remedy = mounting(pair.parties, pair.labels)
     return ok(" and ".join(pair.labels))
 
 

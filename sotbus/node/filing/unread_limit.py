@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from sotbus.comm import cursor
 from sotbus.comm.blocks import newlines_between
 from sotbus.comm.folder import open_regular
-from sotbus.comm.position import position_of
+from sotbus.comm.snapshot import position_of
 from sotbus.errors import SotbusError
 
 if TYPE_CHECKING:

@@ -8,8 +8,7 @@ from sotbus.bus.data import as_data
 from sotbus.bus.workers import parts
 from sotbus.comm import cursor, offset_hint, reading
 from sotbus.comm.cursor import Cursor, cksum
-from sotbus.comm.position import Position
-from sotbus.comm.snapshot import Snapshot, snapshot_of
+from sotbus.comm.snapshot import Position, Snapshot, snapshot_of
 from sotbus.errors import BadRequest
 from sotbus.text import quoted
 from sotbus.wire import message

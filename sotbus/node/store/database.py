@@ -12,6 +12,7 @@ from sotbus.comm.folder import OTHERS, PRIVATE_FILE, PRIVATE_FOLDER, sync_folder
 from sotbus.comm.state_mail import state_path
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.files import open_regular
+from sotbus.machine import file_systems
 from sotbus.machine.mounts import mount_of
 from sotbus.machine.processes import start_ticks
 
@@ -19,16 +20,6 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from sotbus.machine.mounts import Mount
-
-NETWORK_FILE_SYSTEMS = frozenset(
-    [
-        *("nfs", "nfs4", "cifs", "smb3", "smbfs", "ncpfs", "afs", "coda", "9p", "ceph", "lustre", "gpfs", "beegfs"),
-        *("ocfs2", "gfs2", "pvfs2", "orangefs", "fuse.sshfs", "fuse.glusterfs", "fuse.ceph-fuse", "fuse.s3fs"),
-        *("fuse.rclone", "fuse.davfs", "fuse.gcsfuse", "fuse.juicefs", "fuse.curlftpfs", "fuse.mfs"),
-    ]
-)
-"""File systems of other machines, or shared with them: SQLite's write-ahead log works within one machine only (SQLite,
-WAL, 1), and a second box with the same home must not use this box's store."""
 
 SECOND_TRY_S = 0.02
 """When a lock is tried once more, in seconds; a check holds one for microseconds."""
@@ -71,9 +62,12 @@ def state_folder(environ: Mapping[str, str], configured: str | None, mountinfo: 
 
 
 def network_mount(path: str, mountinfo: str | None) -> Mount | None:
-    """The network mount that a path is on, or will be once it is made; None for any other mount."""
+    """The network mount that a path is on, or will be once it is made; None for any other mount.
+
+    SQLite's write-ahead log works within one machine only, and a box with the same home must not use this store.
+    """
     mount = mount_of(os.path.realpath(path), mountinfo) if mountinfo is not None else None
-    return mount if mount is not None and mount.fstype in NETWORK_FILE_SYSTEMS else None
+    return mount if file_systems.of_mount(mount).network else None
 
 
 def make_folder(path: str) -> None:

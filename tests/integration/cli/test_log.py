@@ -12,8 +12,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from support.world import World, files
 
-from sotbus.comm import blocks, cursor, history, offset_hint, reading
-from sotbus.comm.history import open_history
+from sotbus.comm import blocks, cursor, offset_hint, reading
+from sotbus.comm.reading import open_history
 from sotbus.comm.snapshot import snapshot_of
 from sotbus.wire import message
 
@@ -178,7 +178,7 @@ def test_the_history_is_what_a_poll_would_see(
     seen = snapshot_of(str(world.inbox("a-vm")), cursor.Cursor.parse(text))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(blocks, "BLOCK_BYTES", block)
-        patch.setattr(history, "BACKWARD_BLOCK_BYTES", block)
+        patch.setattr(reading, "BACKWARD_BLOCK_BYTES", block)
         found = open_history(client, "a-vm")
         assert found is not None
         with found:

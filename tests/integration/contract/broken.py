@@ -45,7 +45,7 @@ from sotbus.testing import (
     TransportContract,
     WakerContract,
 )
-from sotbus.testing.transport import Letter
+from sotbus.testing.fakes import Letter
 
 FLOCK = FlockManager("broken")
 
@@ -244,7 +244,7 @@ class NamedByTwoLines(Flock):
 
 @found_by("Lock", "test_its_module_imports_no_trio")
 class InAModuleWithTrio(Flock):
-    __module__ = "sotbus.testing.inbound"
+    __module__ = "sotbus.testing.fakes"
 
 
 class _Lock(LockManagerContract):

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support import fork_server
 from support.world import ENTRY, World, until
 
 from sotbus.api import FlockManager
@@ -25,10 +26,10 @@ from sotbus.comm.folder import read_file
 from sotbus.comm.lock import manager_record
 from sotbus.doctor.check import FAULT, OK, SKIPPED, Check, NotProved
 from sotbus.doctor.place import Place
-from sotbus.doctor.prove import pair, party, peer, probe, proofs
+from sotbus.doctor.prove import pair, peer, probe, proofs
 from sotbus.doctor.prove.contender import counted_lines, line
 from sotbus.doctor.prove.pair import PEER_FILES, Pair, Party
-from sotbus.doctor.prove.party import party_here
+from sotbus.doctor.prove.peer import party_here
 
 NFS4 = "21 1 0:2 / / rw,relatime - nfs4 srv:/x rw,vers=4.2,local_lock=none\n"
 A, B, C = "a" * 32, "b" * 32, "c" * 32
@@ -419,7 +420,7 @@ def test_boxes_that_have_one_name_are_told_what_to_change(
 ) -> None:
     first, second = pair_of_two.parties
     pair_of_two.parties = [first, replace(second, **change)]  # type: ignore[arg-type]
-    verdict = party.names(pair_of_two)
+    verdict = peer.names(pair_of_two)
     assert verdict.status == status
     assert text in verdict.text
 
@@ -449,8 +450,8 @@ def test_boxes_that_have_one_name_are_told_what_to_change(
 def test_the_remedy_says_what_to_mount_how(pair_of_two: Pair, change: dict[str, str], remedy: str) -> None:
     first, second = pair_of_two.parties
     pair_of_two.parties = [first, replace(second, **change)]  # type: ignore[arg-type]
-    assert party.mounting(pair_of_two.parties, pair_of_two.labels) == remedy
-    assert party.lock_managers(pair_of_two).status == (FAULT if change else OK)
+    assert peer.mounting(pair_of_two.parties, pair_of_two.labels) == remedy
+    assert peer.lock_managers(pair_of_two).status == (FAULT if change else OK)
 
 
 @pytest.mark.parametrize(
@@ -486,7 +487,7 @@ def box_environ(host: str) -> dict[str, str]:
 @contextmanager
 def started(world: World, host: str, *words: str) -> Iterator[subprocess.Popen[bytes]]:
     """The doctor of a box as a process of its own, which is ended after the test."""
-    with subprocess.Popen(
+    with fork_server.Popen(
         [sys.executable, str(ENTRY), "doctor", *words],
         cwd=world.base,
         env=world.environ(box_environ(host)),

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from support.world import LOCAL, World
 
-from sotbus.comm import cursor, prune_plan, pruning, reading
+from sotbus.comm import cursor, pruning, reading
 from sotbus.comm.inbox import Inbox
 from sotbus.comm.lock.managers import FlockManager
 from sotbus.wire import message
@@ -45,7 +45,7 @@ class Mailbox:
         self.cursor.write_bytes(cursor.written_form(len(shown), shown[-1][:-1] if shown else b""))
         return data
 
-    def prune(self) -> prune_plan.Plan:
+    def prune(self) -> pruning.Plan:
         return pruning.prune(self.client, "a-vm")
 
     def poll(self) -> list[str]:

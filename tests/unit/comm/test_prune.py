@@ -21,7 +21,7 @@ from support.comm.prune import DAY_S, NFS, NOW, OLD, Mailbox, line, lines, texts
 from support.world import MACHINE, Clock, World
 
 from sotbus.cli import prune
-from sotbus.comm import blocks, cursor, offset_hint, prune_plan, pruning, reading
+from sotbus.comm import blocks, cursor, offset_hint, pruning, reading
 from sotbus.comm.client import Client
 from sotbus.comm.settings import Settings
 from sotbus.comm.snapshot import snapshot_of
@@ -362,7 +362,7 @@ def test_a_cursor_that_goes_back_before_the_lock_makes_the_plan_anew(
 def test_two_prunes_at_once_are_as_good_as_one(mailbox: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
     shown = lines(4)
     mailbox.lay(shown, lines(1, "new"))
-    plans: list[prune_plan.Plan] = []
+    plans: list[pruning.Plan] = []
     before_the_lock(monkeypatch, lambda: plans.append(mailbox.prune()))
     plans.append(mailbox.prune())
     assert [plan.done for plan in plans] == [True, False]

@@ -11,9 +11,8 @@ import pytest
 from support.world import EXT4, LOCAL, MACHINE, NFS, OTHER, World
 
 from sotbus.comm.folder import Folder
-from sotbus.comm.lock import gate as writer_gate
-from sotbus.comm.lock.gate import WriterGate
-from sotbus.comm.lock.manager_record import writer_manager
+from sotbus.comm.lock import manager_record as writer_gate
+from sotbus.comm.lock.manager_record import WriterGate, writer_manager
 from sotbus.comm.lock.managers import FlockManager
 from sotbus.comm.topology import NO_TOPOLOGY, Topology
 from sotbus.errors import FilingFailed

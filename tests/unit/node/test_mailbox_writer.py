@@ -22,7 +22,7 @@ from support.world import MACHINE, World
 
 from sotbus.comm.lock import lock_file
 from sotbus.comm.lock import waiter as lock_waiter
-from sotbus.comm.lock.gate import WriterGate
+from sotbus.comm.lock.manager_record import WriterGate
 from sotbus.comm.lock.managers import FlockManager
 from sotbus.comm.message_ids import message_id_of
 from sotbus.comm.settings import Settings

@@ -1,11 +1,15 @@
 """Knowledge of file systems lives in plugins, and a third party can supply all of it."""
 
+import ast
 import os
+import re
 import sys
+from pathlib import Path
 
 import pytest
 from support.world import MACHINE
 
+import sotbus
 from sotbus.api import FilingFailed, Mount, stale_read_reason
 from sotbus.comm import Inbox, Outbox, join
 from sotbus.comm.lock.managers import choose
@@ -114,3 +118,15 @@ def test_omitting_a_bundled_plugin_removes_only_its_lock_manager():
     assert choose(nfs, MACHINE, resolve(["filesystem"], pytest.fail)).identity == f"none@{MACHINE}"
     assert file_systems.of_mount(nfs).network
     assert stale_read_reason(nfs) is None
+
+
+def test_the_core_names_no_file_system_identity_prefix_or_mount_option():
+    names = {name for kind in file_systems.bundled() for name in kind.types}
+    pattern = re.compile(r"^local $|^\.nfs|nfs4|nocto|local_lock|vers=|/nfs/")
+    package, found = Path(sotbus.__file__).parent, set()
+    for path in package.rglob("*.py"):
+        nodes = list(ast.walk(ast.parse(path.read_text())))
+        docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+        texts = [str(node.value) for node in nodes if isinstance(node, ast.Constant) and node not in docstrings]
+        found |= {(str(path.relative_to(package)), text) for text in texts if text in names or pattern.search(text)}
+    assert found == {("config/loader.py", "nfs"), ("machine/file_systems.py", "nfs")}  # the plugin's name

@@ -1,0 +1,358 @@
+"""Fakes of the plugin protocols, usable without pytest. That of a lock manager is apart: it must not import trio."""
+
+from __future__ import annotations
+
+import math
+import os
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import NamedTuple
+
+import trio
+
+from sotbus.comm.session import handles
+from sotbus.errors import Conflict, FilingFailed, SotbusError
+from sotbus.plugin.protocols import (
+    HOOK_EVENTS,
+    BoxFacts,
+    Destination,
+    Filing,
+    Harness,
+    HarnessSession,
+    Inbound,
+    NotSentError,
+    OutcomeUnknownError,
+    Prompt,
+    Receipt,
+    Screen,
+    WakeOutcome,
+)
+from sotbus.text import seconds
+
+DELIVERED, QUEUED = "delivered", "queued"
+
+Answer = Callable[[str, bytes], Awaitable[bytes]]
+
+
+class FakeDelivery:
+    """Reaches every mailbox of one node.
+
+    :param node: the node whose mailboxes these are.
+    :param outcome: what a receipt says, ``delivered`` or ``queued``.
+
+    ``mailboxes`` has the messages filed, by mailbox, each with the keys of a line but its stamp; ``delay_s`` is waited
+    before a filing.
+    """
+
+    def __init__(self, node: str = "fake", *, outcome: str = DELIVERED, delay_s: float = 0.0) -> None:
+        self.node = node
+        self.outcome = outcome
+        self.delay_s = delay_s
+        self.mailboxes: dict[str, list[dict[str, str]]] = {}
+        self.inbound: Inbound | None = None
+        self._filed: dict[tuple[str, str], dict[str, str]] = {}
+        self._failures: list[Exception] = []
+        self._gate = trio.Event()
+        self._gate.set()
+
+    def __repr__(self) -> str:
+        return f"<FakeDelivery {self.node}: {sum(map(len, self.mailboxes.values()))} filed>"
+
+    def fail(self, *errors: Exception) -> None:
+        """Raise these, one a call, in the next calls of ``deliver``: a SotbusError, or what a bug raises."""
+        self._failures += errors
+
+    @contextmanager
+    def blocked(self) -> Iterator[None]:
+        """Meanwhile nothing can be filed: ``deliver`` waits to its deadline."""
+        self._gate = trio.Event()
+        try:
+            yield
+        finally:
+            self._gate.set()
+
+    def reaches(self, destination: Destination) -> bool:
+        return destination.node == self.node
+
+    async def deliver(self, filing: Filing, deadline_s: float) -> Receipt:
+        """File one message in memory; one with a message ID once.
+
+        *Errors*: BadHandle; Conflict where the message ID is another message's; FilingFailed at the deadline; the next
+        one given to :meth:`fail`. Nothing is filed then.
+        *Cancellation*: nothing is filed.
+        """
+        handles.check(filing.to)
+        with trio.move_on_after(max(0.0, deadline_s)) as scope:
+            await self._gate.wait()
+            await trio.sleep(self.delay_s)
+        if scope.cancelled_caught:
+            raise FilingFailed(f"the fake delivery had no answer within {seconds(deadline_s)}; nothing was filed")
+        if self._failures:
+            raise self._failures.pop(0)
+        to = "" if filing.broadcast else filing.to
+        message = {"from": filing.sender, "to": to, "repo": filing.repo, "msg": filing.text}
+        if filing.message_id is not None:
+            before = self._filed.setdefault((filing.to, filing.message_id), message)
+            if before != message:
+                raise Conflict.of(filing.message_id)
+            if before is not message:
+                return Receipt(self.outcome, f"fake:{self.node}/{filing.to}")
+        self.mailboxes.setdefault(filing.to, []).append(message)
+        return Receipt(self.outcome, f"fake:{self.node}/{filing.to}")
+
+    async def arrive(self, peer: str, request: bytes) -> bytes:
+        """A peer's request comes in from elsewhere. *Errors*: SotbusError where nobody serves."""
+        if self.inbound is None:
+            raise SotbusError(f"nobody serves the fake delivery of {self.node}")
+        return await self.inbound.answer(peer, request)
+
+    async def serve(self, inbound: Inbound) -> None:
+        """Hand what :meth:`arrive` brings to ``inbound`` until cancelled."""
+        self.inbound = inbound
+        try:
+            await trio.sleep_forever()
+        finally:
+            self.inbound = None
+
+
+async def echo(_peer: str, request: bytes) -> bytes:
+    """The request itself."""
+    await trio.lowlevel.checkpoint()
+    return request
+
+
+class FakeInbound:
+    """Notes what it is handed, in order, and answers by a function of peer and request; by default the request itself.
+
+    ``requests`` are (peer, request); ``changes`` are ("up" or "down", peer); ``peers`` are those that are up now.
+    """
+
+    def __init__(self, answer: Answer = echo) -> None:
+        self.requests: list[tuple[str, bytes]] = []
+        self.changes: list[tuple[str, str]] = []
+        self.peers: set[str] = set()
+        self._answer = answer
+        self._changed = trio.Event()
+
+    def __repr__(self) -> str:
+        return f"<FakeInbound: {len(self.requests)} requests, up: {', '.join(sorted(self.peers)) or 'nobody'}>"
+
+    async def answer(self, peer: str, request: bytes) -> bytes:
+        self.requests.append((peer, request))
+        self._note()
+        return await self._answer(peer, request)
+
+    def up(self, peer: str) -> None:
+        self.changes.append(("up", peer))
+        self.peers.add(peer)
+        self._note()
+
+    def down(self, peer: str) -> None:
+        self.changes.append(("down", peer))
+        self.peers.discard(peer)
+        self._note()
+
+    def _note(self) -> None:
+        self._changed.set()
+        self._changed = trio.Event()
+
+    async def until(self, condition: Callable[[FakeInbound], bool]) -> None:
+        """Wait for a condition on what was handed over, which is checked after each change."""
+        while not condition(self):
+            await self._changed.wait()
+
+
+class Letter(NamedTuple):
+    """A request on its way, and where its answer goes."""
+
+    peer: str
+    request: bytes
+    answers: trio.MemorySendChannel[bytes]
+
+
+class FakeTransport:
+    """One end of a pair, made by :meth:`pair`.
+
+    ``lose_requests`` and ``lose_answers`` count what is lost next on the way from this end and to it; ``delay_s`` is
+    waited before a request arrives at the other end. ``box`` has the facts of the last reload, None before the first.
+    """
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.lose_requests = 0
+        self.lose_answers = 0
+        self.delay_s = 0.0
+        self.box: BoxFacts | None = None
+        self._far: FakeTransport | None = None
+        self._inbound: Inbound | None = None
+        self._send, self._receive = trio.open_memory_channel[Letter](math.inf)
+
+    @classmethod
+    def pair(cls, near: str = "near", far: str = "far") -> tuple[FakeTransport, FakeTransport]:
+        """Two ends that reach each other, named as the nodes that they serve."""
+        one, other = cls(near), cls(far)
+        one._far, other._far = other, one
+        return one, other
+
+    def __repr__(self) -> str:
+        return f"<FakeTransport {self.name}, {'serving' if self._inbound else 'not serving'}>"
+
+    def reaches(self, node: str) -> bool:
+        return self._far is not None and node == self._far.name
+
+    async def request(self, node: str, request: bytes, deadline_s: float) -> bytes:
+        """One request, one answer.
+
+        *Errors*: NotSentError for an unknown node and for an end that does not serve; OutcomeUnknownError at the
+        deadline. *Cancellation*: the answer is dropped.
+        """
+        await trio.lowlevel.checkpoint()
+        far = self._far
+        if far is None or node != far.name:
+            raise NotSentError(f"the fake transport of {self.name} does not reach {node}")
+        if far._inbound is None:
+            raise NotSentError(f"{node} does not serve")
+        send, receive = trio.open_memory_channel[bytes](1)
+        with trio.move_on_after(max(0.0, deadline_s)):
+            await trio.sleep(self.delay_s)
+            if self.lose_requests:
+                self.lose_requests -= 1
+            else:
+                far._send.send_nowait(Letter(self.name, request, send))
+            answer = await receive.receive()
+            if not self.lose_answers:
+                return answer
+            self.lose_answers -= 1
+            await trio.sleep_forever()
+        receive.close()
+        raise OutcomeUnknownError(f"no answer from {node} within {seconds(deadline_s)}")
+
+    async def serve(self, inbound: Inbound) -> None:
+        """Answer the other end until cancelled; what it asks meanwhile is answered side by side."""
+        far = self._far
+        self._inbound = inbound
+        try:
+            if far is not None and far._inbound is not None:
+                inbound.up(far.name)
+                far._inbound.up(self.name)
+            async with trio.open_nursery() as nursery:
+                async for letter in self._receive.clone():
+                    nursery.start_soon(self._answer, inbound, letter)
+        finally:
+            self._inbound = None
+            if far is not None and far._inbound is not None:
+                far._inbound.down(self.name)
+
+    def prepare(self, box: BoxFacts) -> Callable[[], None]:
+        """Keep the facts in ``box``."""
+
+        def commit() -> None:
+            self.box = box
+
+        return commit
+
+    async def _answer(self, inbound: Inbound, letter: Letter) -> None:
+        answer = await inbound.answer(letter.peer, letter.request)
+        try:
+            letter.answers.send_nowait(answer)
+        except trio.BrokenResourceError:
+            pass  # its asker has given up
+
+
+class FakeWaker:
+    """Wakes sessions whose environment has a variable.
+
+    :param variable: the environment variable that names the session; it is kept at join as ``fake_session``.
+
+    ``woken`` has (session, unread) for each wake.
+    """
+
+    FACT = "fake_session"
+
+    def __init__(self, variable: str = "FAKE_SESSION") -> None:
+        self.variable = variable
+        self.woken: list[tuple[str, int]] = []
+        self._outcomes: list[WakeOutcome | Exception] = []
+
+    def __repr__(self) -> str:
+        return f"<FakeWaker by {self.variable}: {len(self.woken)} woken>"
+
+    def answer(self, *outcomes: WakeOutcome | Exception) -> None:
+        """What the next calls of ``wake`` come to, one a call; an exception is raised."""
+        self._outcomes += outcomes
+
+    def facts(self, environ: Mapping[str, str]) -> dict[str, str]:
+        session = environ.get(self.variable)
+        return {self.FACT: session} if session else {}
+
+    async def wake(self, recipient: Mapping[str, str], unread: int) -> WakeOutcome:
+        """WOKEN, or the next outcome given to :meth:`answer`; REFUSED for a session without its fact."""
+        await trio.lowlevel.checkpoint()
+        session = recipient.get(self.FACT)
+        if not session:
+            return WakeOutcome.REFUSED
+        outcome = self._outcomes.pop(0) if self._outcomes else WakeOutcome.WOKEN
+        if isinstance(outcome, Exception):
+            raise outcome
+        if outcome is WakeOutcome.WOKEN:
+            self.woken.append((session, unread))
+        return outcome
+
+
+class FakeHarness:
+    """One kind of session. A variable names the conversation, and a hook's input wins over it; a hook prints the text.
+
+    :param name: its base name, and the program's.
+    :param parkable: whether mail for a closed one may wait.
+    :param one_process_each: whether one process is one conversation.
+    :param live: what its files show.
+    """
+
+    PROMPT = "> "
+
+    CONVERSATION = "FAKE_CONVERSATION"
+    """The variable, and the key of a hook's input."""
+
+    events: Mapping[str, str] = {f"on-{event}": event for event in HOOK_EVENTS}
+    words = "read the mail"
+
+    def __init__(
+        self,
+        name: str = "fake",
+        *,
+        parkable: bool = True,
+        one_process_each: bool = True,
+        live: Sequence[HarnessSession] = (),
+    ) -> None:
+        self.name = name
+        self.parkable = parkable
+        self.one_process_each = one_process_each
+        self.live = live
+
+    def __repr__(self) -> str:
+        return f"<FakeHarness {self.name}>"
+
+    def runs_in(self, argv: Sequence[str]) -> bool:
+        return bool(argv) and os.path.basename(argv[0]) == self.name
+
+    def prompt(self, screen: Screen) -> Prompt | None:
+        """The line of the cursor behind ``PROMPT``."""
+        if not 0 <= screen.row < len(screen.lines) or not screen.lines[screen.row].startswith(self.PROMPT.rstrip()):
+            return None
+        text = screen.lines[screen.row][len(self.PROMPT) :].rstrip()
+        if screen.column != len(self.PROMPT) + len(text):
+            return None
+        return Prompt(text, screen.width - len(self.PROMPT) - 1)
+
+    def is_free_prompt(self, screen: Screen) -> bool:
+        return Harness.is_free_prompt(self, screen)
+
+    def conversation(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> str | None:
+        named = hook_input.get(self.CONVERSATION) or environ.get(self.CONVERSATION)
+        return named if isinstance(named, str) and named else None
+
+    def sessions(self, environ: Mapping[str, str]) -> Sequence[HarnessSession]:
+        return self.live if environ else ()
+
+    def answer(self, event: str, text: str) -> str:
+        return ascii(text) if text and event in ("start", "turn-end") else ""
