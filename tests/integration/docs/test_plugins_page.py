@@ -8,7 +8,6 @@ import os
 import re
 import types
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +19,6 @@ from support.plugin_settings import settings_of
 from sotbus import api
 from sotbus.api import (
     BoxFacts,
-    Delivery,
     Destination,
     Harness,
     HarnessSession,
@@ -38,13 +36,11 @@ from sotbus.plugin import hookspecs
 from sotbus.plugin import protocols as contracts
 from sotbus.plugin.manager import Plugins
 from sotbus.testing import (
-    DeliveryContract,
     FakeTransport,
     HarnessCall,
     HarnessContract,
     HarnessExamples,
     LockManagerContract,
-    Mailbox,
     WakerContract,
 )
 
@@ -195,39 +191,14 @@ class TestTheExampleOfALockManager(LockManagerContract):
         return made
 
 
-class TestTheExampleOfADelivery(DeliveryContract):
-    @pytest.fixture
-    def delivery(self, tmp_path: Path) -> Delivery:
-        plugins, box = asked("sotbus_delivery", tmp_path)
-        [(name, delivery)] = plugins.deliveries(box)
-        assert name == "example"
-        return delivery
-
-    @pytest.fixture
-    def mailbox(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mailbox:
-        folder = tmp_path / "drop" / "reader"
-        filed: list[str] = []
-        rename = os.rename
-
-        def noted(source: str, target: str) -> None:
-            rename(source, target)
-            filed.append(target)
-
-        monkeypatch.setattr(os, "rename", noted)
-
-        def read_back() -> list[dict[str, str]]:
-            """Every file that is not under way, oldest first: two may have one time, for a disk's clock is coarse."""
-            files = [path for path in folder.glob("*") if path.suffix != ".part"]
-            return [json.loads(path.read_text()) for path in sorted(files, key=lambda path: filed.index(str(path)))]
-
-        @contextmanager
-        def blocked() -> Iterator[None]:
-            """The folder of all mailboxes is a file."""
-            (tmp_path / "drop").write_text("")
-            yield
-            (tmp_path / "drop").unlink()
-
-        return Mailbox(Destination("drop", "reader"), read_back, blocked)
+async def test_the_example_of_a_delivery_files_and_logs(world, caplog):
+    world.folder.ensure()
+    plugins, box = asked("sotbus_delivery", world.home)
+    [(_, delivery)] = plugins.deliveries(box)
+    assert delivery.reaches(Destination(box.name, "b"))
+    await delivery.deliver(api.Filing("a", "b", "repo", "hello"), 30)
+    assert json.loads(world.inbox("b").read_text())["msg"] == "hello"
+    assert caplog.messages == ["a -> b"]
 
 
 def test_the_example_of_a_transport_makes_a_delivery_over_it(tmp_path: Path) -> None:

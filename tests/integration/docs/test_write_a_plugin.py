@@ -58,10 +58,9 @@ def test_the_page_has_as_many_files_as_it_says(tmp_path: Path) -> None:
         "pyproject.toml",
         "sotbus_flag/__init__.py",
         "tests/test_contract.py",
-        "tests/test_flag.py",
     ]
-    assert "Four files:" in PAGE
-    assert PAGE.count("```") == 2 * 4
+    assert "Three files:" in PAGE
+    assert PAGE.count("```") == 2 * 3
 
 
 def test_the_plugin_is_loaded_by_the_name_that_the_page_gives_it(target: Path, tmp_path: Path) -> None:
@@ -74,7 +73,7 @@ def test_the_plugin_is_loaded_by_the_name_that_the_page_gives_it(target: Path, t
 def test_the_contract_suite_and_its_own_tests_pass(target: Path, source: Path) -> None:
     done = run(target, "-m", "pytest", "-p", "no:cacheprovider", "-W", "error", cwd=source)
     assert done.returncode == 0, done.stdout
-    assert re.search(r"\b11 passed in", done.stdout), done.stdout
+    assert re.search(r"\b10 passed in", done.stdout), done.stdout
 
 
 def test_the_page_names_every_suite_and_fake() -> None:
