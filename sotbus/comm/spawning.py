@@ -4,19 +4,23 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 from contextlib import suppress
 
-from sotbus.comm import spawn_task
+from sotbus.comm import cursor, reading
 from sotbus.comm.folder import make_folder, remove_quietly, replace_file
+from sotbus.comm.inbox import Inbox
 from sotbus.comm.registry import entry_of, text_of
+from sotbus.comm.sending import Outbox
 from sotbus.comm.session import handles, self_file
 from sotbus.comm.session.claim import check_spelling, forget_unborn, other_spelling
 from sotbus.comm.session.self_file import SelfFile
 from sotbus.comm.session.session import SPAWNING
-from sotbus.errors import NotHere, SlotTaken, SotbusError
+from sotbus.errors import GateRefused, NotHere, NotJoined, SlotTaken, SotbusError
 from sotbus.machine.processes import is_alive
+from sotbus.wire import message
 from sotbus.wire.message import stamp
 
 TYPE_CHECKING = False
@@ -29,6 +33,9 @@ if TYPE_CHECKING:
 
 IDENTITY_VARIABLES = ("SOT_WORKSPACE_ID", "SOT_COMM_NAME", "SOT_COMM_EXPERTISE", "SOTBUS_SERVICE")
 """Variables that identify the caller's session. A spawned session must not inherit them."""
+
+ANONYMOUS = "sotbus-spawn"
+"""The sender of a task whose caller has not joined."""
 
 
 class Spawn:
@@ -96,8 +103,8 @@ class Spawn:
 
     def give_task(self, text: str) -> None:
         """File the session's first message. *Errors*: as of :meth:`Outbox.send`; GateRefused, OSError."""
-        outbox = spawn_task.TaskOutbox(self._client)
-        self._task = spawn_task.digest(outbox.sender.handle, text)
+        outbox = TaskOutbox(self._client)
+        self._task = digest(outbox.sender.handle, text)
         self.record(0, "")  # first, so that the task can be withdrawn even if this process is killed
         outbox.send(self.handle, text)
 
@@ -167,7 +174,7 @@ def _release(client: Client, handle: str, slot: str, own_file: str) -> None:
 def _drop_record(client: Client, handle: str) -> None:
     if task := _read_record(client, handle).get("task"):
         try:
-            spawn_task.withdraw(client, handle, task)
+            withdraw(client, handle, task)
         except (SotbusError, OSError) as error:
             client.notify(f"warning: an old task may still be unread ({error}); see 'sotbus log @{handle}'")
             return
@@ -191,3 +198,44 @@ def _read_record(client: Client, handle: str) -> dict[str, Any]:
 
 def _record_of(client: Client, handle: str) -> str:
     return f"{client.folder.state}/spawned-{handle}"
+
+
+class TaskOutbox(Outbox):
+    """An outbox that also works for a caller without a handle. *Errors*: GateRefused, RegistryUnreadable."""
+
+    def __init__(self, client: Client) -> None:
+        try:
+            super().__init__(client)
+        except GateRefused:
+            raise
+        except NotJoined:
+            self.agents = client.registry.agents()
+            self.sender = SelfFile(ANONYMOUS, client.project.repo, client.project.root)
+            self._repo = message.unicode_of(self.sender.repo)
+
+
+def digest(sender: object, text: object) -> str:
+    """Identify a task without storing its text a second time."""
+    return hashlib.sha256(ascii((sender, text)).encode()).hexdigest()
+
+
+def withdraw(client: Client, handle: str, task: str) -> None:
+    """Mark the task with this :func:`digest` as read. All other unread mail stays unread, in order.
+
+    A cursor cannot skip a line, so if unread mail precedes the task, the other lines are appended again first.
+
+    *Errors*: SotbusError, OSError.
+    """
+    seen = reading.look_at(client, handle, client.notify)
+    lines = seen.lines
+    digests = [digest(one.get("from"), one.get("msg")) if one else "" for one in map(message.parse, lines)]
+    if task not in digests:
+        return
+    at = digests.index(task)
+    if at == 0:
+        replace_file(client.folder.cursor(handle), cursor.written_form(seen.offset + 1, lines[0]))
+        return
+    inbox = Inbox(client.folder, handle, client.writer_gate.manager())
+    for line in lines[:at] + lines[at + 1 :]:
+        inbox.append(line + b"\n", client.settings.inbox_lock_wait_s)
+    reading.advance(client, handle, seen)

@@ -13,7 +13,7 @@ from sotbus.runtime.threads import run_in_thread
 from sotbus.text import seconds
 
 if TYPE_CHECKING:
-    from sotbus.machine.calling_process import CallingProcess
+    from sotbus.machine.process_id import CallingProcess
     from sotbus.node.send.sender import Sender
 
 R = TypeVar("R")

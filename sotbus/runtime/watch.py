@@ -45,16 +45,14 @@ class MailWatch:
     The inbox may be absent, may be made later, and may be replaced by a rename; so may its folder.
 
     :param worker: does the checks, which may block.
-    :param poll_s: interval of checks where inotify is not trusted, in seconds; None: as the mount needs.
     """
 
-    def __init__(self, folder: Folder, handle: str, box: Box, worker: Worker, poll_s: float | None = None) -> None:
+    def __init__(self, folder: Folder, handle: str, box: Box, worker: Worker) -> None:
         self.path = folder.inbox(handle)
         self._folder = folder.inboxes
         self._name = os.fsencode(os.path.basename(self.path))
         self._box = box
         self._worker = worker
-        self._poll_s = poll_s
         self._every_s = file_systems.UNKNOWN.watch_interval_s
         self._fd = -1
         self._wd = -1
@@ -115,7 +113,7 @@ class MailWatch:
     def _arm(self) -> Signature:
         """In a thread: watch the folder that has the inbox's name now, then check the inbox: so no change is missed."""
         kind = file_systems.of_mount(self._box.mount_of(self._folder))
-        self._every_s = self._poll_s or kind.watch_interval_s
+        self._every_s = kind.watch_interval_s
         if not kind.coherent or os.path.islink(self.path) or not self._add_watch():
             self._wd = -1
         return self._signature()

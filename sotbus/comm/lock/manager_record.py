@@ -33,12 +33,6 @@ REPLACED = "replaced"
 LEFT = "left"
 """What :func:`establish` did; ``LEFT``: nothing, because this box is a guest and the record is the hub's."""
 
-APPEND = "append"
-FORWARD = "forward"
-REFUSE = "refuse"
-"""Where a filing goes (:func:`route`)."""
-
-
 MOUNT_ALIKE = (
     "if the folder is another machine's, mount it here as that one does (same server name, export and options)"
 )
@@ -133,18 +127,8 @@ def _put(folder: Folder, box: Box, own: str | None, put: Callable[[str, str], No
     remove_left_temps(folder.manager_record, start)
 
 
-def route(record: ManagerRecord | None, own: str | None, role: str, *, forwarded: bool = False) -> str:
-    """Where a filing goes: ``APPEND`` here, ``FORWARD`` to the folder's hub, or ``REFUSE``.
-
-    :param forwarded: whether another node forwarded it already; it is not forwarded twice.
-    """
-    if allows(record, own):
-        return APPEND
-    return FORWARD if role == GUEST and not forwarded else REFUSE
-
-
 def refusal(folder: Folder, box: Box, own: str | None, record: ManagerRecord | None, role: str = HUB) -> str:
-    """Why :func:`route` refuses a filing, and how to fix that."""
+    """Why this box may not append, and how to fix that."""
     path = folder.manager_record
     if role == GUEST:
         return f"a forwarded frame reached a daemon that is not its folder's hub ({box.declared_host})"
@@ -237,13 +221,12 @@ def writer_manager(folder: Folder, box: Box, topology: Topology) -> LockManager:
     except OSError as error:
         reason = f"the inbox lock record at {folder.manager_record} cannot be read: {reason_of(error)}"
     else:
-        where = route(record, own, role)
-        if manager is not None and where == APPEND:
+        if manager is not None and allows(record, own):
             clone = clone_in(folder, box, own)
             if clone:
                 raise FilingFailed(clone, hint=REMEDY)
             return manager
-        if where == FORWARD:  # what a node would do; a command has nobody to hand it to
+        if role == GUEST:  # a node would forward it; a command has nobody to hand it to
             reason = guest_reason(folder, own, record, topology)
         elif record is None and manager is not None and own != NONE and not topology.configured:
             try:

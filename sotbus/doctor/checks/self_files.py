@@ -52,16 +52,13 @@ def self_handles(place: Place) -> Check:
     for name in _names(place):
         if name.endswith(NOPANE) or not _is_of_this_box(place, name):
             continue
-        try:
-            found = self_file.read(_path(place, name))
-        except FolderError:
-            continue  # self-files names it
-        if found is None or found.handle in agents or OF_A_CONVERSATION.search(name):
+        missing = _named_by(place, name) - agents.keys()
+        if not missing or OF_A_CONVERSATION.search(name):
             continue
         if _has_ended(place, name):
             ended += 1
         else:
-            unlisted.append((found.handle, name))
+            unlisted.append((missing.pop(), name))
     if unlisted:
         texts = [f"@{handle} of {name}" for handle, name in unlisted]
         paths = shlex.join(_path(place, name) for _, name in unlisted)

@@ -23,7 +23,7 @@ from sotbus.wire.operations import FileRequest, SendRequest, WaitRequest
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from sotbus.machine.calling_process import CallingProcess
+    from sotbus.machine.process_id import CallingProcess
     from sotbus.node.service import Service
     from sotbus.node.sockets.unix_stream import UnixStream
 

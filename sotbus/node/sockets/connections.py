@@ -15,7 +15,7 @@ from sotbus.node.sockets.connection import Connection
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from sotbus.machine.calling_process import CallingProcess
+    from sotbus.machine.process_id import CallingProcess
     from sotbus.node.log.log import EventLog
     from sotbus.node.sockets.connection import Wire
     from sotbus.node.sockets.listening import AgentListening, Listening

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.machine.calling_process import CallingProcess
+from sotbus.machine.process_id import CallingProcess
 
 if TYPE_CHECKING:
     from sotbus.machine.runtime_folder import PeerProcess

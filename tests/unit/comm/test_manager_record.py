@@ -12,19 +12,16 @@ from support.system import refuse, syncs_and_links
 from support.world import LOCAL, MACHINE, NFS, NFS3_MOUNT, NFS4_MOUNT, OTHER
 
 from sotbus.comm.lock.manager_record import (
-    APPEND,
     CREATED,
     CURRENT,
-    FORWARD,
     LEFT,
-    REFUSE,
     REPLACED,
     ManagerRecord,
+    allows,
     establish,
     reads_under_lock,
     refusal,
     role_of,
-    route,
     writer_manager,
 )
 from sotbus.comm.topology import GUEST, HUB, NO_TOPOLOGY, Topology
@@ -408,8 +405,6 @@ def test_a_remount_changes_the_role_at_the_next_filing(folder: Folder) -> None:
 
 
 @pytest.mark.spec("S63", "S66")
-@pytest.mark.parametrize("role", [HUB, GUEST])
-@pytest.mark.parametrize("forwarded", [False, True])
 @pytest.mark.parametrize(
     ("record", "own", "may"),
     [
@@ -423,14 +418,8 @@ def test_a_remount_changes_the_role_at_the_next_filing(folder: Folder) -> None:
         (None, NFS, False),
     ],
 )
-def test_what_may_be_appended_is_and_a_guest_forwards_the_rest_once(
-    record: str | None, own: str | None, may: bool, forwarded: bool, role: str
-) -> None:
-    kept = None if record is None else ManagerRecord(record, OTHER)
-    otherwise = FORWARD if role == GUEST and not forwarded else REFUSE
-    assert route(kept, own, role, forwarded=forwarded) == (APPEND if may else otherwise)
-    if not forwarded:
-        assert route(kept, own, role) == route(kept, own, role, forwarded=False)
+def test_only_the_recorded_lock_manager_may_append(record, own, may):
+    assert allows(None if record is None else ManagerRecord(record, OTHER), own) is may
 
 
 @pytest.mark.spec("S66")
