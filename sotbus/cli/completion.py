@@ -6,11 +6,15 @@ that a shell would evaluate.
 
 from __future__ import annotations
 
+import os
 import re
 
+from sotbus import __version__
 from sotbus.cli import commands, output
 from sotbus.cli.context import open_client
 from sotbus.comm.session.handles import is_handle
+from sotbus.config.document_cache import DocumentCache
+from sotbus.config.loader import cache_folder
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -45,11 +49,22 @@ def run_completion(given: Namespace, box: Box | None) -> int:
         for handle in filter(is_handle, open_client(box).registry.agents()):
             output.out(handle)
     else:
-        output.out(script(given.shell))
+        output.out(_cached_script(given.shell))
     return 0
 
 
-def script(shell: str) -> str:
+def _cached_script(shell: str) -> str:
+    """Every new shell asks for the script, and generating it takes three times as long as the rest of this command."""
+    cache = DocumentCache(cache_folder(os.environ), f"completion.{shell}")
+    installation = repr([__version__, *map(os.path.getctime, (__file__, commands.__file__))]).encode()
+    if lines := (cache.read(installation) or {}).get("lines"):
+        return "\n".join(lines)
+    text = _script(shell)
+    cache.write(installation, {"lines": text.split("\n")}, lambda _: False)
+    return text
+
+
+def _script(shell: str) -> str:
     import shtab
 
     functions = {"handle": "(_sotbus_handles)" if shell == "fish" else "_sotbus_handles"}

@@ -3,7 +3,7 @@
 import json
 import random
 
-from installed import run
+from support.installed import run
 
 from sotbus.cli import commands, shortcut
 

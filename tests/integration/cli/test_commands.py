@@ -15,6 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from support import fork_server
 from support.world import ENTRY, World, amend, entries, files
 
 from sotbus.cli.commands import COMM_COMMANDS, COMMANDS
@@ -332,7 +333,7 @@ def test_a_text_cannot_show_a_line_that_looks_like_another_message(two: World) -
 def watched(world: World) -> str:
     """What ``watch --json`` prints first of what is there."""
     (world.home / "read" / "b-vm.cursor").unlink()
-    process = subprocess.Popen(
+    process = fork_server.Popen(
         [sys.executable, str(ENTRY), "watch", "--unread", "--json"],
         cwd=world.project("b"),
         env=world.environ({"SOT_COMM_SELF_FILE": str(world.home / "self" / "pin-b.txt")}),
@@ -452,7 +453,9 @@ def test_colour_is_for_terminals_and_no_color_is_honoured(two: World) -> None:
     def on_terminal(**extra: str) -> bytes:
         leader, follower = pty.openpty()
         env = two.environ({"SOT_COMM_SELF_FILE": str(two.home / "self" / "pin-a.txt"), "TERM": "xterm", **extra})
-        subprocess.run([sys.executable, str(ENTRY), "list"], cwd=two.project("a"), env=env, stdout=follower, check=True)
+        fork_server.run(
+            [sys.executable, str(ENTRY), "list"], cwd=two.project("a"), env=env, stdout=follower, check=True
+        )
         os.close(follower)
         shown = b""
         with suppress(OSError):  # EIO ends a terminal whose other side is closed
@@ -606,7 +609,7 @@ def test_a_closed_pipe_ends_a_command_without_a_traceback_and_a_filed_message_is
     for words, status in ((["list"], 1), (["send", "@b-vm", "x"], 0)):
         reader, writer = os.pipe()
         os.close(reader)
-        done = subprocess.run(
+        done = fork_server.run(
             [sys.executable, str(ENTRY), *words],
             cwd=two.project("a"),
             env=two.environ({"SOT_COMM_SELF_FILE": str(two.home / "self" / "pin-a.txt")}),

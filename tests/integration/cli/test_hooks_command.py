@@ -11,6 +11,7 @@ import time
 from pathlib import Path
 
 import pytest
+from support import fork_server
 from support.agent_program import install_program
 from support.world import ENTRY, World
 
@@ -74,7 +75,7 @@ def test_the_command_that_a_held_turn_names_comes_with_the_plugin(home: Home) ->
 @pytest.mark.parametrize(("answer", "installed"), [("y\n", True), ("\n", False), ("\x04", False)], ids=repr)
 def test_a_person_is_asked_first(home: Home, answer: str, installed: bool) -> None:
     ours, theirs = pty.openpty()
-    with subprocess.Popen(
+    with fork_server.Popen(
         [sys.executable, str(ENTRY), "hooks", "install", home.harness],
         stdin=theirs,
         stdout=subprocess.PIPE,

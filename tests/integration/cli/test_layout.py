@@ -5,12 +5,12 @@ from __future__ import annotations
 import json
 import os
 import pty
-import subprocess
 import sys
 import termios
 from pathlib import Path
 
 import pytest
+from support import fork_server
 from support.world import ENTRY, World
 
 from sotbus.cli.layout import cells, padded, wrapped
@@ -46,7 +46,7 @@ def on_terminal(world: World, *words: str, columns: int) -> list[str]:
     leader, follower = pty.openpty()
     termios.tcsetwinsize(follower, (24, columns))
     env = world.environ({"SOT_COMM_SELF_FILE": str(world.home / "self" / "pin-a.txt"), "COLUMNS": ""})
-    with subprocess.Popen(
+    with fork_server.Popen(
         [sys.executable, str(ENTRY), *words], cwd=world.project("a"), env=env, stdout=follower, stderr=follower
     ):
         os.close(follower)

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 import trio
 import trio.testing
+from support import fork_server
 from support.world import ENTRY, World, until
 
 from sotbus.bus.bus import HEARTBEAT_S
@@ -124,7 +125,7 @@ async def test_a_wait_ends_at_its_bound_without_a_message(
 
 def test_the_command_shows_what_came_and_moves_the_cursor(world: World, sender: Outbox) -> None:
     last_seen(world, OLD)
-    process = subprocess.Popen(
+    process = fork_server.Popen(
         [sys.executable, str(ENTRY), "poll", "--wait", "--json"],
         cwd=world.project("b"),
         env=world.environ({"SOT_COMM_SELF_FILE": str(world.home / "self" / "pin-b.txt")}),

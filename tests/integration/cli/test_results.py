@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from support import fork_server
 from support.world import ENTRY, World
 
 from sotbus.cli import main, output, send
@@ -133,7 +134,7 @@ def started(world: World, session: str, *words: str, code: str = "") -> subproce
     """A command as a process of its own, whose output is read while it runs. :param code: run before it."""
     entry = [str(ENTRY)] if not code else ["-c", f"{code}\nexec(open({str(ENTRY)!r}).read())"]
     env = world.environ({"SOT_COMM_SELF_FILE": str(world.home / "self" / f"pin-{session}.txt")})
-    return subprocess.Popen(
+    return fork_server.Popen(
         [sys.executable, *entry, *words],
         cwd=world.project(session),
         env=env,

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from support import fork_server
 from support.world import Clock, until
 
 from sotbus.cli.watchdog import SAMPLE_S, BlockedCall
@@ -133,7 +134,7 @@ def start(tmp_path: Path, then: str) -> tuple[subprocess.Popen[bytes], Path]:
     fifo = tmp_path / "fifo"
     os.mkfifo(fifo)
     command = [sys.executable, "-c", COMMAND + then, str(fifo)]
-    return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE), fifo
+    return fork_server.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE), fifo
 
 
 def test_a_command_in_a_call_that_does_not_return_is_ended_and_says_so(tmp_path: Path) -> None:

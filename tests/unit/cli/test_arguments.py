@@ -151,3 +151,17 @@ def test_each_command_has_help_and_an_implementation(name, capsys):
     assert f"sotbus {name}" in shown.out.partition("examples:")[2]
     assert (main(["--config", "f", "help", name]), capsys.readouterr()) == (0, shown)
     assert name == "comm" or hasattr(import_module(f"sotbus.cli.{commands.COMMANDS[name].module}"), f"run_{name}")
+
+
+@pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
+def test_a_completion_script_is_cached_until_an_upgrade(shell, tmp_path, monkeypatch, capsys):
+    def script():
+        assert main(["completion", shell]) == 0
+        return capsys.readouterr().out
+
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    first = script()
+    monkeypatch.setitem(commands.COMMANDS, "brandnew", commands.COMMANDS["list"])
+    assert script() == first
+    monkeypatch.setattr("sotbus.cli.completion.__version__", "99")
+    assert "brandnew" in script()
