@@ -69,11 +69,15 @@ def generated_lines(count):
 
 def is_corrected(release, line, old):
     """Whether docs/upgrading.md lists this line under "Corrected results"."""
+    if "config" in line and old.keys() == {"action", "config"}:  # 992cb32 refused a missing action after parsing
+        return True
     if "text" not in old:
         return line.count("--") > 1 or old.get("note") == "--"
     if "comm" in line:
         return release.commit == "992cb32" or old["text"] == "-"
     if str(old["id"]).startswith("--"):  # 992cb32 took an option for the missing ID
+        return True
+    if old["targets"] == ["--broadcast"] and str(old["text"]).startswith("--id"):  # or took --id for the text
         return True
     delimited = [word for word in line if word == "-" or " " in word]
     return any(str(old["text"]).startswith((f"{word} --", f"{word} -h")) for word in delimited)
@@ -94,6 +98,8 @@ def differences(line, old):
     new = json.loads(json.dumps(vars(shortcut.parse(line) or commands.parse(line)), default=str))
     if old.get("command") == "--":  # the releases' value for "no words"
         old["command"] = []
+    if "remove" in old and "key" in old:  # its name in 992cb32
+        old["public_key"] = old.pop("key")
     if old.get("public_key"):
         old["public_key"] = old["public_key"].removeprefix("key:")
     return {key: (value, new[key]) for key, value in old.items() if new[key] != value}
