@@ -1,4 +1,4 @@
-"""What the page for maintainers names is there."""
+"""The modules and paths in the pages for maintainers exist."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import re
 import pytest
 from support.paths import ROOT
 
-PAGE = (ROOT / "docs" / "CONTRIBUTING.md").read_text()
+PAGE = "".join((ROOT / "docs" / name).read_text() for name in ("CONTRIBUTING.md", "architecture.md"))
 
 
 @pytest.mark.parametrize("name", sorted(set(re.findall(r"`(sotbus(?:\.\w+)+)`", PAGE)) - {"sotbus.py"}))
@@ -19,8 +19,3 @@ def test_a_name_on_the_page_is_one_of_the_code(name: str) -> None:
 @pytest.mark.parametrize("path", sorted(set(re.findall(r"`((?:sotbus|tests|conf|benchmarks)/[\w./-]*)`", PAGE))))
 def test_a_path_on_the_page_is_there(path: str) -> None:
     assert (ROOT / path).exists()
-
-
-def test_the_page_has_every_folder_of_the_package() -> None:
-    packages = {path.parent.name for path in (ROOT / "sotbus").glob("*/__init__.py")}
-    assert packages == set(re.findall(r"^\| `sotbus/(\w+)` \|", PAGE, re.MULTILINE))

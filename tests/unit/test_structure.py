@@ -1,0 +1,57 @@
+"""The import rules of docs/architecture.md. Imports in functions and under TYPE_CHECKING count too."""
+
+import ast
+import graphlib
+import re
+import sys
+
+import pytest
+from support.paths import ROOT
+
+SOURCES = {
+    ".".join(path.relative_to(package.parent).with_suffix("").parts).removesuffix(".__init__"): path
+    for package in (ROOT / "sotbus", *ROOT.glob("plugins/*/sotbus_*"))
+    for path in package.rglob("*.py")
+}
+
+
+@pytest.fixture(scope="module")
+def imports():
+    found = {module: set() for module in SOURCES}
+    for module, path in SOURCES.items():
+        for node in ast.walk(ast.parse(path.read_text())):
+            if isinstance(node, ast.Import):
+                found[module] |= {alias.name for alias in node.names}
+            elif isinstance(node, ast.ImportFrom):
+                assert not node.level, f"{module} has a relative import"
+                names = (f"{node.module}.{alias.name}" for alias in node.names)
+                found[module] |= {name if name in SOURCES else node.module for name in names}
+    return {module: names - {"sotbus"} for module, names in found.items()}  # Python always imports the root first
+
+
+def package_of(module):
+    return module.split(".")[1] if module.startswith("sotbus.") else None
+
+
+def test_there_is_no_import_cycle(imports):
+    assert set(graphlib.TopologicalSorter(imports).static_order()) >= set(SOURCES)
+
+
+def test_imports_follow_the_documented_order(imports):
+    rows = re.findall(r"^\| (`sotbus/.*?) \|", (ROOT / "docs/architecture.md").read_text(), re.MULTILINE)
+    depth = {"__main__": -1} | {name: at for at, row in enumerate(rows) for name in re.findall(r"sotbus/(\w+)", row)}
+    assert set(depth) == set(map(package_of, SOURCES)) - {None}
+    upward = [
+        (module, name)
+        for module in filter(package_of, imports)
+        for name in filter(package_of, imports[module])
+        if depth[package_of(name)] < depth[package_of(module)]
+    ]
+    assert upward == []
+
+
+def test_the_packages_of_a_cold_send_need_only_the_standard_library(imports):
+    cold = [name for name in imports if package_of(name) in ("errors", "text", "files", "machine", "wire", "comm")]
+    allowed = {"sotbus", *sys.stdlib_module_names}
+    foreign = {(module, name) for module in cold for name in imports[module] if name.split(".")[0] not in allowed}
+    assert foreign == {("sotbus.machine.macos", "psutil")}
