@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import math
 import os
 import signal
 import socket
 import threading
-import time
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
@@ -17,7 +17,7 @@ import trio
 import trio.testing
 from support.fake_daemon import FakeDaemon, Script
 from support.node_world import NodeWorld
-from support.world import World, until
+from support.world import WAIT_S, World, until
 
 from sotbus.bus.bus import Bus, open_bus_over
 from sotbus.client import kept
@@ -43,6 +43,12 @@ async def bus_of(nodes: NodeWorld) -> AsyncIterator[Bus]:
     nodes.join("far")
     async with bus_at(nodes.socket, nodes.base / "program") as bus:
         yield bus
+
+
+@pytest.fixture(autouse=True)
+def route_stays_cached(monkeypatch: pytest.MonkeyPatch) -> None:
+    """After the first send no thread is involved, so a blocked task has written its request."""
+    monkeypatch.setattr("sotbus.bus.workers.RECENT_S", math.inf)
 
 
 def texts(nodes: NodeWorld) -> list[str]:
@@ -72,15 +78,12 @@ async def test_many_senders_share_one_connection_which_is_closed_with_the_bus(no
     until(lambda: clients(nodes) == 0)
 
 
-@pytest.mark.parametrize("noticed", [True, False], ids=["noticed", "not noticed"])
-async def test_a_node_that_is_restarted_between_two_sends_files_both(nodes: NodeWorld, noticed: bool) -> None:
+async def test_a_node_that_is_restarted_between_two_sends_files_both(nodes: NodeWorld) -> None:
     node = nodes.serve()
     async with bus_of(nodes) as bus:
         await bus.send("@far", "one")
         assert node.end() == 0
         nodes.serve()  # no task of the bus has run since
-        if noticed:
-            await trio.testing.wait_all_tasks_blocked(0.05)
         await bus.send("@far", "two")
         await bus.send("@far", "three")
         assert clients(nodes) == 1
@@ -115,7 +118,7 @@ async def test_what_a_node_had_not_read_when_it_was_killed_is_sent_again(nodes: 
         node.tell(signal.SIGSTOP)
 
         async def replace() -> None:
-            await trio.testing.wait_all_tasks_blocked(0.1)  # it is written by now
+            await trio.testing.wait_all_tasks_blocked()  # it is written by now
             node.end(signal.SIGKILL)
             nodes.serve()  # before the bus sees the end, however long that takes
 
@@ -155,7 +158,7 @@ async def test_a_send_that_is_under_way_returns_its_answer_though_it_is_cancelle
         async with trio.open_nursery() as nursery:
             for number in range(SENDERS):
                 nursery.start_soon(send, str(number))
-            await trio.testing.wait_all_tasks_blocked(0.1)
+            await trio.testing.wait_all_tasks_blocked()
             nursery.cancel_scope.cancel()
             node.tell(signal.SIGCONT)
         assert len(filed) == kept.MAX_IN_FLIGHT
@@ -183,7 +186,7 @@ async def test_a_large_message_is_sent_whole_while_others_wait(nodes: NodeWorld)
         async with trio.open_nursery() as nursery:
             for text in large:
                 nursery.start_soon(bus.send, "@far", text)
-            await trio.testing.wait_all_tasks_blocked(0.1)
+            await trio.testing.wait_all_tasks_blocked()
             node.tell(signal.SIGCONT)
         assert clients(nodes) == 1
     assert sorted(texts(nodes)) == sorted(["one", *large])
@@ -251,8 +254,9 @@ async def test_an_idle_connection_that_the_daemon_closes_is_made_again(tmp_path:
 
     async with daemon_and_bus(tmp_path, script) as (fake, bus):
         for _ in range(3):
+            fake.closed.clear()
             await bus.send("@far", "x")
-            await trio.testing.wait_all_tasks_blocked(0.05)
+            assert fake.closed.wait(WAIT_S)
     assert asked(fake) == [1, 1, 1]
 
 
@@ -309,20 +313,22 @@ async def test_a_program_that_sigpipe_ends_outlives_its_node(nodes: NodeWorld) -
     assert texts(nodes) == ["one"]
 
 
-async def test_an_answer_that_came_while_the_program_was_busy_counts(
-    nodes: NodeWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    nodes.serve()
-    async with bus_of(nodes) as bus:
+async def test_an_answer_that_came_while_the_program_was_busy_counts(tmp_path, mock_clock) -> None:
+    may_answer, answered = threading.Event(), threading.Event()
+
+    def script(fake: FakeDaemon, conn: socket.socket) -> None:
+        fake.read(conn)
+        conn.sendall(HELLO + FILED % 1)
+        if b"comm.file" in fake.got[-1] and may_answer.wait(WAIT_S):
+            fake.read(conn, 3)
+            conn.sendall(FILED % 2)
+            answered.set()
+
+    async with daemon_and_bus(tmp_path, script) as (fake, bus), trio.open_nursery() as nursery:
         await bus.send("@far", "one")
-        monkeypatch.setattr(kept, "RESPONSE_WAIT_S", 0.2)
-
-        async def block() -> None:
-            until(lambda: len(texts(nodes)) == 2)
-            time.sleep(0.5)
-
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(bus.send, "@far", "two")
-            await trio.lowlevel.checkpoint()
-            nursery.start_soon(block)
-    assert texts(nodes) == ["one", "two"]
+        nursery.start_soon(bus.send, "@far", "two")
+        await trio.testing.wait_all_tasks_blocked()
+        mock_clock.jump(kept.RESPONSE_WAIT_S + 1)
+        may_answer.set()
+        assert answered.wait(WAIT_S)
+    assert asked(fake) == [2]

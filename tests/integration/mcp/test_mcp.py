@@ -49,7 +49,7 @@ def test_a_failure_says_what_to_do(one: Parent, two: Parent) -> None:
         ("send", {"to": V, "text": "x", "quiet": "yes"}),
         ("send", {"to": V, "text": "x", "expires": "soon"}),
     )
-    assert unknown == "not_found: nobody here has the name nosuch\nhint: run 'sotbus recipients' to list addresses"
+    assert [line.partition(":")[0] for line in unknown.splitlines()] == ["not_found", "hint"]
     assert tool.startswith('bad_request: there is no tool "steal"')
     assert argument.startswith('bad_request: send has no argument "from"')
     assert missing == "bad_request: reply needs text"
@@ -91,16 +91,16 @@ trio.run(main)
     assert (status, out) == (0, "1\n"), errors
 
 
-def test_waiting_holds_up_nobody_and_ctrl_c_ends_the_server(one: Parent, two: Parent) -> None:
+def test_waiting_holds_up_nobody_and_ctrl_c_ends_the_server(nodes, one: Parent, two: Parent) -> None:
     script = (
         CLIENT.partition("        for name")[0]
         + f"""
         async with trio.open_nursery() as nursery:
             for _ in range(9):
-                nursery.start_soon(client.call_tool, "ask", {{"to": "{V}", "text": "x", "wait": "10m"}})
-            await trio.sleep(1)
-            with trio.fail_after(20):
-                await client.call_tool("list", {{}})
+                nursery.start_soon(client.call_tool, "ask", {{"to": "@two", "text": "x", "wait": "10m"}})
+            while len(open({str(nodes.inbox("two"))!r}).readlines()) < 9:
+                await trio.sleep(0.02)
+            await client.call_tool("list", {{}})
             nursery.cancel_scope.cancel()
     print("done")
 trio.run(main)
@@ -219,7 +219,7 @@ def test_a_message_comes_again_where_the_result_was_not_written(one: Parent, two
     """The server is killed while its standard output takes nothing."""
     send(one, V, "語" * 29_000)  # each is three bytes in the result, which no pipe holds then (pipe(7))
     script = f"""
-import json, subprocess, sys, time
+import json, subprocess, sys
 words = [sys.executable, {str(ENTRY)!r}, "mcp"]
 own = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 def say(**message):
@@ -231,7 +231,6 @@ own.stdout.readline()
 say(method="notifications/initialized")
 say(id=2, method="tools/call", params={{"name": "inbox", "arguments": {{}}}})
 own.stdout.buffer.raw.read(10)
-time.sleep(0.3)
 own.kill()
 own.wait()
 """

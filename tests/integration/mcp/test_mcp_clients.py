@@ -132,3 +132,11 @@ def test_an_id_in_lower_case(client):
     client.call("inbox")
     assert client.call("ack", id=sent.lower()) == {"acknowledged": sent}
     assert client.call("message", id=sent.lower())["id"] == sent
+
+
+def test_a_handle_is_a_target(client):
+    assert client.call("resolve", to="@agent")["resolution"]["destination"]["kind"] == "handle"
+    question = {"to": "@agent", "text": "?", "idempotency_key": "handle"}
+    client.call("reply", id=client.call("send", **question)["id"], text="!")
+    assert client.call("ask", **question)["reply"]["text"] == "!"
+    assert [message["text"] for message in client.call("inbox")["messages"]] == ["?"]

@@ -13,6 +13,7 @@ from support.world import World
 
 from sotbus.bus.bus import Bus, open_bus_over
 from sotbus.comm.settings import Settings
+from sotbus.machine import runtime_folder
 from sotbus.machine.box import Box
 
 
@@ -42,12 +43,19 @@ async def polled(bus: Bus) -> list[str]:
 
 @pytest.fixture
 def here(world: World, monkeypatch: pytest.MonkeyPatch) -> World:
+    return enter(world, monkeypatch)
+
+
+def enter(world: World, monkeypatch: pytest.MonkeyPatch) -> World:
     """This process on the world's machine, in its folder, in a project of its own, with no settings of a person's."""
     monkeypatch.setattr(Box, "here", lambda _: world.box())
     for name in list(os.environ):
         if name.startswith(("SOT", "XDG")):
             monkeypatch.delenv(name)
-    monkeypatch.setenv("HOME", str(world.base))
-    monkeypatch.setenv("SOT_COMM_HOME", str(world.home))
+    for name, value in world.environ().items():
+        if name.startswith(("HOME", "SOT", "XDG")):
+            monkeypatch.setenv(name, value)
+    monkeypatch.setattr(runtime_folder, "RUN_USER", world.environ()["TEST_RUN_USER"])
+    monkeypatch.setattr(runtime_folder, "TMP", world.environ()["TEST_TMP"])
     monkeypatch.chdir(world.project("p"))
     return world

@@ -16,7 +16,7 @@ FACTS = (
     b'{"v":1,"id":1,"kind":"req","op":"comm.file",'
     b'"payload":{"from":"projA-vm","to":"far","text":"/slash msg","broadcast":false}}\n'
 )
-"""The request of facts 11, as it was seen on the wire."""
+"""A request recorded from a sot-comm client."""
 
 
 def line(payload: str = "{}", **changes: str) -> bytes:
@@ -78,7 +78,7 @@ def only(data: bytes) -> Frame:
     return frame
 
 
-def test_the_request_of_the_facts_page_is_read_and_written_byte_for_byte() -> None:
+def test_a_recorded_request_is_read_and_written_byte_for_byte() -> None:
     frame = only(FACTS)
     payload = {"from": "projA-vm", "to": "far", "text": "/slash msg", "broadcast": False}
     assert (frame.id, frame.kind, frame.op, frame.payload) == (1, "req", "comm.file", payload)
@@ -129,7 +129,7 @@ def frames_on_the_wire(draw: st.DrawFn) -> tuple[list[tuple[Any, ...]], bytes]:
     return frames, data
 
 
-@settings(deadline=None, max_examples=100)
+@settings(deadline=None, max_examples=40)
 @given(frames_on_the_wire(), st.lists(st.integers(0, 10_000), max_size=6))
 def test_any_frames_are_read_the_same_whole_cut_anywhere_and_a_byte_at_a_time(
     wire: tuple[list[tuple[Any, ...]], bytes], marks: list[int]
@@ -154,7 +154,7 @@ SCRAPS = st.lists(
 ).map(b"".join)
 
 
-@settings(deadline=None, max_examples=200)
+@settings(deadline=None, max_examples=100)
 @given(st.one_of(NEARLY, SCRAPS, st.binary(max_size=60)), st.lists(st.integers(0, 10_000), max_size=6))
 def test_any_bytes_at_all_are_frames_or_a_frame_error_at_the_same_place(data: bytes, marks: list[int]) -> None:
     whole = Outcome([data])

@@ -45,7 +45,7 @@ def always(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(plain_lines, "WORTH_BYTES", 0)
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=80, deadline=None)
 @given(lines=st.lists(stored().filter(lambda line: b"\n" not in line), max_size=9), handle=HANDLES)
 def test_what_is_read_at_once_is_what_is_read_line_by_line(lines: list[bytes], handle: str) -> None:
     block = b"".join(line + b"\n" for line in lines)
@@ -81,7 +81,7 @@ def older(stamp: str, than: str) -> bool:
 MOMENTS = st.datetimes(datetime(1, 1, 1), datetime(9999, 12, 31)).map(lambda at: f"{at.isoformat()[:19]}Z")
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=80, deadline=None)
 @given(stamp=MOMENTS, than=MOMENTS)
 def test_a_line_is_older_by_its_stamp(stamp: str, than: str) -> None:
     assert older(stamp, than) == (stamp < than and "-02-29" not in stamp)

@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 import re
-from dataclasses import fields
 
 import pytest
 from support.paths import ROOT
 
 from sotbus.errors import BadRequest
 from sotbus.node.service import OPERATIONS as REQUESTS
-from sotbus.wire import agent_operations
+from sotbus.wire import operations
 from sotbus.wire.surface import COUNT, DURATION, FLAG, OPERATIONS, TEXT
 
 PAGE = ROOT / "docs" / "mcp.md"
 
-KINDS = {TEXT: ("str", "str | None"), FLAG: ("bool",), DURATION: ("int",), COUNT: ("int",)}
+KINDS = {TEXT: (str, str | None), FLAG: (bool,), DURATION: (int,), COUNT: (int,)}
 
 ELSEWHERE = {("ack", "id"): "ids"}
 """Arguments that become a field of another form."""
@@ -25,11 +24,10 @@ ELSEWHERE = {("ack", "id"): "ids"}
 def test_each_argument_is_a_field_of_its_request(name: str) -> None:
     operation = OPERATIONS[name]
     assert operation.request in REQUESTS
-    request = getattr(agent_operations, f"{operation.request.title()}Request")
-    known = {field.name: field.type for field in fields(request)}
+    request = getattr(operations, f"{operation.request.title()}Request")
     for argument, one in operation.arguments.items():
         if (name, argument) not in ELSEWHERE:
-            assert known[one.field or argument] in KINDS[one.kind], argument
+            assert request.fields[one.field or argument] in KINDS[one.kind], argument
 
 
 def test_the_page_about_tools_names_each_one_and_its_arguments() -> None:

@@ -1,0 +1,97 @@
+"""The Python API with a real node: options of send, ask, and the examples in the manual."""
+
+import asyncio
+import re
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from support.bus.bus import enter
+from support.node_world import NodeWorld
+from support.world import WAIT_S
+
+from sotbus import aio, errors
+from sotbus.client import waiting
+from sotbus.sync import open_bus
+from sotbus.wire.operations import RepliesRequest
+
+MANUAL = (Path(__file__).parents[3] / "docs" / "python-api.md").read_text()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def served(tmp_path_factory):
+    world = NodeWorld(tmp_path_factory.mktemp("bus"))
+    try:
+        world.serve()
+        with pytest.MonkeyPatch.context() as monkeypatch:
+            yield enter(world, monkeypatch)
+    finally:
+        world.close()
+
+
+@pytest.fixture
+def asking(monkeypatch):
+    """Set once an ask has sent its message and waits."""
+    event, payload = threading.Event(), RepliesRequest.payload
+    monkeypatch.setattr(RepliesRequest, "payload", lambda self: event.set() or payload(self))
+    return event
+
+
+@pytest.mark.parametrize("number", range(MANUAL.count("```python")))
+def test_each_example_prints_what_the_manual_shows(number, served, capsys, monkeypatch):
+    monkeypatch.setenv("SOT_COMM_SELF_FILE", str(served.base / "pin.txt"))
+    code, printed = re.findall(r"```python\n(.*?)```\n```text\n(.*?)```", MANUAL, re.DOTALL)[number]
+    exec(code, {"__name__": "__main__"})
+    assert capsys.readouterr().out == printed
+
+
+@pytest.mark.parametrize("to", ["@b", "b"])
+def test_send_takes_an_id_a_key_an_expiry_and_quiet(to):
+    with open_bus("a") as a, open_bus("b") as b:
+        assert {a.send(to, "by ID", id=f"id-{to}").id for _ in range(2)} == {f"id-{to}"}
+        assert len({a.send(to, "by key", key="k", expires_s=59.5, quiet=True).id for _ in range(2)}) == 1
+        with pytest.raises(errors.Refused) as refused:
+            a.send(to, "another text", key="k")
+        assert refused.value.code == "conflict"
+        by_id, by_key = b.messages(0)
+        assert by_key.raw["sotbus"]["quiet"]
+        assert by_key.raw["sotbus"]["exp"] > by_key.ts
+        b.ack(by_id)
+        assert a.receipt(by_id.id).state == "acked"
+        assert a.resolve(to).kind == "handle"
+
+
+def test_ask_is_woken_by_the_reply_and_does_not_poll(monkeypatch, asking):
+    monkeypatch.setattr(waiting, "POLL_S", 2 * WAIT_S)
+    with ThreadPoolExecutor() as threads, open_bus("c") as c, open_bus("d") as d:
+        reply = threads.submit(c.ask, "@d", "ready?", WAIT_S)
+        assert asking.wait(WAIT_S)
+        assert c.ask("@d", "ignored", 0.05) is None
+        next(d.messages()).reply("yes")
+        assert reply.result().text == "yes"
+        assert reply.result().reply("thanks").outcome == "delivered"
+
+
+def test_the_reply_to_a_cancelled_ask_is_mail(asking):
+    async def main():
+        async with aio.open_bus("e") as e, aio.open_bus("f") as f:
+            task = asyncio.create_task(e.ask("@f", "ready?"))
+            assert await asyncio.to_thread(asking.wait, WAIT_S)
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(task, 0.01)
+            async with f.poll() as [question]:
+                await question.reply("late")
+            return [message.text async for message in e.messages(0)]
+
+    assert asyncio.run(main()) == ["late"]
+
+
+def test_ask_outlasts_a_restart_of_the_node(served, asking):
+    with ThreadPoolExecutor() as threads, open_bus("g") as g, open_bus("h") as h:
+        reply = threads.submit(g.ask, "@h", "ready?")
+        assert asking.wait(WAIT_S)
+        assert served.nodes[-1].end() == 0
+        served.serve()
+        next(h.messages()).reply("yes")
+        assert reply.result(WAIT_S).text == "yes"

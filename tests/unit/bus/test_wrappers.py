@@ -1,0 +1,160 @@
+"""sotbus.sync and sotbus.aio: the same methods as the trio bus, and no mail lost or repeated by an interruption."""
+
+import asyncio
+import gc
+import inspect
+import signal
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from support.bus.bus import here
+from support.world import WAIT_S, until
+
+import sotbus
+from sotbus import aio, errors, sync
+from sotbus.bus import Mail
+from sotbus.runtime.watch import Watches
+
+__all__ = ["here"]
+
+pytestmark = pytest.mark.usefixtures("here")
+
+
+@pytest.fixture
+def waiting(monkeypatch):
+    """Set once a bus waits for mail."""
+    event, wait = threading.Event(), Watches.wait
+    monkeypatch.setattr(Watches, "wait", lambda self: event.set() or wait(self))
+    return event
+
+
+def methods(cls):
+    return {name: inspect.signature(getattr(cls, name)).parameters for name in dir(cls) if not name.startswith("_")}
+
+
+def texts(messages):
+    return [message.text for message in messages]
+
+
+@pytest.mark.parametrize(("module", "close"), [(sync, "close"), (aio, "aclose")])
+def test_the_methods_and_their_arguments_are_those_of_the_trio_bus(module, close):
+    own = methods(module.Bus)
+    del own[close]
+    assert own == methods(sotbus.Bus)
+    assert methods(module.Mail) == methods(Mail)
+    assert inspect.signature(module.open_bus).parameters == inspect.signature(sotbus.open_bus).parameters
+
+
+def test_a_poll_block_that_raises_leaves_the_mail_unread():
+    with sync.open_bus("a") as a, sync.open_bus("b") as b:
+        a.send("@b", "one")
+        with pytest.raises(KeyboardInterrupt), b.poll():
+            raise KeyboardInterrupt
+        with b.poll() as [message]:
+            assert message.reply("two").to == "a"
+        with b.poll(wait_s=0.01) as messages:
+            assert messages == []
+        assert texts(a.messages(wait_s=0)) == ["two"]
+
+
+def test_poll_waits_for_the_first_message(waiting):
+    with sync.open_bus("a") as bus, ThreadPoolExecutor() as threads:
+        threads.submit(lambda: waiting.wait(WAIT_S) and bus.send("@a", "late"))
+        with bus.poll(wait_s=WAIT_S) as messages:
+            assert texts(messages) == ["late"]
+
+
+def test_an_iterator_goes_on_after_ctrl_c(waiting):
+    main = threading.get_ident()
+    with sync.open_bus("a") as bus, ThreadPoolExecutor() as threads:
+        bus.send("@a", "one")
+        mail = bus.messages(WAIT_S)
+        assert next(mail).text == "one"
+        threads.submit(lambda: waiting.wait(WAIT_S) and signal.pthread_kill(main, signal.SIGINT))
+        with pytest.raises(KeyboardInterrupt):
+            next(mail)
+        assert texts(bus.messages(0)) == []
+        bus.send("@a", "two")
+        assert next(mail).text == "two"
+
+
+def test_closing_ends_another_threads_iteration_and_refuses_new_calls(waiting):
+    with ThreadPoolExecutor() as threads, sync.open_bus("a") as bus:
+        reading = threads.submit(list, bus.messages())
+        assert waiting.wait(WAIT_S)
+    assert reading.result() == []
+    for call in (bus.list, bus.messages):
+        with pytest.raises(errors.BadRequest):
+            call()
+
+
+def test_no_thread_is_left_by_a_dropped_bus_or_a_failed_open():
+    sync.open_bus("a")
+    with pytest.raises(errors.ConfigError):
+        sync.open_bus("a", config="missing.toml")
+    gc.collect()
+    until(lambda: all(thread.name != "sotbus" for thread in threading.enumerate()))
+
+
+def test_invalid_arguments_send_nothing():
+    with sync.open_bus("a") as bus:
+        for options, error in [
+            ({"expires_s": "2h"}, TypeError),
+            ({"expires_s": 0}, ValueError),
+            ({"expires_s": float("nan")}, ValueError),
+            ({"key": 7}, TypeError),
+            ({"quiet": True}, errors.NeedsNode),
+        ]:
+            with pytest.raises(error):
+                bus.send("@a", "x", **options)
+        for wait_s, error in [(None, TypeError), (-1, ValueError), (1, errors.NeedsNode)]:
+            with pytest.raises(error):
+                bus.ask("@a", "x", wait_s)
+        assert texts(bus.messages(0)) == []
+
+
+def test_a_message_that_arrives_together_with_the_cancellation_is_not_lost(monkeypatch):
+    returned, real = threading.Event(), Mail.__anext__
+
+    async def spy(self):
+        message = await real(self)
+        returned.set()
+        return message
+
+    async def main():
+        async with aio.open_bus("a") as bus:
+            for text in ("one", "two"):
+                await bus.send("@a", text)
+            mail = bus.messages(0)
+            task = asyncio.create_task(anext(mail))
+            await asyncio.sleep(0)
+            assert returned.wait(WAIT_S)  # blocks the loop, so the task cannot take the message
+            assert task.cancel()
+            return [message.text async for message in mail]
+
+    monkeypatch.setattr(Mail, "__anext__", spy)
+    assert asyncio.run(main()) == ["one", "two"]
+
+
+def test_asyncio_timeouts_neither_repeat_nor_lose_mail():
+    async def main():
+        bus = await aio.open_bus("a")
+        await bus.send("@a", "one")
+        mail = bus.messages()
+        assert (await anext(mail)).text == "one"
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0):
+                await anext(mail)
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0.01), bus.poll(WAIT_S) as messages:
+                assert messages == []
+        await bus.send("@a", "two")
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0.01), bus.poll():
+                await asyncio.Event().wait()
+        await bus.aclose()
+        async with aio.open_bus("a") as bus, bus.poll() as messages:
+            return texts(messages)
+
+    assert asyncio.run(main()) == ["two"]

@@ -1,0 +1,66 @@
+"""Requests and results, to and from their payloads."""
+
+import json
+
+import pytest
+
+from sotbus.errors import BadRequest
+from sotbus.wire import lean_json
+from sotbus.wire.operations import AckRequest, RegisterRequest, RepliesRequest, RowRequest, SendRequest
+from sotbus.wire.results import Replies, Sent
+
+SENT = {"outcome": "delivered", "id": "m", "to": {"kind": "service", "address": "a", "live": True, "new": 1}, "new": 2}
+
+
+def test_defaults_are_not_sent_so_that_an_older_node_accepts_the_request():
+    assert RepliesRequest("m", wait_s=0).payload() == {"id": "m"}
+    assert SendRequest("", "x", None).replace(re="m").payload() == {"to": "", "text": "x", "re": "m"}
+    assert RegisterRequest(label="", handle=None).payload() == {"label": ""}
+
+
+@pytest.mark.parametrize(
+    ("kind", "payload"),
+    [
+        (SendRequest, {"to": "a"}),
+        (SendRequest, {"to": None, "text": "x"}),
+        (SendRequest, {"to": "a", "text": "x", "expires_s": True}),
+        (SendRequest, {"to": "a", "text": "x", "id": {}}),
+        (SendRequest, {"to": "a", "text": "x", "op": "ack"}),
+        (AckRequest, {"ids": [1]}),
+        (AckRequest, {"ids": "m"}),
+        (RepliesRequest, {"id": "m", "wait_s": "1"}),
+    ],
+)
+def test_an_invalid_request_is_refused(kind, payload):
+    with pytest.raises(BadRequest):
+        kind.read(payload)
+
+
+def test_the_sot_comm_socket_ignores_unknown_fields():
+    assert RowRequest.read({"pid": 1, "start": 2, "new": 3}).payload() == {"pid": 1, "start": 2}
+
+
+@pytest.mark.parametrize(("values", "named"), [((1,), {}), ((1, 2, 3), {}), ((1, 2), {"pid": 1}), ((1, 2), {"x": 1})])
+def test_wrong_arguments_are_a_type_error(values, named):
+    with pytest.raises(TypeError):
+        RowRequest(*values, **named)
+
+
+def test_a_result_has_attributes_and_keeps_exactly_the_fields_that_came():
+    sent = Sent.read({"ok": True, **SENT})
+    assert (sent.to.address, sent.waits) == ("a", "")
+    assert json.dumps(sent) == json.dumps(SENT)
+    assert Replies.read({"replies": [{"from": "a", "at": "", "text": ""}]}).replies[0].from_ == "a"
+
+
+@pytest.mark.parametrize("payload", [{}, SENT | {"to": "a"}, SENT | {"to": {}}, SENT | {"id": 1}])
+def test_an_invalid_result_is_rejected(payload):
+    with pytest.raises(ValueError):
+        Sent.read(payload)
+
+
+def test_payloads_are_encoded_as_json_encodes_them():
+    value = {"a\n": [1, -0.5, 1e-7, None, True, False, '☃"\x1b'], "b": {}}
+    assert lean_json.encode(value) == json.dumps(value, ensure_ascii=False, separators=(",", ":"))
+    with pytest.raises(ValueError):
+        lean_json.encode(float("inf"))
