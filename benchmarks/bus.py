@@ -19,8 +19,8 @@ from benchmarks.harness import at_least, at_most, ms, ratio, timed
 from benchmarks.node_place import NodePlace
 from benchmarks.place import client
 from sotbus.bus.bus import open_bus_over
+from sotbus.bus.mail import follow
 from sotbus.bus.workers import Sender
-from sotbus.cli.watch import follow
 from sotbus.comm.client import Client
 from sotbus.comm.own_mail import Mailbox
 from sotbus.comm.sending import Outbox

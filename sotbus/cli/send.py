@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
     from sotbus.comm.client import Client
     from sotbus.machine.box import Box
-    from sotbus.wire.results import Sent
+    from sotbus.wire.results import SendResult
 
 UNKNOWN = "the outcome is unknown"
 """The result of a line that was handed over and for which no response came."""
@@ -119,7 +119,7 @@ def _through_node(client: Client, given: Namespace, to: str, text: str) -> str:
     return f"{sent.outcome} -> {sent.to.address}" + (f": {sent.waits}" if sent.waits else "")
 
 
-def send_request(client: Client, given: Namespace, to: str, text: str) -> Sent:
+def send_request(client: Client, given: Namespace, to: str, text: str) -> SendResult:
     """Have the node send the text. *Errors*: SotbusError; nothing was sent, unless ``outcome_unknown`` is set."""
     from sotbus.comm.own_daemon import node_of
     from sotbus.wire.operations import SendRequest

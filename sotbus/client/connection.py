@@ -8,11 +8,11 @@ import os
 import select
 import time
 
-from sotbus import __version__
+from sotbus import __version__, lean_json
 from sotbus.errors import BadRequest, Busy, NeedsNode, Refused, SotbusError, TooLarge
 from sotbus.machine.runtime_folder import check_private_folder, check_socket_path, peer_of
 from sotbus.text import bounded
-from sotbus.wire import lean_json, message
+from sotbus.wire import message
 from sotbus.wire.frame_lines import MAX_FRAME_BYTES, FrameLines, LineError, blob_bytes
 from sotbus.wire.response import FILE_FAILED, read_response
 

@@ -7,7 +7,6 @@ import os
 from sotbus.comm import own_record
 from sotbus.comm.own_daemon import WAIT_S, has_socket, node_of
 from sotbus.comm.registry import entry_of
-from sotbus.comm.session.conversation import VARIABLES
 from sotbus.errors import GateRefused, NeedsNode, NotJoined, SotbusError
 from sotbus.wire.message import shown
 
@@ -17,36 +16,7 @@ if TYPE_CHECKING:
 
     from sotbus.comm.client import Client
     from sotbus.comm.session.record import Record
-    from sotbus.wire.agent_client import AgentClient
     from sotbus.wire.operations import RegisterRequest
-
-
-def agent_client(client: Client) -> AgentClient:
-    """Asks this box's node about addresses."""
-    from sotbus.comm.autostart import ensure_node, start_hint
-    from sotbus.wire.agent_client import AgentClient
-
-    settings = client.settings
-    named = (client.environ.get(variable, "") for several in VARIABLES.values() for variable in several)
-    return AgentClient(
-        client.environ,
-        client.box.declared_host,
-        client.folder.root,
-        configured=settings.agent_socket,
-        node_socket=settings.node_socket,
-        conversation=f"@{client.bus_name}" if client.bus_name else next(filter(None, named), ""),
-        start=lambda wait_s: ensure_node(client, wait_s),
-        start_hint=lambda: start_hint(settings.setup_record),
-    )
-
-
-def subject(client: Client) -> dict[str, Any]:
-    """What a registration says of this session's process and its harness. *Errors*: FolderError, GateRefused."""
-    session = client.session
-    session.check_named()
-    pid, start = session.running_in
-    found: dict[str, Any] = {"harness": session.harness} if session.harness else {}
-    return {**found, "pid": pid, "start": int(start)} if pid else found
 
 
 def _registration(client: Client, handle: str, conversation: str) -> RegisterRequest:

@@ -12,7 +12,6 @@ from sotbus.wire.message import shown
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.comm.client import Client
-    from sotbus.wire.client import DaemonClient
 
 WAIT_S = 2.0
 """How long a join waits for each answer of the daemon, in seconds; it goes on without it then."""
@@ -22,21 +21,6 @@ HELD = "held_by_row"
 
 NO_ANSWER = ("unknown_op", "unknown_workspace")
 """Codes of daemons that do not know the question."""
-
-
-def own_daemon(client: Client, name: str = "") -> DaemonClient | None:
-    """This box's daemon, where there is a socket to ask it on. :param name: the handle that asks, ``""`` for none."""
-    environ, home = client.environ, client.folder.root
-    named = environ.get("SOT_SOCKET") or client.settings.node_socket
-    if not named and not os.path.exists(socket_path(environ)) and not any(sockets_of(environ, home)):
-        return None  # the usual case, without the import
-    from sotbus.wire.client import DaemonClient, NoDaemonError
-
-    try:
-        configured = client.settings.node_socket
-        return DaemonClient.own(environ, client.box.declared_host, name=name, configured=configured, comm_home=home)
-    except NoDaemonError:
-        return None
 
 
 def has_socket(client: Client) -> bool:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import marshal
 from codecs import BOM_UTF8
 
-from sotbus.wire.lean_json import Decoder, encode_string
+from sotbus.lean_json import Decoder, encode_string
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -8,8 +8,8 @@ import sys
 from sotbus.comm.folder import write_whole
 from sotbus.comm.session.conversation import NAMED_BY, VARIABLES
 from sotbus.comm.session.self_file import row_leaf
+from sotbus.lean_json import Decoder
 from sotbus.machine.processes import ancestry, arguments_of
-from sotbus.wire.lean_json import Decoder
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

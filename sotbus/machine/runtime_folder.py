@@ -11,6 +11,7 @@ import stat
 import sys
 
 from sotbus.errors import FolderError
+from sotbus.lean_json import Decoder
 from sotbus.machine import IS_MACOS
 
 TYPE_CHECKING = False
@@ -121,12 +122,10 @@ def sockets_of(environ: Mapping[str, str], comm_home: str) -> Iterator[str]:
 
 def _named_by(lock_file: str) -> tuple[str, str]:
     """The comm folder and the socket that a node's lock file names; ``""`` for both where it is invalid."""
-    import json
-
     try:
         fd = os.open(lock_file, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
         try:
-            record = json.loads(os.read(fd, LOCK_FILE_BYTES))
+            record = Decoder(parse_constant=float).decode(os.read(fd, LOCK_FILE_BYTES).decode())
         finally:
             os.close(fd)
         served, path = record["comm_home"], record["socket"]

@@ -13,7 +13,7 @@ from sotbus.comm.sending import Outbox, touch
 from sotbus.machine import HAS_NODE
 from sotbus.mcp import mail
 from sotbus.wire.operations import AckRequest, MessageRequest, NodeRequest, ResolveRequest, SendRequest
-from sotbus.wire.results import Addressed, Sent
+from sotbus.wire.results import Addressed, SendResult
 from sotbus.wire.surface import OPERATIONS
 
 if TYPE_CHECKING:
@@ -56,13 +56,13 @@ class Call:
         thread = self.thread if record.activity else ""  # without hooks, subagents have no mailboxes
         return str(self.given.get("child") or record.tools.get(self.tool) or thread)
 
-    def send(self) -> Sent:
+    def send(self) -> SendResult:
         """Send the text that was given. *Errors*: SotbusError."""
         if not HAS_NODE and self.given.keys() == {"to", "text"} and self.given["to"].startswith("@"):
             outbox, to = Outbox(self.client), self.given["to"]
             outbox.send(to[1:], self.given["text"])
             touch(self.client, outbox.sender.handle)
-            return Sent(outcome="delivered", id="", to=Addressed(kind="handle", address=to, live=True))
+            return SendResult(outcome="delivered", id="", to=Addressed(kind="handle", address=to, live=True))
         return self.node.call(SendRequest(self.given.pop("to", ""), tool=self.tool, **self.given))
 
 
@@ -79,7 +79,7 @@ class Tool:
     has_mail: bool = False
 
 
-def _ask(call: Call) -> Sent:
+def _ask(call: Call) -> SendResult:
     call.wait_s = call.given.pop("wait", ASK_S)
     return call.node.call(SendRequest(tool=call.tool, **call.given))
 

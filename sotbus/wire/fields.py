@@ -87,7 +87,7 @@ def _item(key: str, default: object) -> property:
 
 @dataclass_transform()
 class Request(Generic[R]):
-    """Declares an operation: ``class SendRequest(Request[Sent], op="send")``, followed by its fields.
+    """Declares an operation: ``class SendRequest(Request[SendResult], op="send")``, followed by its fields.
 
     ``for_agents`` tells whether it is served on ``agent.sock``, or on the sot-comm socket.
     """

@@ -9,8 +9,8 @@ import time
 from codecs import BOM_UTF8
 
 from sotbus.errors import BadRequest, TooLarge
+from sotbus.lean_json import Decoder, encode_string
 from sotbus.text import quoted
-from sotbus.wire.lean_json import Decoder, encode_string
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

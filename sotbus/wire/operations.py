@@ -14,16 +14,8 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from typing import Any
 
-FILE = "comm.file"
-"""Files mail, for sessions and between hub, guest and linked box."""
-
-JOIN = "agent.join"
 NOTICE = "agent.send"
-ROW = "sotbus.row"
-WAKES = "sotbus.wakes"
-"""Asks whether each live agent could be woken, for ``sotbus doctor``."""
-
-STATUS = "sotbus.status"
+"""A notification for people, with any payload; never mail."""
 
 HELLO = "hello"
 """Asked by each end when a link is up: ``role`` says what the other end is to it, in request and response."""
@@ -87,10 +79,6 @@ class FileRequest(Request[Result], op="comm.file", for_agents=False):
         if origin is None or (isinstance(origin, dict) and origin["node"] == node):
             return self
         return self.replace(more={key: value for key, value in self.more.items() if key != "origin"})
-
-    def handed_on(self, *, offer: bool = False) -> "FileRequest":
-        """The same message for another node, marked so that it is not handed on, or offered, without end."""
-        return self.replace(forwarded=True, offer=offer)
 
 
 class JoinRequest(Request[Result], op="agent.join", for_agents=False):
@@ -200,7 +188,7 @@ class ToolRequest(Request[Result], op="tool"):
     agent_id: str = ""
 
 
-class SendRequest(Request[results.Sent], op="send"):
+class SendRequest(Request[results.SendResult], op="send"):
     """A text for an address. Under one ``id`` or one ``key`` it is filed once, however often it is asked.
 
     It comes from the caller's session, or from the subagent of it that ``child`` names, or that uses the ``tool`` with

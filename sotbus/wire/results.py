@@ -52,7 +52,7 @@ class Addressed(Result):
     live: bool
 
 
-class Sent(Result):
+class SendResult(Result):
     outcome: str
     id: str
     to: Addressed

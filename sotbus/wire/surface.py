@@ -132,7 +132,7 @@ def schema_of(kind: Any) -> Schema:
     return {"type": "object", "properties": properties, "required": required}
 
 
-SENT, MESSAGE, MESSAGES = map(schema_of, (results.Sent, results.Message, results.Messages))
+SENT, MESSAGE, MESSAGES = map(schema_of, (results.SendResult, results.Message, results.Messages))
 ACKNOWLEDGED = {"type": "object", "properties": {"acknowledged": schema_of(str)}, "required": ["acknowledged"]}
 
 ID = Argument("the message's id, as inbox shows it", longest=MAX_ID_BYTES)

@@ -10,8 +10,8 @@ import os
 
 from sotbus.comm.folder import make_folders, open_regular, remove_quietly, replace_file
 from sotbus.comm.lock import flock
+from sotbus.lean_json import Decoder
 from sotbus.machine.processes import is_alive, pid_namespace
-from sotbus.wire.lean_json import Decoder
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -208,7 +208,7 @@ class AgentService:
 
         return await in_thread(work, bound_s, self._threads)
 
-    async def send(self, request: ops.SendRequest, caller: Caller, bound_s: float) -> results.Sent:
+    async def send(self, request: ops.SendRequest, caller: Caller, bound_s: float) -> results.SendResult:
         """Send a message or a reply: :meth:`Pipeline.send`."""
         deadline = trio.current_time() + bound_s
         with trio.move_on_at(deadline + GRACE_S):
@@ -330,11 +330,11 @@ class AgentService:
         return results.Bound(address=f"{child.parent}/{child.agent_id}@{self._recipients.node}")
 
 
-def _sent(sent: Dispatch) -> results.Sent:
+def _sent(sent: Dispatch) -> results.SendResult:
     to = results.Addressed(kind=sent.kind, address=sent.address, live=not sent.waits)
     if sent.waits:
-        return results.Sent(outcome="queued", waits=sent.waits, id=sent.message_id, to=to)
-    return results.Sent(outcome="delivered", id=sent.message_id, to=to)
+        return results.SendResult(outcome="queued", waits=sent.waits, id=sent.message_id, to=to)
+    return results.SendResult(outcome="delivered", id=sent.message_id, to=to)
 
 
 def _resolution(found: Resolution) -> results.Resolution:

@@ -19,11 +19,7 @@ from support.node_world import NodeWorld, Wire
 from support.tools import require_tool
 from support.world import ENTRY, until
 
-from sotbus.errors import Refused
 from sotbus.machine.processes import start_ticks
-from sotbus.wire.agent_client import AgentClient
-from sotbus.wire.client import DaemonClient
-from sotbus.wire.response import Response
 
 
 @pytest.mark.spec("X2", "X7", "X11", "X23")
@@ -654,14 +650,6 @@ def test_who_waits_since_before_the_first_node_gets_the_mail_for_its_id(
             thread.join()
         agent.end()
         other.end()
-
-
-def test_a_busy_node_is_to_be_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    busy = Response("too many requests are under way; nothing was done", "busy")
-    monkeypatch.setattr(DaemonClient, "ask", lambda *_: busy)
-    with pytest.raises(Refused) as caught:
-        AgentClient({}, "vm", "/comm", configured="/agent.sock").ask("send", {})
-    assert (caught.value.code, caught.value.exit_status) == ("busy", 75)
 
 
 def test_the_socket_is_private_and_follows_the_other(bench: Bench) -> None:

@@ -14,11 +14,11 @@ from support.node_world import HELLO, NodeWorld, request
 from support.told_view import fake_pipeline, service_of
 from support.world import Clock
 
+from sotbus.client.connection import RESPONSE_WAIT_S
 from sotbus.machine.runtime_folder import peer_of
 from sotbus.node.sockets.connection import Connection, Wire
 from sotbus.node.sockets.unix_stream import UnixStream
 from sotbus.node.standstill import DRAIN_S, TICK_S, Standstill
-from sotbus.wire.client import RESPONSE_WAIT_S
 
 
 def test_what_is_read_just_after_a_standstill_may_be_as_old_as_that() -> None:

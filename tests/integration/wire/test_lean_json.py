@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from sotbus.wire import lean_json
+from sotbus import lean_json
 
 TEXTS = (
     '{"a": [1, -0.5, "\\u00e9", null, true]}', ' \n[1]\t\r ', "1", '"x"', "[9999999999999999999999]", "NaN",

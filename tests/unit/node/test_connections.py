@@ -14,13 +14,13 @@ import trio.testing
 from support.node_world import HELLO
 from support.told_view import fake_pipeline, service_of
 
+from sotbus.client.connection import RESPONSE_WAIT_S
 from sotbus.machine.runtime_folder import peer_of
 from sotbus.node.sockets.connection import FRAME_S, WRITE_WAIT_S, Connection
 from sotbus.node.sockets.connection import Wire as NodeWire
 from sotbus.node.sockets.connections import LOOK_S, Connections
 from sotbus.node.sockets.unix_stream import UnixStream
 from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
-from sotbus.wire.client import RESPONSE_WAIT_S
 from sotbus.wire.frames import MAX_FRAME_BYTES, encode
 
 LINK = HELLO.replace(b'"cli"', b'"link"')

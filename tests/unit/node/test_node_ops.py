@@ -16,13 +16,13 @@ from support.paths import ROOT
 from support.told_view import fake_pipeline, service_of
 from support.world import World
 
+from sotbus.client.connection import RESPONSE_WAIT_S
 from sotbus.machine.processes import start_ticks
 from sotbus.node.node import DRAIN_S
 from sotbus.node.operation import AGENT, ANSWER_S, CLIENTS, SESSION, Caller
 from sotbus.node.service import BOXES, OPERATIONS, Service, names_handle
 from sotbus.node.store.rows import Row, Rows
 from sotbus.node.store.store import Store
-from sotbus.wire.client import RESPONSE_WAIT_S
 
 CLIENT = Caller(SESSION, "sotd-window", ANSWER_S, ANSWER_S)
 ME = {"pid": os.getpid(), "start": int(start_ticks(os.getpid()) or 0)}

@@ -4,10 +4,10 @@ import json
 
 import pytest
 
+from sotbus import lean_json
 from sotbus.errors import BadRequest
-from sotbus.wire import lean_json
 from sotbus.wire.operations import AckRequest, RegisterRequest, RepliesRequest, RowRequest, SendRequest
-from sotbus.wire.results import Replies, Sent
+from sotbus.wire.results import Replies, SendResult
 
 SENT = {"outcome": "delivered", "id": "m", "to": {"kind": "service", "address": "a", "live": True, "new": 1}, "new": 2}
 
@@ -47,7 +47,7 @@ def test_wrong_arguments_are_a_type_error(values, named):
 
 
 def test_a_result_has_attributes_and_keeps_exactly_the_fields_that_came():
-    sent = Sent.read({"ok": True, **SENT})
+    sent = SendResult.read({"ok": True, **SENT})
     assert (sent.to.address, sent.waits) == ("a", "")
     assert json.dumps(sent) == json.dumps(SENT)
     assert Replies.read({"replies": [{"from": "a", "at": "", "text": ""}]}).replies[0].from_ == "a"
@@ -56,7 +56,7 @@ def test_a_result_has_attributes_and_keeps_exactly_the_fields_that_came():
 @pytest.mark.parametrize("payload", [{}, SENT | {"to": "a"}, SENT | {"to": {}}, SENT | {"id": 1}])
 def test_an_invalid_result_is_rejected(payload):
     with pytest.raises(ValueError):
-        Sent.read(payload)
+        SendResult.read(payload)
 
 
 def test_payloads_are_encoded_as_json_encodes_them():

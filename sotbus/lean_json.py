@@ -1,0 +1,97 @@
+"""JSON by the interpreter's own C code: importing the ``json`` package takes longer than starting the interpreter.
+
+See docs/adr/0002-cold-start.md.
+"""
+
+from __future__ import annotations
+
+try:
+    from _json import encode_basestring as encode_string
+except ImportError:  # an interpreter without that code
+    from json.encoder import encode_basestring as encode_string
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+__all__ = ["Decoder", "encode_string"]
+
+WHITESPACE = " \t\n\r"
+
+
+def encode(value: object) -> str:
+    """Compact JSON, with non-ASCII text as it is. *Errors*: ValueError for NaN and infinity; TypeError."""
+    if isinstance(value, str):
+        return encode_string(value)
+    if isinstance(value, dict):
+        return "{" + ",".join([f"{encode_string(key)}:{encode(one)}" for key, one in value.items()]) + "}"
+    if value is None or isinstance(value, bool):
+        return "null" if value is None else "true" if value else "false"
+    if isinstance(value, list):
+        return "[" + ",".join(map(encode, value)) + "]"
+    if not isinstance(value, (int, float)):
+        raise TypeError(f"{type(value).__name__} is not a JSON type")
+    if value - value != 0:
+        raise ValueError(f"{value} is not JSON")
+    return str(value)
+
+
+class Decoder:
+    """As :class:`json.JSONDecoder`, with the same values and errors.
+
+    :param parse_constant: takes ``NaN``, ``Infinity`` and ``-Infinity``.
+    """
+
+    strict = True
+    object_hook = object_pairs_hook = None
+
+    def __init__(
+        self,
+        *,
+        parse_constant: Callable[[str], Any],
+        parse_int: Callable[[str], Any] = int,
+        parse_float: Callable[[str], Any] = float,
+    ) -> None:
+        self.parse_constant = parse_constant
+        self.parse_int = parse_int
+        self.parse_float = parse_float
+        self._scan: Callable[[str, int], tuple[Any, int]] = _scanner(self)
+
+    def decode(self, text: str) -> Any:
+        """The value of one JSON document. *Errors*: json.JSONDecodeError, and those of the hooks; RecursionError."""
+        start = len(text) - len(text.lstrip(WHITESPACE))
+        try:
+            value, end = self._scan_whole(text, start)
+        except StopIteration as error:
+            why, at = "Expecting value", error.value
+        else:
+            rest = text[end:].lstrip(WHITESPACE)
+            if not rest:
+                return value
+            why, at = "Extra data", len(text) - len(rest)
+        from json import JSONDecodeError
+
+        raise JSONDecodeError(why, text, at)
+
+    def _scan_whole(self, text: str, start: int) -> tuple[Any, int]:
+        try:
+            return self._scan(text, start)
+        except SystemError:  # CPython 3.11's C code looks for the class of its error among the imported modules only
+            import json.decoder  # noqa: F401
+
+            return self._scan(text, start)
+
+
+def _scanner(hooks: Any) -> Any:
+    try:
+        from _json import make_scanner
+
+        return make_scanner(hooks)
+    except (ImportError, AttributeError):  # another interpreter, or C code that asks for one more hook
+        from json import JSONDecoder
+
+        public: Any = JSONDecoder(
+            parse_constant=hooks.parse_constant, parse_int=hooks.parse_int, parse_float=hooks.parse_float
+        )
+        return public.scan_once
