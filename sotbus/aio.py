@@ -24,6 +24,9 @@ __all__ = ["Bus", "Mail", "open_bus"]
 P = ParamSpec("P")
 T = TypeVar("T")
 
+WAKE_S = 1.0
+"""How often a waiting call wakes the loop. ipykernel 7 notices "interrupt kernel" only when the loop wakes."""
+
 
 def open_bus(
     name: str | None = None,
@@ -127,16 +130,18 @@ class Bus:
         return replace(message, bus=self)
 
     async def _call(self, work: Callable[[], Awaitable[T]]) -> T:
-        scope, results = trio.CancelScope(), asyncio.Queue[Future[T]]()
-        loop = asyncio.get_running_loop()
+        scope, loop = trio.CancelScope(), asyncio.get_running_loop()
+        finished: asyncio.Future[Future[T]] = loop.create_future()
 
         def deliver(done: Future[T]) -> None:
             with suppress(RuntimeError):  # the loop is closed
-                loop.call_soon_threadsafe(results.put_nowait, done)
+                loop.call_soon_threadsafe(finished.set_result, done)
 
         try:
             self._portal.start(work, scope, deliver)
-            return (await results.get()).result()
+            while not finished.done():
+                await asyncio.wait([finished], timeout=WAKE_S)
+            return finished.result().result()
         except BaseException:
             self._portal.soon(scope.cancel)
             raise

@@ -17,8 +17,9 @@ ONCE = ("FlockManager", "GUEST", "HUB", "LINKED", "LockManager", "PEER", "Peer",
 
 
 def for_type_checkers(source: str) -> set[str]:
-    """The names that a module imports under ``TYPE_CHECKING`` for whoever imports it."""
-    return set(re.findall(r"^    from \S+ import (\w+) as \1$", source, re.MULTILINE))
+    """The names that a module imports or declares under ``TYPE_CHECKING`` for whoever imports it."""
+    imported = re.findall(r"^    from \S+ import (\w+) as \1$", source, re.MULTILINE)
+    return {*imported, *re.findall(r"^    (?:def )?(LOCAL_FILE_SYSTEMS|recovers_lost_locks)\b", source, re.MULTILINE)}
 
 
 @pytest.mark.parametrize("package", PUBLIC)
