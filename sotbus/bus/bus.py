@@ -23,7 +23,7 @@ import trio
 
 from sotbus.bus.mail import Mail
 from sotbus.bus.program import client_maker
-from sotbus.bus.values import Agent, Message, MessageReceipt, Recipient, Sent, agent_of, message_of
+from sotbus.bus.values import Agent, Message, MessageReceipt, Recipient, Replies, Sent, agent_of, message_of
 from sotbus.bus.workers import Reader, Sender, keep_live
 from sotbus.client.kept import KeptConnections, wait_for_reply
 from sotbus.comm import addresses, own_daemon
@@ -170,7 +170,7 @@ def _enter(client: Client, join: str | None, expertise: Sequence[str]) -> str:
     return handle
 
 
-class Bus:
+class Bus(Replies):
     """An open bus; :func:`open_bus` makes it. ``handle`` is this program's, without the ``@``.
 
     Any task of the trio run may call it. Sends wait for each other, and so do reads. Messages that the node has to file
