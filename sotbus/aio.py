@@ -15,7 +15,7 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 import trio
 
 from sotbus.bus import bus as native
-from sotbus.bus.portal import Handoff, Portal, shielded
+from sotbus.bus.portal import Handoff, Portal
 from sotbus.bus.values import Message
 from sotbus.errors import BadRequest
 
@@ -118,7 +118,7 @@ class Bus:
         async with self._polling:
             messages, confirm = await self._call(self._bus._unread)
             yield [self._own(message) for message in messages]
-            await self._call(partial(shielded, confirm))
+            await self._call(confirm, confirms=True)
 
     def messages(self, wait_s: float = math.inf) -> Mail:
         """Iterate over new mail until none comes for ``wait_s`` seconds: :meth:`sotbus.Bus.messages`."""
@@ -129,7 +129,7 @@ class Bus:
     def _own(self, message: Message) -> Message:
         return replace(message, bus=self)
 
-    async def _call(self, work: Callable[[], Awaitable[T]]) -> T:
+    async def _call(self, work: Callable[[], Awaitable[T]], *, confirms: bool = False) -> T:
         scope, loop = trio.CancelScope(), asyncio.get_running_loop()
         finished: asyncio.Future[Future[T]] = loop.create_future()
 
@@ -138,7 +138,7 @@ class Bus:
                 loop.call_soon_threadsafe(finished.set_result, done)
 
         try:
-            self._portal.start(work, scope, deliver)
+            self._portal.start(work, scope, deliver, confirms)
             while not finished.done():
                 await asyncio.wait([finished], timeout=WAKE_S)
             return finished.result().result()
@@ -159,6 +159,7 @@ class Mail:
 
     async def __anext__(self) -> Message:
         try:
+            await self.confirm()
             if message := await self._bus._call(self._handoff.next):
                 own, self._handoff.received = self._bus._own(message), message
                 return own
@@ -169,7 +170,7 @@ class Mail:
 
     async def confirm(self) -> None:
         """Mark the message that was returned last as read."""
-        await self._bus._call(self._handoff.confirm)
+        await self._bus._call(self._handoff.confirm, confirms=True)
 
     def close(self) -> None:
         """End the iteration; an unconfirmed message will come again."""

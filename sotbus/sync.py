@@ -16,7 +16,7 @@ import trio
 
 from sotbus.bus import bus as native
 from sotbus.bus import values
-from sotbus.bus.portal import Handoff, Portal, shielded
+from sotbus.bus.portal import Handoff, Portal
 from sotbus.errors import BadRequest
 
 __all__ = ["Bus", "Mail", "Message", "open_bus"]
@@ -107,7 +107,7 @@ class Bus:
         with self._polling:
             messages, confirm = self._call(self._bus._unread)
             yield [self._own(message) for message in messages]
-            self._call(partial(shielded, confirm))
+            self._call(confirm, confirms=True)
 
     def messages(self, wait_s: float = math.inf) -> Mail:
         """Iterate over new mail until none comes for ``wait_s`` seconds: :meth:`sotbus.Bus.messages`."""
@@ -119,10 +119,10 @@ class Bus:
         fields: dict[str, Any] = vars(message) | {"bus": self}
         return Message(**fields)
 
-    def _call(self, work: Callable[[], Awaitable[T]]) -> T:
+    def _call(self, work: Callable[[], Awaitable[T]], *, confirms: bool = False) -> T:
         scope, results = trio.CancelScope(), SimpleQueue[Future[T]]()
         try:
-            self._portal.start(work, scope, results.put)
+            self._portal.start(work, scope, results.put, confirms)
             return results.get().result()
         except BaseException:
             self._portal.soon(scope.cancel)
@@ -141,6 +141,7 @@ class Mail:
 
     def __next__(self) -> Message:
         try:
+            self.confirm()
             if message := self._bus._call(self._handoff.next):
                 own, self._handoff.received = self._bus._own(message), message
                 return own
@@ -151,7 +152,7 @@ class Mail:
 
     def confirm(self) -> None:
         """Mark the message that was returned last as read."""
-        self._bus._call(self._handoff.confirm)
+        self._bus._call(self._handoff.confirm, confirms=True)
 
     def close(self) -> None:
         """End the iteration; an unconfirmed message will come again."""

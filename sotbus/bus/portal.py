@@ -29,6 +29,8 @@ class Portal:
     def __init__(self) -> None:
         self.stack = AsyncExitStack()
         self.stopped = False
+        self._confirmed = trio.Event()
+        self._confirmed.set()
         self._pid = os.getpid()
         started = threading.Event()
         self.thread = threading.Thread(target=trio.run, args=(self._run, started), name="sotbus", daemon=True)
@@ -44,11 +46,18 @@ class Portal:
             await trio.sleep_forever()
 
     def start(
-        self, work: Callable[[], Awaitable[T]], scope: trio.CancelScope, deliver: Callable[[Future[T]], object]
+        self,
+        work: Callable[[], Awaitable[T]],
+        scope: trio.CancelScope,
+        deliver: Callable[[Future[T]], object],
+        confirms: bool,
     ) -> None:
         """Run ``work`` in ``scope``, and pass its finished future to ``deliver`` in the trio thread.
 
         The caller takes no lock that the trio thread needs, so Ctrl-C cannot leave one held.
+
+        :param confirms: the work marks mail as read. It cannot be cancelled and later work waits for it, so that an
+            interrupted caller does not get that mail again.
         """
         done: Future[T] = Future()
 
@@ -57,21 +66,30 @@ class Portal:
                 done.set_exception(BadRequest(CLOSED))
             deliver(done)
 
-        async def run() -> None:
+        async def run(earlier: trio.Event, ended: trio.Event) -> None:
             try:
-                with scope:
+                with trio.CancelScope(shield=True) if confirms else scope:
+                    await earlier.wait()
                     done.set_result(await work())
             except Exception as error:
                 done.set_exception(error)
             finally:
+                ended.set()
                 finish()
+
+        def spawn() -> None:
+            if self._tasks.cancel_scope.cancel_called:
+                finish()
+                return
+            ended = trio.Event()
+            self._tasks.start_soon(run, self._confirmed, ended)
+            if confirms:
+                self._confirmed = ended
 
         if os.getpid() != self._pid:
             raise BadRequest("this bus belongs to the parent process; open a new one after a fork")
         try:
-            self._token.run_sync_soon(
-                lambda: finish() if self._tasks.cancel_scope.cancel_called else self._tasks.start_soon(run)
-            )
+            self._token.run_sync_soon(spawn)
         except trio.RunFinishedError:
             finish()
 
@@ -84,12 +102,6 @@ class Portal:
         """Cancel all work and end the thread. Does not wait."""
         self.stopped = True
         self.soon(self._tasks.cancel_scope.cancel)
-
-
-async def shielded(work: Callable[[], Awaitable[None]]) -> None:
-    """Finish marking mail as read even if the caller is interrupted; otherwise it would be repeated."""
-    with trio.CancelScope(shield=True):
-        await work()
 
 
 class Handoff:
@@ -107,7 +119,6 @@ class Handoff:
         self._closed = False
 
     async def next(self) -> Message | None:
-        await self.confirm()
         async with self._lock:
             if self._closed:
                 return None
@@ -116,13 +127,9 @@ class Handoff:
             return self._returned
 
     async def confirm(self) -> None:
-        received = self.received
-        if self._mail is not None and received is not None and received is self._returned:
-            with trio.CancelScope(shield=True):
-                async with self._lock:
-                    if received is self._returned:
-                        await self._mail.confirm()
-                        self._returned = None
+        if self._mail is not None and self._returned is not None and self.received is self._returned:
+            await self._mail.confirm()
+            self._returned = None
 
     def close(self) -> None:
         self._closed = True

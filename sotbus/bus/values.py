@@ -123,6 +123,19 @@ def message_of(line: bytes, handle: str) -> Message | None:
     return Message(sender, to, repo, _plain(message.text_of(value)), ts, message.counts(line, handle), value)
 
 
+def as_data(one: Message, now: str) -> dict[str, Any]:
+    """A message with what the node knows of its sender beside what the sender wrote.
+
+    :param now: a stamp, for whether it has expired.
+    """
+    more = one.raw.get("sotbus")
+    more = more if isinstance(more, dict) else {}
+    found: dict[str, Any] = {"id": one.id} if one.id else {}
+    found |= {"from": message.attested_sender(one.raw) or f"@{one.sender}", "at": one.ts, "text": one.text}
+    found |= {name: more[name] for name in ("thread", "re") if isinstance(more.get(name), str)}
+    return found | ({"expired": True} if message.is_expired(dict(one.raw), now) else {})
+
+
 def agent_of(handle: str, agents: Mapping[str, Any], now_s: float) -> Agent:
     """A registry entry as of ``now_s`` (seconds since the epoch); one that is no object has nothing but its handle."""
     entry = entry_of(agents, handle)

@@ -11,8 +11,7 @@ from functools import partial
 from itertools import zip_longest
 from typing import TYPE_CHECKING, Any
 
-from sotbus.bus.data import as_data
-from sotbus.bus.values import message_of
+from sotbus.bus.values import as_data, message_of
 from sotbus.bus.workers import parts
 from sotbus.comm import reading
 from sotbus.comm.child_mail import child_mailboxes, subagent_mailboxes

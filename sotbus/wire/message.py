@@ -8,6 +8,7 @@ from __future__ import annotations
 import time
 from codecs import BOM_UTF8
 
+from sotbus import lean_json
 from sotbus.errors import BadRequest, TooLarge
 from sotbus.lean_json import Decoder, encode_string
 from sotbus.text import quoted
@@ -178,19 +179,9 @@ def encode(
     )
     if message_id is not None or via or more:
         fields = {"id": message_id, **more, "via": via}
-        pairs = [f'"{key}":{_json_of(value)}' for key, value in fields.items() if value]
+        pairs = [f'"{key}":{lean_json.encode(value)}' for key, value in fields.items() if value]
         line += f',"sotbus":{{{",".join(pairs)}}}'
     return f"{line}}}\n".encode()
-
-
-def _json_of(value: object) -> str:
-    """Objects of texts and truth values, as a node adds them."""
-    if isinstance(value, str):
-        return encode_string(value)
-    if isinstance(value, dict):
-        return f"{{{','.join(f'{encode_string(key)}:{_json_of(one)}' for key, one in value.items())}}}"
-    assert isinstance(value, bool), value
-    return "true" if value else "false"
 
 
 def _refuse_constant(text: str) -> object:

@@ -54,11 +54,6 @@ class Response:
         self.hint = hint
         self.payload: Mapping[str, Any] = payload or {}
 
-    def __repr__(self) -> str:
-        if self.error is None:
-            return "<Response ok>"
-        return f"<Response {self.code or 'error'}: {self.error}{', outcome unknown' if self.outcome_unknown else ''}>"
-
     @property
     def ok(self) -> bool:
         return self.error is None

@@ -16,14 +16,13 @@ if TYPE_CHECKING:
 
     Schema = dict[str, Any]
 
-TEXT, FLAG, DURATION, COUNT = "text", "flag", "duration", "count"
+TEXT, FLAG, DURATION = "text", "flag", "duration"
 """Kinds of arguments: a duration is written like ``90s``, ``10m``, ``2h`` or ``3d``, and sent as seconds."""
 
 _KINDS: dict[str, tuple[type, str, Schema]] = {
     TEXT: (str, "text", {"type": "string"}),
     FLAG: (bool, "true or false", {"type": "boolean"}),
     DURATION: (str, "text", {"type": "string"}),
-    COUNT: (int, "a whole number", {"type": "integer", "minimum": 0}),
 }
 
 

@@ -9,7 +9,7 @@ from sotbus.errors import BadRequest
 from sotbus.text import quoted
 from sotbus.wire.operations import MailRequest, RepliesRequest
 from sotbus.wire.results import Replies
-from sotbus.wire.surface import COUNT, DURATION, FLAG, MESSAGE, MESSAGES, OPERATIONS, Argument, Operation, schema_of
+from sotbus.wire.surface import DURATION, FLAG, MESSAGE, MESSAGES, OPERATIONS, Argument, Operation, schema_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -58,10 +58,8 @@ def _typed(operation: Operation, name: str, value: str) -> object:
     kind = operation.arguments[name].kind if name in operation.arguments else ""
     if kind == FLAG and value.lower() in ("true", "false"):
         return value.lower() == "true"
-    if kind == COUNT and value.isascii() and value.isdigit() and len(value) < 10:
-        return int(value)
-    if kind in (FLAG, COUNT):
-        raise BadRequest(f"{name} is {'true or false' if kind == FLAG else 'a whole number'}, not {quoted(value)}")
+    if kind == FLAG:
+        raise BadRequest(f"{name} is true or false, not {quoted(value)}")
     return value
 
 

@@ -7,8 +7,7 @@ import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from sotbus.bus.data import as_data
-from sotbus.bus.values import message_of
+from sotbus.bus.values import as_data, message_of
 from sotbus.comm.own_mail import filed_at
 from sotbus.comm.state_mail import FOLDERS
 from sotbus.errors import BadRequest, Refused

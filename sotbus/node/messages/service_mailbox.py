@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sotbus.bus.data import as_data
+from sotbus.bus.values import as_data
 from sotbus.bus.workers import parts
 from sotbus.comm import cursor, offset_hint, reading
 from sotbus.comm.cursor import Cursor, cksum

@@ -115,25 +115,24 @@ def test_invalid_arguments_send_nothing():
 
 
 def test_a_message_that_arrives_together_with_the_cancellation_is_not_lost(monkeypatch):
-    returned, real = threading.Event(), Mail.__anext__
-
-    async def spy(self):
-        message = await real(self)
-        returned.set()
-        return message
-
     async def main():
+        loop, real = asyncio.get_running_loop(), Mail.__anext__
+
+        async def cancel_on_return(self):
+            message = await real(self)
+            loop.call_soon_threadsafe(task.cancel)
+            return message
+
+        monkeypatch.setattr(Mail, "__anext__", cancel_on_return)
         async with aio.open_bus("a") as bus:
             for text in ("one", "two"):
                 await bus.send("@a", text)
             mail = bus.messages(0)
             task = asyncio.create_task(anext(mail))
-            await asyncio.sleep(0)
-            assert returned.wait(WAIT_S)  # blocks the loop, so the task cannot take the message
-            assert task.cancel()
+            with pytest.raises(asyncio.CancelledError):
+                await task
             return [message.text async for message in mail]
 
-    monkeypatch.setattr(Mail, "__anext__", spy)
     assert asyncio.run(main()) == ["one", "two"]
 
 
@@ -146,6 +145,7 @@ def test_asyncio_timeouts_neither_repeat_nor_lose_mail():
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0):
                 await anext(mail)
+        assert [message async for message in bus.messages(0)] == []
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(0.01), bus.poll(WAIT_S) as messages:
                 assert messages == []

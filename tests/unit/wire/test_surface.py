@@ -10,11 +10,11 @@ from support.paths import ROOT
 from sotbus.errors import BadRequest
 from sotbus.node.service import OPERATIONS as REQUESTS
 from sotbus.wire import operations
-from sotbus.wire.surface import COUNT, DURATION, FLAG, OPERATIONS, TEXT
+from sotbus.wire.surface import DURATION, FLAG, OPERATIONS, TEXT
 
 PAGE = ROOT / "docs" / "mcp.md"
 
-KINDS = {TEXT: (str, str | None), FLAG: (bool,), DURATION: (int,), COUNT: (int,)}
+KINDS = {TEXT: (str, str | None), FLAG: (bool,), DURATION: (int,)}
 
 ELSEWHERE = {("ack", "id"): "ids"}
 """Arguments that become a field of another form."""
