@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 import os
 import shlex
-from typing import TYPE_CHECKING
+from argparse import Namespace
+from collections.abc import Mapping
 
 from sotbus.cli import output
 from sotbus.cli.context import open_client
@@ -20,33 +21,27 @@ from sotbus.machine.processes import start_ticks
 from sotbus.wire import message
 from sotbus.wire.operations import MuteRequest, ReleaseRequest, ResolveRequest, ServiceRequest
 
-if TYPE_CHECKING:
-    from argparse import Namespace
-    from collections.abc import Mapping
 
-    from sotbus.machine.box import Box
-
-
-def run_register(given: Namespace, box: Box | None) -> int:
+def run_register(given: Namespace) -> int:
     named = {"label": given.label, "harness": given.harness, "conversation": given.conversation}
     said = {name: value for name, value in named.items() if value is not None}
-    output.out(register_session(open_client(box), **said))
+    output.out(register_session(open_client(), **said))
     return 0
 
 
-def run_release(given: Namespace, box: Box | None) -> int:
-    node_of(open_client(box)).call(ReleaseRequest("closed" if given.closed else "released"))
+def run_release(given: Namespace) -> int:
+    node_of(open_client()).call(ReleaseRequest("closed" if given.closed else "released"))
     return 0
 
 
-def run_service(given: Namespace, box: Box | None) -> int:
+def run_service(given: Namespace) -> int:
     if given.action is not None and given.name is None:
         raise UsageError(f"sotbus service {given.action}: which service?", hint=f"sotbus service {given.action} NAME")
     if (given.action == "run") != bool(given.command):
         raise UsageError("sotbus service: 'run' takes a command, and nothing else does", hint="sotbus service --help")
     if given.token and given.action != "register":
         raise UsageError("sotbus service: --token goes with 'register'", hint="sotbus service register NAME --token")
-    client = open_client(box)
+    client = open_client()
     node = node_of(client)
     if given.token:
         answer = node.call(ServiceRequest("register", given.name, token=True))
@@ -91,8 +86,8 @@ def _become(command: list[str], environ: Mapping[str, str]) -> int:
         return EX_FAILED
 
 
-def run_recipients(given: Namespace, box: Box | None) -> int:
-    found = node_of(open_client(box)).recipients()
+def run_recipients(given: Namespace) -> int:
+    found = node_of(open_client()).recipients()
     width = max((len(one.address) for one in found), default=0)
     for one in found:
         if given.json:
@@ -105,8 +100,8 @@ def run_recipients(given: Namespace, box: Box | None) -> int:
     return 0
 
 
-def run_resolve(given: Namespace, box: Box | None) -> int:
-    found = node_of(open_client(box)).call(ResolveRequest(given.address)).resolution
+def run_resolve(given: Namespace) -> int:
+    found = node_of(open_client()).call(ResolveRequest(given.address)).resolution
     status = EX_FAILED if found.error else 0
     if given.json:
         output.out(json.dumps(found))
@@ -123,19 +118,19 @@ def run_resolve(given: Namespace, box: Box | None) -> int:
     return 0
 
 
-def run_mute(given: Namespace, box: Box | None) -> int:
+def run_mute(given: Namespace) -> int:
     asked = MuteRequest("add", given.address, given.for_s or 0)
-    output.out(f"muted {node_of(open_client(box)).call(asked).address}")
+    output.out(f"muted {node_of(open_client()).call(asked).address}")
     return 0
 
 
-def run_unmute(given: Namespace, box: Box | None) -> int:
+def run_unmute(given: Namespace) -> int:
     asked = MuteRequest("remove", given.address)
-    output.out(f"unmuted {node_of(open_client(box)).call(asked).address}")
+    output.out(f"unmuted {node_of(open_client()).call(asked).address}")
     return 0
 
 
-def run_mutes(given: Namespace, box: Box | None) -> int:
-    for one in node_of(open_client(box)).call(MuteRequest("list")).muted:
+def run_mutes(given: Namespace) -> int:
+    for one in node_of(open_client()).call(MuteRequest("list")).muted:
         output.out(f"{one.address}  {'until ' + message.stamp(one.until) if one.until else 'until unmuted'}")
     return 0

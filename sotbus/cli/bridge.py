@@ -3,28 +3,24 @@
 from __future__ import annotations
 
 import os
+from argparse import Namespace
 
 from sotbus.cli import output
+from sotbus.cli.context import this_box
 from sotbus.client.connection import NoDaemonError
 from sotbus.client.node import RELAY_ENDPOINT, NodeClient
 from sotbus.comm.folder import Folder
 from sotbus.config import loader as configuration
 from sotbus.errors import EX_FAILED
-from sotbus.machine.box import Box as ThisBox
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from argparse import Namespace
-
-    from sotbus.machine.box import Box
+from sotbus.machine.box import Box
 
 LOOK_S = 1.0
 """How long ``--print`` may take to find out where the node listens, in seconds."""
 
 
-def run_bridge(given: Namespace, box: Box | None) -> int:
+def run_bridge(given: Namespace) -> int:
     """Copy until either side ends. *Errors*: ConfigError, FolderError; what else fails is one line, and exit 1."""
-    here = box or ThisBox.here(os.environ)
+    here = this_box()
     if given.host is not None and given.host.lower() != here.declared_host.lower():
         return _failed(f"this box is {here.declared_host}, not {given.host}")
     if given.print == "relay" and os.environ.get(RELAY_ENDPOINT):

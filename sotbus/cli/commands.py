@@ -1,6 +1,6 @@
 """The command tree: every command with its arguments and help. Parsing, ``--help`` and completion all come from it.
 
-A command ``NAME`` is implemented by ``run_NAME(given, box)`` in the module that its declaration names. Parsing builds
+A command ``NAME`` is implemented by ``run_NAME(given)`` in the module that its declaration names. Parsing builds
 only the branch that the command line selects, so each declaration imports what only it needs.
 """
 

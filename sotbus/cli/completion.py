@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import re
+from argparse import Namespace
 
 from sotbus import __version__
 from sotbus.cli import commands, output
@@ -15,12 +16,6 @@ from sotbus.cli.context import open_client
 from sotbus.comm.session.handles import is_handle
 from sotbus.config.document_cache import DocumentCache
 from sotbus.config.loader import cache_folder
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from argparse import Namespace
-
-    from sotbus.machine.box import Box
 
 HANDLES = "sotbus completion handles 2>/dev/null | sed 's/^/@/'"
 
@@ -44,9 +39,9 @@ _sotbus() {
 complete -F _sotbus sotbus"""
 
 
-def run_completion(given: Namespace, box: Box | None) -> int:
+def run_completion(given: Namespace) -> int:
     if given.shell == "handles":
-        for handle in filter(is_handle, open_client(box).registry.agents()):
+        for handle in filter(is_handle, open_client().registry.agents()):
             output.out(handle)
     else:
         output.out(_cached_script(given.shell))

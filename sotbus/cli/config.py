@@ -8,6 +8,7 @@ import re
 from dataclasses import dataclass
 
 from sotbus.cli import layout, output
+from sotbus.cli.context import this_box
 from sotbus.comm import settings as bounds
 from sotbus.comm.folder import Folder
 from sotbus.comm.topology import ENDPOINT, Topology
@@ -19,7 +20,6 @@ from sotbus.config.table import Problem, is_secret, quoted, shown
 from sotbus.config.toml_lines import line_of
 from sotbus.errors import EX_FAILED, ConfigError, FolderError, PluginError, SotbusError
 from sotbus.machine import IS_MACOS
-from sotbus.machine.box import Box as ThisBox
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -86,8 +86,8 @@ class Row:
         return self.where if self.source == MACHINE else DEFAULT
 
 
-def run_config(given: Namespace, box: Box | None) -> int:
-    here = box or ThisBox.here(os.environ)
+def run_config(given: Namespace) -> int:
+    here = this_box()
     run = {"check": _check, "show": _show, "path": _path}[given.action]
     return run(given, here)
 

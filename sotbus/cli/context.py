@@ -1,10 +1,11 @@
-"""What every command works with: its client, and whether it was called as ``sotbus comm``."""
+"""What every command works with: its machine, its client, and whether it was called as ``sotbus comm``."""
 
 from __future__ import annotations
 
 import os
 
 from sotbus.cli.watchdog import watchdog
+from sotbus.machine.box import Box
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -12,10 +13,16 @@ if TYPE_CHECKING:
 
     from sotbus.comm.client import Client
     from sotbus.errors import NotJoined
-    from sotbus.machine.box import Box
 
 is_script = False
 """Whether the running command was called as ``sotbus comm``, whose output follows sot-comm's scripts."""
+
+box: Box | None = None
+"""The machine that the caller of ``main`` has supplied, if any."""
+
+
+def this_box(environ: Mapping[str, str] = os.environ) -> Box:
+    return box or Box.here(environ)
 
 
 def _not_joined(client: Client) -> NotJoined:
@@ -24,7 +31,7 @@ def _not_joined(client: Client) -> NotJoined:
     return explain(client)
 
 
-def open_client(box: Box | None = None, *, new_config: bool = False, environ: Mapping[str, str] = os.environ) -> Client:
+def open_client(*, new_config: bool = False, environ: Mapping[str, str] = os.environ) -> Client:
     """The client that a command works with: config, machine, folder and bounds, as the environment says.
 
     The file is the one that ``--config`` names, else found (:func:`sotbus.config.loader.found`).
@@ -37,10 +44,9 @@ def open_client(box: Box | None = None, *, new_config: bool = False, environ: Ma
     from sotbus.cli import output
     from sotbus.comm.client import Client as CommClient
     from sotbus.config import loader as configuration
-    from sotbus.machine.box import Box as ThisBox
     from sotbus.plugin.assembly import assemble
 
-    here = box or ThisBox.here(environ)
+    here = this_box(environ)
     path = configuration.find(environ, here.declared_host)
     if new_config and path is not None and not os.path.lexists(path):
         path = None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import math
-from typing import TYPE_CHECKING
+from argparse import Namespace
 
 from sotbus.cli import messages, output
 from sotbus.cli.context import open_client
@@ -16,15 +16,10 @@ from sotbus.errors import EX_TRY_AGAIN, Refused, SotbusError, UsageError
 from sotbus.wire import message
 from sotbus.wire.operations import AckRequest, MessageRequest
 
-if TYPE_CHECKING:
-    from argparse import Namespace
 
-    from sotbus.machine.box import Box
-
-
-def run_ask(given: Namespace, box: Box | None) -> int:
+def run_ask(given: Namespace) -> int:
     try:
-        client = open_client(box)
+        client = open_client()
         sent = send_request(client, given, given.targets[0], read_text(client, given))
     except (SotbusError, OSError) as error:
         return Results(given).fail(error)
@@ -45,15 +40,15 @@ def run_ask(given: Namespace, box: Box | None) -> int:
     return 0
 
 
-def run_ack(given: Namespace, box: Box | None) -> int:
-    node_of(open_client(box)).call(AckRequest([given.id], " ".join(given.note), given.child or ""))
+def run_ack(given: Namespace) -> int:
+    node_of(open_client()).call(AckRequest([given.id], " ".join(given.note), given.child or ""))
     return 0
 
 
-def run_message(given: Namespace, box: Box | None) -> int:
+def run_message(given: Namespace) -> int:
     if given.within is not None and given.wait is None:
         raise UsageError("sotbus message: --within is the longest wait, so it needs --wait")
-    client = open_client(box)
+    client = open_client()
     status = 0
     if given.wait is not None:
         watchdog.stop()
@@ -69,8 +64,8 @@ def run_message(given: Namespace, box: Box | None) -> int:
     return status
 
 
-def run_thread(given: Namespace, box: Box | None) -> int:
-    client = open_client(box)
+def run_thread(given: Namespace) -> int:
+    client = open_client()
     _print(node_of(client).thread(given.id), given, client.clock())
     return 0
 

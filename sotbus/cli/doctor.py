@@ -10,6 +10,7 @@ from collections.abc import Generator, Sequence
 from contextlib import closing, suppress
 
 from sotbus.cli import layout, output
+from sotbus.cli.context import this_box
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.folder import Folder
 from sotbus.comm.topology import Topology
@@ -29,10 +30,10 @@ LEAST_ROOM = 20
 COLOURS = {OK: output.GREEN, SKIPPED: output.DIM, FAULT: output.RED}
 
 
-def run_doctor(given: Namespace, box: Box | None) -> int:
+def run_doctor(given: Namespace) -> int:
     if given.wait is not None and not given.peer:
         raise UsageError("sotbus doctor: --wait is how long --peer waits, so it needs --peer")
-    place = place_here(box)
+    place = place_here()
     watchdog.stop()  # each check and each proof has a bound of its own, and waits for the other box are long
     checks = list(checkup.run(place))
     verdict = ""
@@ -95,7 +96,7 @@ def place_here(box: Box | None = None) -> Place:
     :param box: this machine, where it is not to be read.
     """
     environ = os.environ
-    here = box or Box.here(environ)
+    here = box or this_box()
     config, path, problem = configuration.Config(), None, None
     try:
         path = configuration.find(environ, here.declared_host)

@@ -5,25 +5,20 @@ from __future__ import annotations
 import html
 import os
 import re
+from argparse import Namespace
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack
-from typing import TYPE_CHECKING
 
 from sotbus.bus.values import message_of
 from sotbus.cli import messages, output
 from sotbus.cli.context import open_client
+from sotbus.comm.client import Client
 from sotbus.comm.folder import remove_quietly, sync_folder, write_whole
 from sotbus.comm.own_daemon import node_of
 from sotbus.comm.own_mail import merged_lines, own_mailboxes
 from sotbus.errors import SotbusError
 from sotbus.files import sync_file
 from sotbus.wire import message
-
-if TYPE_CHECKING:
-    from argparse import Namespace
-    from collections.abc import Iterable, Iterator
-
-    from sotbus.comm.client import Client
-    from sotbus.machine.box import Box
 
 BACKSLASHED = re.compile(r"[\\`*\[\]{}#]|(?<![^\W_])_|_(?![^\W_])|^[-+]")
 """Markup that every dialect lets a backslash escape. An underscore inside a word is not markup."""
@@ -34,8 +29,8 @@ AS_ENTITY = re.compile(r"[|~$^]|^[=:\s]")
 LIST_NUMBER = re.compile(r"^\d+(?=[.)](\s|$))")
 
 
-def run_export(given: Namespace, box: Box | None) -> int:
-    client = open_client(box)
+def run_export(given: Namespace) -> int:
+    client = open_client()
     with ExitStack() as opened:
         if given.thread is not None:
             lines: Iterable[bytes] = [line.encode() for line in node_of(client).thread(given.thread) if line]

@@ -8,32 +8,32 @@ from __future__ import annotations
 
 import os
 
+from sotbus.cli.context import open_client, this_box
 from sotbus.hook.call import HookCall
 from sotbus.hook.deadline import end_after
 from sotbus.hook.events import BOUNDS_S, handle
 from sotbus.hook.log import HookLog
-from sotbus.machine.box import Box
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
 
 
-def run_hook(given: Namespace, box: Box | None) -> int:
+def run_hook(given: Namespace) -> int:
     """Handle one event. Always 0."""
     if os.environ.get("SOT_COMM_HOOKS") == "off":
         return 0
     event, harness = given.event, given.harness
     log = HookLog(f"{event} --harness {harness}")
     if event == "wait":
-        return _wait(harness, box, log)
+        return _wait(harness, log)
     if event not in BOUNDS_S:
         log(f"unknown event; expected one of {', '.join(BOUNDS_S)}")
         return 0
     done = end_after(BOUNDS_S[event])
     try:
         call = _read_call(harness, log)
-        text = handle(event, call, box or Box.here(os.environ), log)
+        text = handle(event, call, this_box(), log)
         done()
         if text:
             os.write(1, text.encode() + b"\n")
@@ -52,16 +52,15 @@ def _read_call(harness: str, log: HookLog) -> HookCall:
     return call
 
 
-def _wait(harness: str, box: Box | None, log: HookLog) -> int:
+def _wait(harness: str, log: HookLog) -> int:
     """Wait for mail in the background; 2 wakes the session. What goes wrong wakes nobody."""
-    from sotbus.cli.context import open_client
     from sotbus.hook.watcher import wait
 
     try:
         call = _read_call(harness, log)
         if not call.is_interactive:
             return 0
-        client = open_client(box, environ=call.environ)
+        client = open_client(environ=call.environ)
         client.notify, log.folder, log.prints = log, client.folder, not client.session.harness
         return wait(call, client, log)
     except KeyboardInterrupt:

@@ -4,28 +4,21 @@ from __future__ import annotations
 
 import json
 import os
-import sys
+from argparse import Namespace
 from importlib.util import find_spec
 
 from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
-from sotbus.hook.program import CODEX_REVIEW, PROGRAMS, reviewed_hooks
+from sotbus.hook.program import CODEX_REVIEW, PROGRAMS, Program, reviewed_hooks
 from sotbus.hook.tick import last_event
 from sotbus.setup.agent_plugin import AgentPlugin
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from argparse import Namespace
 
-    from sotbus.hook.program import Program
-    from sotbus.machine.box import Box
-
-
-def run_hooks(given: Namespace, box: Box | None) -> int:
+def run_hooks(given: Namespace) -> int:
     if given.action == "status":
-        return _status([PROGRAMS[given.harness]] if given.harness else list(PROGRAMS.values()), box)
+        return _status([PROGRAMS[given.harness]] if given.harness else list(PROGRAMS.values()))
     if given.harness is None:
         raise UsageError(
             f"sotbus hooks {given.action}: for which program?", hint=f"sotbus hooks {given.action} {'|'.join(PROGRAMS)}"
@@ -51,7 +44,7 @@ def _install(program: Program, *, sure: bool) -> int:
         output.out("It will also start 'sotbus mcp', so that its agent has tools for mail.")
     output.out(f"The plugin is in {output.shown(plugin.folder)}.")
     output.flush()
-    if not sure and not _agrees():
+    if not sure and output.prompt("Install it? [y/N] ", "hooks install") not in ("y", "yes"):
         output.out("Nothing was installed.")
         return EX_FAILED
     plugin.install()
@@ -59,16 +52,6 @@ def _install(program: Program, *, sure: bool) -> int:
     if program.name == "codex":
         output.out(CODEX_REVIEW)
     return 0
-
-
-def _agrees() -> bool:
-    """*Errors*: UsageError where there is nobody to ask."""
-    if sys.stdin is None or not sys.stdin.isatty():
-        raise UsageError("sotbus hooks install: there is no terminal to ask on", hint="run it with --yes")
-    try:
-        return input("Install it? [y/N] ").strip().lower() in ("y", "yes")
-    except EOFError:
-        return False
 
 
 def _remove(program: Program) -> int:
@@ -80,9 +63,9 @@ def _remove(program: Program) -> int:
     return 0
 
 
-def _status(programs: list[Program], box: Box | None) -> int:
+def _status(programs: list[Program]) -> int:
     """For each program: its version, whether the hooks are installed and allowed, and the last event."""
-    folder = open_client(box).folder
+    folder = open_client().folder
     watchdog.pause()
     for program in programs:
         output.out(f"{program.title}:")

@@ -8,6 +8,7 @@ import shlex
 from dataclasses import asdict
 
 from sotbus.cli import output
+from sotbus.cli.context import this_box
 from sotbus.comm.folder import Folder
 from sotbus.comm.lock.managers import identity_of
 from sotbus.comm.topology import GUEST, HUB, LINKED, Topology
@@ -16,7 +17,6 @@ from sotbus.config import loader as configuration
 from sotbus.config.node_name import own_user
 from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest, FolderError, SotbusError, UsageError
-from sotbus.machine.box import Box as ThisBox
 from sotbus.machine.mounts import mount_of
 
 TYPE_CHECKING = False
@@ -108,9 +108,9 @@ def _check_owner(here: Here) -> None:
     Folder.of(os.environ, config.comm_home, config.trust_owner).check_owner()
 
 
-def run_keys(given: Namespace, box: Box | None) -> int:
+def run_keys(given: Namespace) -> int:
     run = {"new": _new, "show": _show, "trust": _trust}[given.action]
-    here = Here(box or ThisBox.here(os.environ))
+    here = Here(this_box())
     if run is not _show:
         _check_owner(here)
     return run(given, here)

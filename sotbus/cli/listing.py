@@ -19,14 +19,13 @@ if TYPE_CHECKING:
     from typing import Any
 
     from sotbus.comm.client import Client
-    from sotbus.machine.box import Box
 
 WIDTHS = (19, 10, 14, 12)
 """Least widths of handle, host, project and liveness; a longer value widens its whole column."""
 
 
-def run_list(given: Namespace, box: Box | None) -> int:
-    client = open_client(box)
+def run_list(given: Namespace) -> int:
+    client = open_client()
     try:
         agents = client.entries()
     except RegistryUnreadable as error:
@@ -98,8 +97,8 @@ def _table(rows: list[dict[str, Any]]) -> None:
         output.out(f"    [{state}]{summary}{age}")
 
 
-def run_whoami(given: Namespace, box: Box | None) -> int:
-    client = open_client(box)
+def run_whoami(given: Namespace) -> int:
+    client = open_client()
     problem: NotJoined | None = None
     try:
         own = _own_facts(client)  # first, since it finds the project of an agent that has changed directory

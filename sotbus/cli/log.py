@@ -19,12 +19,11 @@ if TYPE_CHECKING:
     from typing import Any
 
     from sotbus.comm.reading import History
-    from sotbus.machine.box import Box
 
 
-def run_log(given: Namespace, box: Box | None) -> int:
+def run_log(given: Namespace) -> int:
     """Show an inbox's history; the cursor stays where it is."""
-    client = open_client(box)
+    client = open_client()
     wanted = Wanted(given.grep, given.sender, message.stamp(given.since) if given.since else "", given.thread)
     boxes = messages.named_mailboxes(client, given.handle)
     number = 0

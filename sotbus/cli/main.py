@@ -6,7 +6,7 @@ import gc
 import os
 import sys
 
-from sotbus.cli import shortcut
+from sotbus.cli import context, shortcut
 from sotbus.cli.interrupts import interrupts
 from sotbus.cli.watchdog import watchdog
 from sotbus.errors import FolderError, InboxBusy, SotbusError
@@ -58,23 +58,24 @@ def _run(given: Namespace, box: Box | None, *, as_json: bool) -> int:
     """Call the command under the watchdog, with ``--config`` in ``$SOTBUS_CONFIG`` for it and its children."""
     name, before = given.subcommand, os.environ.get("SOTBUS_CONFIG")
     if name not in UNBOUNDED:
-        from sotbus.cli import context, output
+        from sotbus.cli import output
 
-        context.is_script = given.script
         watchdog.on_timeout = output.json_error if as_json else None
         watchdog.start(LOCK_WAITS.get(name, "lock_wait_s"))
     try:
+        context.box, context.is_script = box, given.script
         if given.config and name != "config":  # which shows how the file was found
             os.environ["SOTBUS_CONFIG"] = os.path.abspath(given.config)
         run = getattr(__import__(f"sotbus.cli.{given.module}", fromlist=["run"]), f"run_{name}")
         if given.module != "send":
             gc.enable()
-        status: int = run(given, box)
+        status: int = run(given)
         if sys.stdout is not None:
             sys.stdout.flush()
         return status
     finally:
         watchdog.stop()
+        context.box, context.is_script = None, False
         if before is None:
             os.environ.pop("SOTBUS_CONFIG", None)
         else:

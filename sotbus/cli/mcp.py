@@ -5,20 +5,15 @@ from __future__ import annotations
 import gc
 import json
 import signal
-from typing import TYPE_CHECKING
+from argparse import Namespace
 
 from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.errors import SotbusError
 from sotbus.machine.installation import install_hint
 
-if TYPE_CHECKING:
-    from argparse import Namespace
 
-    from sotbus.machine.box import Box
-
-
-def run_mcp(given: Namespace, _: Box | None) -> int:
+def run_mcp(given: Namespace) -> int:
     if given.action == "config":
         output.out(snippet(given.program or "json", reply_only=given.reply_only))
         return 0

@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
+from argparse import Namespace
+
 from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.comm import joining
+from sotbus.comm.client import Client
 from sotbus.comm.session import membership
 from sotbus.errors import NotJoined, SotbusError
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from argparse import Namespace
 
-    from sotbus.comm.client import Client
-    from sotbus.machine.box import Box
-
-
-def run_join(given: Namespace, box: Box | None) -> int:
-    client = open_client(box)
+def run_join(given: Namespace) -> int:
+    client = open_client()
     listed = given.expertise if given.expertise is not None else client.environ.get("SOT_COMM_EXPERTISE", "")
     joined = joining.join(
         client,
@@ -62,8 +58,8 @@ def _waiting(joined: membership.Joined, *, fresh: bool) -> str:
     return f"note: @{joined.handle} belonged to {owner}, and its mailbox still has {lines}"
 
 
-def run_leave(given: Namespace, box: Box | None) -> int:
-    client = open_client(box)
+def run_leave(given: Namespace) -> int:
+    client = open_client()
     if given.name is not None and _is_own(client, given.name):
         given.name = None
     if given.name is None:

@@ -7,12 +7,12 @@ import os
 
 from sotbus.cli import output
 from sotbus.cli.bridge import own_node
+from sotbus.cli.context import this_box
 from sotbus.client.connection import RESTART_HINT, NoDaemonError, version_problem
 from sotbus.comm.autostart import start_hint
 from sotbus.config.loader import setup_record
 from sotbus.errors import NeedsNode, SotbusError, UsageError
 from sotbus.machine import HAS_NODE, NO_NODE
-from sotbus.machine.box import Box as ThisBox
 from sotbus.wire.operations import StatusRequest
 
 TYPE_CHECKING = False
@@ -23,9 +23,9 @@ if TYPE_CHECKING:
     from sotbus.machine.box import Box
 
 
-def run_node(given: Namespace, box: Box | None) -> int:
+def run_node(given: Namespace) -> int:
     """Print the node's state. Exit 1 where no node responds."""
-    box = box or ThisBox.here(os.environ)
+    box = this_box()
     if given.action:
         if given.json:
             raise UsageError(f"sotbus node: --json cannot be combined with {given.action}")

@@ -7,13 +7,13 @@ import os
 import sys
 
 from sotbus.cli.watchdog import watchdog
+from sotbus.errors import SotbusError, UsageError
 from sotbus.wire.message import shown as shown
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import TextIO
 
-    from sotbus.errors import SotbusError
 
 GREEN, YELLOW, RED, DIM, BOLD = "32", "33", "31", "2", "1"
 
@@ -81,6 +81,16 @@ def err(text: str) -> None:
         return
     finally:
         watchdog.progress()
+
+
+def prompt(question: str, command: str) -> str:
+    """Ask the user; returns the answer in lower case. *Errors*: UsageError without a terminal."""
+    if sys.stdin is None or not sys.stdin.isatty():
+        raise UsageError(f"sotbus {command}: no terminal to ask on; nothing was changed", hint="run it with --yes")
+    try:
+        return input(question).strip().lower()
+    except EOFError:
+        return ""
 
 
 def width_of(stream: int) -> int:

@@ -6,9 +6,9 @@ import json
 import os
 
 from sotbus.cli import layout, output
+from sotbus.cli.context import this_box
 from sotbus.config import loader as configuration
 from sotbus.errors import EX_FAILED, ConfigError, PluginError, SotbusError
-from sotbus.machine.box import Box as ThisBox
 from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, entry_points, offers
 from sotbus.plugin.manager import LOCK_MANAGER_HOOK, Plugins
 
@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from typing import Any
 
-    from sotbus.machine.box import Box
     from sotbus.plugin.manager import Loaded
 
 
@@ -35,8 +34,8 @@ def _row(name: str, distribution: str = "", version: str = "", module: str = "")
     }
 
 
-def run_plugins(given: Namespace, box: Box | None) -> int:
-    here = box or ThisBox.here(os.environ)
+def run_plugins(given: Namespace) -> int:
+    here = this_box()
     config = configuration.load(configuration.find(os.environ, here.declared_host))
     rows, errors = _named(config)
     if given.all:

@@ -3,36 +3,30 @@
 from __future__ import annotations
 
 import json
+from argparse import Namespace
 
 from sotbus.cli import messages, output
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
-from sotbus.comm.own_mail import in_order, own_mailboxes
+from sotbus.comm.client import Client
+from sotbus.comm.own_mail import Mailboxes, in_order, own_mailboxes
 from sotbus.comm.sending import touch
 from sotbus.errors import EX_TRY_AGAIN, InboxBusy, Refused, SotbusError
 from sotbus.wire import message, plain_lines
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from argparse import Namespace
 
-    from sotbus.comm.client import Client
-    from sotbus.comm.own_mail import Mailboxes
-    from sotbus.machine.box import Box
-
-
-def run_poll(given: Namespace, box: Box | None) -> int:
+def run_poll(given: Namespace) -> int:
     """Show what is new, then move the cursor: never the other way round."""
-    client = open_client(box)
+    client = open_client()
     boxes = own_mailboxes(client, adopt=True, waits=given.wait is not None)
     client.folder.ensure()
     return show(client, boxes, given)
 
 
-def run_inbox(given: Namespace, box: Box | None) -> int:
+def run_inbox(given: Namespace) -> int:
     from sotbus.comm.child_mail import child_mailboxes
 
-    client = open_client(box)
+    client = open_client()
     return show(client, child_mailboxes(client, given.child), given)
 
 
@@ -131,9 +125,9 @@ def _touch(client: Client, handle: str | None) -> None:
         return
 
 
-def run_unread(given: Namespace, box: Box | None) -> int:
+def run_unread(given: Namespace) -> int:
     """Print ``<total> <unread>``; the cursor stays. A count that cannot be made prints nothing."""
-    client = open_client(box)
+    client = open_client()
     boxes = messages.named_mailboxes(client, given.handle)
     total, count = boxes.totals(output.err)
     if given.json:

@@ -24,7 +24,6 @@ if TYPE_CHECKING:
 
     from sotbus.comm.client import Client
     from sotbus.comm.pruning import Plan
-    from sotbus.machine.box import Box
 
 DAY_S = 86_400
 
@@ -34,10 +33,10 @@ PROGRESS_AFTER_S = 0.5
 PROGRESS_EVERY_S = 0.1
 
 
-def run_prune(given: Namespace, box: Box | None) -> int:
+def run_prune(given: Namespace) -> int:
     if given.older is not None and not given.rows:
         raise UsageError("sotbus prune: --older is for rows, so it needs --rows")
-    client = open_client(box)
+    client = open_client()
     if given.rows:
         return prune_rows(client, given.older or 7, yes=given.yes, as_json=given.json)
     if given.message is not None:

@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from sotbus.comm.client import Client
-    from sotbus.machine.box import Box
     from sotbus.wire.results import SendResult
 
 UNKNOWN = "the outcome is unknown"
@@ -41,10 +40,10 @@ COUNT_AT_MOST = 1 << 26
 """Where the count of an endless standard input ends; the refusal then has "more than"."""
 
 
-def run_send(given: Namespace, box: Box | None) -> int:
+def run_send(given: Namespace) -> int:
     """Verify the sender, file, report, and only then touch. Nothing after the results changes the exit status."""
     with Results(given) as results:
-        client = open_client(box)
+        client = open_client()
         if len(given.targets) > 1:
             _check_recipients(client, given)
         text = read_text(client, given)

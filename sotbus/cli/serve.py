@@ -14,7 +14,6 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
 
-    from sotbus.machine.box import Box
     from sotbus.node.setup import Setup
 
 
@@ -25,9 +24,8 @@ The default, 700, took a fifth of the node's time under load, and found nothing 
 """
 
 
-def run_serve(given: Namespace, box: Box | None) -> int:
+def run_serve(given: Namespace) -> int:
     """Serve until a signal ends it. *Errors*: SotbusError: it did not start."""
-    del box  # a node is of the machine that it runs on
     if not HAS_NODE:
         raise SotbusError(NO_NODE)
     if given.check:

@@ -2,27 +2,25 @@
 
 from __future__ import annotations
 
-import os
-import sys
 from argparse import Namespace
 
 from sotbus.cli import output
+from sotbus.cli.context import this_box
 from sotbus.cli.init import run_init
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.autostart import stop_marker
 from sotbus.comm.folder import remove_quietly
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
-from sotbus.machine.box import Box
 from sotbus.setup import agent_steps, node_steps
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import Plan
 from sotbus.setup.record import Record
 
 
-def run_setup(given: Namespace, box: Box | None) -> int:
+def run_setup(given: Namespace) -> int:
     if given.remove and (given.permissions, given.systemd, given.state) != (None, None, None):
         raise UsageError("sotbus setup: --remove can only be combined with --yes")
-    node, plan = NodeControl(box or Box.here(os.environ)), Plan()
+    node, plan = NodeControl(this_box()), Plan()
     record = node.record
     node.client.folder.check_owner()
     watchdog.stop()  # the agents' programs and the user take their own time
@@ -34,7 +32,7 @@ def run_setup(given: Namespace, box: Box | None) -> int:
         record.systemd = record.systemd if given.systemd is None else given.systemd
         programs = agent_steps.find_programs(plan)
         what = f"create the config file, the comm folder {node.client.folder.root} and ~/.local/bin/sotd, if missing"
-        plan.add("init", what, lambda: _init(box))
+        plan.add("init", what, _init)
         node_steps.install(plan, node, [program.name for program in programs], given.state)
         agent_steps.install(plan, record, programs)
     if not plan.steps:
@@ -59,8 +57,8 @@ def run_setup(given: Namespace, box: Box | None) -> int:
     return 0
 
 
-def _init(box: Box | None) -> str:
-    if run_init(Namespace(rename=None), box):
+def _init() -> str:
+    if run_init(Namespace(rename=None)):
         raise SotbusError("setup stopped, because 'sotbus init' failed", hint="run: sotbus doctor")
     return "done"
 
@@ -82,13 +80,8 @@ def _line(topic: str, text: str) -> None:
 
 def _confirm(record: Record, *, has_rules: bool) -> bool:
     """*Errors*: UsageError without a terminal."""
-    if sys.stdin is None or not sys.stdin.isatty():
-        raise UsageError("sotbus setup: no terminal to ask on; nothing was changed", hint="run it with --yes")
     choices = "[y]es, yes but [w]ithout the permission rules, [N]o:" if has_rules else "[y/N]"
-    try:
-        answer = input(f"Continue? {choices} ").strip().lower()
-    except EOFError:
-        return False
+    answer = output.prompt(f"Continue? {choices} ", "setup")
     if has_rules and answer in ("w", "without"):
         record.permissions = False
         return True

@@ -3,25 +3,20 @@
 from __future__ import annotations
 
 import os
+from argparse import Namespace
 from importlib import import_module
 
 from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm import own_daemon
+from sotbus.comm.client import Client
 from sotbus.comm.session.project import project_of
 from sotbus.comm.spawning import IDENTITY_VARIABLES, Spawn, Spawned
 from sotbus.errors import SotbusError, UsageError
 from sotbus.machine import terminals
 from sotbus.plugin.harnesses import IN_TREE
 from sotbus.wire.operations import StatusRequest
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from argparse import Namespace
-
-    from sotbus.comm.client import Client
-    from sotbus.machine.box import Box
 
 AGENTS = {name: import_module(f"{package}.spawn") for name, package in IN_TREE.items()}
 """By program name, the plugin module that has the agent's ``IDENTITY_VARIABLES`` and ``arguments``."""
@@ -36,11 +31,11 @@ OUTPUT_LINES = 40
 """How many lines of a failed program's output are shown."""
 
 
-def run_spawn(given: Namespace, box: Box | None) -> int:
+def run_spawn(given: Namespace) -> int:
     folder = os.path.abspath(given.folder)
     if not os.path.isdir(folder):
         raise UsageError(f"sotbus spawn: there is no folder {given.folder}")
-    client = open_client(box)
+    client = open_client()
     if not client.environ.get("TMUX") and client.settings.terminal is None:
         raise SotbusError(
             "FAILED: there is no terminal for a new session; nothing was started",
@@ -114,8 +109,8 @@ def _has_node(client: Client) -> bool:
     return True
 
 
-def run_despawn(given: Namespace, box: Box | None) -> int:
-    spawned = Spawned(open_client(box), given.name.removeprefix("@"))
+def run_despawn(given: Namespace) -> int:
+    spawned = Spawned(open_client(), given.name.removeprefix("@"))
     watchdog.pause()  # the program may take its time
     terminals.end(spawned.pid, spawned.start)
     watchdog.progress()

@@ -3,20 +3,15 @@
 from __future__ import annotations
 
 import json
+from argparse import Namespace
 
 from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.comm.session import work_state
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from argparse import Namespace
 
-    from sotbus.machine.box import Box
-
-
-def run_status(given: Namespace, box: Box | None) -> int:
-    state = work_state.declare(open_client(box), given.state, " ".join(given.summary))
+def run_status(given: Namespace) -> int:
+    state = work_state.declare(open_client(), given.state, " ".join(given.summary))
     if given.json:
         output.answer(json.dumps(state, ensure_ascii=True))
     else:

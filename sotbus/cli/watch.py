@@ -7,8 +7,9 @@ import os
 import select
 import stat
 import sys
+from argparse import Namespace
+from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -18,25 +19,19 @@ from sotbus.bus.workers import Reader, keep_live
 from sotbus.cli import messages, output
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
+from sotbus.comm.client import Client
+from sotbus.comm.own_mail import Mailbox
+from sotbus.comm.snapshot import Snapshot
 from sotbus.runtime.mount_limits import DISK_S, Worker, limiter_of
 from sotbus.runtime.watch import MailWatch, Watches
 from sotbus.wire import message
-
-if TYPE_CHECKING:
-    from argparse import Namespace
-    from collections.abc import Sequence
-
-    from sotbus.comm.client import Client
-    from sotbus.comm.own_mail import Mailbox
-    from sotbus.comm.snapshot import Snapshot
-    from sotbus.machine.box import Box
 
 SILENT_S = 10.0
 """How long one read may take before a note says that the file system does not respond."""
 
 
-def run_watch(given: Namespace, box: Box | None) -> int:
-    client = open_client(box)
+def run_watch(given: Namespace) -> int:
+    client = open_client()
     boxes = messages.named_mailboxes(client, given.handle, waits=True)
     boxes.check(output.err, has_mail=True)
     watchdog.stop()  # this thread makes no more calls into the file system, so Ctrl-C works

@@ -11,8 +11,7 @@ import pytest
 import tomli
 from support.world import EXT4, LOCAL, MACHINE, NFS, NFS3_MOUNT, NFS4_MOUNT, OTHER, World
 
-from sotbus.cli.init import template
-from sotbus.cli.wrappers import MARK
+from sotbus.cli.init import MARK, template
 from sotbus.config import loader as config
 
 RUN = "run: sotbus init (or start its node)"

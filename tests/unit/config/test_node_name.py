@@ -12,7 +12,6 @@ from sotbus.cli import commands, keys
 from sotbus.config.loader import Config
 from sotbus.config.node_name import own_user
 from sotbus.errors import ConfigError
-from sotbus.machine.box import Box
 from sotbus.node.checking import FAULT, check
 
 
@@ -80,5 +79,5 @@ def test_the_check_of_a_start_and_the_keys_say_so_before_anything_is_made(
         monkeypatch.delenv(name)
     monkeypatch.setenv("HOME", str(tmp_path))
     with pytest.raises(ConfigError, match="cannot be part of a node's name"):
-        keys.run_keys(commands.parse(["keys", "new"]), Box("vm", "vm", "0" * 32, None))
+        keys.run_keys(commands.parse(["keys", "new"]))
     assert os.listdir(tmp_path) == []
