@@ -71,9 +71,8 @@ def public_api(packages):
 
     def add(name, found):
         # griffe skips an object that has become an import or an inherited member, so give it each definition first.
-        if found.is_alias and not found.target_path.startswith("sotbus."):
-            found = griffe.Attribute(name)
-        found = found.final_target if found.is_alias else found
+        while found.is_alias:
+            found = modules[found.target_path] if found.target_path.startswith("sotbus.") else griffe.Attribute(name)
         for inner in found.all_members.values():
             if inner.is_public and (inner.is_function or inner.is_class) and not inner.path.endswith(PRIVATE):
                 add(f"{name}:{inner.name}", inner)

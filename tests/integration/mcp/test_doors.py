@@ -110,8 +110,9 @@ def test_the_same_requests_have_the_same_outcome_at_each_door(nodes: NodeWorld) 
     try:
         one = people(bench)
         path = str(nodes.socket.parent / "http.sock")
-        assert HttpClient(path).post("/v1/messages", {"to": "@two", "text": "x"}).error == (400, "bad_request")
-        assert one.ask("send", to="@two", text="x")["code"] == "bad_request"  # a command takes that for a handle
+        by_handle = {"to": "@two", "text": "x"}  # not in TARGETS: a plain command files it without the node
+        for sent in (HttpClient(path).post("/v1/messages", by_handle).body, one.ask("send", **by_handle)):
+            assert outcome(sent) == ("delivered", "@two")
         doors: dict[str, Callable[[], list[Outcome]]] = {
             "http": lambda: over_http(path),
             "mcp": lambda: over_mcp(one),
@@ -119,7 +120,7 @@ def test_the_same_requests_have_the_same_outcome_at_each_door(nodes: NodeWorld) 
             "command line": lambda: on_the_command_line(one),
         }
         found, written = {}, {}
-        before: Counter[tuple[str, ...]] = Counter()
+        before = lines(bench)
         for name, ask in doors.items():
             found[name] = ask()
             now = lines(bench)
