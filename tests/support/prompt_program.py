@@ -1,7 +1,7 @@
 """A stand-in for Claude Code's terminal: a box of one line between two borders. It logs each key that it gets.
 
 It first runs the command in ``$JOIN``, if there is one, as a hook of the session; and the one in ``$TURN`` for each
-line.
+line. With ``slow`` it shows keys only after SIGUSR1.
 """
 
 from __future__ import annotations
