@@ -18,12 +18,14 @@ if TYPE_CHECKING:
 WORTH_BYTES = 16 * 1024
 """A smaller block is parsed faster than the expression is compiled."""
 
+# A group under a possessive quantifier must be atomic. Otherwise Python 3.11.2 (Debian 12) keeps the part that a
+# failed repetition consumed, and a match ends in the middle of a line.
 _TEXT = rb'[^"\\\x00-\x1f]*+'
-_ESCAPED = rb'%b(?:\\["\\/bfnrt]%b)*+' % (_TEXT, _TEXT)
+_ESCAPED = rb'%b(?>\\["\\/bfnrt]%b)*+' % (_TEXT, _TEXT)
 _ASCII = rb"[ !#-\[\]-~]*+"
 """What a string holds: nothing escaped; simple escapes too; nothing that a terminal would not show as it is."""
 
-_MORE = rb'(?:,"sotbus":\{"[a-z_]++":"%b"(?:,"[a-z_]++":"%b")*+\})?+' % (_TEXT, _TEXT)
+_MORE = rb'(?>,"sotbus":\{"[a-z_]++":"%b"(?>,"[a-z_]++":"%b")*+\})?+' % (_TEXT, _TEXT)
 _SHOWN = rb'\{"from":"(%b)","to":"%b","repo":"(%b)","msg":"(%b)","ts":"(%b)"' % ((_ASCII,) * 5)
 _SHOWN += _MORE.replace(_TEXT, _ASCII).replace(rb'"[a-z_]++"', rb'(?!"exp")"[a-z_]++"') + rb"\}\n"
 
@@ -38,7 +40,7 @@ _TIME = rb'(?!0000)\d{4}-(?:%b)T(?:[01]\d|2[0-3]):[0-5]\d:[0-5]\dZ"' % _DAY
 @lru_cache(maxsize=1)
 def _shown() -> tuple[re.Pattern[bytes], re.Pattern[bytes]]:
     """Lines in a row, and one line with its sender, project, text and stamp."""
-    return re.compile(rb"^(?:%b)++" % _SHOWN.replace(b"(%b)" % _ASCII, _ASCII), re.MULTILINE), re.compile(_SHOWN)
+    return re.compile(rb"^(?>%b)++" % _SHOWN.replace(b"(%b)" % _ASCII, _ASCII), re.MULTILINE), re.compile(_SHOWN)
 
 
 @lru_cache(maxsize=4)
@@ -47,7 +49,7 @@ def _unread(handle: str) -> re.Pattern[bytes]:
     name = re.escape(handle.encode())
     line = rb'\{"from":"(?!%b")%b","to":"%b","repo":"%b","msg":"%b","ts":"%b"%b\}\n'
     line %= (name, _TEXT, name, _TEXT, _ESCAPED, _TEXT, _MORE)
-    return re.compile(rb"^(?:%b)++" % line, re.MULTILINE)
+    return re.compile(rb"^(?>%b)++" % line, re.MULTILINE)
 
 
 @lru_cache(maxsize=1)
@@ -56,7 +58,7 @@ def _older(stamp: str) -> re.Pattern[bytes]:
     before = "|".join(f"{stamp[:at]}[0-{int(digit) - 1}]" for at, digit in enumerate(stamp) if digit in "123456789")
     line = rb'\{"from":"%b","to":"%b","repo":"%b","msg":"%b","ts":"(?=%b)(?:%b)%b"%b\}\n'
     line %= (_TEXT, _TEXT, _TEXT, _ESCAPED, _TIME, before.encode(), _ASCII, _MORE)
-    return re.compile(rb"^(?:%b)++" % line, re.MULTILINE)
+    return re.compile(rb"^(?>%b)++" % line, re.MULTILINE)
 
 
 def count_unread(block: bytes, handle: str) -> int:

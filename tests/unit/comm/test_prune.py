@@ -162,6 +162,13 @@ def test_counts_and_hashes_are_right_for_every_cursor_that_there_may_be(
     assert [one + b"\n" for one in data.split(b"\n") if one + b"\n" in kept] == kept
 
 
+def test_a_recent_message_after_many_old_ones_stays_whole(mailbox: Mailbox) -> None:
+    recent = lines(2, "recent", message.stamp(NOW))
+    mailbox.lay([*lines(300), *recent])
+    mailbox.prune()
+    assert mailbox.inbox.read_bytes() == b"\n" * 300 + b"".join(recent)
+
+
 # Where a prune may not be
 
 
