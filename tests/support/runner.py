@@ -18,6 +18,7 @@ INHERITED = ("CLAUDE", "CODEX", "TMUX", "SOT_", "SOTBUS_CONFIG", "NOTIFY_SOCKET"
 def isolate(*, is_worker):
     for name in [name for name in os.environ if name.startswith(INHERITED)]:
         del os.environ[name]
+    os.environ["SHELL"] = "/bin/sh"  # tmux would use the login shell, which may be nologin
     # nohup and background jobs ignore these, and every child would inherit that (execve(2)).
     for number, usual in ((signal.SIGINT, signal.default_int_handler), (signal.SIGHUP, signal.SIG_DFL)):
         if signal.getsignal(number) is signal.SIG_IGN:
