@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import os
 import threading
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from sotbus.comm.registry import entry_of, text_of
@@ -20,31 +20,16 @@ from sotbus.comm.session.session import process_of
 from sotbus.errors import BadHandle, Refused
 from sotbus.machine.processes import is_alive, pid_namespace
 from sotbus.node.store.database import StoreError
+from sotbus.node.store.store import Row, Store
 from sotbus.text import bounded, quoted
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from sotbus.machine.box import Box
-    from sotbus.node.store.store import Store
 
 ROW_PREFIX = "ws-"
 """How the workspace id of a session that a node watches begins."""
-
-
-@dataclass(frozen=True)
-class Row:
-    """One row: its id, its process (``pid``, ``start`` in clock ticks since the boot, ``pidns``, ``boot``), its handle.
-
-    ``handle`` is the last one that it declared, unless another row has declared it since; or ``""``.
-    """
-
-    workspace_id: str
-    pid: int
-    start: int
-    pidns: str
-    boot: str
-    handle: str = ""
 
 
 def _check(handle: str) -> None:

@@ -14,7 +14,6 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from sotbus.node.store.database import Names, StoreError, lock_store, make_folder
-from sotbus.node.store.rows import Row
 from sotbus.node.store.schema import MIGRATIONS, open_database, sqlite_errors, transaction
 
 if TYPE_CHECKING:
@@ -84,6 +83,21 @@ class _Group:
 
     tickets: list[_Ticket] = field(default_factory=list)
     results: dict[str, int] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class Row:
+    """One row: its id, its process (``pid``, ``start`` in clock ticks since the boot, ``pidns``, ``boot``), its handle.
+
+    ``handle`` is the last one that it declared, unless another row has declared it since; or ``""``.
+    """
+
+    workspace_id: str
+    pid: int
+    start: int
+    pidns: str
+    boot: str
+    handle: str = ""
 
 
 class Store:

@@ -20,9 +20,8 @@ from sotbus.comm.message_ids import message_id_of
 from sotbus.errors import ConfigError, FilingFailed
 from sotbus.node.filing.settling import settle_open
 from sotbus.node.store.database import StoreError, network_mount, state_folder
-from sotbus.node.store.rows import Row
 from sotbus.node.store.schema import MIGRATIONS
-from sotbus.node.store.store import FILED, KEPT_S, NOT_FILED, OPEN, Intent, Store
+from sotbus.node.store.store import FILED, KEPT_S, NOT_FILED, OPEN, Intent, Row, Store
 from sotbus.wire import message
 
 __all__ = ["clock", "path", "store"]
