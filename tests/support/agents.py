@@ -65,7 +65,8 @@ class Agent:
         if not program.exists():
             program.symlink_to(sys.executable)
         script = nodes.runtime / "harness.py"
-        script.write_text(HARNESS)
+        if not script.exists():  # rewriting it would empty it while another agent is starting
+            script.write_text(HARNESS)
         environ = nodes.environ({"PYTHONPATH": os.pathsep.join(sys.path)})
         self.process = fork_server.Popen(
             [str(program), str(script)], env=environ, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True

@@ -144,7 +144,7 @@ def refusals(place: Place, name: str, guard: HttpClient) -> Iterator[tuple[str, 
     yield "rate_limited", anybody.post("/v1/messages", {**message, "from": f"loud {name}"})
     for _ in range(20 - len(place.lines(name))):
         place.send(name)
-    yield "mailbox_full", anybody.post("/v1/messages", message)
+    yield "mailbox_full", anybody.post("/v1/messages", {**message, "from": f"last {name}"})
 
 
 def test_each_refusal_says_its_code_and_files_nothing(place: Place) -> None:
