@@ -92,7 +92,7 @@ rename = os.rename
 
 def alone(source, target):
     if target.endswith("/registry.json"):
-        fork_server.run(["sh", os.environ["ALONE"]], check=True)
+        subprocess.run(["sh", os.environ["ALONE"]], check=True)
     rename(source, target)
 
 os.rename = alone
