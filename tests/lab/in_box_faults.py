@@ -390,6 +390,7 @@ class Buses:
     def __init__(self, far: str, near: str, patience_s: float) -> None:
         self.far, self.near, self.patience_s = far, near, patience_s
         self.figures: dict[str, Any] = {}
+        self.turns = 0
         self.hangs = trio.Event()
         self.impatient_over = trio.Event()
 
@@ -400,16 +401,14 @@ class Buses:
             note("open")
             await trio.to_thread.run_sync(sys.stdin.readline)
             self.hangs.set()
-            turns_s: list[float] = []
             while not self.impatient_over.is_set():
-                begun = trio.current_time()
-                await near.send("@near", f"number {len(turns_s)}")
+                await near.send("@near", f"number {self.turns}")
                 async with near.poll() as news:
-                    assert [message.text for message in news] == [f"number {len(turns_s)}"]
-                turns_s.append(round(trio.current_time() - begun, 3))
+                    assert [message.text for message in news] == [f"number {self.turns}"]
+                self.turns += 1
                 await trio.sleep(0.02)
             self.figures["patient_has_ended"] = "patient" in self.figures
-            note({**self.figures, "turns_s": turns_s})
+            note(self.figures)
         note(self.figures["patient"])
 
     async def send_impatiently(self, task_status: trio.TaskStatus[None]) -> None:
@@ -420,7 +419,7 @@ class Buses:
             begun = trio.current_time()
             with trio.move_on_after(self.patience_s) as sending:
                 await bus.send("@bob", "impatient to bob")
-            sent = trio.current_time()
+            sent, self.figures["turns_while_sending"] = trio.current_time(), self.turns
             with trio.move_on_after(self.patience_s) as leaving:
                 await stack.aclose()
             left = trio.current_time()

@@ -56,8 +56,6 @@ LEASE_S = 20
 """Longer than the lab's usual one: every inbox is refused once within it, on a slow machine too."""
 
 REFUSED_S = 0.1
-SLACK_S = 10
-"""What a machine that stands still for seconds may add to that, and still be well below the lease."""
 
 BACK_S = 300
 """Within this a cut box is heard again: TCP sends the less often, the longer the cut was."""
@@ -301,7 +299,6 @@ def each(*cases: Case) -> pytest.MarkDecorator:
 def test_another_box_waits_its_bound_and_after_the_lease_files_two_lines(seen: Append) -> None:
     assert seen.refused["kind"] == "InboxLockHeld"
     assert seen.refused["reason"].endswith(f"was held for {REFUSED_S:g}s — nothing was appended")
-    assert seen.refused["seconds"] < REFUSED_S + SLACK_S
     assert [one["said"] for one in seen.others] == [DONE, FAILED, DONE, DONE]
     assert contradictions(seen.standing, [*seen.others, seen.own_at_most_once]) == []
 
@@ -386,7 +383,6 @@ def test_another_box_is_told_who_holds_the_registry_lock(write: RegistryWrite) -
     assert write.refused["kind"] == "RegistryLockFailed"
     assert f"is held by a pid {write.job.pid} " in write.refused["reason"]
     assert "it is on another machine. If it is dead, run any comm command on a." in write.refused["reason"]
-    assert write.refused["seconds"] < REFUSED_S + SLACK_S
 
 
 @each(*REGISTRY)

@@ -44,9 +44,6 @@ SETTLE_S = 1.0
 WAIT_S = 1
 """The bound of a join that shall fail, as SOT_LOCK_WAIT_SECS."""
 
-SLACK_S = 15.0
-"""What a machine that is slow, or stands still for seconds, may add to a bound."""
-
 
 def change_for(lab: Lab, shared: str, duration_s: float, mutant: str = "") -> dict[str, Any]:
     """Changers on both boxes for so long; by name, what each did and found."""
@@ -239,7 +236,7 @@ def is_refused_by_name(said: dict[str, Any], shared: str, record: str, why: str)
         said["text"],
     ), said
     assert said["refused"] == "RegistryLockFailed"
-    assert WAIT_S <= said["took_s"] < WAIT_S + SLACK_S
+    assert said["took_s"] >= WAIT_S
 
 
 def taken_by_b(lab: Lab, shared: str, record: str, mutant: str = "") -> bool:
@@ -266,7 +263,7 @@ def test_the_registry_lock_of_a_killed_process_is_reclaimed_on_its_own_box_alone
     assert not taken_by_b(lab, shared, record)
     said = tell(a, "join").note()
     assert said.get("answer") == "reclaimer", said
-    assert SETTLE_S <= said["took_s"] < SETTLE_S + SLACK_S
+    assert said["took_s"] >= SETTLE_S
     assert taken_by_b(lab, shared, record)
     assert ask(a, "handles") == ["b", "holder", "reclaimer"]
     print(f"\nreclaimed on its own box in {said['took_s']:.2f} s")

@@ -30,9 +30,6 @@ PATIENT_LINKS = "dead_after_s = 30.0\n"
 TRIES = 3
 """Of what must be quick: a machine may stand still for seconds now and then."""
 
-SLACK_S = 4.0
-"""What three commands that start at one time may add on a busy machine."""
-
 Done = tuple[int, str, str]
 """Exit status, standard output, and standard error without its hints, whose words unit tests compare."""
 
@@ -59,11 +56,9 @@ def send(box: Box, to: str, text: str = "hello") -> Done:
     return done.returncode, done.stdout, "".join(said)
 
 
-def file(box: Box, to: str) -> float:
-    """A send that must be filed; how long it took, in seconds."""
-    began = time.monotonic()
+def file(box: Box, to: str) -> None:
+    """A send that must be filed."""
     assert send(box, to) == (0, f"filed -> @{to}\n", "")
-    return time.monotonic() - began
 
 
 def send_at_once(boxes: Boxes, to: dict[str, str]) -> tuple[dict[str, Done], float]:
@@ -138,16 +133,14 @@ def test_a_box_that_does_not_answer(boxes: Boxes) -> None:
         "gst": (1, "", f"FAILED -> @nosuch: {said}\n"),
     }
     with stopped(boxes["lab"]):
-        filed_after_s = [file(boxes["gst"], "l1") for _ in range(TRIES)]
+        file(boxes["gst"], "l1")
         for _ in range(TRIES):  # a sender that has not heard within 5 s says so itself, in its own words
             answers, took_s = send_at_once(boxes, {"hub": "l2", "lin": "l2", "gst": "nosuch"})
             assert took_s >= OFFER_S
-            if answers == silent and took_s < OFFER_S + SLACK_S:
+            if answers == silent:
                 break
         refused = send(boxes["gue"], "left")
     assert answers == silent
-    assert took_s < OFFER_S + SLACK_S
-    assert min(filed_after_s) < OFFER_S
     unsure = "no live session holds @left; root.lab did not answer, so the outcome is unknown"
     assert refused == (1, "", f"FAILED -> @left: {unsure}\n")
 

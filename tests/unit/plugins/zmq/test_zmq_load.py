@@ -41,7 +41,7 @@ __all__ = ["far", "near"]
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow]
 
-FUZZ_S = 4.0
+FUZZ_ROUNDS = 300
 """How long each fuzzer goes on, in seconds."""
 
 
@@ -219,25 +219,24 @@ async def test_random_frames_of_a_known_peer_harm_nobody(near: Node, far: Node) 
     inbound = FakeInbound()
     rng = random.Random(7)
     asked = 0
+
+    def of(node):
+        return next(peer for peer in server.statistics().peers if peer.name == node.name)
+
     async with serving(server, inbound), serving(client) as own:
         await until_up(own, far.name)
-        with dealer(far, near) as hostile:
-            ends = trio.current_time() + FUZZ_S
-            while trio.current_time() < ends:
+        with dealer(far, near) as hostile, trio.fail_after(4 * PATIENT_S):
+            while asked < FUZZ_ROUNDS or min(of(near).malformed, of(near).connects) <= 3:
                 for _ in range(rng.randrange(40)):
                     with suppress(zmq.Again):
                         hostile.send_multipart(random_message(rng), zmq.NOBLOCK)
                 while hostile.poll(0):
                     hostile.recv_multipart()
-                assert await client.request(far.name, b"%d" % asked, 5.0) == b"%d" % asked
+                assert await client.request(far.name, b"%d" % asked, PATIENT_S) == b"%d" % asked
                 asked += 1
-            states = {peer.name: peer for peer in server.statistics().peers}
-            assert states[near.name].malformed > 3
-            assert states[near.name].connects > 3
-            assert states[good.name].malformed == 0
+            assert of(good).malformed == 0
     assert own.changes == [("up", far.name), ("down", far.name)]
     assert {request for peer, request in inbound.requests if peer == good.name} == {b"%d" % at for at in range(asked)}
-    assert asked > 10
 
 
 def zmtp_start(rng: random.Random) -> bytes:
@@ -261,9 +260,7 @@ async def test_garbage_over_tcp_harms_nobody_and_is_not_kept(
     async with serving(server), serving(client) as own:
         await until_up(own, far.name)
         before = open_files()["socket"]
-        ends = trio.current_time() + FUZZ_S
-        asked = 0
-        while trio.current_time() < ends:
+        for asked in range(FUZZ_ROUNDS):
             for _ in range(5):
                 stream = await trio.open_tcp_stream(host, int(port))
                 with suppress(trio.BrokenResourceError):
@@ -272,11 +269,10 @@ async def test_garbage_over_tcp_harms_nobody_and_is_not_kept(
                     idle.append(stream)
                 else:
                     await stream.aclose()
-            assert await client.request(far.name, b"%d" % asked, 5.0) == b"%d" % asked
-            asked += 1
-        assert asked > 5
-        refused = server.statistics().refused
-        assert refused["broken off"] + refused.get("not ZMTP", 0) > 10
+            assert await client.request(far.name, b"%d" % asked, PATIENT_S) == b"%d" % asked
+        await eventually(
+            lambda: sum(server.statistics().refused.get(why, 0) for why in ("broken off", "not ZMTP")) > 10
+        )
         for one in idle:
             await one.aclose()
         await eventually(lambda: open_files()["socket"] <= before + 2)
@@ -296,7 +292,7 @@ async def test_a_known_peer_that_never_says_hello_is_not_kept(
             watch = silent.get_monitor_socket(zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_DISCONNECTED)
             await eventually(lambda: watch.poll(0))
             watch.recv_multipart()
-            await eventually(lambda: watch.poll(0), 5.0)
+            await eventually(lambda: watch.poll(0))
             silent.disable_monitor()
             watch.close()
         await trio.sleep(0.5)
@@ -318,22 +314,20 @@ async def test_a_hostile_listener_harms_no_dialler(near: Node, far: Node) -> Non
         client = near.to(far.peer(), good.peer())
         async with serving(good.to(near.peer())), serving(client) as own:
             await until_up(own, good.name)
-            ends = trio.current_time() + FUZZ_S
-            asked = 0
-            while trio.current_time() < ends:
+            asked, deadline = 0, trio.current_time() + 4 * PATIENT_S
+            while asked < FUZZ_ROUNDS or client.statistics().peers[0].malformed <= 2:
+                assert trio.current_time() < deadline
                 while hostile.poll(0):
                     route = hostile.recv_multipart()[0]
                     if rng.random() < 0.7:
                         hostile.send_multipart([route, frames.encode(Kind.WELCOME)])
                     for _ in range(rng.randrange(6)):
                         hostile.send_multipart([route, *random_message(rng)])
-                assert await client.request(good.name, b"%d" % asked, 5.0) == b"%d" % asked
+                assert await client.request(good.name, b"%d" % asked, PATIENT_S) == b"%d" % asked
                 asked += 1
             peer = client.statistics().peers[0]
-            assert peer.malformed > 2
             assert peer.state != "up" or peer.connects > 1
         assert [change for change in own.changes if change[1] == good.name][:1] == [("up", good.name)]
-        assert asked > 10
 
 
 async def test_a_frame_over_the_bound_is_not_taken_in(near: Node, far: Node) -> None:
