@@ -19,8 +19,8 @@ __all__ = ["bench", "nodes", "one", "two"]
 
 
 def pytest_configure(config):
-    settings.register_profile("any speed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
-    settings.load_profile("any speed")
+    settings.register_profile("seeded", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+    settings.load_profile("seeded")
     runner.isolate(is_worker=hasattr(config, "workerinput"))
 
 

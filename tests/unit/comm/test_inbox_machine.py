@@ -173,7 +173,7 @@ class InboxMachine(RuleBasedStateMachine):
         self.shown += seen.lines
         before = self.cursor.read_bytes() if self.cursor.exists() else None
         advance(self.client, "b", seen)
-        if seen.lines:
+        if seen.lines or (before or b"").endswith(b"Z"):  # a timestamp is replaced even without new lines
             last = self.lines[-1].data
             assert self.cursor.read_bytes() == f"{len(self.lines)} {cksum(last)}".encode()
             self.position = len(self.lines)
