@@ -6,7 +6,7 @@ takes only :class:`FlockManager` and :class:`Mount` from here loads neither plug
 
 from __future__ import annotations
 
-from sotbus import public_names
+from sotbus.package import public_names
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -1,6 +1,6 @@
 """The Python API. New code imports it from :mod:`sotbus`."""
 
-from sotbus import public_names
+from sotbus.package import public_names
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -10,11 +10,12 @@ import re
 import time
 from argparse import SUPPRESS, ArgumentTypeError, BooleanOptionalAction, Namespace
 
-from sotbus import __version__, times
+from sotbus import times
 from sotbus.cli import output
 from sotbus.cli.parser import LITERAL, InvalidArguments, Parser
 from sotbus.cli.shortcut import from_comm_send
 from sotbus.errors import EX_FAILED, EX_USAGE, UsageError
+from sotbus.package import __version__
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

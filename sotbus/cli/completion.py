@@ -10,12 +10,12 @@ import os
 import re
 from argparse import Namespace
 
-from sotbus import __version__
 from sotbus.cli import commands, output
 from sotbus.cli.context import open_client
 from sotbus.comm.session.handles import is_handle
 from sotbus.config.document_cache import DocumentCache
 from sotbus.config.loader import cache_folder
+from sotbus.package import __version__
 
 HANDLES = "sotbus completion handles 2>/dev/null | sed 's/^/@/'"
 

@@ -9,7 +9,6 @@ import sys
 from argparse import Namespace
 from collections.abc import Mapping
 
-import sotbus
 from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.comm.client import Client
@@ -21,6 +20,7 @@ from sotbus.config import loader as configuration
 from sotbus.errors import BadRequest, ConfigError, FilingFailed, FolderError
 from sotbus.files import is_there, sync_file
 from sotbus.machine.box import first_line, host_problem
+from sotbus.package import FOLDER, __version__
 from sotbus.text import quoted
 
 WRAPPED = ("join", "leave", "send", "poll", "unread", "list")
@@ -207,8 +207,7 @@ def _write_new(path: str, text: str) -> None:
 
 def template(name: str) -> str:
     """A file of ``conf/``: the installed copy, else the source tree's. *Errors*: FolderError where there is neither."""
-    package = os.path.dirname(os.path.abspath(sotbus.__file__))
-    for folder in (f"{package}/conf", f"{os.path.dirname(package)}/conf"):
+    for folder in (f"{FOLDER}/conf", f"{os.path.dirname(FOLDER)}/conf"):
         try:
             with open(f"{folder}/{name}", encoding="utf-8") as file:
                 return file.read()
@@ -229,7 +228,7 @@ def write_wrappers(client: Client) -> None:
     files = {
         f"{folder.bin}/comm-{name}.sh": (f'#!/bin/sh\n{MARK}\nexec {command} {name} "$@"\n', 0o755) for name in WRAPPED
     }
-    files[f"{folder.root}/VERSION"] = (f"{STAMP}{sotbus.__version__}\n", 0o644)
+    files[f"{folder.root}/VERSION"] = (f"{STAMP}{__version__}\n", 0o644)
     try:
         make_folder(folder.bin)
         for path, (text, mode) in files.items():

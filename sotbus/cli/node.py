@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from sotbus.machine.box import Box
+    from sotbus.wire.results import NodeStatus
 
 
 def run_node(given: Namespace) -> int:
@@ -72,55 +73,52 @@ def _control(action: str, box: Box) -> int:
     return 0
 
 
-def lines_of(status: dict[str, Any]) -> list[str]:
-    """The screen. A node of an earlier release sends fewer fields."""
+def lines_of(status: NodeStatus) -> list[str]:
+    """The screen."""
     shown = output.shown
-    mail = status["mailboxes"]
+    mail = status.mailboxes
     lines = [
-        f"node      {shown(status['node'])}, pid {status['pid']}, up {_span(status['up_s'])}",
-        f"folder    {shown(status['comm_folder'])} (lock record: {shown(status['record'])}){_trouble(status)}",
-        f"socket    {shown(status['socket'])}, {status['clients']} clients{_malformed(status)}",
-        f"rows      {', '.join('@' + shown(row) for row in status['rows']) or 'none'}",
-        f"filings   {_counts(status['filings'])}; {_rate(status.get('filings_per_s', 0.0))} over the last minute",
-        f"mailboxes {mail['depth']} waiting, {mail['lines']} lines in {mail['batches']} batches, "
-        f"{mail['syncs']} syncs, longest wait {mail['longest_wait_s'] * 1000:.0f} ms",
+        f"node      {shown(status.node)}, pid {status.pid}, up {_span(status.up_s)}",
+        f"folder    {shown(status.comm_folder)} (lock record: {shown(status.record)}){_trouble(status)}",
+        f"socket    {shown(status.socket)}, {status.clients} clients{_malformed(status)}",
+        f"rows      {', '.join('@' + shown(row) for row in status.rows) or 'none'}",
+        f"filings   {_counts(status.filings)}; {_rate(status.filings_per_s)} over the last minute",
+        f"mailboxes {mail.depth} waiting, {mail.lines} lines in {mail.batches} batches, "
+        f"{mail.syncs} syncs, longest wait {mail.longest_wait_s * 1000:.0f} ms",
     ]
-    for handle, box in sorted(status["mailbox"].items()):
-        lines.append(f"mailbox   @{shown(handle)}: {box['depth']} waiting, {box['queued_bytes']} bytes")
-    if status.get("woken"):
-        lines.append(f"woken     {_counts(status['woken'])}")
-    lines += [
-        f"not woken {shown(session)}: {shown(why)}" for session, why in sorted(status.get("not_woken", {}).items())
-    ]
+    for handle, box in sorted(status.mailbox.items()):
+        lines.append(f"mailbox   @{shown(handle)}: {box.depth} waiting, {box.queued_bytes} bytes")
+    if status.woken:
+        lines.append(f"woken     {_counts(status.woken)}")
+    lines += [f"not woken {shown(session)}: {shown(why)}" for session, why in sorted(status.not_woken.items())]
     lines += _delivery_lines(status)
-    turned_away = {what: status["inbound"].get(what, 0) for what in ("malformed", "refused")}
+    turned_away = {what: status.inbound.get(what, 0) for what in ("malformed", "refused")}
     if any(turned_away.values()):
-        lines.append(f"inbound   {_counts(turned_away)} of {status['inbound'].get('requests', 0)} requests of peers")
-    if not status["links"]:
+        lines.append(f"inbound   {_counts(turned_away)} of {status.inbound.get('requests', 0)} requests of peers")
+    if not status.links:
         lines.append("links     none")
-    for link in status["links"]:
-        if link["up"]:
-            trip = f", round trip {link['round_trip_s'] * 1000:.1f} ms" if link["round_trip_s"] is not None else ""
-            rates = f"{_rate(link.get('asked_per_s', 0.0))} asked, {_rate(link.get('taken_per_s', 0.0))} taken"
-            state = output.colour("up", output.GREEN) + f" for {_span(link['up_s'])}{trip}, {rates}"
+    for link in status.links:
+        if link.up:
+            trip = f", round trip {link.round_trip_s * 1000:.1f} ms" if link.round_trip_s is not None else ""
+            rates = f"{_rate(link.asked_per_s)} asked, {_rate(link.taken_per_s)} taken"
+            state = output.colour("up", output.GREEN) + f" for {_span(link.up_s or 0)}{trip}, {rates}"
         else:
-            state = output.colour("down", output.RED) + (f", {shown(link['why'])}" if link.get("why") else "")
-        for wrong in (link.get("clash"), link.get("fault")):
+            state = output.colour("down", output.RED) + (f", {shown(link.why)}" if link.why else "")
+        for wrong in (link.clash, link.fault):
             if wrong:
-                state += "; " + output.colour(shown(str(wrong)), output.RED)
-        where = f" at {shown(link['address'])}" if link["address"] else ", dials in"
-        lines.append(f"link      {shown(link['node'])} ({link['role']}{where}): {state}")
+                state += "; " + output.colour(shown(wrong), output.RED)
+        where = f" at {shown(link.address)}" if link.address else ", dials in"
+        lines.append(f"link      {shown(link.node)} ({link.role}{where}): {state}")
     return lines
 
 
-def _delivery_lines(status: dict[str, Any]) -> list[str]:
+def _delivery_lines(status: NodeStatus) -> list[str]:
     """For each delivery: where it listens, how often it was restarted, and what it refused.
 
     Its statistics are the plugin's own, so they may have any form.
     """
     lines = []
-    restarts = status.get("restarts", {})
-    statistics = status.get("deliveries", {})
+    restarts, statistics = status.restarts, status.deliveries
     for name in sorted(restarts | statistics):
         own = statistics.get(name, {})
         transport = own.get("transport")
@@ -149,12 +147,10 @@ def _delivery_lines(status: dict[str, Any]) -> list[str]:
     return lines
 
 
-def _trouble(status: dict[str, Any]) -> str:
+def _trouble(status: NodeStatus) -> str:
     """What is wrong with the folder, and how many requests wait meanwhile; ``""`` for nothing."""
-    trouble = status.get("folder_trouble")
-    if not trouble:
-        return ""
-    return f": {output.colour(output.shown(str(trouble)), output.RED)}; {status['under_way']} requests under way"
+    trouble = output.shown(status.folder_trouble)
+    return trouble and f": {output.colour(trouble, output.RED)}; {status.under_way} requests under way"
 
 
 def _malformed(counts: dict[str, Any]) -> str:

@@ -8,9 +8,10 @@ import os
 import select
 import time
 
-from sotbus import __version__, lean_json
+from sotbus import lean_json
 from sotbus.errors import BadRequest, Busy, NeedsNode, Refused, SotbusError, TooLarge
 from sotbus.machine.runtime_folder import check_private_folder, check_socket_path, peer_of
+from sotbus.package import __version__
 from sotbus.text import bounded
 from sotbus.wire import message
 from sotbus.wire.frame_lines import MAX_FRAME_BYTES, FrameLines, LineError, blob_bytes

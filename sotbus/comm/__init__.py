@@ -10,7 +10,7 @@ A cold ``sotbus send`` runs this package, so its modules avoid the slow parts of
 from __future__ import annotations
 
 import sotbus.machine  # noqa: F401  # refuses Windows
-from sotbus import public_names
+from sotbus.package import public_names
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

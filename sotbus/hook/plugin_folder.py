@@ -13,9 +13,9 @@ from importlib import resources
 from importlib.util import find_spec
 from pathlib import Path
 
-import sotbus
 from sotbus.comm.folder import make_folders, remove_quietly, replace_file
 from sotbus.machine import installation
+from sotbus.package import __version__
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -73,7 +73,7 @@ def files_of(hooks: Mapping[str, Any], harness: str) -> dict[str, str]:
     about = {"name": NAME, "description": DESCRIPTION}
     owner = {"name": "sotbus"}
     market = {**about, "owner": owner, "plugins": [{**about, "source": f"./{NAME}"}]}
-    plugin = {**about, "version": sotbus.__version__, "author": owner}
+    plugin = {**about, "version": __version__, "author": owner}
     tools = {MCP_FILE: _json({"mcpServers": {NAME: mcp_server(harness)}})} if find_spec("mcp") else {}
     return {
         **tools,

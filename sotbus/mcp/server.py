@@ -16,7 +16,6 @@ import trio
 from mcp.server.lowlevel.server import Server
 from mcp.server.stdio import stdio_server
 
-import sotbus
 from sotbus.client.kept import wait_for_reply
 from sotbus.comm import own_record
 from sotbus.comm.addresses import register_session, sync
@@ -26,6 +25,7 @@ from sotbus.machine.processes import ancestry
 from sotbus.mcp.mail import escaped
 from sotbus.mcp.resource import MailResource
 from sotbus.mcp.tools import TOOLS, Call, Tool, answered
+from sotbus.package import __version__
 from sotbus.text import quoted
 from sotbus.wire.message import shown
 
@@ -169,7 +169,7 @@ async def serve(open_client: OpenClient, *, reply_only: bool = False) -> None:
         resource = MailResource(watching, partial(open_client, os.environ))
         server: Server[Any] = Server(
             "sotbus",
-            version=sotbus.__version__,
+            version=__version__,
             instructions=INSTRUCTIONS,
             on_list_tools=own.list_tools,
             on_call_tool=own.call_tool,

@@ -228,13 +228,10 @@ def _clashes(setup: Setup, socket_path: str) -> Iterator[Line]:
         status = NodeClient({}, setup.box.declared_host, socket=socket_path).call(StatusRequest(), ASK_S).status
     except SotbusError:
         return
-    links = (status or {}).get("links")
-    for link in links if isinstance(links, list) else ():
-        if isinstance(link, dict) and link.get("clash"):
-            hint = (
-                "say so on one of the two: sotbus keys trust NAME KEY --role ROLE, then reload the node there (SIGHUP)"
-            )
-            yield Line("links", f"{link.get('node')}: {link['clash']}", WARNING, hint)
+    hint = "say so on one of the two: sotbus keys trust NAME KEY --role ROLE, then reload the node there (SIGHUP)"
+    for link in status.links if status else ():
+        if link.clash:
+            yield Line("links", f"{link.node}: {link.clash}", WARNING, hint)
 
 
 def _needs_hub(client: Client) -> str:

@@ -14,11 +14,10 @@ import signal
 import time
 from dataclasses import asdict
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import trio
 
-import sotbus
 from sotbus.comm.lock.manager_record import WriterGate
 from sotbus.errors import FilingFailed, NoThread, SotbusError
 from sotbus.node import conditions
@@ -44,8 +43,10 @@ from sotbus.node.sockets.node_lock import NodeLock
 from sotbus.node.standstill import Standstill
 from sotbus.node.store.rows import Rows
 from sotbus.node.store.store import Store
+from sotbus.package import __version__
 from sotbus.runtime.mount_limits import Worker, limiter_of
 from sotbus.runtime.threads import run_in_thread
+from sotbus.wire.results import NodeStatus
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
@@ -204,7 +205,7 @@ class Node:
                 for name, delivery in self.links.deliveries.items():
                     background.start_soon(self._keep_serving, name, delivery)
                 self.started_at = trio.current_time()
-                self.log.info("started", node=setup.name, socket=setup.socket, version=sotbus.__version__)
+                self.log.info("started", node=setup.name, socket=setup.socket, version=__version__)
                 await self.notifier.tell(self.notifier.ready, f"{setup.name} serves {client.folder.root}")
                 task_status.started(setup.socket)
                 try:
@@ -223,7 +224,7 @@ class Node:
             background.cancel_scope.cancel()
         self.log.info("stopped", node=setup.name, up_s=round(trio.current_time() - self.started_at, 1))
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> NodeStatus:
         """Everything that ``sotbus node`` shows. No I/O; it contains no message text and no key.
 
         A filing is counted just after its sender has the response.
@@ -234,7 +235,7 @@ class Node:
             all_mailboxes, by_key = writer.mailboxes()
             total.add(all_mailboxes)
             each.update(by_key)
-        return {
+        status = {
             "node": self.setup.name,
             "pid": os.getpid(),
             "up_s": round(now - self.started_at, 1),
@@ -263,6 +264,7 @@ class Node:
             "restarts": dict(self.restarts),
             "log": self.log.statistics(),
         }
+        return NodeStatus.read(status)
 
     def _workers(self, limiter: trio.CapacityLimiter) -> Workers:
         """:param limiter: of the mount that the mailboxes are on."""

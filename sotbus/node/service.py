@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import trio
 
-import sotbus
 from sotbus.comm.session.handles import is_handle
 from sotbus.comm.topology import GUEST, HUB, LINKED, PEER
 from sotbus.errors import Busy, FilingFailed, FolderError, MountHung, Refused, SotbusError
 from sotbus.node.operation import AGENT, ANSWER_S, CLIENTS, FILE_S, HTTP, SESSION, Operation, in_thread
 from sotbus.node.recipients.agents import AgentService
 from sotbus.node.send.outgoing import Outgoing
+from sotbus.package import __version__
 from sotbus.text import bounded, seconds
 from sotbus.wire import operations as ops
 from sotbus.wire import results
@@ -59,7 +59,9 @@ class Service:
     :param agents: carries out the requests of ``agent.sock``.
     """
 
-    def __init__(self, agents: AgentService, rows: Rows, log: EventLog, status: Callable[[], dict[str, Any]]) -> None:
+    def __init__(
+        self, agents: AgentService, rows: Rows, log: EventLog, status: Callable[[], results.NodeStatus]
+    ) -> None:
         self.agents = agents
         self.pipeline = pipeline = agents.pipeline
         self.links = pipeline.router.links
@@ -174,7 +176,7 @@ class Service:
     async def status(self, _: ops.StatusRequest, __: Caller, ___: float) -> results.Status:
         """What ``sotbus node`` shows."""
         await trio.lowlevel.checkpoint()
-        return results.Status(version=sotbus.__version__, status=self.status_now())
+        return results.Status(version=__version__, status=self.status_now())
 
     async def wait(self, _: ops.WaitRequest, caller: Caller, __: float) -> results.Woken:
         """A session's own watcher waits until mail comes: :meth:`Watchers.wait`. It does not hold up the node's end."""
@@ -188,10 +190,9 @@ class Service:
         """Which node this is, for an agent that looks for what is wrong."""
         await trio.lowlevel.checkpoint()
         status = self.status_now()
-        links = [results.Link(**{name: link[name] for name in results.Link.fields}) for link in status["links"]]
-        troubles = [status["folder_trouble"]] if status["folder_trouble"] else []
-        version = sotbus.__version__
-        return results.Node(node=self.name, up_s=status["up_s"], version=version, links=links, troubles=troubles)
+        links = [results.Link(node=one.node, role=one.role, up=one.up, why=one.why) for one in status.links]
+        troubles = [status.folder_trouble] if status.folder_trouble else []
+        return results.Node(node=self.name, up_s=status.up_s, version=__version__, links=links, troubles=troubles)
 
 
 def _own(

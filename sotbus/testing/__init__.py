@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import sys
 
-from sotbus import public_names
+from sotbus.package import public_names
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -43,7 +43,9 @@ def convert(kind: Any, value: Any) -> Any:
         return value
     origin, inner = getattr(kind, "__origin__", None), getattr(kind, "__args__", [])
     if origin is type(value):
-        return [convert(inner[0], one) for one in value] if origin is list else value
+        if isinstance(value, list):
+            return [convert(inner[0], one) for one in value]
+        return value if inner[1] == "Any" else {key: convert(inner[1], one) for key, one in value.items()}
     if inner and origin is None:  # X | None
         return None if value is None else convert(inner[0], value)
     if type(value) is dict and hasattr(kind, "fields"):

@@ -11,15 +11,83 @@ class Row(Result):
     workspace_id: str
 
 
+class MailboxStatus(Result):
+    depth: int = 0
+    queued_bytes: int = 0
+    batches: int = 0
+    lines: int = 0
+    syncs: int = 0
+    longest_wait_s: float = 0.0
+
+
+class LinkStatus(Result):
+    """``why`` it is down; how the two ends' roles ``clash``; any other ``fault`` that its transport reports."""
+
+    node: str
+    role: str
+    up: bool
+    way: str = ""
+    address: str | None = None
+    up_s: float | None = None
+    why: str = ""
+    clash: str = ""
+    fault: str = ""
+    round_trip_s: float | None = None
+    asked_per_s: float = 0.0
+    taken_per_s: float = 0.0
+
+
+class NodeStatus(Result):
+    """The fields of ``sotbus node --json`` that sotbus itself reads; docs/operations.md has all of them.
+
+    ``deliveries`` holds each plugin's own statistics, in any form.
+    """
+
+    node: str
+    pid: int
+    up_s: float
+    comm_folder: str
+    folder_trouble: str = ""
+    under_way: int = 0
+    record: str
+    socket: str
+    clients: int
+    malformed: int
+    woken: dict[str, int] = {}
+    not_woken: dict[str, str] = {}
+    rows: list[str]
+    filings: dict[str, int]
+    filings_per_s: float
+    mailboxes: MailboxStatus
+    mailbox: dict[str, MailboxStatus]
+    links: list[LinkStatus]
+    inbound: dict[str, int]
+    deliveries: dict[str, dict[str, "Any"]]
+    restarts: dict[str, int]
+
+
 class Status(Result):
-    """What ``sotbus node`` shows. Another product's daemon has no status."""
+    """Another product's daemon has no status."""
 
     version: str = ""
-    status: dict[str, "Any"] | None = None
+    status: NodeStatus | None = None
+
+
+class WakeCheck(Result):
+    """The ``waker`` that would reach a live agent, or the ``problem`` and a ``hint``; and why it is ``busy``."""
+
+    id: str
+    handle: str
+    harness: str
+    pid: int
+    busy: str
+    waker: str = ""
+    problem: str = ""
+    hint: str = ""
 
 
 class Wakes(Result):
-    sessions: list[dict[str, "Any"]]
+    sessions: list[WakeCheck]
 
 
 class Woken(Result):
@@ -43,7 +111,7 @@ class Service(Result):
 class Services(Result):
     address: str = ""
     token: str = ""
-    services: list[Service] = []  # noqa: RUF012
+    services: list[Service] = []
 
 
 class Addressed(Result):
@@ -92,7 +160,7 @@ class Resolution(Result):
     error: str = ""
     detail: str = ""
     hint: str = ""
-    candidates: list[str] = []  # noqa: RUF012
+    candidates: list[str] = []
 
 
 class Resolved(Result):
@@ -115,7 +183,7 @@ class Receipt(Result):
 class Acknowledged(Result):
     """Release 0.1.0 returns no IDs."""
 
-    ids: list[str] = []  # noqa: RUF012
+    ids: list[str] = []
 
 
 class Message(Result):
@@ -155,7 +223,7 @@ class Mute(Result):
 
 class Mutes(Result):
     address: str = ""
-    muted: list[Mute] = []  # noqa: RUF012
+    muted: list[Mute] = []
 
 
 class Link(Result):

@@ -26,7 +26,7 @@ def imports():
                 assert not node.level, f"{module} has a relative import"
                 names = (f"{node.module}.{alias.name}" for alias in node.names)
                 found[module] |= {name if name in SOURCES else node.module for name in names}
-    return {module: names - {"sotbus"} for module, names in found.items()}  # Python always imports the root first
+    return found
 
 
 def package_of(module):
@@ -54,7 +54,7 @@ def test_the_packages_of_a_cold_send_need_only_the_standard_library(imports):
     cold = [
         name
         for name in imports
-        if package_of(name) in ("errors", "text", "files", "lean_json", "machine", "wire", "comm")
+        if package_of(name) in ("package", "errors", "text", "files", "lean_json", "machine", "wire", "comm")
     ]
     allowed = {"sotbus", *sys.stdlib_module_names}
     foreign = {(module, name) for module in cold for name in imports[module] if name.split(".")[0] not in allowed}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from sotbus.comm.client import Client
 from sotbus.comm.registry import entry_of, text_of
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
     from sotbus.doctor.place import Place
+    from sotbus.wire.results import WakeCheck
 
 RESTART = "run: sotbus node restart"
 
@@ -63,7 +64,7 @@ def agents(place: Place) -> Check:
     return ok(some(list(map(_summary, rows.values()))) or "no agent with hooks is running")
 
 
-def _ask_node(place: Place) -> dict[str, Mapping[str, Any]]:
+def _ask_node(place: Place) -> dict[str, WakeCheck]:
     """The node's view of each live agent, by ID. *Errors*: NotChecked, SotbusError."""
     from sotbus.client.node import NodeClient
     from sotbus.errors import NeedsNode, Refused
@@ -72,7 +73,7 @@ def _ask_node(place: Place) -> dict[str, Mapping[str, Any]]:
     socket, root = place.config.node_socket, place.folder.root
     node = NodeClient(place.environ, place.box.declared_host, socket=socket, comm_home=root)
     try:
-        return {row["id"]: row for row in node.call(WakesRequest()).sessions}
+        return {row.id: row for row in node.call(WakesRequest()).sessions}
     except NeedsNode as error:
         raise NotChecked("the node has stopped during the checks") from error
     except Refused as error:
@@ -89,11 +90,11 @@ def _of_record(place: Place, record: Record, rows: Mapping[str, object]) -> Iter
         yield f"{record.instance} has lost {name} to another session", "in that session, run: sotbus join"
 
 
-def _of_row(place: Place, row: Mapping[str, Any]) -> Iterator[Problem]:
-    name, harness = _name(row["handle"], row["id"]), row["harness"]
-    if "problem" in row:
-        yield f"{name}: {row['problem']}", row["hint"] or "see: sotbus node"
-    elif row["waker"] or (row["busy"] and harness in place.config.plugins):
+def _of_row(place: Place, row: WakeCheck) -> Iterator[Problem]:
+    name, harness = _name(row.handle, row.id), row.harness
+    if row.problem:
+        yield f"{name}: {row.problem}", row.hint or "see: sotbus node"
+    elif row.waker or (row.busy and harness in place.config.plugins):
         return  # a busy session starts its watcher when its turn ends
     elif harness not in IN_TREE:
         return  # it has no hooks to install; the summary says that it must poll
@@ -103,7 +104,7 @@ def _of_row(place: Place, row: Mapping[str, Any]) -> Iterator[Problem]:
         yield f"nothing wakes {name}: wake.hook is off", f"remove 'hook = false' from the config, then {RESTART}"
     else:
         remedy = "type any prompt into that session; if it has no hooks, run 'sotbus setup' and restart it"
-        yield f"nothing wakes {name} ({harness}, pid {row['pid']}): it has no watcher", remedy
+        yield f"nothing wakes {name} ({harness}, pid {row.pid}): it has no watcher", remedy
 
 
 def _not_joined(place: Place, recorded: set[int]) -> Iterator[Problem]:
@@ -118,9 +119,9 @@ def _not_joined(place: Place, recorded: set[int]) -> Iterator[Problem]:
                 yield f"{name} (pid {one.pid}) has not joined", "restart that session, so that it loads the hooks"
 
 
-def _summary(row: Mapping[str, Any]) -> str:
-    state = "is busy" if row["busy"] else f"would be woken by {row['waker']}" if row["waker"] else "must poll"
-    return f"{_name(row['handle'], row['id'])} {state}"
+def _summary(row: WakeCheck) -> str:
+    state = "is busy" if row.busy else f"would be woken by {row.waker}" if row.waker else "must poll"
+    return f"{_name(row.handle, row.id)} {state}"
 
 
 def _name(handle: str, instance: str) -> str:

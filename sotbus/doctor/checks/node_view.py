@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from sotbus.client.connection import NoDaemonError, NoResponse
 from sotbus.client.node import RELAY_ENDPOINT, NodeClient, version_problem
@@ -18,25 +18,10 @@ if TYPE_CHECKING:
 
     from sotbus.comm.folder import Folder
     from sotbus.machine.box import Box
+    from sotbus.wire.results import LinkStatus, NodeStatus
 
 ASK_S = 2.0
 """How long a node may take to answer, in seconds: it does so from memory, in milliseconds."""
-
-
-@dataclass(frozen=True)
-class Link:
-    """One link of a node, by the other node's name.
-
-    ``why`` says what it is down for, ``""`` where nobody knows; ``clash`` why the two ends' roles do not fit; ``fault``
-    what else its transport finds wrong.
-    """
-
-    node: str
-    role: str
-    up: bool
-    why: str = ""
-    clash: str = ""
-    fault: str = ""
 
 
 @dataclass(frozen=True)
@@ -50,7 +35,7 @@ class NodeView:
     :param version_problem: how the node's version differs from this one, if it does.
     """
 
-    status: Mapping[str, Any] | None = None
+    status: NodeStatus | None = None
     absent: str = ""
     silent: str = ""
     strange: str = ""
@@ -58,49 +43,37 @@ class NodeView:
 
     @property
     def pid(self) -> object:
-        return self._value("pid", int) or "?"
+        return self.status.pid if self.status else "?"
 
     @property
     def comm_folder(self) -> str:
         """The folder that it serves; ``""`` where it does not say."""
-        return str(self._value("comm_folder", str) or "")
+        return self.status.comm_folder if self.status else ""
 
     @property
     def folder_trouble(self) -> str:
         """What is wrong with its comm folder, as it sees it; ``""`` for nothing."""
-        return str(self._value("folder_trouble", str) or "")
+        return self.status.folder_trouble if self.status else ""
 
     @property
     def holds_links(self) -> bool:
         """Whether a plugin of its config can hold links."""
-        return bool(self._value("deliveries", dict))
+        return bool(self.status and self.status.deliveries)
 
     @property
-    def links(self) -> list[Link]:
-        """Its links, whatever else a node of another version tells of them."""
-        return [
-            Link(
-                str(one.get("node")),
-                str(one.get("role")),
-                one.get("up") is True,
-                str(one.get("why") or ""),
-                str(one.get("clash") or ""),
-                str(one.get("fault") or ""),
-            )
-            for one in self._value("links", list) or ()
-            if isinstance(one, dict)
-        ]
+    def links(self) -> list[LinkStatus]:
+        return self.status.links if self.status else []
 
     @property
-    def hub(self) -> Link | None:
+    def hub(self) -> LinkStatus | None:
         """Its link to its hub; a node has one hub at most (:mod:`sotbus.config.peers`)."""
         return next((link for link in self.links if link.role == HUB), None)
 
     @property
     def deaf(self) -> list[str]:
         """Its deliveries that were started again and do not listen."""
-        deliveries, restarts = self._value("deliveries", dict) or {}, self._value("restarts", dict) or {}
-        transports = {name: one.get("transport") for name, one in deliveries.items() if isinstance(one, dict)}
+        deliveries, restarts = (self.status.deliveries, self.status.restarts) if self.status else ({}, {})
+        transports = {name: one.get("transport") for name, one in deliveries.items()}
         return [
             name
             for name, transport in transports.items()
@@ -110,10 +83,6 @@ class NodeView:
     def serves(self, root: str) -> bool:
         """Whether its comm folder is this one, or it does not name any."""
         return not self.comm_folder or os.path.realpath(self.comm_folder) == os.path.realpath(root)
-
-    def _value(self, key: str, kind: type) -> Any:
-        value = (self.status or {}).get(key)
-        return value if isinstance(value, kind) else None
 
 
 def ask_node(environ: Mapping[str, str], box: Box, configured: str | None, folder: Folder | None) -> NodeView:

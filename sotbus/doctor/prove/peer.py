@@ -10,7 +10,6 @@ from collections.abc import Generator, Sequence
 from contextlib import closing, suppress
 from dataclasses import asdict
 
-import sotbus
 from sotbus.comm.lock.managers import NONE
 from sotbus.doctor.check import FAULT, OK, Check, NotChecked, NotProved, fault, ok
 from sotbus.doctor.checks.folder import file_system_checks
@@ -20,6 +19,7 @@ from sotbus.doctor.prove.pair import PEER_FILES, Pair, Party
 from sotbus.doctor.prove.probe import Steps, prove_all
 from sotbus.machine import file_systems
 from sotbus.machine.mounts import Mount
+from sotbus.package import __version__
 
 WAIT_S = 60.0
 """How long to wait for the other box, unless another time is given."""
@@ -55,7 +55,7 @@ def party_here(place: Place, own: Sequence[Check]) -> Party:
     except NotChecked:
         mount = Mount("", "", "", (), ())
     return Party(
-        version=sotbus.__version__,
+        version=__version__,
         host=box.declared_host,
         machine=box.machine_id or "",
         boot=box.boot_id or "",

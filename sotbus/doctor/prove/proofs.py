@@ -12,13 +12,13 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 
-import sotbus
 from sotbus.comm.folder import read_file, touch_folder, write_synced
 from sotbus.doctor.check import Check, NotProved, fault, ok
 from sotbus.doctor.checks.registry import SKEW_S
 from sotbus.doctor.prove.contender import FREE_S, Contender, counted_lines, line
 from sotbus.doctor.prove.pair import SIDES, Pair
 from sotbus.machine import file_systems
+from sotbus.package import FOLDER
 
 CONTEND_S = 1.0
 """How long both contend for the lock in a round."""
@@ -54,7 +54,7 @@ MODES = {True: "writing", False: "reading"}
 @contextmanager
 def process(pair: Pair, work: str) -> Iterator[subprocess.Popen[bytes]]:
     """A process that does the ``work`` of :mod:`sotbus.doctor.prove.worker`; it is killed at the end."""
-    package = os.path.dirname(os.path.dirname(os.path.abspath(sotbus.__file__)))
+    package = os.path.dirname(FOLDER)
     path = os.pathsep.join(filter(None, [package, os.environ.get("PYTHONPATH")]))
     place = pair.place
     facts = work, pair.root, place.folder.root, place.box.machine_id, place.box.mountinfo_path, place.plugin_names

@@ -4,7 +4,7 @@ mail.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
@@ -14,6 +14,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
 
     from prometheus_client import Metric
+
+    from sotbus.wire.results import NodeStatus
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
@@ -25,7 +27,7 @@ class Metrics(Collector):
     :param requests: how many there were, by operation and outcome: ``ok`` or the code of the refusal.
     """
 
-    def __init__(self, status: Callable[[], dict[str, Any]], requests: Mapping[tuple[str, str], int]) -> None:
+    def __init__(self, status: Callable[[], NodeStatus], requests: Mapping[tuple[str, str], int]) -> None:
         self._status = status
         self._requests = requests
         self._registry = CollectorRegistry()
@@ -37,7 +39,7 @@ class Metrics(Collector):
 
     def collect(self) -> Iterator[Metric]:
         status = self._status()
-        yield GaugeMetricFamily("sotbus_up_seconds", "How long the node has run.", status["up_s"])
+        yield GaugeMetricFamily("sotbus_up_seconds", "How long the node has run.", status.up_s)
         requests = CounterMetricFamily(
             "sotbus_requests",
             "Requests by operation, and by 'ok' or the code of the refusal.",
@@ -47,15 +49,15 @@ class Metrics(Collector):
             requests.add_metric((operation, outcome), count)
         yield requests
         filings = CounterMetricFamily("sotbus_filings", "Sends by outcome.", labels=("outcome",))
-        for outcome, count in sorted(status["filings"].items()):
+        for outcome, count in sorted(status.filings.items()):
             filings.add_metric((outcome,), count)
         yield filings
-        mailboxes = status["mailboxes"]
-        yield GaugeMetricFamily("sotbus_filings_waiting", "Messages that wait to be written now.", mailboxes["depth"])
-        yield CounterMetricFamily("sotbus_lines_written", "Lines that were written and synced.", mailboxes["lines"])
-        yield CounterMetricFamily("sotbus_syncs", "Syncs of mailboxes.", mailboxes["syncs"])
+        mailboxes = status.mailboxes
+        yield GaugeMetricFamily("sotbus_filings_waiting", "Messages that wait to be written now.", mailboxes.depth)
+        yield CounterMetricFamily("sotbus_lines_written", "Lines that were written and synced.", mailboxes.lines)
+        yield CounterMetricFamily("sotbus_syncs", "Syncs of mailboxes.", mailboxes.syncs)
         links = GaugeMetricFamily("sotbus_links", "Links to other nodes, by whether they are up.", labels=("state",))
-        up = sum(link["up"] for link in status["links"])
+        up = sum(link.up for link in status.links)
         links.add_metric(("up",), up)
-        links.add_metric(("down",), len(status["links"]) - up)
+        links.add_metric(("down",), len(status.links) - up)
         yield links

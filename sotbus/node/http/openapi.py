@@ -6,9 +6,9 @@ import re
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
-import sotbus
 from sotbus.node.http.errors import STATUSES
 from sotbus.node.http.routes import EVENTS, JSON, ROUTES, SERVICE, Route
+from sotbus.package import __version__
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -45,7 +45,7 @@ def document() -> dict[str, Any]:
         "openapi": "3.1.0",
         "info": {
             "title": "sotbus",
-            "version": sotbus.__version__,
+            "version": __version__,
             "description": "Durable mail for the sessions and services of this node.",
         },
         "paths": paths,

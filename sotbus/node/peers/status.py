@@ -6,6 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
+from sotbus.wire.results import LinkStatus
+
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
@@ -19,30 +21,30 @@ DIALLED, DIALS_IN, DIALS_SOCKET = "is dialled", "dials in", "dials in over the s
 """Which end opens a link."""
 
 
-def links_of(links: Links) -> list[dict[str, Any]]:
+def links_of(links: Links) -> list[LinkStatus]:
     """The link to each peer, and after them the boxes that dialled in over the socket.
 
     The round trip is the last one that the transport measured, or that of the last request; None before both.
     """
     now = trio.current_time()
 
-    def row(name: str, role: str, way: str, address: str | None, since: float | None) -> dict[str, Any]:
+    def row(name: str, role: str, way: str, address: str | None, since: float | None) -> LinkStatus:
         reported = reports.get(name, {}) if role != LINK else {}
         trip_s = reported.get("round_trip_s")
-        return {
-            "node": name,
-            "role": role,
-            "way": way,
-            "address": address,
-            "up": since is not None,
-            "up_s": round(now - since, 1) if since is not None else None,
-            "why": str(reported.get("why", "")) if since is None else "",
-            "clash": links.clash(name) if role != LINK else "",
-            "fault": str(reported.get("fault", "")),
-            "round_trip_s": round(trip_s, 6) if isinstance(trip_s, float) else None,
-            "asked_per_s": _per_s(links.asked, name),
-            "taken_per_s": _per_s(links.taken, name),
-        }
+        return LinkStatus(
+            node=name,
+            role=role,
+            way=way,
+            address=address,
+            up=since is not None,
+            up_s=round(now - since, 1) if since is not None else None,
+            why=str(reported.get("why", "")) if since is None else "",
+            clash=links.clash(name) if role != LINK else "",
+            fault=str(reported.get("fault", "")),
+            round_trip_s=round(trip_s, 6) if isinstance(trip_s, float) else None,
+            asked_per_s=_per_s(links.asked, name),
+            taken_per_s=_per_s(links.taken, name),
+        )
 
     reports, found = _reports(links), []
     for name, one in sorted(links.peers.items()):

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-import sotbus
 from sotbus.node.deadlines import Deadline, Deadlines
 from sotbus.node.operation import AGENT, ANSWER_S, DAEMON, LINK_S, SESSION, Caller
 from sotbus.node.peers.links import WRITE_WAIT_S
 from sotbus.node.service import OPERATIONS
 from sotbus.node.sockets.frame_writer import FrameWriter, Response, enter
 from sotbus.node.standstill import Standstill, elapsed_s
+from sotbus.package import __version__
 from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
 from sotbus.text import seconds
 from sotbus.wire.frames import Decoder, Frame, FrameError, encode
@@ -324,7 +324,7 @@ class Wire:
             "snapshot_pending": False,
             "host": self._host,
             "protocol": PROTOCOL,
-            "app_version": f"sotbus {sotbus.__version__}",
+            "app_version": f"sotbus {__version__}",
         }
 
     def joined(self, connection: Connection) -> None:

@@ -19,6 +19,7 @@ from sotbus.node.wake.records import PID, Wake
 from sotbus.node.wake.watchers import key_of, watcher_key
 from sotbus.plugin.protocols import WakeOutcome
 from sotbus.runtime.threads import run_in_thread
+from sotbus.wire.results import WakeCheck
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -234,8 +235,8 @@ class WakeLoop:
         }
         return recipient, bool(facts)
 
-    async def check(self) -> list[dict[str, Any]]:
-        """For each live interactive agent: the ``waker`` that would reach it, or the ``problem`` and a ``hint``."""
+    async def check(self) -> list[WakeCheck]:
+        """Whether each live interactive agent could be woken."""
         found = []
         for session in self._instances:
             if not (session.harness and session.process and self._instances.is_live(session)):
@@ -245,18 +246,14 @@ class WakeLoop:
                 continue
             agents = await self._agents()
             why_busy = partial(self._activity.why_busy, session, record, entry_of(agents, session.handle))
-            row = {
-                "id": str(session.instance),
-                "handle": session.handle,
-                "harness": session.harness,
-                "pid": session.process.pid,
-                "busy": await run_in_thread(why_busy, self._threads),
-            }
+            busy, name = await run_in_thread(why_busy, self._threads), str(session.instance)
+            row = WakeCheck(id=name, handle=session.handle, harness=session.harness, pid=session.process.pid, busy=busy)
+            found.append(row)
             try:
                 await self._waiting(session, None, agents)
-                found.append({**row, "waker": await self._first_waker(session, record.transcript if record else "")})
+                row.update(waker=await self._first_waker(session, record.transcript if record else ""))
             except SotbusError as error:
-                found.append({**row, "problem": str(error), "hint": error.hint})
+                row.update(problem=str(error), hint=error.hint)
         return found
 
     async def _first_waker(self, session: Known, transcript: str) -> str:

@@ -31,6 +31,7 @@ from sotbus.doctor.place import Place
 from sotbus.errors import ConfigError
 from sotbus.node.setup import own_lock
 from sotbus.node.sockets.node_lock import NodeLock
+from sotbus.wire.results import LinkStatus, NodeStatus
 
 __all__ = ["guest"]
 
@@ -44,11 +45,11 @@ NOT_ANSWERED = NodeView(absent="no daemon is at unix:/x (No such file or directo
 
 def told(**more: Any) -> NodeView:
     """A node that told its state."""
-    return NodeView(status={"pid": 77, "deliveries": {"zmq": {}}, "links": [], **more})
+    return NodeView(status=NodeStatus({"pid": 77, "deliveries": {"zmq": {}}, "links": [], "restarts": {}, **more}))
 
 
-def link(role: str = "hub", *, up: bool = True, why: str = "", clash: str = "") -> dict[str, Any]:
-    return {"node": f"root.{role}", "role": role, "up": up, "why": why, "clash": clash}
+def link(role: str = "hub", *, up: bool = True, why: str = "", clash: str = "") -> LinkStatus:
+    return LinkStatus(node=f"root.{role}", role=role, up=up, why=why, clash=clash)
 
 
 @pytest.fixture
@@ -210,10 +211,12 @@ def test_in_a_topology_a_node_of_another_folder_is_a_fault(own: World, topology:
     assert f"SOT_COMM_HOME={own.home} sotbus serve" in check.remedy
 
 
-def test_a_state_of_another_shape_is_no_failure_of_the_check(own: World) -> None:
-    for status in ({}, {"links": 5, "pid": "x", "deliveries": []}, {"links": [5, {}], "comm_folder": 5}):
-        check = checked(place_of(own, LINKED, NodeView(status=status)))
-        assert (check.status, check.text.split(",")[0]) == (FAULT, "runs (pid ?)")
+@pytest.mark.parametrize("status", [b"{}", b'{"links":5,"pid":"x"}', b"7"])
+def test_a_state_of_another_shape_is_no_failure_of_the_check(own, runtime, status):
+    path = runtime / "other" / "s.sock"
+    with daemon(path, b'{"v":1,"id":1,"kind":"res","op":"sotbus.status","payload":{"ok":true,"status":%s}}\n' % status):
+        place = place_of(own, NO_TOPOLOGY, env={"SOT_SOCKET": str(path)})
+        assert (checked(place).status, place.node.status) == (OK, None)
 
 
 # ---- the hub
@@ -247,7 +250,7 @@ def test_a_hub_whose_node_no_box_can_reach_is_a_fault(own: World) -> None:
         (heard | {"restarts": {"zmq": 2}}, OK),
         (deaf | {"deliveries": {}}, FAULT),
     ):
-        check = checked(place_of(own, hub, NodeView(status={"pid": 77, **status}), config_path=listens))
+        check = checked(place_of(own, hub, told(**status), config_path=listens))
         assert check.status == verdict, check.text
         assert ("reaches it" in check.text) == (verdict == FAULT)
 

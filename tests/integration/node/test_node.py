@@ -25,6 +25,7 @@ from support.world import until
 import sotbus
 from sotbus.cli.node import lines_of
 from sotbus.config.peers import clash
+from sotbus.wire.results import NodeStatus
 
 ONE_PEER = '[peers."ann.box1"]\nrole = "linked"\npublic_key = "%s"\n'
 KEY = "rq:rM>}U?@Lns47E1%kR.o@n%FcmmsL/@{H8]yf7"
@@ -583,7 +584,7 @@ def test_the_nodes_screen(nodes: NodeWorld) -> None:
 def test_the_screen_says_what_was_turned_away(nodes: NodeWorld) -> None:
     nodes.serve()
     status = nodes.state()
-    plain = "\n".join(lines_of(status))
+    plain = "\n".join(lines_of(NodeStatus.read(status)))
     assert "malformed" not in plain
     assert "delivery " not in plain
     peer = {"name": "ann.box1", "malformed": 3}
@@ -595,7 +596,7 @@ def test_the_screen_says_what_was_turned_away(nodes: NodeWorld) -> None:
     status["malformed"] = 6
     status["not_woken"] = {"3f2b": "a draft is in the prompt"}
     status["inbound"] |= {"malformed": 7, "requests": 8}
-    lines = {line.split()[0]: line for line in lines_of(status)}
+    lines = {line.split()[0]: line for line in lines_of(NodeStatus.read(status))}
     assert lines["delivery"] == (
         "delivery  zmq: listening on tcp://10.0.0.1:7710; ended and was started again 5 times; "
         "refused handshakes: 2 unknown key; 3 malformed from ann.box1, 4 malformed"
