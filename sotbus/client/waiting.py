@@ -40,9 +40,10 @@ async def until_state(
     *Errors*: Refused.
     """
     end, wanted = time.monotonic() + wait_s, STATES[STATES.index(state) :]
+    is_first = True  # the receipt comes first: a reply that was pruned would not end the node's wait
     while True:
         began = time.monotonic()
-        if state == "replied" and (hold_s := min(LONG_POLL_S, end - began)) > 0:
+        if state == "replied" and not is_first and (hold_s := min(LONG_POLL_S, end - began)) > 0:
             try:
                 await call(RepliesRequest(message_id, wait_s=hold_s), hold_s + RESPONSE_WAIT_S)
             except SotbusError:
@@ -56,7 +57,9 @@ async def until_state(
                 raise
         if time.monotonic() >= end:
             return None
-        await sleep(max(0.0, min(began + POLL_S, end) - time.monotonic()))
+        if not is_first:
+            await sleep(max(0.0, min(began + POLL_S, end) - time.monotonic()))
+        is_first = False
 
 
 def wait_for(node: NodeClient, message_id: str, state: str, wait_s: float) -> Receipt | None:

@@ -244,7 +244,7 @@ def test_a_message_whose_mailbox_is_locked_is_known(bench: Bench, one: Parent, t
         assert one.run("message", asked)[:2] == (0, f"filed -> {V}@{NODE}\n")
 
 
-def test_ask_passes_over_its_reply_alone(one: Parent, two: Parent) -> None:
+def test_ask_passes_over_its_reply_alone(bench: Bench, one: Parent, two: Parent) -> None:
     asked = send(one, V, "may I?", "--id", "q1")
     two.run("reply", asked, "yes")
     (reply,) = ID.findall(poll(one))
@@ -255,6 +255,7 @@ def test_ask_passes_over_its_reply_alone(one: Parent, two: Parent) -> None:
     one.run("prune", "--message", reply, "--yes")
     two.run("send", "@one", "important")
     assert one.run("ask", "--id", "q1", V, "may I?") == (0, "(a message that was pruned)\n", "")
+    assert "replies" not in bench.nodes.state()["requests"], "it waited for a reply that had come"
     assert "important" in poll(one)
 
 
