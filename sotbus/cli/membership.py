@@ -70,7 +70,7 @@ def run_leave(given: Namespace) -> int:
                 raise
             output.answer("Not joined — nothing to do.")
             return 0
-    handle, found = membership.leave(client, given.name)
+    handle, found = joining.leave(client, given.name)
     handle = output.shown(handle)
     if given.name is None:
         if found == membership.OTHERS_HANDLE:

@@ -1,4 +1,4 @@
-"""A whole join: the handle, this box's node, and the session's address there."""
+"""A whole join or leave: the handle, this box's node, and the session's address there."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from functools import partial
 
 from sotbus.comm import addresses, autostart, own_daemon
 from sotbus.comm.session import membership
+from sotbus.errors import SotbusError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -30,6 +31,16 @@ def join(client: Client, **wanted: Any) -> membership.Joined:
     own_daemon.declare(client, joined.handle)
     addresses.register(client, joined.handle)
     return joined
+
+
+def leave(client: Client, name: str | None = None) -> tuple[str, str]:
+    """:func:`membership.leave`, and tell the node, whose view of the registry may be 50 ms old."""
+    left = membership.leave(client, name)
+    try:
+        addresses.sync(client)
+    except SotbusError:
+        pass  # it notices by itself
+    return left
 
 
 def expertise_of(text: str) -> list[str]:

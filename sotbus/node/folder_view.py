@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -64,11 +65,19 @@ class FolderView:
         self._trouble = MISSING
         self._seen: Seen | None = None
         self._looking = trio.Lock()
+        self._changed_at = -math.inf
+
+    def changed(self) -> None:
+        """A session reports a change, so no earlier snapshot may serve its next request."""
+        self._changed_at = trio.current_time()
+
+    def _oldest(self) -> float:
+        return max(trio.current_time() - RECENT_S, self._changed_at)
 
     def recent(self) -> Seen | None:
         """The last snapshot, if it is not older than ``RECENT_S``. No I/O."""
         seen = self._seen
-        return seen if seen is not None and seen.at >= trio.current_time() - RECENT_S else None
+        return seen if seen is not None and seen.at >= self._oldest() else None
 
     async def look(self, *, since: float | None = None) -> Seen:
         """A snapshot that is not older than ``RECENT_S``.
@@ -78,7 +87,7 @@ class FolderView:
         *Errors*: OSError where the folder cannot be read; NoThread.
         *Cancellation*: a thread that has begun to read goes on; the next call waits for it.
         """
-        oldest = trio.current_time() - RECENT_S if since is None else since
+        oldest = self._oldest() if since is None else since
         if self._seen is None or self._seen.at < oldest:
             async with self._looking:
                 if self._seen is None or self._seen.at < oldest:

@@ -104,11 +104,13 @@ class AgentService:
             )
             return self._recipients.instances.register(new)
 
+        self._router.view.changed()  # a join may have given up another handle
         known = await in_thread(work, bound_s, self._threads)
         return results.Registered(id=str(known.instance), address=f"{known.instance}@{self._recipients.node}")
 
     async def sync(self, request: ops.SyncRequest, _: Caller, bound_s: float) -> None:
         """Apply a session's record now. Anybody may ask, since the node would read it anyway."""
+        self._router.view.changed()
         await in_thread(partial(self._reconciler.sync, request.key), bound_s, self._threads)
         self._wakes.filed()
 

@@ -96,3 +96,13 @@ async def test_a_look_that_is_called_off_before_it_begins_gives_its_turn_back_on
     await trio.testing.wait_all_tasks_blocked()
     assert not view._worker.busy
     assert "a" in (await view.look()).agents
+
+
+async def test_a_reported_change_ends_the_use_of_a_recent_snapshot(view, world, monkeypatch):
+    monkeypatch.setattr(folder_view, "RECENT_S", 60.0)
+    await view.look()
+    membership.leave(world.client("a"))
+    assert "a" in view.recent().agents
+    view.changed()
+    assert view.recent() is None
+    assert "a" not in (await view.look()).agents
