@@ -34,7 +34,7 @@ def join(client: Client, **wanted: Any) -> membership.Joined:
 
 
 def leave(client: Client, name: str | None = None) -> tuple[str, str]:
-    """:func:`membership.leave`, and tell the node, whose view of the registry may be 50 ms old."""
+    """:func:`membership.leave`, and tell the node, whose view of the registry may be 0.1 s old."""
     left = membership.leave(client, name)
     try:
         addresses.sync(client)

@@ -19,10 +19,11 @@ from sotbus.runtime.mount_limits import Worker
 if TYPE_CHECKING:
     from sotbus.comm.client import Client
     from sotbus.comm.lock.protocol import LockManager
+    from sotbus.resolve.local import Resolution
 
 RECENT_S = 0.05
 """How long a snapshot is used, in seconds: less than the wait for the inbox lock that follows. Before a message is
-refused there is a new one all the same."""
+refused there is a new one all the same. While one request renews it, others may use it for twice as long."""
 
 MISSING, UNREADABLE = "missing", "unreadable"
 """Why a snapshot has no registry entries."""
@@ -35,9 +36,11 @@ class Seen:
     :param guest: whether this box is a guest of the folder.
     :param agents: the registry's entries; without a readable registry ``trouble`` is ``MISSING`` or ``UNREADABLE``.
     :param at: when it was taken, by trio's clock.
+
+    ``routes`` has each ``@name`` that the router has found to be filed here, for as long as the snapshot is used.
     """
 
-    __slots__ = ("agents", "at", "guest", "manager", "refusal", "trouble")
+    __slots__ = ("agents", "at", "guest", "manager", "refusal", "routes", "trouble")
 
     def __init__(
         self, manager: LockManager | None, refused: str, guest: bool, agents: dict[str, Any], trouble: str, at: float
@@ -48,6 +51,7 @@ class Seen:
         self.agents = agents
         self.trouble = trouble
         self.at = at
+        self.routes: dict[str, Resolution] = {}
 
 
 class FolderView:
@@ -64,7 +68,7 @@ class FolderView:
         self._agents: dict[str, Any] = {}
         self._trouble = MISSING
         self._seen: Seen | None = None
-        self._looking = trio.Lock()
+        self._looked: trio.Event | None = None
         self._changed_at = -math.inf
 
     def changed(self) -> None:
@@ -72,7 +76,8 @@ class FolderView:
         self._changed_at = trio.current_time()
 
     def _oldest(self) -> float:
-        return max(trio.current_time() - RECENT_S, self._changed_at)
+        age_s = RECENT_S if self._looked is None else 2 * RECENT_S
+        return max(trio.current_time() - age_s, self._changed_at)
 
     def recent(self) -> Seen | None:
         """The last snapshot, if it is not older than ``RECENT_S``. No I/O."""
@@ -88,10 +93,16 @@ class FolderView:
         *Cancellation*: a thread that has begun to read goes on; the next call waits for it.
         """
         oldest = self._oldest() if since is None else since
-        if self._seen is None or self._seen.at < oldest:
-            async with self._looking:
-                if self._seen is None or self._seen.at < oldest:
-                    return await self._worker.run(partial(self._look, trio.current_time()))
+        while self._seen is None or self._seen.at < oldest:
+            if self._looked is not None:
+                await self._looked.wait()  # with a lock, each waiter would take a pass of the scheduler
+                continue
+            self._looked = trio.Event()
+            try:
+                return await self._worker.run(partial(self._look, trio.current_time()))
+            finally:
+                self._looked.set()
+                self._looked = None
         return self._seen
 
     def _look(self, at: float) -> Seen:

@@ -137,8 +137,12 @@ class GuardedDelivery(_Guard[Delivery]):
         return self._ask("reaches", lambda: bool(self.inner.reaches(destination)), False)
 
     async def deliver(self, filing: Filing, deadline_s: float) -> Receipt:
-        with self._naming("deliver", acts=True):
+        try:  # not _naming: this runs for every message
             receipt = await self.inner.deliver(filing, deadline_s)
+        except SotbusError:
+            raise
+        except Exception as error:
+            raise self._error("deliver", error, acts=True) from error
         if not isinstance(receipt, Receipt):
             raise self._wrong_result("deliver", receipt, "no Receipt")
         return receipt

@@ -106,8 +106,10 @@ class Request(Generic[R]):
         (cls.result,) = vars(cls)["__orig_bases__"][0].__args__
 
     def __init__(self, *values: object, **named: object) -> None:
-        given = self.__dict__
-        given.update(zip(self.fields, values, strict=False), **named)
+        self.__dict__ = given = dict(zip(self.fields, values, strict=False))
+        if not named and len(self.required) <= len(values) == len(given):
+            return  # the required fields come first
+        given.update(named)
         if len(given) != len(values) + len(named) or not self.required <= given.keys() <= self.fields.keys():
             raise TypeError(f"{type(self).__name__} takes {', '.join(self.fields) or 'no arguments'}")
 

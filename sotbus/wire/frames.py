@@ -50,6 +50,8 @@ class Frame:
 
     def response(self, payload: dict[str, Any]) -> bytes:
         """The bytes that answer this request. *Errors*: as :func:`encode`."""
+        if self.op == "comm.file" and len(payload) == 1 and payload.get("ok") is True:  # the most frequent one
+            return b'{"v":1,"id":%d,"kind":"res","op":"comm.file","payload":{"ok":true}}\n' % self.id
         return encode(self.id, "res", self.op, payload)
 
     answer = response  # the earlier name

@@ -53,7 +53,7 @@ class Folder:
     client = SimpleNamespace(settings=Settings(), box=SimpleNamespace(declared_host="vm"), clock=time.time)
 
     def recent(self):
-        return SimpleNamespace(agents={}, at=trio.current_time())
+        return SimpleNamespace(agents={}, routes={}, at=trio.current_time())
 
 
 def outgoing(sender, request, replied_to=None):
@@ -104,7 +104,7 @@ class AddressNode:
                 Admission(self.mutes, Rates(600, time.monotonic), Rates(60, time.monotonic)),
                 Deliveries("u.vm", links, {**mailboxes, "handle": no_folder}, self.receipts, self.hand_over),
                 [self.receipts.filed],
-                lambda _new, _error: None,
+                [],
             )
             async with trio.open_nursery() as nursery:
                 for mailbox in mailboxes.values():

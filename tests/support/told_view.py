@@ -64,7 +64,7 @@ def pipeline_of(view, links, writer, sees_alive=lambda _handle: False, warn=lamb
     links.offer_s = view.client.settings.inbox_lock_wait_s + 1
     router = Router(view, links, SimpleNamespace(node="u.vm"), sees_alive)
     deliveries = Deliveries("u.vm", links, {"handle": writer}, None, None)
-    return Pipeline(Repeats(None, writer, None), router, None, deliveries, (), Counters(warn).failed)
+    return Pipeline(Repeats(None, writer, None), router, None, deliveries, (), [Counters(warn).failed])
 
 
 def fake_pipeline(send=None, view=None):

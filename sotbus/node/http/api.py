@@ -205,11 +205,13 @@ class Api:
                 for message in page["messages"]:
                     after = message["position"]
                     yield b"id: %s\ndata: %s\n\n" % (after.encode(), json.dumps(message).encode())
-                if not page["messages"]:
+                while not (page["messages"] or arrival.is_set()):
                     with trio.move_on_after(COMMENT_S) as waiting:
                         await arrival.wait()
                     if waiting.cancelled_caught:
                         yield b": nothing new\n\n"
+                    if self._doors.waiters.may_miss:
+                        break
                 arrival = self._doors.waiters.next(*where)
                 try:
                     self._guard.check(request)  # the token may have been replaced

@@ -43,7 +43,7 @@ from sotbus.node.wake.loop import LOOK_S, WakeLoop
 from sotbus.node.wake.mail import SessionMail
 from sotbus.node.wake.records import Wakes
 from sotbus.node.wake.watchers import Watchers
-from sotbus.resolve.local import HANDLE, HERE, INSTANCE
+from sotbus.resolve.local import HANDLE, INSTANCE
 from sotbus.runtime.threads import run_in_thread
 
 if TYPE_CHECKING:
@@ -53,7 +53,6 @@ if TYPE_CHECKING:
     from sotbus.comm.settings import Settings
     from sotbus.node.filing.mailbox_writer import Workers
     from sotbus.node.log.log import EventLog
-    from sotbus.node.send.outgoing import Dispatch, Outgoing
     from sotbus.node.send.routing import Router
     from sotbus.node.setup import Setup
     from sotbus.node.store.store import Store
@@ -156,15 +155,11 @@ class Addresses:
             router,
             self._admission,
             Deliveries(self.recipients.node, router.links, self.writers, receipts, self._hand_over),
-            on_filed=(self.counters.filed, receipts.filed, self.waiters.filed, self._wake),
-            on_failed=self.counters.failed,
+            on_filed=(self.counters.filed, receipts.filed, self.waiters.filed, self.wakes.filed),
+            on_failed=(self.counters.failed, self.waiters.failed),
         )
         auth = Authenticator(self._callers, router)
         return AgentService(auth, pipeline, receipts, self.waiters, self.wakes, self._reconciler, self._hand_over)
-
-    def _wake(self, _: Outgoing, sent: Dispatch) -> None:
-        if sent.node == HERE:
-            self.wakes.filed()
 
     def _wake_loop(self, router: Router, log: EventLog) -> WakeLoop:
         """What wakes idle sessions: by their own watchers, else by plugins in the config's order, else by a program."""

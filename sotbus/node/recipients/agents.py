@@ -112,7 +112,7 @@ class AgentService:
         """Apply a session's record now. Anybody may ask, since the node would read it anyway."""
         self._router.view.changed()
         await in_thread(partial(self._reconciler.sync, request.key), bound_s, self._threads)
-        self._wakes.filed()
+        self._wakes.look_now()
 
     async def check_wakes(self, _: ops.WakesRequest, __: Caller, bound_s: float) -> results.Wakes:
         """For each live agent, what keeps it from being woken or from reading its mail."""
@@ -172,7 +172,7 @@ class AgentService:
         """Wait until the caller's session is to wake. :param bound_s: for finding out which one it is."""
         session = await in_thread(lambda: self._auth.session(caller), bound_s, self._threads)
         assert caller.process is not None
-        self._wakes.filed()  # mail may be waiting for this watcher
+        self._wakes.look_now()  # mail may be waiting for this watcher
         return await self._wakes.watchers.wait(session, caller.process.runs)
 
     async def tool(self, request: ops.ToolRequest, caller: Caller, bound_s: float) -> None:

@@ -24,7 +24,7 @@ from sotbus.wire import message
 from sotbus.wire.operations import FileRequest
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Awaitable, Iterable, Mapping
 
     from sotbus.node.filing.folder_writer import FolderWriter
     from sotbus.node.filing.queue import OnFiled
@@ -57,26 +57,31 @@ class Deliveries:
         self._root = writers[HANDLE].target.folder.root
         self._plugins = list(_for_folder(links.deliveries.values(), self._root))
 
-    async def deliver(self, new: Outgoing, sent: Dispatch, on_filed: OnFiled | None) -> None:
-        """Return once the message is on disk. :param on_filed: see :meth:`MailboxWriter.write`; it may not be called.
+    def deliver(self, new: Outgoing, sent: Dispatch, on_filed: OnFiled | None) -> Awaitable[object]:
+        """Ends once the message is on disk. :param on_filed: see :meth:`MailboxWriter.write`; it may not be called.
 
         *Errors*: SotbusError: not filed, unless ``outcome_unknown``.
         """
         bound_s = max(0.0, new.deadline - trio.current_time())
         if sent.node != HERE:
-            await self._to_peer(new, sent)
-        elif sent.kind == HANDLE:
-            await self._to_folder(new.filing(sent, self._node), not sent.waits, bound_s, on_filed)
-        elif sent.kind == ANONYMOUS:
-            if not await self.keep(new, sent.message_id):
-                raise Refused(f"{MAX_KEPT} replies are kept with that thread; nothing was sent", "mailbox_full")
-        elif sent.kind == SUBAGENT:
-            await self._writers[SUBAGENT].write(new.filing(sent), bound_s)
-            if self._hand_over.is_due(sent.mailbox):  # its turn has ended meanwhile
-                with suppress(SotbusError):  # the message is filed, and handed over later
-                    await run_in_thread(partial(self._hand_over.run, sent.mailbox), self._threads)
-        else:
-            await self._writers[sent.kind].write(new.filing(sent), bound_s, on_filed)
+            return self._to_peer(new, sent)
+        if sent.kind == HANDLE:
+            return self._to_folder(new.filing(sent, self._node), not sent.waits, bound_s, on_filed)
+        if sent.kind == ANONYMOUS:
+            return self._to_anonymous(new, sent)
+        if sent.kind == SUBAGENT:
+            return self._to_subagent(new.filing(sent), bound_s)
+        return self._writers[sent.kind].write(new.filing(sent), bound_s, on_filed)
+
+    async def _to_anonymous(self, reply: Outgoing, sent: Dispatch) -> None:
+        if not await self.keep(reply, sent.message_id):
+            raise Refused(f"{MAX_KEPT} replies are kept with that thread; nothing was sent", "mailbox_full")
+
+    async def _to_subagent(self, filing: Filing, bound_s: float) -> None:
+        await self._writers[SUBAGENT].write(filing, bound_s)
+        if self._hand_over.is_due(filing.to):  # its turn has ended meanwhile
+            with suppress(SotbusError):  # the message is filed, and handed over later
+                await run_in_thread(partial(self._hand_over.run, filing.to), self._threads)
 
     async def _to_peer(self, new: Outgoing, sent: Dispatch) -> None:
         is_offer = sent.node == ANY_BOX

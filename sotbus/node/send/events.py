@@ -50,11 +50,14 @@ class Counters:
 
 
 class Waiters:
-    """Wakes requests by topic. Case is ignored, since a message ID may be typed in any."""
+    """Wakes requests by topic. Case is ignored, since a message ID may be typed in any.
+
+    ``may_miss`` is true once a send has had an unknown outcome: its line may be written later, without an event.
+    """
 
     def __init__(self) -> None:
         self._events: WeakValueDictionary[tuple[str, str], trio.Event] = WeakValueDictionary()
-        self._closed = False
+        self._closed = self.may_miss = False
 
     def next(self, kind: str, name: str) -> trio.Event:
         """An event that the topic's next message sets. Get it before looking, so that no message is missed."""
@@ -66,6 +69,9 @@ class Waiters:
         for kind, name in ((sent.kind, sent.mailbox), (REPLY, str(new.fields.get("re", "")))):
             if (event := self._events.pop((kind, name.lower()), None)) is not None:
                 event.set()
+
+    def failed(self, _: Outgoing, error: SotbusError) -> None:
+        self.may_miss |= error.outcome_unknown
 
     def close(self) -> None:
         """End every wait: the node is stopping."""

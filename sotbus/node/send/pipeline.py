@@ -27,6 +27,7 @@ from sotbus.wire.message import check_text
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from sotbus.node.messages.lines import Indexed
     from sotbus.node.send.admission import Admission
     from sotbus.node.send.deliveries import Deliveries
     from sotbus.node.send.outgoing import Outgoing
@@ -50,7 +51,7 @@ class Pipeline:
     admission: Admission
     deliveries: Deliveries
     on_filed: Sequence[Callable[[Outgoing, Dispatch], object]]
-    on_failed: Callable[[Outgoing, SotbusError], object]
+    on_failed: Sequence[Callable[[Outgoing, SotbusError], object]]
 
     async def send(self, new: Outgoing, respond: Respond = lambda _sent: None) -> Dispatch:
         """File a message here, or have another node file it. A repeat gets the first result, whoever has left since.
@@ -72,7 +73,8 @@ class Pipeline:
                     else:
                         sent = await self._send_new(new, earlier.message_id if earlier else new.id, once, respond)
         except SotbusError as error:
-            self.on_failed(new, error)
+            for listener in self.on_failed:
+                listener(new, error)
             raise
         for subscriber in self.on_filed:
             subscriber(new, sent)
@@ -84,7 +86,10 @@ class Pipeline:
         if not is_plain:
             self.admission.count(new.sender)  # first, so that sends to nobody count too
             message_id = message_id or new_ulid(time.time())
-        found = await self._resolve(new)
+        if new.replied_to is None:
+            found = await self.router.resolve(new.to, new.deadline, new.hop)
+        else:
+            found = await self._resolve_reply(new, new.replied_to)
         if not found.is_here and (filed := await self.repeats.in_mailbox(new)):
             return filed
         destination = found.destination()
@@ -114,10 +119,8 @@ class Pipeline:
             raise
         return sent
 
-    async def _resolve(self, new: Outgoing) -> Resolution:
-        if new.replied_to is None:
-            return await self.router.resolve(new.to, new.deadline, new.hop)
-        found = await self.router.resolve_reply(new.replied_to, new.deadline)
+    async def _resolve_reply(self, new: Outgoing, replied_to: Indexed) -> Resolution:
+        found = await self.router.resolve_reply(replied_to, new.deadline)
         if isinstance(found.outcome, Gone | NotFound) and await self.deliveries.keep(new):
-            raise Gone(f"{found.outcome}. Your reply is kept with the message: sotbus thread {new.replied_to.thread}")
+            raise Gone(f"{found.outcome}. Your reply is kept with the message: sotbus thread {replied_to.thread}")
         return found

@@ -133,6 +133,8 @@ class Router:
 
     async def resolve(self, to: str, deadline: float, hop: Hop = FIRST_HOP) -> Resolution:
         """Where a message for a target would go."""
+        if (recent := self.view.recent()) is not None and (kept := recent.routes.get(to)):
+            return kept
         target = parse_target(to)
         if isinstance(target, Address):
             self.check_node(target.node)
@@ -143,6 +145,8 @@ class Router:
         found = self._find(target, hop, snapshot)
         if not found.is_here and snapshot.folder.at < begun:  # the recipient may have just joined
             found = self._find(target, hop, await self.snapshot(deadline, begun))
+        elif found.is_here and isinstance(target, AtHandle):
+            snapshot.folder.routes[to] = found
         return found
 
     def _find(self, target: Target, hop: Hop, snapshot: Snapshot) -> Resolution:

@@ -21,7 +21,7 @@ from sotbus.wire.frames import Decoder, Frame, FrameError, encode
 from sotbus.wire.operations import FileRequest, SendRequest, WaitRequest
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Awaitable, Callable, Mapping
 
     from sotbus.machine.process_id import CallingProcess
     from sotbus.node.service import Service
@@ -46,6 +46,9 @@ HANG_UP_S = 1.0
 
 SLOW_S = 0.005
 """How long a response may take before the next request of its connection is read."""
+
+SERIAL_SLOW_S = 0.05
+"""The same until a client has overlapped two requests. Most never do, and under load every response is slow."""
 
 
 class Connection:
@@ -80,6 +83,7 @@ class Connection:
         self._over = False
         self._read_all = trio.Event()
         self._responding = 0
+        self._slow_s = SERIAL_SLOW_S
         self._waited_s = 0.0
         self._waits_since = math.inf
 
@@ -94,7 +98,7 @@ class Connection:
             self._wire.left(self)
 
     async def _serve(self, greeting: trio.CancelScope, tasks: trio.Nursery) -> None:
-        """Read, and respond to a request before the next read; where that takes ``SLOW_S``, another task reads on.
+        """Read, and respond to a request before the next read; if that is slow, another task reads on.
 
         A task for each request would begin a pass of the scheduler later, which a lone client waits for.
 
@@ -106,7 +110,7 @@ class Connection:
             goes_on, request = await self._take(await self._read(), greeting, tasks)
             if request is None:
                 continue
-            slow = Deadline(trio.current_time() + SLOW_S, partial(tasks.start_soon, self._serve, greeting, tasks))
+            slow = Deadline(self.active_at + self._slow_s, partial(tasks.start_soon, self._serve, greeting, tasks))
             if goes_on:
                 self._wire.slow.add(slow)
             try:
@@ -186,6 +190,8 @@ class Connection:
         """:param since: the earliest time at which it may have been sent, by :func:`elapsed_s`."""
         self._wire.service.under_way += 1
         self._responding += 1
+        if self._responding > 1:
+            self._slow_s = SLOW_S
         response = Response(frame)
         self.is_watcher = self.is_watcher or frame.op == WaitRequest.op
         try:
@@ -193,7 +199,13 @@ class Connection:
                 return  # the client counts the message as FAILED
             respond_now = partial(self._writer.respond_now, response)
             payload = await self._wire.respond(frame.op, frame.payload, self, elapsed_s() - since, respond_now)
-            await self._send(b"" if self._writer.close(response) else _encoded(frame, payload))
+            if not response.begun:
+                respond_now(payload)
+            self.active_at = trio.current_time()
+            if not self._writer.close(response):
+                await self._send(response.encoded(payload))
+            elif self._writer.has_rest:
+                await self._send(b"")
         finally:
             self._writer.close(response)
             self._responding -= 1
@@ -340,14 +352,14 @@ class Wire:
         if self._links.clients.get(connection.name) is connection:
             del self._links.clients[connection.name]
 
-    async def respond(
+    def respond(
         self,
         op: str,
         payload: Mapping[str, Any],
         connection: Connection,
         age_s: float,
         respond_now: Callable[[dict[str, Any]], object],
-    ) -> dict[str, Any]:
+    ) -> Awaitable[dict[str, Any]]:
         """The payload that responds to a request of a client; as :meth:`Service.respond`.
 
         :param respond_now: see :class:`Caller`.
@@ -360,11 +372,4 @@ class Wire:
         caller = Caller(
             kind, connection.name, bound_s, bound_s, connection.process, respond_now, None, connection.disconnected
         )
-        return await self.service.respond(op, payload, caller, age_s)
-
-
-def _encoded(request: Frame, payload: dict[str, Any]) -> bytes:
-    try:
-        return request.response(payload)
-    except FrameError as error:
-        return request.refuse(str(error), "too_large")
+        return self.service.respond(op, payload, caller, age_s)

@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
+from sotbus.wire.frames import FrameError
+
 if TYPE_CHECKING:
     from sotbus.node.sockets.unix_stream import UnixStream
     from sotbus.wire.frames import Frame
@@ -32,7 +34,7 @@ async def enter(room: trio.Semaphore) -> None:
 class Response:
     """The response to one request, which is written once: from another thread, or by the request's task.
 
-    Another thread has ``begun`` to write it; it is ``closed`` once the task sees to it.
+    :meth:`FrameWriter.respond_now` has ``begun`` to write it; once it is ``closed``, only the task may.
     """
 
     __slots__ = ("begun", "closed", "request")
@@ -40,6 +42,12 @@ class Response:
     def __init__(self, request: Frame) -> None:
         self.request = request
         self.begun = self.closed = False
+
+    def encoded(self, payload: dict[str, Any]) -> bytes:
+        try:
+            return self.request.response(payload)
+        except FrameError as error:
+            return self.request.refuse(str(error), "too_large")
 
 
 class FrameWriter:
@@ -57,6 +65,11 @@ class FrameWriter:
         self._mutex = threading.Lock()  # held for one copy into the socket's buffer at most, never while one waits
         self._task_writes = False
         self._rest = b""
+
+    @property
+    def has_rest(self) -> bool:
+        """Whether :meth:`respond_now` has left part of a frame for :meth:`write`."""
+        return bool(self._rest)
 
     async def write(self, data: bytes) -> None:
         """Write one whole frame, or none for ``b""``, after what :meth:`respond_now` has left.
@@ -85,9 +98,9 @@ class FrameWriter:
 
         Nothing is written while a task writes, or after a frame that was cut off. The request's task does it then.
         """
-        data = response.request.response(payload)
+        data = response.encoded(payload)
         with self._mutex:
-            if not (response.closed or self._task_writes or self._rest):
+            if not (response.begun or response.closed or self._task_writes or self._rest):
                 sent = self._stream.send_now(data)
                 response.begun = sent > 0
                 self._rest = data[sent:] if sent else b""

@@ -88,7 +88,7 @@ class UnixStream(trio.abc.Stream):
         """
         if self._sock.fileno() < 0:
             return True
-        return any(events & (select.POLLHUP | select.POLLERR) for _, events in self._hang_up.poll(0))
+        return bool(self._hang_up.poll(0))  # with an empty mask, only errors and hang-ups are reported
 
     async def aclose(self) -> None:
         """Close it; a task that reads or writes gets ``trio.ClosedResourceError``."""

@@ -18,6 +18,7 @@ from sotbus.node.wake.mail import holds, request_notice
 from sotbus.node.wake.records import PID, Wake
 from sotbus.node.wake.watchers import key_of, watcher_key
 from sotbus.plugin.protocols import WakeOutcome
+from sotbus.resolve.local import HERE
 from sotbus.runtime.threads import run_in_thread
 from sotbus.wire.results import WakeCheck
 
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
 
     from sotbus.node.log.log import EventLog
     from sotbus.node.recipients.instances import Instances, Known
+    from sotbus.node.send.outgoing import Dispatch, Outgoing
     from sotbus.node.wake.activity import Activity
     from sotbus.node.wake.mail import SessionMail, Waiting
     from sotbus.node.wake.records import Wakes
@@ -34,6 +36,9 @@ if TYPE_CHECKING:
 
 LOOK_S = 2.0
 """How often every session's mailboxes are checked; what this node files is looked at at once."""
+
+PAUSE_S = 0.02
+"""The pause after a check for new mail, so that a burst of messages costs few checks."""
 
 ENDED_S = 10.0
 """How often the watchers of sessions that have ended are ended."""
@@ -81,22 +86,29 @@ class WakeLoop:
         self._proc = proc
         self._clock = clock
         self._threads = trio.CapacityLimiter(4)
-        self._filed = trio.Event()
+        self._due = trio.Event()
+        self._pause_s = 0.0
         self._last_seen: dict[str, tuple[Known, tuple[int, ...]]] = {}
         self._pending: dict[str, float] = {}  # the sessions with unread mail, and when to consider each again
         self._under_way: set[str] = set()
         self._reported: set[str] = set()
 
-    def filed(self) -> None:
-        """This node has written some mail: look at once. For the trio thread."""
-        self._filed.set()
+    def filed(self, _: Outgoing, sent: Dispatch) -> None:
+        """Subscribes to the "filed" event."""
+        if sent.node == HERE:
+            self._pause_s = PAUSE_S
+            self._due.set()
+
+    def look_now(self) -> None:
+        """Check the sessions without waiting for ``LOOK_S``. For the trio thread."""
+        self._due.set()
 
     async def run(self) -> None:
         """Until cancelled. *Errors*: StoreError."""
         checked_at = trio.current_time()
         async with trio.open_nursery() as nursery:
             while True:
-                self._filed = trio.Event()
+                self._due, pause_s, self._pause_s = trio.Event(), self._pause_s, 0.0
                 if trio.current_time() >= checked_at + ENDED_S:
                     self.watchers.end_without(self._instances.is_live)
                     checked_at = trio.current_time()
@@ -104,7 +116,8 @@ class WakeLoop:
                     self._under_way.add(key_of(session))
                     nursery.start_soon(self._consider, session)
                 with trio.move_on_after(LOOK_S):
-                    await self._filed.wait()
+                    await trio.sleep(pause_s)
+                    await self._due.wait()
 
     def _changed(self) -> list[Known]:
         """In a thread: the live sessions that changed or got mail since the last pass, and those with mail left."""

@@ -342,3 +342,8 @@ def test_a_payload_too_deep_for_the_stack_is_not_sent() -> None:
         deep = [deep]
     with pytest.raises(FrameError, match="cannot be sent"):
         encode(1, "res", "x", {"a": deep})
+
+
+@pytest.mark.parametrize("payload", [{"ok": True}, {"ok": 1}, {"ok": True, "more": 1}, {"error": "x"}])
+def test_a_response_to_comm_file_is_encoded_like_any_frame(payload):
+    assert Frame(2**64 - 1, "req", "comm.file", {}).response(payload) == encode(2**64 - 1, "res", "comm.file", payload)
