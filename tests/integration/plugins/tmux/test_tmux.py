@@ -91,6 +91,7 @@ async def test_the_line_and_an_enter_go_into_a_free_prompt_once(tmux: Tmux, how:
     assert pane.keys == LINE
     assert await pane.wake(owed="1") is WakeOutcome.WOKEN
     until(lambda: pane.keys.endswith("\r"))
+    until(lambda: "❯" in (screen := tmux.run("capture-pane", "-p", "-t", pane.name)) and LINE not in screen)
     with pytest.raises(SotbusError, match="is not in its prompt now"):  # it was killed before it noted the Enter
         await pane.wake(owed="1")
     assert pane.keys == f"{LINE}\r"
