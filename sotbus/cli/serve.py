@@ -54,7 +54,7 @@ def _serve(setup: Setup, sink: Sink | None, level: str, notifier: Notifier) -> i
 
     import trio
 
-    from sotbus.node.log.log import EventLog
+    from sotbus.node.log.log import EventLog, causes
     from sotbus.node.log.repeats import Repeats
     from sotbus.node.node import Node
 
@@ -69,9 +69,8 @@ def _serve(setup: Setup, sink: Sink | None, level: str, notifier: Notifier) -> i
             refused, others = group.split(SotbusError)
             if others is not None:
                 log.exception("ended by an error", others)
-            if refused is not None:
-                for error in _leaves(refused):
-                    output.report(error)
+            for error in causes(refused) if refused is not None else ():
+                output.report(error)
             return EX_FAILED
     return 0
 
@@ -85,12 +84,6 @@ def _allow_open_files() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     except (OSError, ValueError):  # some systems refuse "unlimited" here
         return
-
-
-def _leaves(group: BaseException) -> list[SotbusError]:
-    if isinstance(group, BaseExceptionGroup):
-        return [leaf for one in group.exceptions for leaf in _leaves(one)]
-    return [group] if isinstance(group, SotbusError) else []
 
 
 def _check() -> int:

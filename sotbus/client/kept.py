@@ -54,7 +54,7 @@ class KeptConnections:
         *Cancellation*: once the request is sent, its response is awaited, for 5 s at most.
         """
         await trio.lowlevel.checkpoint_if_cancelled()  # there may be no other checkpoint before it is sent
-        await _enter(self._room)
+        await enter(self._room)
         try:
             connection = self._open.get(request.for_agents)
             if connection is None or not connection.usable:
@@ -105,8 +105,8 @@ async def wait_for_reply(node: NodeClient, in_thread: InThread, message_id: str,
     return None if receipt is None else await in_thread(partial(first_reply, node, receipt))
 
 
-async def _enter(room: trio.Semaphore) -> None:
-    """Acquire without a checkpoint if possible, which saves a tenth of the bus's own time."""
+async def enter(room: trio.Semaphore) -> None:
+    """Acquire without a checkpoint if possible, which saves a pass of the scheduler for each frame."""
     try:
         room.acquire_nowait()
     except trio.WouldBlock:
@@ -167,7 +167,7 @@ class Multiplexer:
     async def _write(self, pending: Pending, frame: bytes) -> None:
         """Write a whole frame. After a partial one, no other can follow."""
         connection = self.connection
-        await _enter(self._writing)
+        await enter(self._writing)
         try:
             if self.usable:
                 rest, connection.hello = memoryview(connection.hello + frame), b""

@@ -11,7 +11,7 @@ from sotbus.client.connection import version_problem as version_problem
 from sotbus.errors import NeedsNode, Refused, SotbusError
 from sotbus.machine.runtime_folder import lock_path, socket_path, sockets_of
 from sotbus.wire.message import shown, unicode_of
-from sotbus.wire.operations import HELLO, RecipientsRequest, ResolveRequest, StatusRequest, ThreadRequest
+from sotbus.wire.operations import RecipientsRequest, ResolveRequest, StatusRequest, ThreadRequest
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -144,7 +144,7 @@ class NodeClient:
         return connection
 
     def _open(self, for_agents: bool, deadline: float) -> Connection:
-        hello = encode(HELLO_ID, HELLO, {**self._hello, **self._conversation} if for_agents else self._hello)
+        hello = encode(HELLO_ID, "hello", {**self._hello, **self._conversation} if for_agents else self._hello)
         *others, own = self.candidates(for_agents)
         for path in others:
             try:

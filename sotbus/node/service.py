@@ -116,11 +116,11 @@ class Service:
         new = Outgoing.of_file(request, self.name, peer, trio.current_time() + bound_s)
         await self.pipeline.send(new, lambda _sent: caller.respond_now({"ok": True}))
 
-    async def hello(self, payload: Mapping[str, Any], caller: Caller, _: float) -> dict[str, Any]:
+    async def hello(self, request: ops.HelloRequest, caller: Caller, _: float) -> results.Hello:
         """The two ends of a link exchange which role each has for the other."""
         await trio.lowlevel.checkpoint()
-        self.links.note_called(caller.name, payload.get("role"))
-        return {"role": self.links.role(caller.name)}
+        self.links.called[caller.name] = request.role
+        return results.Hello(role=self.links.role(caller.name))
 
     async def join(self, request: ops.JoinRequest, _: Caller, bound_s: float) -> None:
         """A row's session declares its handle; or, with an empty ``workspace_id``, asks whether a handle is free.
@@ -208,7 +208,7 @@ def _of_agents(request: type[R], callers: frozenset[str], method: Handler[AgentS
 OPERATIONS: dict[str, Operation[Service, Any]] = {
     operation.name: operation
     for operation in (
-        Operation(ops.HELLO, BOXES | {PEER}, dict, Service.hello, math.inf),
+        _own(ops.HelloRequest, BOXES | {PEER}, Service.hello, math.inf),
         Operation(ops.NOTICE, CLIENTS, dict, Service.notice, math.inf),
         _own(ops.FileRequest, CLIENTS | BOXES, Service.file, FILE_S),
         _own(ops.JoinRequest, CLIENTS, Service.join),

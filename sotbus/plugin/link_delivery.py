@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
@@ -43,7 +44,7 @@ class LinkDelivery:
     def __init__(self, transport: Transport, *, max_in_flight: int = MAX_IN_FLIGHT) -> None:
         self.transport = transport
         self._max_in_flight = max_in_flight
-        self._in_flight: dict[str, int] = {}
+        self._in_flight: Counter[str] = Counter()
         self._counts = {"asked": 0, "answered": 0, "not_sent": 0, "unknown": 0, "busy": 0, "malformed": 0}
         self._round_trip_s: dict[str, float] = {}
 
@@ -53,7 +54,7 @@ class LinkDelivery:
         return {
             **self._counts,
             "transport": ask() if callable(ask) else {},
-            "in_flight": {peer: count for peer, count in self._in_flight.items() if count},
+            "in_flight": dict(self._in_flight),
             "round_trip_s": dict(self._round_trip_s),
         }
 
@@ -84,10 +85,10 @@ class LinkDelivery:
         wrong has ``outcome_unknown`` set: :class:`OutcomeUnknownError`, a guarded transport's PluginError.
         """
         request = link_frames.encode_request(op, payload, deadline_s)
-        if self._in_flight.get(node, 0) >= self._max_in_flight:
+        if self._in_flight[node] >= self._max_in_flight:
             self._counts["busy"] += 1
             raise Busy(f"{self._max_in_flight} requests to {node} wait for an answer already; nothing was sent")
-        self._in_flight[node] = self._in_flight.get(node, 0) + 1
+        self._in_flight[node] += 1
         self._counts["asked"] += 1
         began = time.monotonic()
         try:

@@ -17,8 +17,11 @@ if TYPE_CHECKING:
 NOTICE = "agent.send"
 """A notification for people, with any payload; never mail."""
 
-HELLO = "hello"
-"""Asked by each end when a link is up: ``role`` says what the other end is to it, in request and response."""
+
+class HelloRequest(Request[results.Hello], op="hello", for_agents=False):
+    """Sent by each end when a link is up. Here and in the response, ``role`` is the role that it gives the other."""
+
+    role: str = ""
 
 
 class FileRequest(Request[Result], op="comm.file", for_agents=False):

@@ -70,10 +70,7 @@ def read_response(payload: object, who: str) -> Response:
 
     :param who: sent it, for the text where it is neither ``ok`` nor an error, which leaves the outcome unknown.
     """
-    if not isinstance(payload, dict):
-        return Response(f"{who} answered neither ok nor a refusal: {quoted(payload)}", outcome_unknown=True)
-    error = payload.get("error")
-    if error is not None:
+    if isinstance(payload, dict) and (error := payload.get("error")) is not None:
         code, hint = payload.get("code"), payload.get("hint")
         return Response(
             words_of(error),
@@ -82,10 +79,9 @@ def read_response(payload: object, who: str) -> Response:
             hint=hint[:MAX_WORDS] if isinstance(hint, str) else "",
             payload=payload,
         )
-    if payload.get("ok") is True:
+    if isinstance(payload, dict) and payload.get("ok") is True:
         return Response(payload=payload)
-    text = f"{who} answered neither ok nor a refusal: {quoted(payload)}"
-    return Response(text, outcome_unknown=True, payload=payload)
+    return Response(f"{who} answered neither ok nor a refusal: {quoted(payload)}", outcome_unknown=True)
 
 
 def refusal_payload(error: SotbusError) -> dict[str, Any]:

@@ -7,6 +7,10 @@ if TYPE_CHECKING:
     from typing import Any
 
 
+class Hello(Result):
+    role: str = ""
+
+
 class Row(Result):
     workspace_id: str
 

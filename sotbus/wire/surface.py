@@ -9,6 +9,7 @@ from sotbus.errors import BadRequest
 from sotbus.text import quoted
 from sotbus.times import whole_seconds
 from sotbus.wire import operations, results
+from sotbus.wire.fields import TYPE_NAMES
 from sotbus.wire.message import MAX_ID_BYTES
 
 if TYPE_CHECKING:
@@ -18,12 +19,6 @@ if TYPE_CHECKING:
 
 TEXT, FLAG, DURATION = "text", "flag", "duration"
 """Kinds of arguments: a duration is written like ``90s``, ``10m``, ``2h`` or ``3d``, and sent as seconds."""
-
-_KINDS: dict[str, tuple[type, str, Schema]] = {
-    TEXT: (str, "text", {"type": "string"}),
-    FLAG: (bool, "true or false", {"type": "boolean"}),
-    DURATION: (str, "text", {"type": "string"}),
-}
 
 
 @dataclass(frozen=True)
@@ -43,13 +38,13 @@ class Argument:
     def schema(self) -> Schema:
         """Its JSON schema."""
         bound = {"maxLength": self.longest} if self.longest else {}
-        return {**_KINDS[self.kind][2], **bound, "description": self.says}
+        return {"type": "boolean" if self.kind == FLAG else "string", **bound, "description": self.says}
 
     def read(self, operation: str, name: str, value: object) -> Any:
         """The value as it is sent. *Errors*: BadRequest."""
-        kind, words, _ = _KINDS[self.kind]
+        kind = bool if self.kind == FLAG else str
         if type(value) is not kind and not (self.kind == DURATION and type(value) in (int, float)):
-            raise BadRequest(f"{operation} takes {name} as {words}, not {quoted(value)}")
+            raise BadRequest(f"{operation} takes {name} as {TYPE_NAMES[kind]}, not {quoted(value)}")
         if self.kind == DURATION:
             try:
                 return whole_seconds(str(value))

@@ -15,7 +15,8 @@ from starlette.responses import Response, StreamingResponse
 from sotbus.address import Name
 from sotbus.errors import BadRequest, Busy, Refused, SotbusError
 from sotbus.label import clean_from
-from sotbus.node.http import errors, metrics, openapi
+from sotbus.node.http import metrics, openapi
+from sotbus.node.http.errors import STATUSES
 from sotbus.node.http.guard import body_of
 from sotbus.node.http.routes import EVENTS, JSON, SERVICE
 from sotbus.node.operation import ANSWER_S, HTTP, Caller
@@ -232,10 +233,11 @@ def _json(value: object, status: int = 200) -> Response:
 
 def refusal(payload: Mapping[str, Any]) -> Response:
     """The response for a refusal."""
-    made = _json(errors.body_of(payload), errors.status_of(payload))
-    if made.status_code == errors.STATUSES["unauthorized"]:
+    more = {name: payload[name] for name in ("hint", "candidates", "nodes", "outcome_unknown") if name in payload}
+    made = _json({"error": payload["code"], "detail": payload["error"], **more}, STATUSES.get(payload["code"], 500))
+    if made.status_code == STATUSES["unauthorized"]:
         made.headers["www-authenticate"] = "Bearer"
-    if made.status_code == errors.STATUSES["busy"]:
+    if made.status_code == STATUSES["busy"]:
         made.headers["retry-after"] = str(payload.get("retry_after_s", BUSY_RETRY_S))
     return made
 

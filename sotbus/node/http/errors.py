@@ -1,11 +1,4 @@
-"""Refusals as HTTP says them: a status, and a body that a program can act on."""
-
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
+"""The HTTP status of each error code."""
 
 STATUSES = {
     "bad_request": 400,
@@ -35,15 +28,4 @@ STATUSES = {
     "timeout": 504,
     "mailbox_full": 507,
 }
-"""The status of each code. One that is missing is a fault of the node."""
-
-
-def status_of(refusal: Mapping[str, Any]) -> int:
-    """The status for a refusal of the node's."""
-    return STATUSES.get(refusal["code"], 500)
-
-
-def body_of(refusal: Mapping[str, Any]) -> dict[str, Any]:
-    """Its body: ``error`` is the code, ``detail`` says it in words; then what else there is."""
-    more = {name: refusal[name] for name in ("hint", "candidates", "nodes", "outcome_unknown") if name in refusal}
-    return {"error": refusal["code"], "detail": refusal["error"], **more}
+"""A code that is missing is a fault of the node."""

@@ -100,7 +100,7 @@ class EventLog(QueueListener):
 
         Only errors of sotbus and of the system show their text: others could quote a message.
         """
-        for cause in islice(_causes(error), MAX_CAUSES):
+        for cause in islice(causes(error), MAX_CAUSES):
             more = fields.copy()
             more["error_type"], more["where"] = type(cause).__name__, _where(cause)
             if isinstance(cause, (SotbusError, OSError)):
@@ -200,11 +200,11 @@ class _LibraryHandler(logging.Handler):
         self._log.log(level, str(getattr(record, "event", "library")), fields)
 
 
-def _causes(error: BaseException) -> Iterator[BaseException]:
+def causes(error: BaseException) -> Iterator[Any]:
     """The errors of a group and its subgroups, or the error itself."""
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
-            yield from _causes(inner)
+            yield from causes(inner)
     else:
         yield error
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 import trio
 
@@ -15,7 +15,7 @@ from sotbus.node.log.rate import Rate
 from sotbus.node.operation import FILE_S, GRACE_S
 from sotbus.plugin.protocols import Destination, Filing, NotSentError, OutcomeUnknownError
 from sotbus.text import seconds
-from sotbus.wire.operations import HELLO, FileRequest
+from sotbus.wire.operations import FileRequest, HelloRequest
 from sotbus.wire.response import Response, read_response, refusal_payload
 
 if TYPE_CHECKING:
@@ -23,8 +23,9 @@ if TYPE_CHECKING:
 
     from sotbus.config.peers import Peer
     from sotbus.plugin.protocols import Delivery
+    from sotbus.wire.fields import Request
 
-DEADLINES_S = {HELLO: 5.0, FileRequest.op: FILE_S}
+DEADLINES_S = {HelloRequest.op: 5.0, FileRequest.op: FILE_S}
 """How long a peer has for each operation."""
 
 OFFER_MORE_S = 1.0
@@ -32,19 +33,6 @@ OFFER_MORE_S = 1.0
 
 WRITE_WAIT_S = 1.0
 """How long a request to a socket client waits while other frames are written to it; past that nothing was sent."""
-
-
-class Hello(NamedTuple):
-    """Tells a peer which role it has for this node."""
-
-    role: str
-
-    @property
-    def op(self) -> str:
-        return HELLO
-
-    def payload(self) -> dict[str, Any]:
-        return {"role": self.role}
 
 
 class SocketLink(Protocol):
@@ -95,23 +83,18 @@ class Links:
         """
         return clash(self.role(node), self.called.get(node, ""))
 
-    def note_called(self, node: str, role: object) -> None:
-        """Keep the role that this node has for a peer."""
-        if isinstance(role, str):
-            self.called[node] = role
-
     async def greet(self, node: str) -> None:
         """Exchange roles with a peer; one of another release may refuse. *Errors*: as of :meth:`ask`."""
-        response = await self.ask(node, Hello(self.role(node)))
-        if response.ok:
-            self.note_called(node, response.payload.get("role"))
+        response = await self.ask(node, HelloRequest(self.role(node)))
+        if response.ok and isinstance(role := response.payload.get("role"), str):
+            self.called[node] = role
 
     def linked(self, without: str = "") -> list[str]:
         """The linked boxes, each once: nodes of the peers file, and boxes that dialled into the socket for offers."""
         listed = (name for name, peer in self.peers.items() if peer.role == LINKED)
         return [name for name in dict.fromkeys([*listed, *self.clients]) if name != without]
 
-    async def ask(self, node: str, operation: FileRequest | Hello, bound_s: float = math.inf) -> Response:
+    async def ask(self, node: str, operation: Request[Any], bound_s: float = math.inf) -> Response:
         """A node's response, which may be a refusal, within the operation's deadline and ``bound_s`` seconds.
 
         Links that are up come first; the others follow, since a transport need not report its state. The next one is

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import trio
 
+from sotbus.client.kept import enter
 from sotbus.node.deadlines import Deadline, Deadlines
 from sotbus.node.operation import AGENT, ANSWER_S, DAEMON, LINK_S, SESSION, Caller
 from sotbus.node.peers.links import WRITE_WAIT_S
 from sotbus.node.service import OPERATIONS
-from sotbus.node.sockets.frame_writer import FrameWriter, Response, enter
+from sotbus.node.sockets.frame_writer import FrameWriter, Response
 from sotbus.node.standstill import Standstill, elapsed_s
 from sotbus.package import __version__
 from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
@@ -21,7 +23,7 @@ from sotbus.wire.frames import Decoder, Frame, FrameError, encode
 from sotbus.wire.operations import FileRequest, SendRequest, WaitRequest
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
+    from collections.abc import Mapping
 
     from sotbus.machine.process_id import CallingProcess
     from sotbus.node.service import Service
@@ -193,12 +195,16 @@ class Connection:
         if self._responding > 1:
             self._slow_s = SLOW_S
         response = Response(frame)
+        kind, bound_s = (DAEMON, LINK_S) if self.is_link else (SESSION if self.process is None else AGENT, ANSWER_S)
         self.is_watcher = self.is_watcher or frame.op == WaitRequest.op
         try:
             if frame.op in (FileRequest.op, SendRequest.op) and self._stream.has_gone():
                 return  # the client counts the message as FAILED
             respond_now = partial(self._writer.respond_now, response)
-            payload = await self._wire.respond(frame.op, frame.payload, self, elapsed_s() - since, respond_now)
+            known = frame.op if frame.op in OPERATIONS and kind in OPERATIONS[frame.op].callers else "unknown"
+            self._wire.requests[known] += 1
+            caller = Caller(kind, self.name, bound_s, bound_s, self.process, respond_now, None, self.disconnected)
+            payload = await self._wire.service.respond(frame.op, frame.payload, caller, elapsed_s() - since)
             if not response.begun:
                 respond_now(payload)
             self.active_at = trio.current_time()
@@ -323,7 +329,7 @@ class Wire:
         self.standstill = standstill or Standstill()
         self.slow = Deadlines()
         self.malformed = 0
-        self.requests: dict[str, int] = {}
+        self.requests: Counter[str] = Counter()
         self.connections: set[Connection] = set()
         self._links = service.links
         self._host = host
@@ -351,25 +357,3 @@ class Wire:
         connection.gone()
         if self._links.clients.get(connection.name) is connection:
             del self._links.clients[connection.name]
-
-    def respond(
-        self,
-        op: str,
-        payload: Mapping[str, Any],
-        connection: Connection,
-        age_s: float,
-        respond_now: Callable[[dict[str, Any]], object],
-    ) -> Awaitable[dict[str, Any]]:
-        """The payload that responds to a request of a client; as :meth:`Service.respond`.
-
-        :param respond_now: see :class:`Caller`.
-        """
-        kind, bound_s = (DAEMON, LINK_S) if connection.is_link else (SESSION, ANSWER_S)
-        if connection.process is not None:
-            kind, bound_s = AGENT, ANSWER_S
-        known = op if op in OPERATIONS and kind in OPERATIONS[op].callers else "unknown"
-        self.requests[known] = self.requests.get(known, 0) + 1
-        caller = Caller(
-            kind, connection.name, bound_s, bound_s, connection.process, respond_now, None, connection.disconnected
-        )
-        return self.service.respond(op, payload, caller, age_s)

@@ -89,7 +89,7 @@ class Clients:
         self._log = log
         self._nursery = nursery
         self._scopes = trio.CancelScope(), trio.CancelScope()
-        self.connections = Connections(self._ended)
+        self.connections = Connections(lambda one, why: log.warning("client ended", client=one.name, reason=why))
 
     async def start(self, listening: Listening, for_agents: AgentListening) -> None:
         """Listen from now on. *Errors*: as of :meth:`Listening.run`."""
@@ -134,6 +134,3 @@ class Clients:
             self._log.exception("client failed", error, client=connection.name)
         finally:
             self.connections.discard(connection)
-
-    def _ended(self, connection: Connection, why: str) -> None:
-        self._log.warning("client ended", client=connection.name, reason=why)

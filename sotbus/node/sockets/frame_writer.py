@@ -19,18 +19,6 @@ if TYPE_CHECKING:
     from sotbus.wire.frames import Frame
 
 
-async def enter(room: trio.Semaphore) -> None:
-    """Acquire without a checkpoint where that is possible, which saves a pass of the scheduler for each frame.
-
-    Other tasks still run: a reader comes to a checkpoint after ``MAX_IN_FLIGHT`` frames or at its next read, and a
-    response is the last step of its task.
-    """
-    try:
-        room.acquire_nowait()
-    except trio.WouldBlock:
-        await room.acquire()
-
-
 class Response:
     """The response to one request, which is written once: from another thread, or by the request's task.
 
@@ -51,7 +39,7 @@ class Response:
 
 
 class FrameWriter:
-    """The writing end of a connection. A task first acquires ``room`` (:func:`enter`), and :meth:`write` releases it.
+    """The writing end of a connection. A task first acquires ``room``, and :meth:`write` releases it.
 
     ``torn`` says that a frame was cut off, so that the connection has to end; ``writes_since`` is when the write of a
     task began, by trio's clock.

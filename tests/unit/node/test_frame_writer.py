@@ -14,10 +14,11 @@ import trio.testing
 from support.node_world import HELLO
 from support.told_view import fake_pipeline, service_of
 
+from sotbus.client.kept import enter
 from sotbus.errors import FilingFailed
 from sotbus.machine.runtime_folder import peer_of
 from sotbus.node.sockets.connection import MAX_IN_FLIGHT, Connection, Wire
-from sotbus.node.sockets.frame_writer import FrameWriter, Response, enter
+from sotbus.node.sockets.frame_writer import FrameWriter, Response
 from sotbus.node.sockets.unix_stream import UnixStream
 from sotbus.wire.frames import Frame, encode
 

@@ -21,7 +21,7 @@ from sotbus.node.filing.group_commit import Target
 from sotbus.node.filing.mailbox_writer import Workers
 from sotbus.node.folder_view import MISSING, UNREADABLE
 from sotbus.node.peers.inbound import NodeInbound
-from sotbus.node.peers.links import Hello, Links
+from sotbus.node.peers.links import Links
 from sotbus.node.send.events import REPLY, Waiters
 from sotbus.node.store.store import Store
 from sotbus.plugin.link_delivery import LinkDelivery
@@ -29,7 +29,7 @@ from sotbus.plugin.protocols import Filing, NotSentError, OutcomeUnknownError
 from sotbus.testing import FakeDelivery, FakeTransport
 from sotbus.text import quoted
 from sotbus.wire.link_frames import decode_request, encode_response
-from sotbus.wire.operations import FileRequest
+from sotbus.wire.operations import FileRequest, HelloRequest
 
 OK = {"ok": True}
 
@@ -489,7 +489,7 @@ async def test_a_link_that_is_up_is_used_and_another_only_if_nothing_was_sent(
     assert [len(bench.boxes.asked), len(second.asked)] == asked
 
 
-@pytest.mark.parametrize(("operation", "deadline_s"), [(Hello("hub"), 5), (FileRequest("a", "b", "t"), 10)])
+@pytest.mark.parametrize(("operation", "deadline_s"), [(HelloRequest("hub"), 5), (FileRequest("a", "b", "t"), 10)])
 async def test_each_operation_has_a_deadline(operation, deadline_s, autojump_clock):
     with pytest.raises(OutcomeUnknownError):
         await Links({"link": LinkDelivery(Boxes({"u.hub": SILENT}))}, []).ask("u.hub", operation)
