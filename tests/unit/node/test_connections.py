@@ -247,3 +247,14 @@ async def test_the_one_that_was_idle_longest_gives_way_and_one_that_works_does_n
         assert full.add(works.connection)
         assert not full.add(idle.connection)
         assert "each has a request under way" in ended[-1][1]
+
+
+async def test_a_request_does_not_wait_for_a_slow_one_before_it(autojump_clock, nursery):
+    wire = node_wire(answer_s=1000)
+    await nursery.start(wire.slow.run)
+    async with client_of(wire, HELLO) as client:
+        for number in (1, 3):
+            await client.stream.send_all(encode(number, "req", "comm.file", {"from": "a", "to": "b", "text": "t"}))
+            await trio.testing.wait_all_tasks_blocked()
+            await client.stream.send_all(encode(number + 1, "req", "unknown", {}))
+            assert json.loads(await line_of(client.stream))["id"] == number + 1

@@ -257,3 +257,17 @@ async def test_mail_that_is_read_between_the_decision_and_the_wake_wakes_nobody(
         session.total = 1
         await trio.sleep(100)
     assert (len(reads.asked), after.asked) == (1, [])
+
+
+async def test_a_message_wakes_at_once_and_a_burst_costs_one_more_check(state, autojump_clock):
+    waker = Waker()
+    session = Session(state, {"hook": waker})
+    async with session.watched() as loop:
+        for total in range(1, 11):
+            await trio.testing.wait_all_tasks_blocked()
+            session.total = total
+            loop.filed(None, SimpleNamespace(node=""))
+        await trio.testing.wait_all_tasks_blocked()
+        assert (len(waker.asked), trio.current_time()) == (1, 0)
+        await trio.sleep(2 * wake_loop.PAUSE_S)
+        assert len(waker.asked) == 2

@@ -6,8 +6,9 @@ import pytest
 
 from sotbus import lean_json
 from sotbus.errors import BadRequest
+from sotbus.wire.fields import convert
 from sotbus.wire.operations import AckRequest, RegisterRequest, RepliesRequest, RowRequest, SendRequest
-from sotbus.wire.results import Replies, SendResult
+from sotbus.wire.results import MailboxStatus, Replies, SendResult
 
 SENT = {"outcome": "delivered", "id": "m", "to": {"kind": "service", "address": "a", "live": True, "new": 1}, "new": 2}
 
@@ -64,3 +65,9 @@ def test_payloads_are_encoded_as_json_encodes_them():
     assert lean_json.encode(value) == json.dumps(value, ensure_ascii=False, separators=(",", ":"))
     with pytest.raises(ValueError):
         lean_json.encode(float("inf"))
+
+
+def test_the_values_of_a_mapping_are_typed():
+    assert convert(dict[str, MailboxStatus], {"a": {"depth": 2}})["a"].depth == 2
+    with pytest.raises(ValueError):
+        convert(dict[str, int], {"a": "2"})
