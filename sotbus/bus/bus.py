@@ -149,11 +149,13 @@ def _check_wait(wait_s: float) -> None:
 def _request(to: str, text: str, id: str | None, key: str | None, expires_s: float | None, quiet: bool) -> SendRequest:
     """*Errors*: TypeError, ValueError."""
     _check_texts(to=to, text=text, id="" if id is None else id, key="" if key is None else key)
+    if not isinstance(quiet, bool):
+        raise TypeError(f"quiet is {type(quiet).__name__}; expected bool; nothing was sent")
     if not isinstance(expires_s, int | float | None):
         raise TypeError(f"expires_s is {type(expires_s).__name__}; expected seconds; nothing was sent")
     if expires_s is not None and not 0 < expires_s <= MAX_WHOLE_S:
         raise ValueError(f"expires_s must be above 0 and at most {MAX_WHOLE_S}, or None; nothing was sent")
-    return SendRequest(to, text, id, key, expires_s=math.ceil(expires_s or 0), quiet=bool(quiet))
+    return SendRequest(to, text, id, key, expires_s=math.ceil(expires_s or 0), quiet=quiet)
 
 
 def _enter(client: Client, join: str | None, expertise: Sequence[str]) -> str:

@@ -2,6 +2,8 @@
 
 import asyncio
 import re
+import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -44,6 +46,20 @@ def test_each_example_prints_what_the_manual_shows(number, served, capsys, monke
     code, printed = re.findall(r"```python\n(.*?)```\n```text\n(.*?)```", MANUAL, re.DOTALL)[number]
     exec(code, {"__name__": "__main__"})
     assert capsys.readouterr().out == printed
+
+
+def test_the_asyncio_example_survives_a_question_whose_sender_has_ended(served, capsys):
+    ask = "from sotbus.sync import open_bus; open_bus('early').ask('@shouter', 'hi', wait_s=0)"
+    open_bus("shouter").close()
+    subprocess.run([sys.executable, "-c", ask], check=True)
+    code, printed = re.search(r"```python\n(import asyncio.*?)```\n```text\n(.*?)```", MANUAL, re.DOTALL).groups()
+    exec(code, {"__name__": "__main__"})
+    assert capsys.readouterr().out.partition("\n")[2] == printed
+
+
+def test_quiet_must_be_a_bool():
+    with open_bus("a") as a, pytest.raises(TypeError):
+        a.send("@a", "x", quiet="no")
 
 
 @pytest.mark.parametrize("to", ["@b", "b"])

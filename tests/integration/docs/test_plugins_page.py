@@ -191,14 +191,14 @@ class TestTheExampleOfALockManager(LockManagerContract):
         return made
 
 
-async def test_the_example_of_a_delivery_files_and_logs(world, caplog):
+async def test_the_example_of_a_delivery_files_and_logs(world):
     world.folder.ensure()
     plugins, box = asked("sotbus_delivery", world.home)
     [(_, delivery)] = plugins.deliveries(box)
     assert delivery.reaches(Destination(box.name, "b"))
     await delivery.deliver(api.Filing("a", "b", "repo", "hello"), 30)
     assert json.loads(world.inbox("b").read_text())["msg"] == "hello"
-    assert caplog.messages == ["a -> b"]
+    assert (world.home / "audit.log").read_text() == "a -> b\n"
 
 
 def test_the_example_of_a_transport_makes_a_delivery_over_it(tmp_path: Path) -> None:
