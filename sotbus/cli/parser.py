@@ -6,6 +6,7 @@ import argparse
 import os
 
 from sotbus.cli import output
+from sotbus.cli.shortcut import may_be_option
 from sotbus.errors import EX_USAGE, UsageError
 
 TYPE_CHECKING = False
@@ -115,7 +116,9 @@ class Parser(argparse.ArgumentParser):
         if is_delimited and (given := self.try_parse([*head, LITERAL + words[0], *options])):
             return given
         given = self.parse([*head, *(LITERAL + word for word in words)])
-        if name := next(filter(None, map(self.option, words)), ""):
+        if words[:1] == ["-"] and any(map(may_be_option, words)):
+            output.err("note: standard input was not read, because the words after '-' are not all valid options")
+        elif name := next(filter(None, map(self.option, words)), ""):
             output.err(f"note: {name} is sent as text; to use it as an option, put it directly after '{self.prog}'")
         return given
 

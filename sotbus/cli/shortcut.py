@@ -34,7 +34,7 @@ def _send(words: list[str], config: str | None, *, script: bool) -> Namespace | 
     match words:
         case [to, "--", *rest]:
             text: str | None = " ".join(rest)
-        case [to, *rest] if not any(map(_may_be_option, rest)):
+        case [to, *rest] if not any(map(may_be_option, rest)):
             text = None if rest == ["-"] else " ".join(rest)
         case _:
             return None
@@ -72,6 +72,6 @@ def _is_value(word: str) -> bool:
     return word[:1] not in ("", "-")
 
 
-def _may_be_option(word: str) -> bool:
+def may_be_option(word: str) -> bool:
     name = word.partition("=")[0]
     return name == "-h" or (name.startswith("--") and name[2:3].isalpha() and " " not in name)

@@ -62,6 +62,7 @@ def test_arguments(line, expected, capsys):
         ("'two words' --force", "two words --force", False, False),
         ("-- 'two words' --quiet", "two words --quiet", False, False),
         ("-- -", "-", False, False),
+        ("- --quite", "- --quite", False, True),
     ],
 )
 def test_options_after_the_text(start, words, text, quiet, noted, capsys):
