@@ -111,6 +111,8 @@ def parse_target(text: str) -> Target:
 def without_label(text: str) -> str:
     """The address in a pasted ``label · id@node``, with or without ``poll``'s brackets; other text is unchanged."""
     label, separator, address = text.partition(SEPARATOR)
+    if not separator and "@" in text and text.startswith("[") and text.endswith("]"):  # a sender without a label
+        return text[1:-1].replace("\\]", "]")
     in_childs_name = UUID.match(label) and "/" in label and not UUID.match(address)
     if not separator or in_childs_name:
         return text

@@ -69,8 +69,8 @@ def is_from(line: Mapping[str, Any], named: str) -> bool:
     origin = more.get("origin") if isinstance(more, dict) else None
     origin = origin if isinstance(origin, dict) else {}
     sender, label, identity = line.get("from"), origin.get("label"), str(origin.get("id", ""))
-    named = named.removeprefix("@")
-    if named in (sender, f"{sender}:{line.get('repo')}"):
+    named, plain = named.removeprefix("@"), f"{sender}:{line.get('repo')}"
+    if named in (sender, plain, f"[{plain}]"):
         return True
     address = without_label(named)
     name, _, node = address.partition("@")
@@ -79,7 +79,7 @@ def is_from(line: Mapping[str, Any], named: str) -> bool:
     head, slash, child = name.partition("/")
     own_head, own_slash, own_child = identity.partition("/")
     is_same = bool(origin) and (head.lower(), slash) == (own_head.lower(), own_slash) and child in (own_child, label)
-    if address != named:  # only the attested part counts, but anonymous senders differ by their labels alone
+    if address != named and SEPARATOR in named:  # only the attested part counts, but anonymous senders differ by their labels alone
         pasted = named.partition(SEPARATOR)[0].replace("\\]", "]")
         return is_same and (name != ANONYMOUS or pasted in (label, f"[{label}"))
     return is_same or name in (sender, label)

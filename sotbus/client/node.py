@@ -162,7 +162,7 @@ class NodeClient:
                 return self._open(True, time.monotonic() + timeout_s)
         except NoDaemonError:
             pass
-        raise NeedsNode("an address needs this box's node, and none runs; nothing was sent", hint=self._start_hint())
+        raise NeedsNode("this request needs this box's node, and none runs; nothing was sent", hint=self._start_hint())
 
     def _version_problem(self, timeout_s: float) -> str:
         if not any(os.path.exists(lock_path(path)) for path in self.candidates()):

@@ -11,6 +11,7 @@ from sotbus.label import is_from
     ("text", "target"),
     [
         ("@b", "@b"),
+        ("[guard@u.vm]", "guard@u.vm"),
         (f"[my label · {U.upper()}~2@u.vm]", f"{U}~2@u.vm"),
         (f"svc:x · {U}/a\\]@u.vm", f"{U}/a]@u.vm"),
         (f"{V}/looks like a subagent · {U}@u.vm", f"{U}@u.vm"),

@@ -183,13 +183,13 @@ class Router:
         """The sender that a target names, for a mute: an ID, ``anon``, or a service's name in lower case."""
         target = parse_target(named)
         if isinstance(target, Address):
+            self.check_node(target.node)  # mail from other nodes is not checked against mutes
             recipient = target.recipient
             if isinstance(recipient, Subagent):
                 bound = self.recipients.children.named(recipient.parent, recipient.child)
                 return str(Subagent(recipient.parent, bound[0].agent_id) if len(bound) == 1 else recipient)
             if not isinstance(recipient, Name) or recipient.text.lower() == ANON:
                 return str(recipient).lower()
-            self.check_node(target.node)
         snapshot = await self.snapshot(deadline, trio.current_time())
         if isinstance(target, AtHandle):
             handle = target.name

@@ -74,7 +74,7 @@ def test_texts_come_back_byte_for_byte(two: World) -> None:
 
 def test_an_address_without_a_node_is_refused_and_names_the_handle(two: World) -> None:
     done = two.sotbus("a", "send", "b-vm", "x")
-    failed = "FAILED -> b-vm: an address needs this box's node, and none runs; nothing was sent\n"
+    failed = "FAILED -> b-vm: this request needs this box's node, and none runs; nothing was sent\n"
     assert (done.returncode, done.stdout) == (1, failed)
     assert "or write to the handle: sotbus send @b-vm 'TEXT'" in done.stderr
 

@@ -186,7 +186,8 @@ def test_every_printed_sender_and_recipient_is_a_target(nodes, stack):
         muted = wire.ask("mute", {"action": "add", "address": shown})
         assert (sent.get("to", {}).get("address"), muted["address"]) == expected[text], shown
         assert wire.ask("mute", {"action": "remove", "address": muted["address"]})["ok"]
-        assert f"[{shown}] {text}" in poll(two, "log", "--from", shown)
+        for pasted in (shown, f"[{shown}]"):
+            assert f"[{shown}] {text}" in poll(two, "log", "--from", pasted)
     assert two.run("send", f"[{senders['session']}]", "pasted")[1] == f"delivered -> {U}@{NODE}\n"
 
     printed = set(re.findall(r"@(?:one|two)\b", two.run("list")[1]))
@@ -198,6 +199,8 @@ def test_every_printed_sender_and_recipient_is_a_target(nodes, stack):
         receipt = wire.ask("message", {"id": sent["id"]})
         for again in (sent["to"]["address"], receipt["address"]):
             assert wire.ask("resolve", {"to": again})["resolution"]["destination"]["kind"] == sent["to"]["kind"]
+    for remote in (f"{U}@u.far", "ci · anon@u.far"):
+        assert wire.ask("mute", {"action": "add", "address": remote})["code"] == "unknown_node"
     assert wire.ask("send", {"to": "one:another-repo", "text": "x"})["code"] == "not_found"
 
 
