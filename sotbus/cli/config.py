@@ -24,7 +24,7 @@ from sotbus.machine import IS_MACOS
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Iterator, Mapping
     from typing import Any
 
     from sotbus.config.loader import Config
@@ -96,7 +96,6 @@ def _check(given: Namespace, here: Box) -> int:
     """Print all problems of each file on standard error, ``FILE: ok`` for a valid one."""
     files = given.file or [configuration.find(os.environ, here.declared_host, given.config)]
     results: list[dict[str, object]] = []
-    valid = True
     for file in files:
         if file is None:
             if not given.json:
@@ -106,7 +105,6 @@ def _check(given: Namespace, here: Box) -> int:
             problems = _problems(file)
         except ConfigError as error:
             problems = [Problem(file, None, str(error).removeprefix(f"{file}: "))]
-        valid = valid and not problems
         found = [{"line": problem.line, "text": problem.text} for problem in problems]
         results.append({"file": file, "ok": not problems, "problems": found})
         if given.json:
@@ -117,7 +115,7 @@ def _check(given: Namespace, here: Box) -> int:
             output.out(f"{output.shown(file)}: ok")
     if given.json:
         output.out(json.dumps(results))
-    return 0 if valid else EX_FAILED
+    return 0 if all(result["ok"] for result in results) else EX_FAILED
 
 
 def _problems(file: str) -> list[Problem]:
@@ -145,7 +143,7 @@ def _show(given: Namespace, here: Box) -> int:
     """Every setting. *Errors*: ConfigError for a file that cannot be used."""
     first = configuration.found(os.environ, here.declared_host, given.config)
     config = configuration.load(first[1] if first else None)
-    rows = [*_file_rows(config, here, os.environ), *_environment_rows(here, os.environ)]
+    rows = [*_file_rows(config, here), *_environment_rows(here)]
     if given.json:
         head = {"config": config.path, "found_by": first[0] if first else None}
         output.out(json.dumps(head | {"settings": [row.as_json() for row in rows]}))
@@ -157,7 +155,7 @@ def _show(given: Namespace, here: Box) -> int:
     return 0
 
 
-def _file_rows(config: Config, here: Box, environ: Mapping[str, str]) -> Iterator[Row]:
+def _file_rows(config: Config, here: Box) -> Iterator[Row]:
     """The declared keys with their values, in the file's order; then the plugins' tables."""
     for key in configuration.KEYS:
         path: tuple[str, ...] = (key.table, key.name) if key.table else (key.name,)
@@ -165,8 +163,7 @@ def _file_rows(config: Config, here: Box, environ: Mapping[str, str]) -> Iterato
         if key.attribute in config.given:
             path = path if path in config.lines else FORMER_NAMES.get(key.path, path)
             row.source, row.where, row.line = FILE, config.path or "", line_of(path, config.lines)
-        in_use = _IN_USE.get(key.path)
-        yield in_use(row, config, here, environ) if in_use else row
+        yield _in_use(row, config, here)
     for plugin, table in config.plugin_tables.items():
         yield from _plugin_rows(config, (PLUGIN, plugin), table)
 
@@ -177,90 +174,53 @@ def _over(row: Row, value: object, variable: str) -> Row:
     return Row(row.setting, value, ENVIRONMENT, variable, note=note)
 
 
-def _hub(row: Row, config: Config, here: Box, _environ: Mapping[str, str]) -> Row:
-    """The hub, with a note whether that is this box, which a misspelt name would hide."""
-    if config.hub is not None:
-        row.note = "this box" if Topology(config.hub).names(here.declared_host) else "another box"
+def _in_use(row: Row, config: Config, here: Box) -> Row:
+    """The row with the value in use, which for some settings depends on more than the file."""
+    match row.setting:
+        case "topology.hub" if config.hub is not None:  # the note shows a misspelt name
+            row.note = "this box" if Topology(config.hub).names(here.declared_host) else "another box"
+        case "topology.folder":
+            row.value = OWN if config.own_folder else None
+        case "box.machine_id" if here.machine_id is not None:
+            note = f"{row.origin()} is used only where there is none" if row.source == FILE else ""
+            return Row(row.setting, here.machine_id, MACHINE, "host UUID" if IS_MACOS else "/etc/machine-id", note=note)
+        case "box.machine_id" if config.machine_id is None:
+            row.note = "this machine has none, so it can file no mail; 'sotbus init' says what to do"
+        case "comm.home":
+            try:
+                row.value = Folder.of(os.environ, config.comm_home).root
+            except FolderError as error:
+                row.value, row.note = None, str(error).removeprefix("FAILED: ")
+            if os.environ.get("SOT_COMM_HOME"):
+                return _over(row, row.value, "SOT_COMM_HOME")
+        case "comm.lock_wait_s" | "comm.inbox_lock_wait_s" | "comm.inbox_read_wait_s":
+            variable = bounds.WAIT_VARIABLES[row.setting.removeprefix("comm.")]
+            text = os.environ.get(variable, "")
+            wait = bounds.seconds(text)
+            if wait is not None:
+                return _over(row, wait, variable)
+            if text:
+                row.note = f"{variable} is {quoted(text)}, which is not a number of seconds, so it is ignored"
+        case "node.state":  # the folder that a node would use, also where that is the default
+            from sotbus.node.store.database import state_folder
+
+            try:
+                row.value = state_folder(os.environ, config.node_state, here.mountinfo())
+            except ConfigError as error:
+                row.value, row.note = None, str(error)
+        case "node.socket":  # the socket that a node would serve, and where commands would find it
+            from sotbus.client.connection import NoDaemonError
+            from sotbus.client.node import SOCKET, NodeClient
+
+            if os.environ.get(SOCKET):
+                row = _over(row, None, SOCKET)
+            try:
+                row.value = NodeClient(os.environ, here.declared_host, socket=config.node_socket).path
+            except NoDaemonError as error:
+                row.value, row.note = None, f"{error}; {row.note}" if row.note else str(error)
+        case "node.key_file":
+            row.value = key_path(config.node_key_file, configuration.config_folder(os.environ), here.declared_host)
     return row
-
-
-def _own_folder(row: Row, config: Config, _here: Box, _environ: Mapping[str, str]) -> Row:
-    row.value = OWN if config.own_folder else None
-    return row
-
-
-def _machine_id(row: Row, config: Config, here: Box, _environ: Mapping[str, str]) -> Row:
-    if here.machine_id is not None:
-        note = f"{row.origin()} is used only where there is none" if row.source == FILE else ""
-        return Row(row.setting, here.machine_id, MACHINE, "host UUID" if IS_MACOS else "/etc/machine-id", note=note)
-    if config.machine_id is None:
-        row.note = "this machine has none, so it can file no mail; 'sotbus init' says what to do"
-    return row
-
-
-def _comm_home(row: Row, config: Config, _here: Box, environ: Mapping[str, str]) -> Row:
-    row.value = None
-    try:
-        row.value = Folder.of(environ, config.comm_home).root
-    except FolderError as error:
-        row.note = str(error).removeprefix("FAILED: ")
-    return _over(row, row.value, "SOT_COMM_HOME") if environ.get("SOT_COMM_HOME") else row
-
-
-def _wait(row: Row, _config: Config, _here: Box, environ: Mapping[str, str]) -> Row:
-    variable = bounds.WAIT_VARIABLES[row.setting.removeprefix("comm.")]
-    text = environ.get(variable, "")
-    wait = bounds.seconds(text)
-    if wait is not None:
-        return _over(row, wait, variable)
-    if text:
-        row.note = f"{variable} is {quoted(text)}, which is not a number of seconds, so it is ignored"
-    return row
-
-
-def _node_state(row: Row, config: Config, here: Box, environ: Mapping[str, str]) -> Row:
-    """The folder that a node would use, also where that is the default."""
-    from sotbus.node.store.database import state_folder
-
-    try:
-        row.value = state_folder(environ, config.node_state, here.mountinfo())
-    except ConfigError as error:
-        row.value, row.note = None, str(error)
-    return row
-
-
-def _node_socket(row: Row, config: Config, here: Box, environ: Mapping[str, str]) -> Row:
-    """The socket that a node would serve, and where commands would find it."""
-    from sotbus.client.connection import NoDaemonError
-    from sotbus.client.node import SOCKET, NodeClient
-
-    if environ.get(SOCKET):
-        row = _over(row, None, SOCKET)
-    try:
-        row.value = NodeClient(environ, here.declared_host, socket=config.node_socket).path
-    except NoDaemonError as error:
-        row.value, row.note = None, f"{error}; {row.note}" if row.note else str(error)
-    return row
-
-
-def _key_file(row: Row, config: Config, here: Box, environ: Mapping[str, str]) -> Row:
-    row.value = key_path(config.node_key_file, configuration.config_folder(environ), here.declared_host)
-    return row
-
-
-_IN_USE: Mapping[str, Callable[[Row, Config, Box, Mapping[str, str]], Row]] = {
-    "topology.hub": _hub,
-    "topology.folder": _own_folder,
-    "box.machine_id": _machine_id,
-    "comm.home": _comm_home,
-    "comm.lock_wait_s": _wait,
-    "comm.inbox_lock_wait_s": _wait,
-    "comm.inbox_read_wait_s": _wait,
-    "node.state": _node_state,
-    "node.socket": _node_socket,
-    "node.key_file": _key_file,
-}
-"""Settings whose value in use depends on more than the file: what puts that into the row."""
 
 
 def _plugin_rows(config: Config, path: tuple[str, ...], table: Mapping[str, Any]) -> Iterator[Row]:
@@ -288,14 +248,14 @@ def _plain(key: str, value: Any) -> object:
     return shown(value)
 
 
-def _environment_rows(here: Box, environ: Mapping[str, str]) -> Iterator[Row]:
+def _environment_rows(here: Box) -> Iterator[Row]:
     """The settings that only the environment or the machine has."""
-    if environ.get("SOT_SELF_HOST"):
+    if os.environ.get("SOT_SELF_HOST"):
         yield Row("box.host", here.declared_host, ENVIRONMENT, "SOT_SELF_HOST")
     else:
         yield Row("box.host", here.declared_host, MACHINE, "the host name")
     for setting, variable in VARIABLES.items():
-        text = environ.get(variable)
+        text = os.environ.get(variable)
         yield Row(setting, _plain("", text), ENVIRONMENT, variable) if text else Row(setting, None, DEFAULT)
 
 
