@@ -25,13 +25,13 @@ def run_hook(given: Namespace) -> int:
         return 0
     event, harness = given.event, given.harness
     log = HookLog(f"{event} --harness {harness}")
-    if event == "wait":
-        return _wait(harness, log)
-    if event not in BOUNDS_S:
+    if event != "wait" and event not in BOUNDS_S:
         log(f"unknown event; expected one of {', '.join(BOUNDS_S)}")
         return 0
-    done = end_after(BOUNDS_S[event])
     try:
+        if event == "wait":
+            return _wait(harness, log)
+        done = end_after(BOUNDS_S[event])
         call = _read_call(harness, log)
         text = handle(event, call, this_box(), log)
         done()
@@ -56,15 +56,9 @@ def _wait(harness: str, log: HookLog) -> int:
     """Wait for mail in the background; 2 wakes the session. What goes wrong wakes nobody."""
     from sotbus.hook.watcher import wait
 
-    try:
-        call = _read_call(harness, log)
-        if not call.is_interactive:
-            return 0
-        client = open_client(environ=call.environ)
-        client.notify, log.folder, log.prints = log, client.folder, not client.session.harness
-        return wait(call, client, log)
-    except KeyboardInterrupt:
+    call = _read_call(harness, log)
+    if not call.is_interactive:
         return 0
-    except Exception as error:
-        log(str(error) or type(error).__name__)
-    return 0
+    client = open_client(environ=call.environ)
+    client.notify, log.folder, log.prints = log, client.folder, not client.session.harness
+    return wait(call, client, log)

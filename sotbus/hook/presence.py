@@ -75,14 +75,8 @@ class Presence:
 
     def block(self, client: Client) -> None:
         """Say that the session waits for a person, until it works again. Its summary stays. *Errors*: NotJoined."""
-
-        def change(entry: dict[str, Any], now: str) -> bool:
-            if entry.get("state") == BLOCKED:
-                return False
-            entry.update(state=BLOCKED, status_at=now, last_seen=now)
-            return True
-
-        if self._change(client, change, BLOCKED_WAIT_S):  # a state that the agent itself declared is not ours to end
+        # a state that the agent itself declared is not ours to end
+        if self._enter(client, BLOCKED, lambda entry: entry.get("state") != BLOCKED):
             self._note(BLOCKED)
 
     def work(self, client: Client) -> None:
@@ -90,14 +84,7 @@ class Presence:
 
         What the agent has declared stays. *Errors*: NotJoined.
         """
-
-        def change(entry: dict[str, Any], now: str) -> bool:
-            if entry.get("state") not in (None, "", IDLE):
-                return False
-            entry.update(state=WORKING, status_at=now, last_seen=now)
-            return True
-
-        if self._change(client, change, BLOCKED_WAIT_S):
+        if self._enter(client, WORKING, lambda entry: entry.get("state") in (None, "", IDLE)):
             self._note(WORKING)
 
     def rest(self, client: Client) -> None:
@@ -106,16 +93,11 @@ class Presence:
         What the agent says that it works on stays. *Errors*: NotJoined.
         """
         noted = self._noted()
-        if not noted:
-            return
 
-        def change(entry: dict[str, Any], now: str) -> bool:
-            if entry.get("state") != noted or (noted == WORKING and entry.get("summary")):
-                return False
-            entry.update(state=IDLE, status_at=now, last_seen=now)
-            return True
+        def is_ours(entry: dict[str, Any]) -> bool:
+            return entry.get("state") == noted and not (noted == WORKING and entry.get("summary"))
 
-        if self._change(client, change, BLOCKED_WAIT_S) is not None:
+        if noted and self._enter(client, IDLE, is_ours) is not None:
             self._note()
 
     def forget(self) -> None:
@@ -142,6 +124,17 @@ class Presence:
             os.utime(self._path, (due_s, due_s))
         except OSError:
             return
+
+    def _enter(self, client: Client, state: str, applies: Callable[[dict[str, Any]], bool]) -> bool | None:
+        """Set the state if ``applies`` accepts the entry. Returns as :meth:`_change`."""
+
+        def change(entry: dict[str, Any], now: str) -> bool:
+            if not applies(entry):
+                return False
+            entry.update(state=state, status_at=now, last_seen=now)
+            return True
+
+        return self._change(client, change, BLOCKED_WAIT_S)
 
     def _change(self, client: Client, change: Callable[[dict[str, Any], str], bool], wait_s: float) -> bool | None:
         """Whether the session's entry was changed; None where it could not be. *Errors*: NotJoined."""
