@@ -12,7 +12,14 @@ from collections.abc import Mapping
 from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.comm.client import Client
-from sotbus.comm.folder import create_file, make_folder, make_folders, open_regular, remove_quietly, write_whole
+from sotbus.comm.folder import (
+    create_file,
+    make_folder,
+    make_folders,
+    read_start,
+    remove_quietly,
+    write_whole,
+)
 from sotbus.comm.lock import manager_record
 from sotbus.comm.session import former_hosts
 from sotbus.comm.topology import GUEST
@@ -257,11 +264,7 @@ def _other_product(folder: str, version: str) -> str:
 def _is_ours(path: str) -> bool:
     """Whether a file bears the mark of what :func:`write_wrappers` and :func:`write_shim` write."""
     try:
-        fd = open_regular(path)
-        try:
-            return MARK.encode() in os.read(fd, 4096)
-        finally:
-            os.close(fd)
+        return MARK.encode() in read_start(path)[:4096]
     except OSError:
         return False
 

@@ -13,10 +13,9 @@ import stat
 import time
 from codecs import BOM_UTF8
 
-from sotbus.comm.folder import remove_quietly, sync_folder
+from sotbus.comm.folder import remove_quietly, sync_folder, write_synced
 from sotbus.config.peers import KEY_CHARACTERS, is_public_key
 from sotbus.errors import BadRequest
-from sotbus.files import sync_file
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -167,13 +166,8 @@ def create(path: str, make: Callable[[], KeyPair], *, replace: bool = False) -> 
         _check_folder(path)
         if os.path.lexists(path) and not replace:
             raise FileExistsError
-        pair = make()
-        fd = os.open(temp, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+        write_synced(temp, _text(make()))
         try:
-            with open(fd, "wb") as file:
-                file.write(_text(pair))
-                file.flush()
-                sync_file(fd)
             aside = _put(temp, path, replace=replace)
         finally:
             remove_quietly(temp)

@@ -12,7 +12,7 @@ import typing
 from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 
-from sotbus.config.key import Key, text
+from sotbus.config.key import Key, flag, text
 from sotbus.config.schema import PLUGIN
 from sotbus.config.table import Reader, plugin_header
 
@@ -32,12 +32,6 @@ def _number(value: object) -> float:
     raise ValueError("a number")
 
 
-def _truth(value: object) -> bool:
-    if isinstance(value, bool):
-        return value
-    raise ValueError("true or false")
-
-
 def _texts(value: object) -> list[str]:
     if isinstance(value, list) and all(isinstance(one, str) for one in value):
         return value
@@ -48,7 +42,7 @@ _READERS: Mapping[object, Callable[[Any], object]] = {
     str: text,
     int: _whole,
     float: _number,
-    bool: _truth,
+    bool: flag,
     list[str]: _texts,
     tuple[str, ...]: lambda value: tuple(_texts(value)),
 }

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import os
 import signal
-import time
-from collections.abc import Callable
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -18,6 +16,7 @@ from sotbus.config import loader
 from sotbus.errors import SotbusError
 from sotbus.machine.box import Box
 from sotbus.machine.runtime_folder import lock_path, peer_of
+from sotbus.machine.terminals import wait_until
 from sotbus.node.sockets.node_lock import is_locked, read_running
 from sotbus.plugin.assembly import assemble
 from sotbus.setup import systemd
@@ -86,7 +85,7 @@ class NodeControl:
 
         if managed:
             Path(autostart.stop_marker(record.path)).touch()
-            _wait(lambda: find() or not is_locked(autostart.lock_path(record.node)))  # it may be starting
+            wait_until(lambda: find() or not is_locked(autostart.lock_path(record.node)), STOP_S)  # it may be starting
         pid = find()
         if managed and record.unit:
             with suppress(SotbusError):  # without a manager the signal does it
@@ -103,7 +102,7 @@ class NodeControl:
             return
         if record.unit:
             systemd.systemctl("restart", os.path.basename(record.unit))
-            if not _wait(lambda: autostart.is_up(self.client)):
+            if not wait_until(lambda: autostart.is_up(self.client), STOP_S):
                 raise SotbusError(f"{record.unit} does not start this node", hint="delete it, then run: sotbus setup")
             return
         log = Path(autostart.log_path(record.node))
@@ -121,15 +120,7 @@ def _terminate(pid: int) -> None:
         with suppress(ProcessLookupError):
             os.kill(pid, number)
             os.kill(pid, signal.SIGCONT)
-        if _wait(lambda: not os.path.exists(f"/proc/{pid}/root")):  # a zombie has none, and has closed its files
+        # A zombie has no root, and has closed its files.
+        if wait_until(lambda: not os.path.exists(f"/proc/{pid}/root"), STOP_S):
             return
     raise SotbusError(f"the node (pid {pid}) does not exit", hint="look for a hung mount: sotbus doctor")
-
-
-def _wait(condition: Callable[[], object]) -> bool:
-    deadline = time.monotonic() + STOP_S
-    while not condition():
-        if time.monotonic() > deadline:
-            return False
-        time.sleep(autostart.POLL_S)
-    return True

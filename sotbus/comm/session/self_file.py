@@ -89,8 +89,7 @@ def write(path: str, identity: SelfFile) -> None:
 
 def row_leaf(row: str) -> str:
     """A row id as part of a file name: bytes outside ``A-Za-z0-9._-`` are ``_``; an empty one is ``nopane``."""
-    allowed = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._-"
-    return bytes(byte if byte in allowed else 0x5F for byte in os.fsencode(row)).decode("ascii") or "nopane"
+    return bytes(byte if byte in HANDLE_BYTES else 0x5F for byte in os.fsencode(row)).decode("ascii") or "nopane"
 
 
 def row_of(path: str, host: str) -> str:
