@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import socket as sockets
+from contextlib import suppress
 from typing import Any
 
 import trio
@@ -44,7 +45,8 @@ async def _dial(serving: Serving, state: PeerState) -> float | None:
     try:
         addresses = await _addresses(endpoint, state.names)
     except (OSError, UnicodeError, SotbusError) as error:
-        state.note_dial(Failure("no address", f"the name {endpoint.host} cannot be resolved: {_reason(error)}"))
+        why = getattr(error, "strerror", None) or error
+        state.note_dial(Failure("no address", f"the name {endpoint.host} cannot be resolved: {why}"))
         return None
     for one in addresses:
         connection = Connection(serving, state, one)
@@ -78,10 +80,6 @@ async def _addresses(endpoint: Endpoint, names: trio.CapacityLimiter) -> list[En
 
 def _look_up(endpoint: Endpoint, flags: int = 0) -> list[Any]:
     return sockets.getaddrinfo(endpoint.host, endpoint.port, type=sockets.SOCK_STREAM, flags=flags)
-
-
-def _reason(error: Exception) -> str:
-    return (error.strerror if isinstance(error, OSError) else None) or str(error)
 
 
 class Connection:
@@ -127,10 +125,13 @@ class Connection:
         finally:
             if self._link is not None:
                 self._link.close("stopped", "this node ends the connection", Reason.STOPPING)
-            self._say_bye()
+            bye = self._link.bye if self._link is not None else None
+            if bye is not None:
+                with suppress(zmq.ZMQError):  # it has gone
+                    self._pump.send(frames.encode(Kind.BYE, bye))
             socket.disable_monitor()
             events.close()
-            socket.close(linger=None if self._bye is not None else 0)
+            socket.close(linger=None if bye is not None else 0)
         return trio.current_time() - self._link.since if self._link else None
 
     def _set_up(self, socket: zmq.Socket[bytes]) -> None:
@@ -151,17 +152,6 @@ class Connection:
                 self._fail(monitor.NO_ANSWER if self.reached else monitor.NOBODY)
             nursery.cancel_scope.cancel()
 
-    @property
-    def _bye(self) -> Reason | None:
-        return None if self._link is None else self._link.bye
-
-    def _say_bye(self) -> None:
-        if self._bye is not None:
-            try:
-                self._pump.send(frames.encode(Kind.BYE, self._bye))
-            except zmq.ZMQError:
-                pass  # it has gone
-
     def _fail(self, failure: Failure) -> None:
         """Note why there is no link; the first reason counts."""
         if self.failure is None and self._link is None:
@@ -173,19 +163,14 @@ class Connection:
         if event.event == zmq.EVENT_CONNECTED:
             self.reached = True
         elif event.event == zmq.EVENT_HANDSHAKE_SUCCEEDED:
-            self._hello()
+            with suppress(zmq.ZMQError):  # it has ended again, and its event is on the way
+                self._pump.send(frames.encode(Kind.HELLO))
         failure = monitor.dial_failure(event, connected=self.reached)
         if failure is not None:
             self._pump.drain()  # what it said before its end
             if self._link is not None:
                 self._link.close(failure.kind, failure.words)
             self._fail(failure)
-
-    def _hello(self) -> None:
-        try:
-            self._pump.send(frames.encode(Kind.HELLO))
-        except zmq.ZMQError:
-            pass  # it has ended again, and its event is on the way
 
     def _send(self, data: bytes) -> None:
         """Send a frame. A DEALER accepts it also after its connection has ended, so the socket's events are read first.
@@ -223,22 +208,10 @@ class Connection:
             self._state.counts.malformed += 1
             self._fail(Failure("malformed", f"it sent {error}"))
         else:
-            self._up()
-
-    def _up(self) -> None:
-        serving, state = self._serving, self._state
-        self._link = Link(
-            state.name,
-            DIALLED,
-            self._send,
-            serving.inbound,
-            serving.nursery,
-            state.counts,
-            state.answering,
-            lambda link: state.detach(link, serving.inbound),
-        )
-        state.attach(self._link, serving.inbound)
-        self._settled.set()
+            state, inbound = self._state, self._serving.inbound
+            self._link = self._serving.link(state, DIALLED, self._send, lambda link: state.detach(link, inbound))
+            state.attach(self._link, inbound)
+            self._settled.set()
 
 
 def _no_socket(error: zmq.ZMQError) -> Failure:

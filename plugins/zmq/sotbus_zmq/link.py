@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import NoReturn
 
 import trio
 import zmq
@@ -163,10 +162,7 @@ class Link:
         elif frame.kind is Kind.BYE:
             self.close("bye", f"it said goodbye: {frames.reason_words(frame.number)}")
         else:
-            self._unexpected(frame)
-
-    def _unexpected(self, frame: Frame) -> NoReturn:
-        raise MalformedError(f"a {frame.kind.name} in the middle of a connection")
+            raise MalformedError(f"a {frame.kind.name} in the middle of a connection")
 
     def _settle(
         self, number: int, *, answer: bytes | None = None, error: NotSentError | OutcomeUnknownError | None = None

@@ -214,16 +214,7 @@ class Listener:
         except zmq.ZMQError:
             return  # it has gone again
         serving = self._serving
-        link = Link(
-            state.name,
-            ACCEPTED,
-            partial(self._send, route),
-            serving.inbound,
-            serving.nursery,
-            state.counts,
-            state.answering,
-            partial(self._ended, route),
-        )
+        link = serving.link(state, ACCEPTED, partial(self._send, route), partial(self._ended, route))
         self._accepted[route] = Accepted(link, state, tcp)
         heartbeat_s, dead_after_s = serving.settings.heartbeat_s, serving.settings.dead_after_s
         serving.nursery.start_soon(link.beat, heartbeat_s + LATER * (dead_after_s - heartbeat_s), dead_after_s)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 import trio
@@ -11,7 +12,8 @@ import zmq
 from sotbus.api import Inbound, KeyPair
 from sotbus_zmq import frames
 from sotbus_zmq.endpoint import Endpoint
-from sotbus_zmq.link import ANSWERING_PER_REQUEST
+from sotbus_zmq.link import ANSWERING_PER_REQUEST, Link
+from sotbus_zmq.peer_state import PeerState
 from sotbus_zmq.pump import LINGER_MS
 from sotbus_zmq.settings import Settings
 
@@ -70,3 +72,7 @@ class Serving:
         socket.curve_publickey = self.key.public.encode("ascii")
         socket.curve_secretkey = self.key.secret.encode("ascii")
         return socket
+
+    def link(self, state: PeerState, way: str, send: Callable[[bytes], None], closed: Callable[[Link], None]) -> Link:
+        """A new link to a peer, not attached yet. The arguments are those of :class:`Link`."""
+        return Link(state.name, way, send, self.inbound, self.nursery, state.counts, state.answering, closed)
