@@ -12,7 +12,7 @@ from pathlib import Path
 from benchmarks.harness import at_most, ms, paired, ratio
 from benchmarks.place import client
 from sotbus.comm.session import membership
-from sotbus.hook.table import hooks_of
+from sotbus.hook.plugin_folder import hooks_of
 from sotbus.plugin.harnesses import harness_named
 from sotbus.wire import message
 

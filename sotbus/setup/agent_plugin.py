@@ -8,7 +8,6 @@ from collections.abc import Mapping
 
 from sotbus.hook import plugin_folder
 from sotbus.hook.program import Program
-from sotbus.hook.table import hooks_of
 from sotbus.plugin.harnesses import harness_named
 
 
@@ -18,7 +17,7 @@ class AgentPlugin:
     def __init__(self, program: Program, environ: Mapping[str, str]) -> None:
         self.program = program
         self.folder = plugin_folder.folder_of(program.name, environ)
-        self.hooks = hooks_of(harness_named(program.name), has_background=program.has_background)
+        self.hooks = plugin_folder.hooks_of(harness_named(program.name), has_background=program.has_background)
         self._files = plugin_folder.files_of(self.hooks, program.name)
         self._environ = environ
 

@@ -15,8 +15,8 @@ from support import fork_server
 from support.agent_program import install_program
 from support.world import ENTRY, World
 
+from sotbus.hook.plugin_folder import GATE
 from sotbus.hook.presence import Presence
-from sotbus.hook.table import GATE
 
 
 class Home:
