@@ -25,8 +25,7 @@ from sotbus_zmq.endpoint import Endpoint
 from sotbus_zmq.frames import Reason
 from sotbus_zmq.link import Link, Pending
 from sotbus_zmq.listener import Listener, keep_listening
-from sotbus_zmq.peer_book import PeerBook
-from sotbus_zmq.peer_state import DOWN, PeerState
+from sotbus_zmq.peer_state import DOWN, PeerBook, PeerState
 from sotbus_zmq.pump import end_context, new_context
 from sotbus_zmq.serving import Serving
 from sotbus_zmq.settings import Settings

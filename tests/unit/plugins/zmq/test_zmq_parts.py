@@ -21,8 +21,7 @@ from sotbus_zmq.endpoint import Endpoint
 from sotbus_zmq.frames import Frame, Kind, MalformedError, OtherVersionError, Reason
 from sotbus_zmq.link import Answering, BusyError, Link
 from sotbus_zmq.monitor import Event
-from sotbus_zmq.peer_book import PeerBook
-from sotbus_zmq.peer_state import PeerState
+from sotbus_zmq.peer_state import PeerBook, PeerState
 from sotbus_zmq.pump import BATCH, Pump
 from sotbus_zmq.serving import Serving
 from sotbus_zmq.settings import Settings
