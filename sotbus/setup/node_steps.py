@@ -14,12 +14,19 @@ from sotbus.comm.state_mail import state_path
 from sotbus.config import documents, loader
 from sotbus.config.node_name import own_user
 from sotbus.errors import ConfigError
-from sotbus.machine import HAS_NODE, NO_NODE
+from sotbus.machine import HAS_NODE, NO_NODE, file_systems
+from sotbus.machine.mounts import mount_of
 from sotbus.node.setup import DATABASE
 from sotbus.node.store.database import check_folder, make_folder, network_mount
-from sotbus.setup import launch, state_folder, systemd
+from sotbus.setup import launch, systemd
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import Plan
+
+USER_FOLDERS = ("/var/lib/sotbus", "/local", "/localhome", "/var/local")
+"""Where administrators usually give each user a folder on the local disk."""
+
+STATE_FALLBACK = "/var/tmp"
+"""Survives a reboot (FHS 5.15), but some systems delete its old files."""
 
 
 def install(plan: Plan, node: NodeControl, harnesses: Sequence[str], state: str | None) -> None:
@@ -98,18 +105,18 @@ def _new_state(plan: Plan, node: NodeControl, environ: Mapping[str, str], wanted
     mounts, current = node.box.mountinfo(), state_path(environ, node.config.node_state)
     if wanted:
         wanted = state_path(environ, wanted)
-        if not state_folder.is_durable(wanted, mounts):
+        if not _is_durable(wanted, mounts):
             raise ConfigError(f"{wanted} is on a network mount or in memory", hint="name a folder on a local disk")
         if os.path.exists(f"{current}/{DATABASE}") and not os.path.exists(f"{wanted}/{DATABASE}"):
             raise ConfigError(
                 f"the node has mail in {current}", hint=f"run 'sotbus node stop', move that to {wanted}, and try again"
             )
     elif not node.config.node_state and network_mount(current, mounts):
-        wanted = state_folder.propose(own_user(node.config, node.box.declared_host), mounts)
-        if os.path.dirname(wanted) == state_folder.FALLBACK:
+        wanted = _propose_state(own_user(node.config, node.box.declared_host), mounts)
+        if os.path.dirname(wanted) == STATE_FALLBACK:
             plan.notes.append(
                 f"Your home is on a network mount, so the node keeps its mail in {wanted}. If this system deletes old "
-                f"files in {state_folder.FALLBACK}, choose another folder: sotbus setup --state DIR"
+                f"files in {STATE_FALLBACK}, choose another folder: sotbus setup --state DIR"
             )
     if wanted and os.path.lexists(wanted):
         check_folder(wanted)
@@ -161,3 +168,22 @@ def _run(node: NodeControl, environ: Mapping[str, str], unit: str) -> str:
         systemd.install(unit, wanted)
     node.start()
     return f"{'up to date' if is_current else 'restarted' if pid else 'started'} (pid {node.pid()})"
+
+
+def _propose_state(user: str, mountinfo: str | None) -> str:
+    """*Errors*: ConfigError if there is no such folder."""
+    uid = os.geteuid()
+    own = [path for base in USER_FOLDERS if os.path.isdir(path := f"{base}/{user}") and os.stat(path).st_uid == uid]
+    for path in (*(f"{folder}/sotbus-state" for folder in own), f"{STATE_FALLBACK}/sotbus-state-{uid}"):
+        if os.access(os.path.dirname(path), os.W_OK) and _is_durable(path, mountinfo) and not os.path.islink(path):
+            return path
+    raise ConfigError(
+        "the home folder is on a network mount, and no local disk has a place for the node's state",
+        hint="name a folder: sotbus setup --state DIR",
+    )
+
+
+def _is_durable(path: str, mountinfo: str | None) -> bool:
+    """Whether a path is neither on a network mount nor in memory."""
+    kind = file_systems.of_mount(mount_of(os.path.realpath(path), mountinfo or ""))
+    return not (kind.network or kind.volatile)
