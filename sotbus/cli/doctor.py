@@ -106,7 +106,8 @@ def place_here(box: Box | None = None) -> Place:
     if here.machine_id is None:
         here.machine_id = config.machine_id
     try:
-        here.lock_managers = resolve(config.plugins, _reported_by_the_check)
+        # Lock managers are asked again and again; the check of the plugins says once what one of them raised.
+        here.lock_managers = resolve(config.plugins, lambda _error: None)
     except (SotbusError, ImportError):
         here.lock_managers = ()  # the default rules then; the check of the plugins says what is wrong
     folder, why = None, ""
@@ -127,10 +128,6 @@ def place_here(box: Box | None = None) -> Place:
         plugins=lambda: loadable(config),
         topology=Topology.of(environ, config.hub, config.own_folder),
     )
-
-
-def _reported_by_the_check(error: SotbusError) -> None:
-    """Lock managers are asked again and again; the check of the plugins says once what one of them raised."""
 
 
 def _print(place: Place, checks: Sequence[Check]) -> None:

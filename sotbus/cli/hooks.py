@@ -30,7 +30,11 @@ def run_hooks(given: Namespace) -> int:
 
 def _install(program: Program, *, sure: bool) -> int:
     """*Errors*: SotbusError."""
-    _check_there(program)
+    if not program.is_there():
+        raise SotbusError(
+            f"there is no command '{program.name}'; nothing was installed",
+            hint=f"install {program.title}, or put it on the PATH",
+        )
     plugin = AgentPlugin(program, os.environ)
     if not program.takes_plugins():
         output.err(f"{program.title} {program.version()} has no plugins. Put this into {program.hooks_file} yourself:")
@@ -90,12 +94,3 @@ def _facts(program: Program, last: str) -> dict[str, str]:
             number = reviewed_hooks(os.environ)
             found["reviewed"] = f"{number} hooks" if number else "no; codex asks for it at its next start"
     return {**found, "last event": last or "none"}
-
-
-def _check_there(program: Program) -> None:
-    """*Errors*: SotbusError."""
-    if not program.is_there():
-        raise SotbusError(
-            f"there is no command '{program.name}'; nothing was installed",
-            hint=f"install {program.title}, or put it on the PATH",
-        )

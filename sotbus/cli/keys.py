@@ -102,17 +102,11 @@ class Here:
         return LINKED if topology.is_linked(identity, self.host) else GUEST
 
 
-def _check_owner(here: Here) -> None:
-    """Refuse root in another user's home, who could not open the files that root makes. *Errors*: FolderError."""
-    config = here.config
-    Folder.of(os.environ, config.comm_home, config.trust_owner).check_owner()
-
-
 def run_keys(given: Namespace) -> int:
     run = {"new": _new, "show": _show, "trust": _trust}[given.action]
     here = Here(this_box())
-    if run is not _show:
-        _check_owner(here)
+    if run is not _show:  # refuse root in another user's home, who could not open the files that root makes
+        Folder.of(os.environ, here.config.comm_home, here.config.trust_owner).check_owner()
     return run(given, here)
 
 
@@ -185,7 +179,8 @@ def _trust(given: Namespace, here: Here) -> int:
         raise UsageError("sotbus keys trust: a PUBLIC_KEY is needed, or --remove")
     old, peer = _wanted(given, here)
     peers_edit.put(here.peers_file, peer)
-    output.answer(f"trusted     {peer.name} ({_described(peer)})")
+    way = f"dialled at {peer.address}" if peer.address else "it dials this box"
+    output.answer(f"trusted     {peer.name} ({peer.role}; {way})")
     if old is not None and old.public_key != peer.public_key:
         output.answer(f"old key     {_fingerprint(old)}")
     output.answer(f"fingerprint {_fingerprint(peer)}")
@@ -232,11 +227,6 @@ def _own_public(here: Here) -> str | None:
         return key_file.load_key_pair(here.key_file).public
     except key_file.KeyFileError:
         return None
-
-
-def _described(peer: Peer) -> str:
-    way = f"dialled at {peer.address}" if peer.address else "it dials this box"
-    return f"{peer.role}; {way}"
 
 
 def _fingerprint(peer: Peer) -> str:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
-from sotbus.doctor.check import FAULT, SKIPPED, Check, NotChecked, NotProved, fault
+from sotbus.doctor.check import FAULT, SKIPPED, Check, NotChecked, NotProved
 from sotbus.doctor.checks import agents as agent_checks
 from sotbus.doctor.checks import box as box_checks
 from sotbus.doctor.checks import folder as folder_checks
@@ -70,23 +70,19 @@ def all_checks() -> Sequence[tuple[str, Callable[[Place], Check]]]:
 
 def examine(name: str, check: Callable[[Any], Check], subject: Any) -> Check:
     """Make one check. Never raises: an exception of the check becomes its fault, or the reason why it is skipped."""
-    return replace(_found(check, subject), name=name)
-
-
-def _found(check: Callable[[Any], Check], subject: Any) -> Check:
     try:
-        return check(subject)
+        return replace(check(subject), name=name)
     except NotChecked as reason:
-        return Check("", SKIPPED, str(reason))
+        return Check(name, SKIPPED, str(reason))
     except NotProved as reason:
-        return Check("", FAULT, str(reason), reason.remedy, proved=False)
+        return Check(name, FAULT, str(reason), reason.remedy, proved=False)
     except SotbusError as error:
-        return fault(str(error), error.hint or "see the text")
+        return Check(name, FAULT, str(error), error.hint or "see the text")
     except OSError as error:
-        return unreadable(str(error.filename or "the comm folder"), error)
+        return replace(unreadable(str(error.filename or "the comm folder"), error), name=name)
     except Exception as error:
         text = f"the check itself failed: {type(error).__name__}: {error}"
-        return Check("", FAULT, text, "run it again; if it stays so, report it with this line", proved=False)
+        return Check(name, FAULT, text, "run it again; if it stays so, report it with this line", proved=False)
 
 
 def run(

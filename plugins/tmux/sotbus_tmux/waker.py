@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import partial
 
 import trio
 
@@ -43,12 +42,12 @@ class TmuxWaker:
             await trio.lowlevel.checkpoint()
             return WakeOutcome.REFUSED
         pane = Pane(recipient["tmux_socket"], recipient["tmux_pane"])
-        prompt_of = partial(_prompt, self._harness(recipient["harness"]))
+        harness = self._harness(recipient["harness"])
         seen = await pane.view()
         if seen is None or not _runs_in(int(recipient.get("pid") or 0), seen.pid):
             return WakeOutcome.REFUSED
         is_owed = bool(recipient.get("owed"))
-        is_typed = _is_typed(prompt_of(seen))
+        is_typed = _is_typed(harness.prompt(seen.screen))
         if is_owed and not is_typed:
             raise SotbusError("the line that was typed is not in its prompt now")
         if not await _is_still(pane, seen):
@@ -59,12 +58,8 @@ class TmuxWaker:
             raise SotbusError("its prompt has just changed")
         if is_owed:
             return WakeOutcome.WOKEN
-        await _until_typed(pane, prompt_of)
+        await _until_typed(pane, harness)
         return WakeOutcome.OWED
-
-
-def _prompt(harness: Harness, seen: View) -> Prompt | None:
-    return harness.prompt(seen.screen)
 
 
 def _is_typed(prompt: Prompt | None) -> bool:
@@ -94,12 +89,12 @@ async def _is_still(pane: Pane, seen: View) -> bool:
     return True
 
 
-async def _until_typed(pane: Pane, prompt_of: Callable[[View], Prompt | None]) -> None:
+async def _until_typed(pane: Pane, harness: Harness) -> None:
     """Wait until the prompt shows the line, at most for ``SHOWN_S``."""
     with trio.move_on_after(SHOWN_S):
         while True:
             now = await pane.view()
-            prompt = prompt_of(now) if now is not None else None
+            prompt = harness.prompt(now.screen) if now is not None else None
             if prompt is not None and prompt.text == LINE:
                 return
             await trio.sleep(LOOK_S)
