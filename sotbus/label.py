@@ -79,7 +79,7 @@ def is_from(line: Mapping[str, Any], named: str) -> bool:
     head, slash, child = name.partition("/")
     own_head, own_slash, own_child = identity.partition("/")
     is_same = bool(origin) and (head.lower(), slash) == (own_head.lower(), own_slash) and child in (own_child, label)
-    if address != named and SEPARATOR in named:  # only the attested part counts, but anonymous senders differ by their labels alone
+    if address != named and SEPARATOR in named:  # the attested part counts; anonymous senders differ only by label
         pasted = named.partition(SEPARATOR)[0].replace("\\]", "]")
         return is_same and (name != ANONYMOUS or pasted in (label, f"[{label}"))
     return is_same or name in (sender, label)
