@@ -13,6 +13,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING
 
+import trio
+
 from sotbus.errors import Refused, SotbusError
 from sotbus.node.messages.ids import new_ulid
 from sotbus.node.send.outgoing import Dispatch
@@ -37,6 +39,8 @@ if TYPE_CHECKING:
 
     Respond = Callable[[Dispatch], object]
 
+CANCELLED = "the send was cancelled; the outcome is unknown"
+
 
 @dataclass
 class Pipeline:
@@ -60,7 +64,7 @@ class Pipeline:
 
         *Durability*: the line is synced when this returns.
         *Errors*: SotbusError: nothing was filed, unless ``outcome_unknown``.
-        *Cancellation*: the message may be filed.
+        *Cancellation*: the message may be filed; ``on_failed`` gets the code ``cancelled``.
         """
         try:
             check_text(new.text, self.router.view.client.settings.max_text_bytes)
@@ -72,9 +76,10 @@ class Pipeline:
                         sent = await self._repeat(new, earlier, respond)
                     else:
                         sent = await self._send_new(new, earlier.message_id if earlier else new.id, once, respond)
-        except SotbusError as error:
+        except (SotbusError, trio.Cancelled) as error:
+            failure = error if isinstance(error, SotbusError) else Refused(CANCELLED, "cancelled", outcome_unknown=True)
             for listener in self.on_failed:
-                listener(new, error)
+                listener(new, failure)
             raise
         for subscriber in self.on_filed:
             subscriber(new, sent)

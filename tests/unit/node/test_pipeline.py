@@ -528,3 +528,13 @@ async def test_a_waiter_does_not_miss_a_reply_that_is_filed_while_it_looks(autoj
 
     assert await waiters.long_poll((REPLY, "m1"), look, bool, 60, trio.sleep_forever) == ["reply"]
     assert trio.current_time() == 0
+
+
+async def test_a_cancelled_send_counts_as_an_unknown_outcome(listed, autojump_clock):
+    bench, waiters = Bench(listed), Waiters()
+    bench.write = lambda *_: trio.sleep_forever()
+    bench.pipeline.on_failed = [waiters.failed]
+    with trio.move_on_after(1) as scope:
+        await bench.ask()
+    assert scope.cancelled_caught
+    assert waiters.may_miss
