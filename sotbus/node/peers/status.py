@@ -81,4 +81,4 @@ def statistics_of(delivery: object) -> dict[str, Any]:
     """A delivery's own statistics, if it has any."""
     ask = getattr(delivery, "statistics", None)
     found = ask() if callable(ask) else {}
-    return found if isinstance(found, dict) else {}
+    return dict(found) if isinstance(found, dict) else {}
