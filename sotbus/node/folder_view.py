@@ -80,7 +80,7 @@ class FolderView:
         return max(trio.current_time() - age_s, self._changed_at)
 
     def recent(self) -> Seen | None:
-        """The last snapshot, if it is not older than ``RECENT_S``. No I/O."""
+        """The last snapshot, if it may still be used (see ``RECENT_S`` and :meth:`changed`). No I/O."""
         seen = self._seen
         return seen if seen is not None and seen.at >= self._oldest() else None
 

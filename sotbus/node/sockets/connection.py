@@ -164,7 +164,7 @@ class Connection:
                 if request is not None:
                     tasks.start_soon(self._respond, request, self._read_since)
                     request = None
-                await enter(self._room)
+                await enter(self._room)  # other tasks run after MAX_IN_FLIGHT frames, or at the next read
                 request = frame
         if wrong:
             self._wire.malformed += 1
