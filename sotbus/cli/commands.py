@@ -533,7 +533,7 @@ def _mute(parser: Parser) -> None:
     parser.describe(
         "Take no mail from a session, its subagents or a service, until 'sotbus unmute'. Whoever writes to you by an "
         "address hears so; what came before stays. A plain send to your @handle is not stopped.",
-        "  sotbus mute 3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90 --for 1h\n\n"
+        "  sotbus mute 3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90 --for 1h\n  sotbus mute guard@gpu\n\n"
         "exit status: 0 muted, 1 refused, or no node runs",
     )
     parser.add("address", "whom, as for 'sotbus send'", "handle")
@@ -620,17 +620,20 @@ def _despawn(parser: Parser) -> None:
 @command(SESSIONS, "addresses", "list the addresses you can send to")
 def _recipients(parser: Parser) -> None:
     parser.describe(
-        "List whom you can write to at this node: services, handles, sessions and their subagents. Each address works "
-        "as it is printed. A subagent without a turn is idle: its session gets the mail.",
-        "  sotbus recipients\n  sotbus recipients --json\n\nexit status: 0 listed, 1 no node runs",
+        "List the services, sessions and subagents of this node, and of the linked nodes that allow it. Each address "
+        "works as it is printed. A subagent without a turn is idle: its session gets the mail. Nodes that could not be "
+        "listed are named on standard error.",
+        "  sotbus recipients\n  sotbus recipients --node gpu\n  sotbus recipients --json\n\n"
+        "exit status: 0 listed, also partly; 1 unknown node, or no node runs",
     )
+    parser.add("--node", "only this node: its name, nickname or host", metavar="NODE", default="")
     parser.flag("--json", "print one JSON object a recipient")
 
 
 @command(SESSIONS, "addresses", "show which recipient an address names")
 def _resolve(parser: Parser) -> None:
     parser.describe(
-        "Show which recipient an address names, and each step on the way. Nothing is sent.",
+        "Show which recipient an address names, which nodes were asked, and which rule decided. Nothing is sent.",
         "  sotbus resolve guard\n\nexit status: 0 it names one recipient, 1 it does not, or no node runs",
     )
     parser.add("address", "as for 'sotbus send'", "handle")
@@ -759,6 +762,17 @@ def _hooks(parser: Parser) -> None:
     parser.flag("--yes", "install without a question")
 
 
+@command(ADMINISTRATION, "peers", "show the linked nodes and their rights")
+def _peers(parser: Parser) -> None:
+    parser.describe(
+        "Contact each node of the peers file, and show its state, its version, the round trip, the rights in each "
+        "direction, and whether it blocks bare names.",
+        "  sotbus peers\n  sotbus peers gpu --json\n\nexit status: 0 done, 1 refused, 2 usage",
+    )
+    parser.add("node", "only this node: its name, nickname or host", metavar="NODE", nargs="?", default="")
+    parser.flag("--json", "print one object a line")
+
+
 @command(ADMINISTRATION, "keys", "manage this node's key and its trusted peers")
 def _keys(parser: Parser) -> None:
     from sotbus.config import peers
@@ -786,7 +800,7 @@ def _keys(parser: Parser) -> None:
     trust.add("name", "the node's name, USER.HOST, as 'sotbus keys show' prints it there", metavar="NAME")
     trust.add("public_key", peers.KEYS["public_key"].about, metavar="PUBLIC_KEY", nargs="?")
     for name, key in peers.KEYS.items():
-        if name != "public_key":
+        if name in ("user", "role", "address"):
             choices = peers.ROLES if name == "role" else None
             trust.add(f"--{name}", key.about, metavar=None if choices else name[0].upper(), choices=choices)
     trust.flag("--replace", "take another key for a name that is trusted already")

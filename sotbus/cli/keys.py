@@ -136,7 +136,9 @@ def _show(given: Namespace, here: Here) -> int:
             "address": here.address(),
             "listen": here.config.plugin_tables.get(DEFAULT, {}).get("listen"),
             "trust": words,
-            "peers": [{"node": peer.name, **asdict(peer)} for peer in trusted],
+            "peers": [
+                {"node": peer.name, "host": peer.host, "address": None, **peers_edit.table_of(peer)} for peer in trusted
+            ],
         }
         say(json.dumps(document, ensure_ascii=True))
         return 0
@@ -168,7 +170,7 @@ def _hint(here: Here) -> None:
 def _trust(given: Namespace, here: Here) -> int:
     """Change the peers file. *Errors*: BadRequest, ConfigError."""
     if given.remove:
-        if given.replace or any(getattr(given, key) for key in peers.KEYS if key != "user"):
+        if given.replace or any(getattr(given, key, None) for key in peers.KEYS if key != "user"):
             raise UsageError("sotbus keys trust: --remove takes the name alone")
         old = peers_edit.remove(here.peers_file, given.name)
         if old is None:
@@ -203,7 +205,7 @@ def _wanted(given: Namespace, here: Here) -> tuple[Peer | None, Peer]:
     old = next((peer for peer in trusted if peer.is_called(given.name)), None)
     user, host = peers.name_of(given.name, given.user or (old.user if old else None))
     changed: dict[str, Any] = {
-        name: getattr(given, name) or None for name in peers.KEYS if getattr(given, name) is not None
+        name: getattr(given, name) or None for name in peers.KEYS if getattr(given, name, None) is not None
     }
     peer = Peer(**(asdict(old) if old else {}) | changed | {"user": user, "host": host, "public_key": key})
     if peer.is_called(here.name):

@@ -5,9 +5,10 @@
     public_key = "..."                    # 40 characters
     role = "hub"                          # hub: the hub of ours; linked, guest: a box or guest of ours; peer: a peer
     address = "tcp://labhost:7710"        # of a form that a plugin dials; absent: it dials us
+    allow = ["send", "reply", "list"]     # what it may do here; absent: addresses do not cross this link
 
-``sotbus keys trust`` writes it (:mod:`.peers_edit`), and a person may edit it. Each box has its own file, also where
-several boxes share a home.
+``sotbus link`` and ``sotbus keys trust`` write it (:mod:`.peers_edit`), and a person may edit it. Each box has its own
+file, also where several boxes share a home. docs/federation.md describes the other keys.
 """
 
 from __future__ import annotations
@@ -15,6 +16,9 @@ from __future__ import annotations
 import os
 from dataclasses import MISSING, dataclass, field, fields
 
+from sotbus.address import UUID, Instance, is_service
+from sotbus.address import parse as parse_address
+from sotbus.comm.session.handles import is_handle
 from sotbus.comm.topology import GUEST, HUB, LINKED, PEER
 from sotbus.config.key import Key, is_dotted, text
 from sotbus.config.table import Problem, Reader, parse, quoted, shown
@@ -36,6 +40,10 @@ ROLES = (HUB, LINKED, GUEST, PEER)
 COUNTERPARTS = {HUB: (LINKED, GUEST), LINKED: (HUB,), GUEST: (HUB,), PEER: (PEER,)}
 """The roles that a node of each role may have this node in."""
 
+SEND, REPLY, LIST, FORWARD, RELAYED = RIGHTS = ("send", "reply", "list", "forward", "relayed")
+"""What ``allow`` may grant a peer: to send; to reply and acknowledge; to list recipients; to have this node forward its
+mail to a third node; to bring mail from a third node."""
+
 BOTH_LINKED = "a linked box's other end calls this node its hub (--role hub there), else neither is the other's hub"
 
 KEY_CHARACTERS = 40
@@ -45,6 +53,8 @@ Z85 = "0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ.-:+=^!/*?&
 
 MAX_NAME = 255
 """Longest name of a node, as long as a host's full name may be (RFC 1035, 2.3.4)."""
+
+MAX_NICKNAME = 64
 
 MAX_ADDRESS = 1024
 """Longest address, in characters."""
@@ -74,6 +84,42 @@ def _address(value: Any) -> str:
     raise ValueError(EXPECTED_ADDRESS)
 
 
+def _nickname(value: Any) -> str:
+    if isinstance(value, str) and is_dotted(value) and "." not in value and len(value) <= MAX_NICKNAME:
+        return value
+    raise ValueError(f"1 to {MAX_NICKNAME} of A-Za-z0-9_- in quotes, without dots")
+
+
+def _rights(value: Any) -> tuple[str, ...]:
+    if isinstance(value, list) and all(one in RIGHTS for one in value):
+        return tuple(right for right in RIGHTS if right in value)
+    raise ValueError(f"a list of any of {', '.join(map(quoted, RIGHTS))}")
+
+
+def _targets(value: Any) -> tuple[str, ...]:
+    if isinstance(value, list) and all(isinstance(one, str) and _is_target(one) for one in value):
+        return tuple(value)
+    raise ValueError('a list of service names, session IDs and handles with their @, such as ["guard", "@reviewer"]')
+
+
+def _is_target(name: str) -> bool:
+    if name.startswith("@"):
+        return is_handle(name[1:])
+    if not UUID.match(name):
+        return is_service(name)
+    try:
+        address = parse_address(name)
+    except BadRequest:
+        return False
+    return isinstance(address.recipient, Instance) and not address.node
+
+
+def _flag(value: Any) -> bool:
+    if isinstance(value, bool):
+        return value
+    raise ValueError("true or false")
+
+
 def _key(read: Callable[[Any], object], about: str) -> dict[str, object]:
     """Declare a field of Peer as a key of its table. :param about: the help of its option of ``sotbus keys trust``."""
     return {"read": read, "about": about}
@@ -93,11 +139,33 @@ class Peer:
     address: str | None = field(
         default=None, metadata=_key(_address, "where it is dialled, such as tcp://HOST:PORT; '' takes it away")
     )
+    nickname: str | None = field(default=None, metadata=_key(_nickname, "a short name for it in addresses and mail"))
+    allow: tuple[str, ...] | None = field(default=None, metadata=_key(_rights, "what it may do here"))
+    targets: tuple[str, ...] | None = field(
+        default=None, metadata=_key(_targets, "the only recipients that it may reach and see")
+    )
+    same_user: bool = field(default=False, metadata=_key(_flag, "it belongs to the user of this node"))
+    view: bool = field(default=True, metadata=_key(_flag, "bare names and IDs are looked up there too"))
+    default_route: bool = field(default=False, metadata=_key(_flag, "it forwards mail for unknown nodes"))
 
     @property
     def name(self) -> str:
         """The node's name."""
         return f"{self.user}.{self.host}"
+
+    @property
+    def is_federated(self) -> bool:
+        """Whether addresses cross this link. Without ``allow`` it carries mail for handles only."""
+        return self.allow is not None
+
+    @property
+    def in_view(self) -> bool:
+        """Whether bare names and IDs are looked up on this peer."""
+        return self.is_federated and self.view
+
+    def may(self, right: str) -> bool:
+        """Whether this node grants the peer one of ``RIGHTS``."""
+        return right in (self.allow or ())
 
     def is_called(self, node: str) -> bool:
         """Whether this is the node's name. Case matters in the user, and not in the host."""
@@ -110,6 +178,10 @@ KEYS = {"user": Key("user", text, "the user in NAME, where NAME has more than on
     if one.metadata
 }
 """The keys of a peer's table, in the order in which they are written."""
+
+
+NEED_ALLOW = ("targets", "default_route")
+"""Keys that would mislead in an entry that carries no addresses."""
 
 
 def clash(role: str, called: str) -> str:
@@ -254,6 +326,9 @@ def _peer(name: str, table: Any, reader: Reader) -> Peer | None:
         except BadRequest as error:
             more = '; add user = "..."' if "user" not in table and name.count(".") > 1 else ""
             reader.wrong((*at, "user") if "user" in table else at, f"{header(name)}: {error}{more}")
+    for key in NEED_ALLOW if isinstance(table, dict) and "allow" not in table else ():
+        if key in values and values[key] is not False:
+            reader.wrong((*at, key), f'{header(name)} {key} has no effect without allow; add allow = ["send", ...]')
     return Peer(**values) if len(reader.problems) == before else None
 
 
@@ -266,6 +341,11 @@ def _validate_together(peers: list[Peer], reader: Reader) -> None:
                 reader.wrong(at, f"{header(peer.name)} is {header(other.name)} too: hosts compare without case")
             elif peer.public_key == other.public_key:
                 reader.wrong((*at, "public_key"), f"{header(peer.name)} has the public key of {header(other.name)}")
+            if peer.nickname and peer.nickname.lower() == (other.nickname or "").lower():
+                reader.wrong((*at, "nickname"), f"{header(peer.name)} has the nickname of {header(other.name)}")
+            if peer.default_route and other.default_route:
+                both = f"{header(peer.name)} and {header(other.name)} both have default_route"
+                reader.wrong((*at, "default_route"), f"{both}; there is one default route")
             if peer.role == HUB == other.role:
                 reader.wrong(
                     (*at, "role"), f"{header(peer.name)} is a hub, and {header(other.name)} is one; there is one hub"

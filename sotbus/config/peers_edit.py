@@ -59,7 +59,7 @@ def _edited(text: str, old: Peer | None, new: Peer | None) -> str:
         if old is not None and (new is None or new.name != old.name):
             _delete(document, old.name)
         if new is not None:
-            values = {key: value for key in KEYS if (value := getattr(new, key)) is not None}
+            values = table_of(new)
             if not documents.put(document, (TABLE, new.name), values):
                 _update(document[TABLE][new.name], values)
 
@@ -69,6 +69,16 @@ def _edited(text: str, old: Peer | None, new: Peer | None) -> str:
         plain = tomli.loads(text)
         change(plain)
         return "".join(f"{comment}\n" for comment in comments_of(text)) + tomlkit.dumps(plain)
+
+
+def table_of(peer: Peer) -> dict[str, Any]:
+    """A peer's table. Optional keys at their default are left out, so that earlier releases can read a plain entry."""
+    given = {key: getattr(peer, key) for key in KEYS}
+    return {
+        key: list(value) if isinstance(value, tuple) else value
+        for key, value in given.items()
+        if key == "role" or value != getattr(Peer, key, None)
+    }
 
 
 def _update(table: Any, values: dict[str, Any]) -> None:

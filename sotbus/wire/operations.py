@@ -14,6 +14,9 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from typing import Any
 
+FEDERATED_WAIT_S = 20.0
+"""How long a client waits for a request that may involve other nodes, in seconds."""
+
 NOTICE = "agent.send"
 """A notification for people, with any payload; never mail."""
 
@@ -125,6 +128,14 @@ class StatusRequest(Request[results.Status], op="sotbus.status", for_agents=Fals
 
 class WakesRequest(Request[results.Wakes], op="sotbus.wakes", for_agents=False):
     """Whether each live agent could be woken, for ``sotbus doctor``."""
+
+
+class PeersRequest(Request[results.Peers], op="sotbus.peers", for_agents=False):
+    """Contacts every peer, or those that ``node`` selects, for ``sotbus peers``."""
+
+    wait_s = FEDERATED_WAIT_S
+
+    node: str = ""
 
 
 class RegisterRequest(Request[results.Registered], op="register"):

@@ -8,7 +8,43 @@ if TYPE_CHECKING:
 
 
 class Hello(Result):
+    """The ``role`` and the rights that a node gives the caller, its own name, and what it calls the caller.
+
+    Release 0.1.0 returns only the role. ``allow`` is missing if addresses do not cross the link.
+    """
+
     role: str = ""
+    node: str = ""
+    caller: str = ""
+    version: str = ""
+    allow: list[str] | None = None
+
+
+class PeerStatus(Result):
+    """A peer that was just contacted. ``allow`` is what it may do here, and ``granted`` what this node may do there.
+
+    ``state`` is ``up`` or ``down``. ``detail`` says why it is down, or what else is wrong with the link.
+    """
+
+    node: str
+    nickname: str
+    role: str
+    address: str
+    state: str
+    detail: str
+    version: str
+    round_trip_s: float | None
+    allow: list[str] | None
+    granted: list[str] | None
+    targets: list[str] | None
+    same_user: bool
+    default_route: bool
+    in_view: bool
+    blocks_bare_names: bool
+
+
+class Peers(Result):
+    peers: list[PeerStatus]
 
 
 class Row(Result):
