@@ -167,11 +167,13 @@ class NoThread(Busy):
 class Refused(SotbusError):
     """Another node's or daemon's refusal, with its text and code.
 
-    ``candidates`` are addresses, where several recipients fit; each of them can be sent to. ``unattested``: the node
-    cannot tell which session has asked.
+    ``candidates`` are addresses, where several recipients fit; each of them can be sent to. ``nodes`` could not be
+    asked. ``unattested``: the node cannot tell which session has asked.
     """
 
     candidates: tuple[str, ...] = ()
+    nodes: tuple[str, ...] = ()
+    retry_after_s = 0
     unattested = False
 
     def __init__(self, text: str, code: str, *, hint: str = "", outcome_unknown: bool = False) -> None:

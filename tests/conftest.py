@@ -12,10 +12,11 @@ from hypothesis import HealthCheck, settings
 from support import runner
 from support.agents import bench
 from support.conversations import one, two
+from support.federation import federation
 from support.node_world import nodes
 from support.world import World
 
-__all__ = ["bench", "nodes", "one", "two"]
+__all__ = ["bench", "federation", "nodes", "one", "two"]
 
 
 def pytest_configure(config):

@@ -12,7 +12,7 @@ from sotbus.errors import BadRequest
 from sotbus.wire import message
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
 
 @dataclass(frozen=True)
@@ -123,15 +123,16 @@ def message_of(line: bytes, handle: str) -> Message | None:
     return Message(sender, to, repo, _plain(message.text_of(value)), ts, message.counts(line, handle), value)
 
 
-def as_data(one: Message, now: str) -> dict[str, Any]:
+def as_data(one: Message, now: str, nickname: Callable[[str], str] = str) -> dict[str, Any]:
     """A message with what the node knows of its sender beside what the sender wrote.
 
     :param now: a stamp, for whether it has expired.
+    :param nickname: what the reader calls a node.
     """
     more = one.raw.get("sotbus")
     more = more if isinstance(more, dict) else {}
     found: dict[str, Any] = {"id": one.id} if one.id else {}
-    found |= {"from": message.attested_sender(one.raw) or f"@{one.sender}", "at": one.ts, "text": one.text}
+    found |= {"from": message.attested_sender(one.raw, nickname) or f"@{one.sender}", "at": one.ts, "text": one.text}
     found |= {name: more[name] for name in ("thread", "re") if isinstance(more.get(name), str)}
     return found | ({"expired": True} if message.is_expired(dict(one.raw), now) else {})
 

@@ -6,7 +6,7 @@ import json
 import os
 import shlex
 from argparse import Namespace
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from sotbus.cli import output
 from sotbus.cli.context import open_client
@@ -20,6 +20,7 @@ from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.machine.processes import start_ticks
 from sotbus.wire import message
 from sotbus.wire.operations import MuteRequest, ReleaseRequest, ResolveRequest, ServiceRequest
+from sotbus.wire.results import Listed
 
 
 def run_register(given: Namespace) -> int:
@@ -87,17 +88,33 @@ def _become(command: list[str], environ: Mapping[str, str]) -> int:
 
 
 def run_recipients(given: Namespace) -> int:
-    found = node_of(open_client()).recipients()
-    width = max((len(one.address) for one in found), default=0)
-    for one in found:
-        if given.json:
-            output.out(json.dumps(one))
-        else:
-            live = "busy" if one.busy else "live"
-            state = live if one.live else "parked" if one.parked else "idle"
-            waits = f"  ({one.unread} unread since {one.unread_since})" if one.unread else ""
-            output.out(f"{one.kind:<8}  {one.address:<{width}}  {state:<6}  {one.label}{waits}".rstrip())
+    listing = node_of(open_client()).listing(given.node)
+    for line in map(json.dumps, listing.recipients) if given.json else _rows(listing.recipients):
+        output.out(output.shown(line))
+    for node in listing.nodes:
+        if node.status != "ok":
+            output.err(output.shown(f"{node.node} is not listed: {node.status} ({node.detail})"))
     return 0
+
+
+def _rows(found: list[Listed]) -> Iterator[str]:
+    """One line for each recipient. A session that holds a handle has one, with the handle beside its label."""
+    sessions = {one.address.partition("@")[0] for one in found if one.kind == "instance"}
+    rows = [one for one in found if one.instance not in sessions]
+    handles: dict[str, list[Listed]] = {}
+    for one in found:
+        if one.instance in sessions:
+            handles.setdefault(one.instance, []).append(one)
+    width = max((len(one.address) for one in rows), default=0)
+    for one in rows:
+        held = handles.get(one.address.partition("@")[0], []) if one.kind == "instance" else []
+        names = [handle.address.partition("@")[0] for handle in held]
+        called = "  ".join([*([one.label] if one.label and one.label not in names else []), *(f"@{n}" for n in names)])
+        state = ("busy" if one.busy else "live") if one.live else "parked" if one.parked else "idle"
+        waiting = [box for box in (one, *held) if box.unread]
+        since = min((box.unread_since for box in waiting), default="")
+        waits = f"  ({sum(box.unread for box in waiting)} unread since {since})" if waiting else ""
+        yield f"{one.kind:<8}  {one.address:<{width}}  {state:<6}  {called}{waits}".rstrip()
 
 
 def run_resolve(given: Namespace) -> int:
@@ -107,12 +124,12 @@ def run_resolve(given: Namespace) -> int:
         output.out(json.dumps(found))
         return status
     for step in found.steps:
-        output.out(f"{step.step}: {step.found}")
+        output.out(output.shown(f"{step.step}: {step.found}"))
     destination = found.destination
     if destination is None:
-        output.err(f"{found.detail} ({found.error})")
+        output.err(output.shown(f"{found.detail} ({found.error})"))
         if found.hint:
-            output.err(f"hint: {found.hint}")
+            output.err(output.shown(f"hint: {found.hint}"))
         return status
     output.out(f"-> {destination.address}" + (f": {destination.waits}" if destination.waits else ""))
     return 0

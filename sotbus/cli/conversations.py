@@ -11,7 +11,9 @@ from sotbus.cli.context import open_client
 from sotbus.cli.send import Results, read_text, send_request
 from sotbus.cli.watchdog import watchdog
 from sotbus.client import waiting
+from sotbus.comm.client import Client
 from sotbus.comm.own_daemon import node_of
+from sotbus.config.nicknames import Nicknames
 from sotbus.errors import EX_TRY_AGAIN, Refused, SotbusError, UsageError
 from sotbus.wire import message
 from sotbus.wire.operations import AckRequest, MessageRequest
@@ -32,7 +34,7 @@ def run_ask(given: Namespace) -> int:
             output.json_error(late, id=sent.id)
         return EX_TRY_AGAIN
     line = waiting.first_reply(node_of(client), found)
-    _print([line], given, client.clock())
+    _print([line], given, client)
     output.flush()
     from sotbus.bus.workers import pass_over
 
@@ -66,13 +68,13 @@ def run_message(given: Namespace) -> int:
 
 def run_thread(given: Namespace) -> int:
     client = open_client()
-    _print(node_of(client).thread(given.id), given, client.clock())
+    _print(node_of(client).thread(given.id), given, client)
     return 0
 
 
-def _print(lines: list[str], given: Namespace, now_s: float) -> None:
+def _print(lines: list[str], given: Namespace, client: Client) -> None:
     """Messages as a poll shows them. One that was pruned is only said to have been there."""
-    ages = messages.Ages(now_s)
+    ages, nickname = messages.Ages(client.clock()), Nicknames(client).of
     for line in lines:
         value = message.parse(line.encode())
         if value is None:
@@ -81,4 +83,4 @@ def _print(lines: list[str], given: Namespace, now_s: float) -> None:
         elif given.json:
             output.out(messages.as_json(line.encode()))
         else:
-            output.out(messages.as_text(value, getattr(given, "raw", False), ages))
+            output.out(messages.as_text(value, getattr(given, "raw", False), ages, nickname))

@@ -9,6 +9,7 @@ from contextlib import ExitStack
 from sotbus.cli import messages, output
 from sotbus.cli.context import open_client
 from sotbus.comm.own_mail import merged
+from sotbus.config.nicknames import Nicknames
 from sotbus.node.messages.ids import canonical_id
 from sotbus.wire import message
 
@@ -24,7 +25,9 @@ if TYPE_CHECKING:
 def run_log(given: Namespace) -> int:
     """Show an inbox's history; the cursor stays where it is."""
     client = open_client()
-    wanted = Wanted(given.grep, given.sender, message.stamp(given.since) if given.since else "", given.thread)
+    nicknames = Nicknames(client)
+    sender = given.sender and nicknames.expand(given.sender)
+    wanted = Wanted(given.grep, sender, message.stamp(given.since) if given.since else "", given.thread)
     boxes = messages.named_mailboxes(client, given.handle)
     number = 0
     with ExitStack() as opened:
@@ -32,7 +35,7 @@ def run_log(given: Namespace) -> int:
         wanted.find_thread(histories)
         for key, new, line, value in _all(histories, wanted) if given.all else _last(histories, given.n, wanted):
             number += 1
-            _show(key, new, line, value, given)
+            _show(key, new, line, value, given, nicknames)
     if number == 0 and not given.json:
         output.out("No messages.")
     return 0
@@ -107,11 +110,11 @@ def _last_of(history: History, count: int, wanted: Wanted) -> list[Shown]:
     return found[::-1]
 
 
-def _show(handle: str, new: bool, line: bytes, value: dict[str, Any], given: Namespace) -> None:
+def _show(handle: str, new: bool, line: bytes, value: dict[str, Any], given: Namespace, nicknames: Nicknames) -> None:
     unread = new and message.counts(line, handle)
     if given.json:
         flags = f'"unread": {json.dumps(unread)}, "new": {json.dumps(new)}'
         output.out(f'{{{flags}, "message": {messages.as_json(line)}}}')
         return
     mark = output.colour("*", output.YELLOW) if unread else "+" if new else " "
-    output.out(f"{mark} {messages.as_text(value, given.raw)}")
+    output.out(f"{mark} {messages.as_text(value, given.raw, nickname=nicknames.of)}")

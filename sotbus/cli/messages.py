@@ -18,6 +18,7 @@ from sotbus.wire import message
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Any
 
     from sotbus.comm.client import Client
@@ -104,18 +105,19 @@ class Ages:
         return known
 
 
-def as_text(value: dict[str, Any], raw: bool, ages: Ages | None = None) -> str:
+def as_text(value: dict[str, Any], raw: bool, ages: Ages | None = None, nickname: Callable[[str], str] = str) -> str:
     """``[ts] [from:repo] text``; fields that are missing are empty. A message to an address has its ID behind ``ts``.
 
     :param raw: as it is stored; else safe on a terminal, and lines of the text after its first begin with four spaces.
     :param ages: to show how old the message is, and whether it has expired.
+    :param nickname: what the reader calls a node.
     """
     text = _plain(message.text_of(value))
     head = [_plain(value.get(field, "")) for field in ("ts", "from", "repo")]
     if not raw:
         text = message.shown(text, newlines=True).replace("\n", f"\n{CONTINUATION}")
         head = [message.shown(field) for field in head]
-    sender = message.attested_sender(value)
+    sender = message.attested_sender(value, str if raw else nickname)
     if sender and not raw:  # a label must not seem to end the brackets before its attested part
         sender = sender.replace("]", "\\]")
     if context.is_script or raw:

@@ -127,7 +127,8 @@ def report(error: SotbusError, prefix: str = "") -> int:
 
 def error_fields(error: SotbusError) -> dict[str, object]:
     """An error as ``--json`` shows it."""
-    more = {name: value for name in ("candidates", "hint", "outcome_unknown") if (value := getattr(error, name, None))}
+    names = ("candidates", "nodes", "hint", "outcome_unknown")
+    more = {name: value for name in names if (value := getattr(error, name, None))}
     return {"error": error.code, "detail": str(error), **more}
 
 

@@ -11,6 +11,7 @@ from sotbus.cli.watchdog import watchdog
 from sotbus.comm.client import Client
 from sotbus.comm.own_mail import Mailboxes, in_order, own_mailboxes
 from sotbus.comm.sending import touch
+from sotbus.config.nicknames import Nicknames
 from sotbus.errors import EX_TRY_AGAIN, InboxBusy, Refused, SotbusError
 from sotbus.wire import message, plain_lines
 
@@ -63,7 +64,7 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
             "all that it has is shown. Make room with 'sotbus prune' only"
         )
     number = passed_over = 0
-    ages, expired = messages.Ages(client.clock()), []
+    ages, expired, nickname = messages.Ages(client.clock()), [], Nicknames(client).of
     seen_to: list[str] = []
     mark = (lambda _ts: b"") if given.script or given.raw else ages.mark
     for block in in_order(several):
@@ -78,7 +79,7 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
                     passed_over += message.is_strange(line)
                 else:
                     number += 1
-                    shown = messages.as_json(line) if given.json else messages.as_text(value, given.raw, ages)
+                    shown = messages.as_json(line) if given.json else messages.as_text(value, given.raw, ages, nickname)
                     seen_to += messages.ids_of(value)
                     if message.is_expired(value, ages.now):
                         expired.append(shown)  # nobody is to take it for news

@@ -115,7 +115,9 @@ def _through_node(client: Client, given: Namespace, to: str, text: str) -> str:
         return _as_json(sent)
     if _is_for_handle(given, to):
         return f"filed -> {to}"
-    return f"{sent.outcome} -> {sent.to.address}" + (f": {sent.waits}" if sent.waits else "")
+    if sent.unreachable:
+        output.err(output.shown(f"note: {', '.join(sent.unreachable)} could not be asked, and may have this ID too"))
+    return output.shown(f"{sent.outcome} -> {sent.to.address}" + (f": {sent.waits}" if sent.waits else ""))
 
 
 def send_request(client: Client, given: Namespace, to: str, text: str) -> SendResult:

@@ -22,6 +22,7 @@ from sotbus.cli.watchdog import watchdog
 from sotbus.comm.client import Client
 from sotbus.comm.own_mail import Mailbox
 from sotbus.comm.snapshot import Snapshot
+from sotbus.config.nicknames import Nicknames
 from sotbus.runtime.mount_limits import DISK_S, Worker, limiter_of
 from sotbus.runtime.watch import MailWatch, Watches
 from sotbus.wire import message
@@ -35,17 +36,19 @@ def run_watch(given: Namespace) -> int:
     boxes = messages.named_mailboxes(client, given.handle, waits=True)
     boxes.check(output.err, has_mail=True)
     watchdog.stop()  # this thread makes no more calls into the file system, so Ctrl-C works
-    trio.run(partial(_print, boxes, unread=given.unread, raw=given.raw, as_json=given.json))
+    trio.run(
+        partial(_print, boxes, unread=given.unread, raw=given.raw, as_json=given.json, nicknames=Nicknames(client))
+    )
     return 0
 
 
-async def _print(boxes: Sequence[Mailbox], *, unread: bool, raw: bool, as_json: bool) -> None:
+async def _print(boxes: Sequence[Mailbox], *, unread: bool, raw: bool, as_json: bool, nicknames: Nicknames) -> None:
     """*Errors*: as :func:`follow`'s; OSError where nothing can be printed."""
 
     def show(line: bytes) -> None:
         value = message.parse(line)
         if value is not None:
-            output.out(messages.as_json(line) if as_json else messages.as_text(value, raw))
+            output.out(messages.as_json(line) if as_json else messages.as_text(value, raw, nickname=nicknames.of))
             output.flush()
 
     client = boxes[0].client

@@ -28,6 +28,9 @@ if TYPE_CHECKING:
 RESPONSE_WAIT_S = 5.0
 """How long a sender waits for the response, as the sot-comm specification requires."""
 
+FEDERATED_WAIT_S = 20.0
+"""The same for a request that may involve other nodes, for which the node itself has 15 s."""
+
 PROTOCOL_MISMATCH = "protocol_mismatch"
 """Older daemons refuse the hello with this code and then serve the request anyway."""
 
@@ -172,8 +175,9 @@ class Connection:
         if request.for_agents and response.code == BadRequest.code and (problem := version_problem(self._version)):
             hint = f"{problem}; {RESTART_HINT}"  # the request may be too new for it
         error = _error(Refused, request, response.error, response.code, hint, unknown=response.outcome_unknown)
-        candidates = response.payload.get("candidates")
-        error.candidates = tuple(map(str, candidates)) if isinstance(candidates, list) else ()
+        for name in ("candidates", "nodes"):
+            if isinstance(listed := response.payload.get(name), list):
+                setattr(error, name, tuple(map(str, listed)))
         error.unattested = response.payload.get("unattested") is True
         raise error
 
@@ -184,6 +188,11 @@ class Connection:
             return _error(Refused, request, text, code, unknown=written and code == PROTOCOL_MISMATCH)
         why = f": {self.ended}" if self.ended else ""
         return _error(NoResponse, request, f"the daemon did not answer at unix:{self.path}{why}", unknown=written)
+
+
+def wait_for(request: Request[Any]) -> float:
+    """How long a client waits for the response to a request, in seconds."""
+    return FEDERATED_WAIT_S if request.may_cross() else RESPONSE_WAIT_S
 
 
 def encode(number: int, op: str, payload: Mapping[str, Any]) -> bytes:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.client.connection import HELLO_ID, NO_SIGNAL, RESPONSE_WAIT_S, NoDaemonError, encode
+from sotbus.client.connection import HELLO_ID, NO_SIGNAL, NoDaemonError, encode, wait_for
 from sotbus.client.waiting import first_reply, until_state
 from sotbus.wire.operations import MessageRequest
 
@@ -51,7 +51,7 @@ class KeptConnections:
 
         :param fallback: blocking work that takes over instead.
 
-        *Cancellation*: once the request is sent, its response is awaited, for 5 s at most.
+        *Cancellation*: once the request is sent, its response is awaited, for 5 s at most, or 20 s for an address.
         """
         await trio.lowlevel.checkpoint_if_cancelled()  # there may be no other checkpoint before it is sent
         await enter(self._room)
@@ -59,7 +59,7 @@ class KeptConnections:
             connection = self._open.get(request.for_agents)
             if connection is None or not connection.usable:
                 connection = await self._reconnect(request.for_agents)
-            return await connection.call(request, RESPONSE_WAIT_S, shield=True)
+            return await connection.call(request, wait_for(request), shield=True)
         except NoDaemonError:
             pass
         finally:

@@ -5,13 +5,14 @@ from __future__ import annotations
 import os
 import time
 
-from sotbus.client.connection import FIRST_ID, HELLO_ID, RESPONSE_WAIT_S, Connection, NoDaemonError, encode
+from sotbus.client.connection import FIRST_ID, HELLO_ID, RESPONSE_WAIT_S, Connection, NoDaemonError, encode, wait_for
 from sotbus.client.connection import RESTART_HINT as RESTART_HINT
 from sotbus.client.connection import version_problem as version_problem
 from sotbus.errors import NeedsNode, Refused, SotbusError
 from sotbus.machine.runtime_folder import lock_path, socket_path, sockets_of
 from sotbus.wire.message import shown, unicode_of
 from sotbus.wire.operations import RecipientsRequest, ResolveRequest, StatusRequest, ThreadRequest
+from sotbus.wire.results import Recipients
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -92,32 +93,38 @@ class NodeClient:
         others = sockets_of(self._environ, self._comm_home) if self._comm_home and not self._endpoint else ()
         return [*(path for path in others if path != own), own]
 
-    def call(self, request: Request[R], timeout_s: float = RESPONSE_WAIT_S) -> R:
+    def call(self, request: Request[R], timeout_s: float | None = None) -> R:
         """Send a request, never twice, and return its result.
 
-        :param timeout_s: for connecting and the response. Starting a node may take as long again.
+        :param timeout_s: for connecting and the response; by default :func:`wait_for`. Starting a node may take
+            up to 5 s more.
 
         *Errors*: NeedsNode, BadRequest, TooLarge: nothing was sent. Refused, with the node's text; NoResponse.
         *Cancellation*: KeyboardInterrupt closes the connection; the request may still be carried out.
         """
+        timeout_s = wait_for(request) if timeout_s is None else timeout_s
         frame, deadline = encode(FIRST_ID, request.op, request.payload()), time.monotonic() + timeout_s
         try:
             connection = self._open(request.for_agents, deadline)
         except NoDaemonError:
             if not request.for_agents:
                 raise
-            connection, deadline = self._start_node(timeout_s), time.monotonic() + timeout_s
+            connection, deadline = self._start_node(min(timeout_s, RESPONSE_WAIT_S)), time.monotonic() + timeout_s
         try:
             return connection.exchange(request, frame, deadline)
         finally:
             connection.close()
 
     def recipients(self, node: str = "") -> list[Listed]:
-        """All pages of :class:`RecipientsRequest`. *Errors*: as :meth:`call`."""
-        found: list[Listed] = []
-        while (page := self.call(RecipientsRequest(len(found), node))).more:
-            found += page.recipients
-        return found + page.recipients
+        """The rows of :meth:`listing`."""
+        return self.listing(node).recipients
+
+    def listing(self, node: str = "") -> Recipients:
+        """All pages of :class:`RecipientsRequest` as one. *Errors*: as :meth:`call`."""
+        pages = [self.call(RecipientsRequest(0, node))]
+        while pages[-1].more:
+            pages.append(self.call(RecipientsRequest(sum(len(one.recipients) for one in pages), node)))
+        return Recipients.joined(pages)
 
     def thread(self, message_id: str) -> list[str]:
         """All pages of :class:`ThreadRequest`. *Errors*: as :meth:`call`."""
@@ -131,7 +138,7 @@ class NodeClient:
         found = self.call(ResolveRequest(to)).resolution
         if found.destination is None:
             error = Refused(found.detail, found.error, hint=found.hint)
-            error.candidates = tuple(found.candidates)
+            error.candidates, error.nodes = tuple(found.candidates), tuple(found.nodes)
             raise error
         return found.destination
 

@@ -162,6 +162,11 @@ def config_folder(environ: Mapping[str, str]) -> str:
     return (base if os.path.isabs(base) else os.path.expanduser("~/.config")) + "/sotbus"
 
 
+def peers_file(config_folder: str, declared_host: str) -> str:
+    """The peers file of one box."""
+    return f"{config_folder}/{declared_host.replace('/', '_')}.peers.toml"
+
+
 def cache_folder(environ: Mapping[str, str]) -> str:
     """``$XDG_CACHE_HOME/sotbus``, by default ``~/.cache/sotbus``."""
     base = environ.get("XDG_CACHE_HOME", "")

@@ -21,6 +21,7 @@ from sotbus.address import parse as parse_address
 from sotbus.comm.session.handles import is_handle
 from sotbus.comm.topology import GUEST, HUB, LINKED, PEER
 from sotbus.config.key import Key, is_dotted, text
+from sotbus.config.loader import peers_file as peers_file
 from sotbus.config.table import Problem, Reader, parse, quoted, shown
 from sotbus.errors import BadRequest, ConfigError
 from sotbus.files import open_regular
@@ -193,11 +194,6 @@ def clash(role: str, called: str) -> str:
     if role == called:
         return f"both ends call each other {role}: one of them is to have --role {COUNTERPARTS[role][0]}"
     return f"it is {role} here, and calls this node {called}: the other end of {role} is {COUNTERPARTS[role][0]}"
-
-
-def peers_file(config_folder: str, declared_host: str) -> str:
-    """The peers file of one box."""
-    return f"{config_folder}/{declared_host.replace('/', '_')}.peers.toml"
 
 
 def name_of(node: str, user: str | None = None) -> tuple[str, str]:

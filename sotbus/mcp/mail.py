@@ -16,6 +16,7 @@ from sotbus.bus.workers import parts
 from sotbus.comm import reading
 from sotbus.comm.child_mail import child_mailboxes, subagent_mailboxes
 from sotbus.comm.own_mail import merged, own_mailboxes
+from sotbus.config.nicknames import Nicknames
 from sotbus.errors import BadRequest
 from sotbus.resolve.errors import NotFound
 from sotbus.text import quoted
@@ -90,7 +91,7 @@ def with_reply(client: Client, sent: dict[str, Any], line: str) -> dict[str, Any
 def _fitted(client: Client, one: Message, result: object, start: int = 0) -> dict[str, Any]:
     """A message as data, with as much of its text from ``start`` on as can be added to ``result``."""
     room = MAX_CHARACTERS - len(escaped(result))
-    data = as_data(one, message.stamp(client.clock()))
+    data = as_data(one, message.stamp(client.clock()), Nicknames(client).of)
     data = {name: value[:MAX_FIELD] if isinstance(value, str) else value for name, value in data.items()}
     data["text"] = text = one.text[start:]
     if len(text) <= room and len(escaped(data)) <= room:

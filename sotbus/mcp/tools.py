@@ -108,7 +108,7 @@ def _ack(call: Call) -> dict[str, Any]:
 
 
 TOOLS = (
-    Tool(OPERATIONS["list"], lambda call: {"recipients": call.node.recipients(**call.given)}),
+    Tool(OPERATIONS["list"], lambda call: call.node.listing(**call.given)),
     Tool(OPERATIONS["inbox"], _inbox, has_mail=True),
     Tool(OPERATIONS["send"], Call.send),
     Tool(OPERATIONS["ask"], _ask, has_mail=True),

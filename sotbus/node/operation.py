@@ -33,6 +33,9 @@ HTTP = "http"
 ANSWER_S = 4.5
 """How long the response to a client of a socket may take: the client waits for 5 s (sot-comm v1, The wire)."""
 
+FEDERATED_S = 15.0
+"""How long a request may take that involves other nodes: a cached send, the lookup and the send have 5 s each."""
+
 GRACE_S = 0.2
 """How long a delivery may exceed its deadline, so that it can report the outcome itself."""
 

@@ -14,14 +14,19 @@ import trio
 
 from sotbus.comm.session.handles import is_handle
 from sotbus.comm.topology import GUEST, HUB, LINKED, PEER
+from sotbus.config.peers import RELAYED
 from sotbus.errors import Busy, FilingFailed, FolderError, MountHung, Refused, SotbusError
-from sotbus.node.operation import AGENT, ANSWER_S, CLIENTS, FILE_S, HTTP, SESSION, Operation, in_thread
+from sotbus.node.operation import AGENT, ANSWER_S, CLIENTS, FEDERATED_S, FILE_S, HTTP, SESSION, Operation, in_thread
+from sotbus.node.peers.serving import PeerService
+from sotbus.node.peers.status import contact_peers
 from sotbus.node.recipients.agents import AgentService
 from sotbus.node.send.outgoing import Outgoing
 from sotbus.package import __version__
 from sotbus.text import bounded, seconds
 from sotbus.wire import operations as ops
+from sotbus.wire import peer_operations as peer_ops
 from sotbus.wire import results
+from sotbus.wire.fields import Request
 from sotbus.wire.response import refusal_payload
 
 if TYPE_CHECKING:
@@ -30,7 +35,6 @@ if TYPE_CHECKING:
     from sotbus.node.log.log import EventLog
     from sotbus.node.operation import Caller, Handler
     from sotbus.node.store.rows import Rows
-    from sotbus.wire.fields import Request
 
 R = TypeVar("R", bound="Request[Any]")
 
@@ -38,6 +42,8 @@ AGENTS = frozenset([AGENT])
 
 BOXES = frozenset([HUB, LINKED, GUEST])
 """The nodes over links that exchange mail with this one."""
+
+NODES = BOXES | {PEER}
 
 ADDRESSEE = frozenset({"to", "handle"})
 """Keys of a notice for an addressee: any value under them makes it mail."""
@@ -64,6 +70,7 @@ class Service:
     ) -> None:
         self.agents = agents
         self.pipeline = pipeline = agents.pipeline
+        self.for_peers = PeerService(pipeline, agents.messages, agents.roster)
         self.links = pipeline.router.links
         self.name = pipeline.router.recipients.node
         self.draining = False
@@ -103,7 +110,10 @@ class Service:
                     f"do, and its sender waits {seconds(caller.waits_s)}; nothing was filed"
                 )
             bound_s = max(0.0, min(operation.bound_s, caller.bound_s) - age_s)
-            result = await operation.handler(self, operation.read(payload), caller, bound_s)
+            request = operation.read(payload)
+            if self.links.peers and isinstance(request, Request) and request.may_cross():
+                bound_s += FEDERATED_S - ANSWER_S if self.links.federated or name == ops.PeersRequest.op else 0
+            result = await operation.handler(self, request, caller, bound_s)
         except SotbusError as error:
             self.outcomes[known, error.code] += 1
             raise
@@ -113,14 +123,24 @@ class Service:
     async def file(self, request: ops.FileRequest, caller: Caller, bound_s: float) -> None:
         """Send sot-comm mail: :meth:`Pipeline.send`."""
         peer = "" if caller.kind == SESSION else caller.name
-        new = Outgoing.of_file(request, self.name, peer, trio.current_time() + bound_s)
+        new = Outgoing.of_file(request, self.name, peer, trio.current_time() + bound_s, partial(self._relays, peer))
         await self.pipeline.send(new, lambda _sent: caller.respond_now({"ok": True}))
 
+    def _relays(self, peer: str, node: str) -> bool:
+        return self.links.may(peer, RELAYED) and node.lower() != self.name.lower()
+
     async def hello(self, request: ops.HelloRequest, caller: Caller, _: float) -> results.Hello:
-        """The two ends of a link exchange which role each has for the other."""
+        """The two ends of a link exchange which role and which rights each gives the other."""
         await trio.lowlevel.checkpoint()
         self.links.called[caller.name] = request.role
-        return results.Hello(role=self.links.role(caller.name))
+        peer = self.links.peers[caller.name]
+        if peer.allow is None:
+            return results.Hello(role=peer.role, version=__version__)
+        return results.Hello(role=peer.role, version=__version__, node=self.name, caller=peer.name, allow=[*peer.allow])
+
+    async def peers(self, request: ops.PeersRequest, _: Caller, __: float) -> results.Peers:
+        """What ``sotbus peers`` shows."""
+        return results.Peers(peers=await contact_peers(self.links, self.name, request.node))
 
     async def join(self, request: ops.JoinRequest, _: Caller, bound_s: float) -> None:
         """A row's session declares its handle; or, with an empty ``workspace_id``, asks whether a handle is free.
@@ -205,15 +225,20 @@ def _of_agents(request: type[R], callers: frozenset[str], method: Handler[AgentS
     return _own(request, callers, lambda service, *arguments: method(service.agents, *arguments))
 
 
+def _of_peers(request: type[R], method: Handler[PeerService, R]) -> Operation[Service, R]:
+    return _own(request, NODES, lambda service, *arguments: method(service.for_peers, *arguments))
+
+
 OPERATIONS: dict[str, Operation[Service, Any]] = {
     operation.name: operation
     for operation in (
-        _own(ops.HelloRequest, BOXES | {PEER}, Service.hello, math.inf),
+        _own(ops.HelloRequest, NODES, Service.hello, math.inf),
         Operation(ops.NOTICE, CLIENTS, dict, Service.notice, math.inf),
         _own(ops.FileRequest, CLIENTS | BOXES, Service.file, FILE_S),
         _own(ops.JoinRequest, CLIENTS, Service.join),
         _own(ops.RowRequest, CLIENTS, Service.row),
         _own(ops.StatusRequest, CLIENTS, Service.status),
+        _own(ops.PeersRequest, CLIENTS, Service.peers),
         _own(ops.WaitRequest, AGENTS, Service.wait, math.inf),
         _own(ops.NodeRequest, AGENTS | {HTTP}, Service.node),
         _of_agents(ops.WakesRequest, CLIENTS, AgentService.check_wakes),
@@ -237,10 +262,21 @@ OPERATIONS: dict[str, Operation[Service, Any]] = {
 }
 """Every operation, by its name on the wire."""
 
+PEER_OPERATIONS: dict[str, Operation[Service, Any]] = {
+    operation.name: operation
+    for operation in (
+        _of_peers(peer_ops.PeerSend, PeerService.send),
+        _of_peers(peer_ops.PeerRecipients, PeerService.recipients),
+        _of_peers(peer_ops.PeerAck, PeerService.ack),
+        _of_peers(peer_ops.PeerMessage, PeerService.message),
+    )
+}
+"""The operations that take another request from a node than from an agent."""
+
 
 def operation_for(name: str, kind: str) -> Operation[Service, Any]:
     """The operation that a caller of this kind asks for. *Errors*: Refused under ``unknown_op`` and ``op_denied``."""
-    operation = OPERATIONS.get(name)
+    operation = (kind in NODES and PEER_OPERATIONS.get(name)) or OPERATIONS.get(name)
     if operation is not None and kind in operation.callers:
         return operation
     if operation is not None and kind == PEER and operation.callers >= BOXES:

@@ -20,9 +20,10 @@ class Gone(SotbusError):
 
 
 class Unavailable(SotbusError):
-    """The recipient is known and cannot be reached now."""
+    """The recipient cannot be reached now, or cannot be found because some ``nodes`` could not be asked."""
 
     code = "unavailable"
+    nodes: tuple[str, ...] = ()
 
 
 class Ambiguous(SotbusError):

@@ -14,9 +14,15 @@ from sotbus.errors import NoLiveSession, SotbusError
 from sotbus.label import ANONYMOUS
 from sotbus.resolve.directory import Child, Directory, Session, children_named
 from sotbus.resolve.errors import Ambiguous, Gone, NotFound, Unavailable
+from sotbus.resolve.ranking import BY_LABEL, BY_SERVICE, FORKS, LIVE, Claim, claims_on, is_resumable, rank
+from sotbus.resolve.ranking import HANDLE as HANDLE
+from sotbus.resolve.ranking import INSTANCE as INSTANCE
+from sotbus.resolve.ranking import SERVICE as SERVICE
+from sotbus.resolve.ranking import SUBAGENT as SUBAGENT
 from sotbus.text import bounded
 
-INSTANCE, SERVICE, HANDLE, SUBAGENT = "instance", "service", "handle", "subagent"
+REMOTE = "remote"
+"""The kind of a recipient that another node has yet to resolve."""
 
 HERE, ANY_BOX = "", "*"
 """In place of a node's name: this node; whichever linked box lists the handle."""
@@ -28,7 +34,7 @@ LIST_HINT = "run 'sotbus recipients' to list addresses"
 class Destination:
     """A mailbox, its recipient, and the node that files there.
 
-    :param kind: ``INSTANCE``, ``SERVICE``, ``HANDLE``, or ``SUBAGENT`` for the mailbox of its turn.
+    :param kind: ``INSTANCE``, ``SERVICE``, ``HANDLE``, ``SUBAGENT`` for the mailbox of its turn, or ``REMOTE``.
     :param address: the recipient's canonical address, or ``@name`` if that was the target.
     :param waits: why the mail is not read at once; ``""`` where the recipient is live.
     :param child: the subagent that the text named, where its parent gets the mail with a header that says so.
@@ -59,6 +65,10 @@ class Resolution:
     outcome: Destination | SotbusError
     steps: list[tuple[str, str]] = field(default_factory=list)
     """Each step's name and what it found."""
+    claim: Claim | None = None
+    """How another node listed the destination, if it was asked."""
+    unreachable: tuple[str, ...] = ()
+    """The user's own nodes that could not be asked."""
 
     @property
     def is_here(self) -> bool:
@@ -112,25 +122,20 @@ class _Search:
 
     def _instance(self, wanted: Instance, subagent: Subagent | None = None) -> Destination:
         """:param subagent: the target, if the instance gets the mail as its parent."""
-        seen = self._in.sessions.get(wanted.uuid, ())
-        same = [session for session in seen if session.instance == wanted]
-        live = self._live(same)
-        if len(live) > 1 and not self._exact:  # which has one mailbox all the same
-            self._note("ID", f"{len(live)} live sessions")
-            raise Ambiguous(f"{wanted} runs in {len(live)} harnesses", [self._at(subagent or wanted)])
-        if live:
-            self._note("ID", f"a live session of {live[0].harness}")
+        rule, best = rank(wanted, claims_on(wanted, self._in))
+        if rule == LIVE and len(best) > 1 and not self._exact:  # which has one mailbox all the same
+            self._note("ID", f"{len(best)} live sessions")
+            raise Ambiguous(f"{wanted} runs in {len(best)} harnesses", [self._at(subagent or wanted)])
+        if rule == LIVE:
+            self._note("ID", f"a live session of {best[0].harness}")
             return Destination(INSTANCE, self._at(wanted))
-        ask_forks = wanted.fork == 1 and not self._exact and subagent is None
-        forks = self._live(session for session in seen if session.instance != wanted) if ask_forks else []
-        if forks:
-            self._note("ID", f"the plain ID is free; {len(forks)} forks of it are live")
-            raise Ambiguous(
-                f"no session runs as {wanted} itself, and forks of it do",
-                [self._at(session.instance) for session in sorted(forks, key=lambda fork: fork.instance)],
-            )
+        if rule == FORKS and not self._exact and subagent is None:
+            self._note("ID", f"the plain ID is free; {len(best)} forks of it are live")
+            forks = [self._at(fork.recipient) for fork in best]
+            raise Ambiguous(f"no session runs as {wanted} itself, and forks of it do", forks)
         self._note("ID", "no live session")
-        return self._not_running(wanted, same)
+        seen = self._in.sessions.get(wanted.uuid, ())
+        return self._not_running(wanted, [session for session in seen if session.instance == wanted])
 
     def _not_running(self, wanted: Instance, seen: list[Session]) -> Destination:
         if not seen:
@@ -143,7 +148,7 @@ class _Search:
         if wanted.fork > 1:
             self._note("seen before", "a fork that has ended")
             raise Gone(f"{wanted} was a fork of its conversation and has ended; nothing waits for it")
-        if last.ended or last.harness not in self._in.parkable:
+        if not is_resumable(wanted, self._in):
             what = f"a session of {last.harness}" if last.harness else "a terminal or a program"
             self._note("seen before", f"{what} that has ended")
             raise Gone(f"{wanted} was {what} and has ended; nothing waits for it")
@@ -192,46 +197,43 @@ class _Search:
             )
 
     def _name(self, text: str) -> Destination:
-        service = self._in.services.get(text.lower())
-        if service is not None:
-            address = self._at(Name(service.name))
-            if service.up:
+        rule, best = rank(Name(text), claims_on(Name(text), self._in))
+        if rule == BY_SERVICE:
+            name = best[0].recipient
+            if best[0].live:
                 self._note("service", "up")
-                return Destination(SERVICE, address)
+                return Destination(SERVICE, self._at(name))
             self._note("service", "registered, and down")
-            raise Unavailable(
-                f"the service {service.name} is down", hint=f"start it, or: sotbus service release {service.name}"
-            )
+            raise Unavailable(f"the service {name} is down", hint=f"start it, or: sotbus service release {name}")
         self._note("service", "none")
         if self._exact:
             raise Gone(f"the service {bounded(text)} was released; nothing waits for it")
-        handle = self._in.handles.get(text)
-        if handle is not None:
-            if handle.dead is not None:
-                self._note("handle", f"its process has ended; its session was {handle.dead}")
-                return self._instance(handle.dead)
-            if handle.live:
-                self._note("handle", "live")
-                return Destination(HANDLE, self._at(Name(text)))
-            if handle.parked:
-                self._note("handle", "its conversation is parked")
-                return Destination(HANDLE, self._at(Name(text)), "its conversation is parked and can be resumed")
-            self._note("handle", "listed, and not live")
-            raise NoLiveSession(f"no live session holds @{text}")
+        if best and rule != BY_LABEL:
+            return self._handle(text, best[0])
         self._note("handle", "none")
-        return self._label(text)
+        return self._label(text, best)
 
-    def _label(self, text: str) -> Destination:
-        live = self._live(self._in.labels.get(text, ()))
+    def _handle(self, text: str, claim: Claim) -> Destination:
+        if claim.live:
+            self._note("handle", "live")
+            return Destination(HANDLE, self._at(Name(text)))
+        if (dead := self._in.handles[text].dead) is not None:
+            self._note("handle", f"its process has ended; its session was {dead}")
+            return self._instance(dead)
+        if claim.parked:
+            self._note("handle", "its conversation is parked")
+            return Destination(HANDLE, self._at(Name(text)), "its conversation is parked and can be resumed")
+        self._note("handle", "listed, and not live")
+        raise NoLiveSession(f"no live session holds @{text}")
+
+    def _label(self, text: str, live: list[Claim]) -> Destination:
         if len(live) == 1:
             self._note("label", "of one live session")
-            return Destination(INSTANCE, self._at(live[0].instance))
+            return Destination(INSTANCE, self._at(live[0].recipient))
         self._note("label", f"of {len(live)} live sessions" if live else "none")
         if live:
-            raise Ambiguous(
-                f"{len(live)} live sessions have the label {bounded(text)}",
-                [self._at(session.instance) for session in sorted(live, key=lambda one: one.instance)],
-            )
+            candidates = [self._at(one.recipient) for one in live]
+            raise Ambiguous(f"{len(live)} live sessions have the label {bounded(text)}", candidates)
         if text == ANONYMOUS:
             raise NotFound("an anonymous sender has no mailbox", hint="reply to its message: sotbus reply ID TEXT")
         raise NotFound(f"nobody here has the name {bounded(text)}", hint=LIST_HINT)

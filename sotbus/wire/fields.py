@@ -33,6 +33,7 @@ TYPE_NAMES: dict[object, str] = {
     float: "a number",
     bool: "true or false",
     list[str]: "a list of texts",
+    dict[str, "Any"]: "an object",
 }
 """The types of a request's fields, as errors name them."""
 
@@ -112,6 +113,10 @@ class Request(Generic[R]):
         given.update(named)
         if len(given) != len(values) + len(named) or not self.required <= given.keys() <= self.fields.keys():
             raise TypeError(f"{type(self).__name__} takes {', '.join(self.fields) or 'no arguments'}")
+
+    def may_cross(self) -> bool:
+        """Whether the node may have to wait for other nodes, which gives the request a longer deadline."""
+        return False
 
     def replace(self, **changes: object) -> Self:
         """A copy with some fields changed."""

@@ -253,11 +253,16 @@ def counts(line: bytes, handle: str) -> bool:
         return False
     more = value.get("sotbus")
     origin = more.get("origin") if isinstance(more, dict) else None
-    return not (isinstance(origin, dict) and str(origin.get("id")).lower() == handle.lower())
+    if not isinstance(origin, dict) or "via" in value["sotbus"]:  # another node may have a recipient of the same name
+        return True
+    return str(origin.get("id")).lower() != handle.lower()
 
 
-def attested_sender(value: Mapping[str, Any]) -> str:
-    """The sender of a message to an address, ``label · id@node``; ``""`` for any other."""
+def attested_sender(value: Mapping[str, Any], nickname: Callable[[str], str] = str) -> str:
+    """The sender of a message to an address, ``label · id@node``; ``""`` for any other.
+
+    :param nickname: what the reader calls a node.
+    """
     more = value.get("sotbus")
     origin = more.get("origin") if isinstance(more, dict) else None
     if not isinstance(origin, dict):
@@ -265,7 +270,7 @@ def attested_sender(value: Mapping[str, Any]) -> str:
     from sotbus.label import clean
     from sotbus.label import shown as labelled
 
-    return labelled(clean(origin.get("label")), shown(f"{origin.get('id')}@{origin.get('node')}"))
+    return labelled(clean(origin.get("label")), shown(f"{origin.get('id')}@{nickname(str(origin.get('node')))}"))
 
 
 def is_expired(value: dict[str, Any], now: str) -> bool:

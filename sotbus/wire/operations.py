@@ -11,11 +11,8 @@ from sotbus.wire.message import NO_FIELDS, check_fields, check_sender
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
     from typing import Any
-
-FEDERATED_WAIT_S = 20.0
-"""How long a client waits for a request that may involve other nodes, in seconds."""
 
 NOTICE = "agent.send"
 """A notification for people, with any payload; never mail."""
@@ -76,13 +73,14 @@ class FileRequest(Request[Result], op="comm.file", for_agents=False):
             payload["sotbus"] = {**self.more} if self.message_id is None else {"id": self.message_id, **self.more}
         return payload
 
-    def attested_by(self, node: str | None) -> "FileRequest":
+    def attested_by(self, node: str | None, relays: "Callable[[str], bool]" = lambda _: False) -> "FileRequest":
         """The same message without an origin that its caller cannot attest: only a sender's own node knows who it is.
 
         :param node: the node that has sent the request, None for a session.
+        :param relays: whether that node may speak for another one.
         """
         origin = self.more.get("origin")
-        if origin is None or (isinstance(origin, dict) and origin["node"] == node):
+        if origin is None or (isinstance(origin, dict) and (origin["node"] == node or relays(origin["node"]))):
             return self
         return self.replace(more={key: value for key, value in self.more.items() if key != "origin"})
 
@@ -133,9 +131,10 @@ class WakesRequest(Request[results.Wakes], op="sotbus.wakes", for_agents=False):
 class PeersRequest(Request[results.Peers], op="sotbus.peers", for_agents=False):
     """Contacts every peer, or those that ``node`` selects, for ``sotbus peers``."""
 
-    wait_s = FEDERATED_WAIT_S
-
     node: str = ""
+
+    def may_cross(self) -> bool:
+        return True
 
 
 class RegisterRequest(Request[results.Registered], op="register"):
@@ -221,18 +220,27 @@ class SendRequest(Request[results.SendResult], op="send"):
     expires_s: int = 0
     quiet: bool = False
 
+    def may_cross(self) -> bool:
+        return not self.to.startswith("@")
+
 
 class RecipientsRequest(Request[results.Recipients], op="recipients"):
-    """Whom a text can be sent to, from the ``skip``-th on; of a ``node``, if one is named."""
+    """Whom a text can be sent to, from the ``skip``-th on; of the nodes that ``node`` selects, if it is given."""
 
     skip: int = 0
     node: str = ""
+
+    def may_cross(self) -> bool:
+        return True
 
 
 class ResolveRequest(Request[results.Resolved], op="resolve"):
     """Which recipient an address names; nothing is sent."""
 
     to: str
+
+    def may_cross(self) -> bool:
+        return not self.to.startswith("@")
 
 
 class MessageRequest(Request[results.Receipt], op="message"):

@@ -95,10 +95,7 @@ def refusal_payload(error: SotbusError) -> dict[str, Any]:
         payload["hint"] = words_of(unicode_of(error.hint))
     if retry_after_s := getattr(error, "retry_after_s", 0):
         payload["retry_after_s"] = retry_after_s
-    candidates = getattr(error, "candidates", ())
-    if candidates:
-        payload["candidates"] = list(candidates)
-    return payload
+    return payload | {name: list(found) for name in ("candidates", "nodes") if (found := getattr(error, name, ()))}
 
 
 def words_of(error: object) -> str:

@@ -165,20 +165,44 @@ class SendResult(Result):
     id: str
     to: Addressed
     waits: str = ""
+    unreachable: list[str] = []
 
 
 class Listed(Addressed):
+    """``instance`` is the ID of the session that holds a handle."""
+
     label: str
     parked: bool
     since: float = 0.0
     busy: bool | None = None
     unread: int = 0
     unread_since: str = ""
+    instance: str = ""
+
+
+class NodeAnswer(Result):
+    """``status`` is ``ok``, or ``unreachable`` or ``timeout`` with a ``detail``."""
+
+    node: str
+    status: str
+    detail: str = ""
 
 
 class Recipients(Result):
+    """A node with peers says in ``nodes`` which ones are listed."""
+
     recipients: list[Listed]
     more: bool = False
+    nodes: list[NodeAnswer] = []
+
+    @classmethod
+    def joined(cls, pages: "list[Recipients]") -> "Recipients":
+        """All pages as one. A node that failed for any page counts as failed."""
+        answers = sorted((one for page in pages for one in page.nodes), key=lambda one: one.status != "ok")
+        whole = cls(recipients=[row for page in pages for row in page.recipients])
+        if answers:
+            whole["nodes"] = list({one.node: one for one in answers}.values())
+        return whole
 
 
 class Step(Result):
@@ -201,6 +225,7 @@ class Resolution(Result):
     detail: str = ""
     hint: str = ""
     candidates: list[str] = []
+    nodes: list[str] = []
 
 
 class Resolved(Result):

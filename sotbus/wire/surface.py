@@ -103,9 +103,11 @@ class Operation:
 _TYPES = {str: "string", bool: "boolean", int: "integer", float: "number"}
 
 _DETAILS: dict[str, Schema] = {
-    "kind": {"enum": ["instance", "service", "handle", "subagent", "anonymous"]},
+    "kind": {"enum": ["instance", "service", "handle", "subagent", "anonymous", "remote"]},
     "outcome": {"enum": ["delivered", "queued"]},
     "waits": {"description": "why it is read later"},
+    "unreachable": {"description": "your own nodes that could not be asked for this ID"},
+    "status": {"enum": ["ok", "unreachable", "timeout"]},
     "state": {"description": "filed, shown, acked, replied, ..."},
     "from": {"description": "as the node attests it"},
     "re": {"description": "the id of the message that it replies to"},
@@ -131,7 +133,9 @@ ACKNOWLEDGED = {"type": "object", "properties": {"acknowledged": schema_of(str)}
 
 ID = Argument("the message's id, as inbox shows it", longest=MAX_ID_BYTES)
 WORDS = Argument("what to say; one subject, with paths, commands and errors word for word")
-TO = Argument("@handle, or an address that 'list' shows: a session's ID, a service, a handle or a label")
+TO = Argument(
+    "@handle, or an address that 'list' shows: a session's ID, a service, a handle or a label; with @node on that node"
+)
 AS = Argument("a subagent of yours that this is from, by its name or ID", field="child")
 MORE = {
     "idempotency_key": Argument(
@@ -149,9 +153,10 @@ OPERATIONS: dict[str, Operation] = {
     for operation in (
         Operation(
             "list",
-            "Who can be written to from here, each with an address that works.",
+            "Who can be written to from here, each with an address that works. 'nodes' says which linked nodes "
+            "answered; the list is partial unless all are 'ok'.",
             operations.RecipientsRequest.op,
-            {"node": Argument("only those of this node, by its name or its host")},
+            {"node": Argument("only those of this node, by its name, nickname or host")},
             (),
             schema_of(results.Recipients),
             ("unknown_node",),

@@ -83,7 +83,7 @@ class AddressNode:
         self.mutes = Mutes(self.store, time.time)
         self.mutes.load()
         mailboxes = {kind: client.with_folder(target.folder) for kind, target in self.targets.items()}
-        self.receipts = Receipts(MessageIndex(state, mailboxes), self.store, self.mutes, time.time)
+        self.receipts = Receipts(MessageIndex(state, mailboxes), self.store, self.mutes, time.time, "u.vm")
 
     def register(self, conversation: str, pid: int = 0, label: str | None = None) -> Known:
         """A session; of this process, unless another one is named."""

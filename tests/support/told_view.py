@@ -18,11 +18,14 @@ from sotbus.node.send.pipeline import Pipeline
 from sotbus.node.send.repeats import Repeats
 from sotbus.node.send.routing import Router
 from sotbus.node.service import Service
+from sotbus.resolve.nodes import KnownNode
 from sotbus.wire import message
 from sotbus.wire.response import refusal_payload
 from support.world import World
 
 MANAGER = FlockManager("local m")
+
+RECIPIENTS = SimpleNamespace(node="u.vm", own=KnownNode("u", "vm"))
 
 
 class View:
@@ -62,18 +65,19 @@ def pipeline_of(view, links, writer, sees_alive=lambda _handle: False, warn=lamb
     """A pipeline for ``comm.file`` alone. ``writer`` stands in for the comm folder's."""
     vars(writer).setdefault("target", SimpleNamespace(folder=view.client.folder))
     links.offer_s = view.client.settings.inbox_lock_wait_s + 1
-    router = Router(view, links, SimpleNamespace(node="u.vm"), sees_alive)
-    deliveries = Deliveries("u.vm", links, {"handle": writer}, None, None)
-    return Pipeline(Repeats(None, writer, None), router, None, deliveries, (), [Counters(warn).failed])
+    router = Router(view, links, RECIPIENTS, sees_alive)
+    deliveries = Deliveries("u.vm", links, {"handle": writer}, SimpleNamespace(crossings=None), None)
+    return Pipeline(Repeats(None, writer, None), router, SimpleNamespace(check=lambda *_: None), deliveries, (), [Counters(warn).failed])
 
 
 def fake_pipeline(send=None, view=None):
-    return SimpleNamespace(send=send, router=Router(view, Links({}, []), SimpleNamespace(node="u.vm"), None))
+    router = Router(view, Links({}, []), RECIPIENTS, None)
+    return SimpleNamespace(send=send, router=router, deliveries=SimpleNamespace(remote=None))
 
 
 def service_of(pipeline, rows=None, log=None):
     """A service without the operations of ``agent.sock``."""
-    return Service(SimpleNamespace(pipeline=pipeline), rows, log, dict)
+    return Service(SimpleNamespace(pipeline=pipeline, messages=SimpleNamespace(receipts=None), roster=None), rows, log, dict)
 
 
 async def response_of(pipeline, request, *, origin=None, bound_s=5.0):

@@ -26,6 +26,7 @@ from sotbus.resolve import local
 from sotbus.text import quoted
 from sotbus.wire.operations import MailRequest, RecipientsRequest, RepliesRequest
 from sotbus.wire.response import refusal_payload
+from sotbus.wire.results import Recipients
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
@@ -135,13 +136,11 @@ class Api:
         return _json(openapi.document())
 
     async def _list(self, sender: Sender, given: dict[str, Any], _: Request) -> Response:
-        found: list[dict[str, Any]] = []
-        more = True
-        while more:
-            page = await self._ask(sender, RecipientsRequest.op, {**given, "skip": len(found)})
-            found += page["recipients"]
-            more = page["more"]
-        return _json({"recipients": found})
+        pages: list[Recipients] = []
+        while not pages or pages[-1].more:
+            skip = sum(len(page.recipients) for page in pages)
+            pages.append(Recipients(**await self._ask(sender, RecipientsRequest.op, {**given, "skip": skip})))
+        return _json(Recipients.joined(pages))
 
     async def _replies(self, sender: Sender, given: dict[str, Any], request: Request) -> Response:
         wait_s = given.pop("wait", 0)

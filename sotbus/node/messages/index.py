@@ -22,6 +22,7 @@ from sotbus.errors import SotbusError
 from sotbus.node.messages.lines import Indexed, rows_of
 from sotbus.node.store.database import StoreError
 from sotbus.node.store.schema import transaction
+from sotbus.resolve.local import HANDLE
 from sotbus.wire import message
 
 if TYPE_CHECKING:
@@ -32,9 +33,7 @@ if TYPE_CHECKING:
 FILE = "messages.db"
 """The index's name in the state folder."""
 
-VERSION = 1
-
-_COLUMNS = "message_id, kind, mailbox, number, offset, thread, re, sender, node, exp, ts, moved"
+_COLUMNS = "message_id, kind, mailbox, number, offset, thread, re, sender, node, exp, ts, moved, via"
 
 BY_RE, BY_MOVED = "re = ? AND re <> ''", "moved = ? AND moved <> ''"
 """Without the second term SQLite does not use the indexes, which leave out the others (Partial Indexes, 2)."""
@@ -50,8 +49,11 @@ _SCHEMA = (
     "CREATE INDEX messages_ts ON messages (ts)",
     "CREATE TABLE mailboxes ("
     " path TEXT PRIMARY KEY, inode INTEGER NOT NULL, end INTEGER NOT NULL, lines INTEGER NOT NULL) WITHOUT ROWID",
-    f"PRAGMA user_version = {VERSION}",
 )
+
+_MIGRATIONS = (_SCHEMA, ("ALTER TABLE messages ADD COLUMN via TEXT NOT NULL DEFAULT ''",))
+
+VERSION = len(_MIGRATIONS)
 
 
 @dataclass(frozen=True)
@@ -140,8 +142,9 @@ class MessageIndex:
         return next(iter(self._select(BY_MOVED, one.message_id)), one)
 
     def replies_to(self, *message_ids: str) -> list[Indexed]:
-        """The replies to a message, oldest first."""
-        return _as_sent([one for message_id in message_ids for one in self._select(BY_RE, message_id)])
+        """The replies to a message, oldest first. Mail for a handle is none: nobody has checked its ``re``."""
+        found = [one for message_id in message_ids for one in self._select(BY_RE, message_id)]
+        return _as_sent([one for one in found if one.kind != HANDLE])
 
     def thread(self, thread: str) -> list[Indexed]:
         """The messages of a thread, oldest first."""
@@ -236,7 +239,7 @@ class MessageIndex:
             if before.inode == read.inode and before.end >= read.end:
                 return  # another thread has read further meanwhile
             database.executemany(
-                f"INSERT INTO messages ({_COLUMNS}) VALUES ({', '.join('?' * 12)}) ON CONFLICT (message_id) DO "
+                f"INSERT INTO messages ({_COLUMNS}) VALUES ({', '.join('?' * 13)}) ON CONFLICT (message_id) DO "
                 "UPDATE SET offset = excluded.offset, number = excluded.number "
                 "WHERE (kind, mailbox, sender, ts) = (excluded.kind, excluded.mailbox, excluded.sender, excluded.ts)",
                 rows,
@@ -277,9 +280,11 @@ class MessageIndex:
             os.chmod(self._path, 0o600)
             database.execute("PRAGMA journal_mode = WAL")
             database.execute("PRAGMA synchronous = NORMAL")  # a power loss may lose the last rows, which are read again
-            if database.execute("PRAGMA user_version").fetchone()[0] != VERSION:
+            if (version := database.execute("PRAGMA user_version").fetchone()[0]) > VERSION:
+                raise sqlite3.DatabaseError(f"its version is {version}")
+            for number, statements in enumerate(_MIGRATIONS[version:], version + 1):
                 with transaction(database):
-                    for statement in _SCHEMA:
+                    for statement in (*statements, f"PRAGMA user_version = {number}"):
                         database.execute(statement)
         except BaseException:
             database.close()

@@ -28,6 +28,7 @@ class Indexed:
     :param sender: the sender's ID at ``node``.
     :param exp: when it expires, or ``""``; ``ts`` when it was filed.
     :param moved: the ID under which its session gets it where a subagent has not read it; ``""`` for any other.
+    :param via: the peer that brought it, or ``""``.
     """
 
     message_id: str
@@ -42,6 +43,7 @@ class Indexed:
     exp: str
     ts: str
     moved: str
+    via: str = ""
 
 
 def rows_of(kind: str, stem: str, block: bytes, number: int, at: int) -> list[Sequence[object]]:
@@ -66,7 +68,8 @@ def _row(kind: str, stem: str, line: bytes, number: int, offset: int) -> Iterato
     origin = more.get("origin") if isinstance(more, dict) else None
     if not isinstance(more, dict) or not isinstance(origin, dict):
         return
-    text = {key: found if isinstance(found := more.get(key), str) else "" for key in ("id", "thread", "re", "exp")}
+    keys = ("id", "thread", "re", "exp", "via")
+    text = {key: found if isinstance(found := more.get(key), str) else "" for key in keys}
     sender, node, to, ts = origin.get("id"), origin.get("node"), value.get("to"), value.get("ts")
     if not (text["id"] and isinstance(sender, str) and isinstance(node, str) and isinstance(to, str)):
         return
@@ -75,7 +78,7 @@ def _row(kind: str, stem: str, line: bytes, number: int, offset: int) -> Iterato
     thread = text["thread"] or text["id"]
     yield (
         text["id"], kind, mailbox, number, offset, thread, text["re"], sender, node, text["exp"],
-        ts if isinstance(ts, str) else "", moved,
+        ts if isinstance(ts, str) else "", moved, text["via"],
     )  # fmt: skip
 
 

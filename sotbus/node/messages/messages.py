@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 from sotbus.bus.values import as_data, message_of
 from sotbus.comm.own_mail import filed_at
 from sotbus.comm.state_mail import FOLDERS
-from sotbus.errors import BadRequest, Refused
+from sotbus.errors import Refused
 from sotbus.node.messages.ids import canonical_id
-from sotbus.node.messages.receipts import FILED, MAX_NOTE, state_of
+from sotbus.node.messages.receipts import FILED, state_of
 from sotbus.resolve.errors import NotFound
 from sotbus.resolve.local import HANDLE, SUBAGENT
 from sotbus.text import bounded
@@ -22,6 +22,7 @@ from sotbus.wire.results import Fact, Message, Receipt, Thread
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from sotbus.node.messages.crossings import Crossing
     from sotbus.node.messages.lines import Indexed
     from sotbus.node.messages.receipts import Receipts
 
@@ -65,16 +66,28 @@ class Messages:
     def __init__(self, receipts: Receipts) -> None:
         self.receipts = receipts
         self._index = receipts.index
+        self._crossings = receipts.crossings
 
     def canonical(self, typed: str) -> str:
         """The ID of the message that was meant: :func:`canonical_id`."""
-        lookups = (self.receipts.recent.get, self.receipts.kept_reply, self._index.find)
+        lookups = (self.receipts.recent.get, self.receipts.kept_reply, self._crossings.own, self._index.find)
         return canonical_id(typed, lambda message_id: any(find(message_id) for find in lookups))
+
+    def find(self, message_id: str) -> Indexed | None:
+        """A message in a mailbox of this node."""
+        return self.receipts.recent.get(message_id) or self._index.find(message_id)
+
+    def sent_away(self, party: Party, message_id: str) -> Crossing | None:
+        """The record of a message that this party has sent to another node."""
+        one = self._crossings.own(message_id)
+        return one if one is not None and party.has_sent(one.indexed()) else None
 
     def got(self, party: Party, message_id: str) -> Indexed:
         """A message that this party has got, as it was sent: what it replies to, or has seen to."""
         recent = self.receipts.recent.get(message_id)
         one = recent or self._index.find(message_id)
+        if one is None and (sent := self._crossings.own(message_id)) is not None:
+            one = sent.indexed()
         if one is None:
             raise unknown(message_id)
         if not party.has_got(one):
@@ -83,17 +96,17 @@ class Messages:
             raise Refused(f"{bounded(message_id)} is not yours to respond to: {whose}", "not_recipient", hint=hint)
         return recent or self._index.first_of(one)
 
-    def ack(self, party: Party, message_ids: Iterable[str], note: str) -> None:
-        """Note that this party has seen to some messages; to all, or none. *Durability*: synced when this returns."""
-        if len(note) > MAX_NOTE:
-            raise BadRequest(f"a note has at most {MAX_NOTE} characters; nothing was noted")
-        self.receipts.ack([self.got(party, message_id).message_id for message_id in message_ids], note)
+    def ack(self, party: Party, message_ids: Iterable[str], note: str) -> list[Indexed]:
+        """Acknowledge all of some messages, or none; returns them. *Durability*: synced when this returns."""
+        found = [self.got(party, message_id) for message_id in message_ids]
+        self.receipts.ack([one.message_id for one in found], note)
+        return found
 
     def facts(self, party: Party, message_id: str) -> Receipt | None:
         """What became of a message; None where no mailbox has it."""
         one, recent = self._index.find(message_id), self.receipts.recent.get(message_id)
         if one is None and recent is not None and party.may_see(recent):  # its mailbox is locked, or on another box
-            address = f"@{recent.mailbox}" if recent.kind == HANDLE else f"{recent.mailbox}@{party.node}"
+            address = f"@{recent.mailbox}" if recent.kind == HANDLE else f"{recent.mailbox}@{self.receipts.node}"
             return Receipt(id=message_id, state=FILED, address=address, facts=[])
         if one is None:
             return self._kept(party, message_id)
@@ -102,7 +115,7 @@ class Messages:
             raise Refused(f"{bounded(message_id)} is neither from you nor for you", "not_recipient")
         one = self._index.first_of(one)
         facts = self.receipts.of(one)
-        return Receipt(id=message_id, state=state_of(facts), address=f"{one.mailbox}@{party.node}", facts=facts)
+        return Receipt(id=message_id, state=state_of(facts), address=f"{one.mailbox}@{self.receipts.node}", facts=facts)
 
     def _kept(self, party: Party, message_id: str) -> Receipt | None:
         """The same of a reply that is in no mailbox."""
@@ -114,14 +127,15 @@ class Messages:
         if (origin["node"], origin["id"]) != (party.node, party.address):
             raise Refused(f"{bounded(message_id)} is neither from you nor for you", "not_recipient")
         fact = Fact(state=FILED, at=str(value["ts"]), by=f"kept with {kept[0]}")
-        return Receipt(id=message_id, state=FILED, address=f"{value['to']}@{party.node}", facts=[fact])
+        return Receipt(id=message_id, state=FILED, address=f"{value['to']}@{self.receipts.node}", facts=[fact])
 
     def replies(self, party: Party, message_id: str, after: str) -> list[Message]:
         """The replies to a message of this party as data, oldest first.
 
         :param after: the ID of the last one that it has, or ``""``.
         """
-        one = self._index.find(message_id) or self.receipts.recent.get(message_id)
+        sent = self._crossings.own(message_id)
+        one = sent.indexed() if sent else self._index.find(message_id) or self.receipts.recent.get(message_id)
         if one is None:
             raise unknown(message_id)
         if not party.has_sent(one):
@@ -145,11 +159,16 @@ class Messages:
         ``copies`` has the location of each readable copy of the message itself, by the copy's ID.
         """
         reply = self.receipts.kept_reply(message_id)
-        one = self._index.find(reply[0] if reply else message_id)
+        first = reply[0] if reply else message_id
+        sent = self._crossings.own(first)
+        one = sent.indexed() if sent else self._index.find(first)
         thread = one.thread if one is not None else message_id
         kinds = [found.kind for found in self._index.thread(thread)]
         self._index.update(*dict.fromkeys((*FOLDERS, *kinds)))
         several = self._index.thread(thread)
+        away = {one.message_id: one for one in self._crossings.thread(thread)}
+        if away:
+            several = _in_order([one for one in several if one.message_id not in away], away.values())
         if not several:
             raise unknown(message_id)
         if not any(map(party.may_see, several)):
@@ -158,17 +177,37 @@ class Messages:
         kept = self.receipts.kept(thread)
         size = 0
         for at in range(skip, len(several) + len(kept)):
-            line = (self._index.line_of(several[at]) or b"") if at < len(several) else kept[at - len(several)]
+            if at >= len(several):
+                line = kept[at - len(several)]
+            elif several[at].message_id in away:
+                line = self._crossings.line_of(away[several[at].message_id])
+            else:
+                line = self._index.line_of(several[at]) or b""
             text = _fitting(line.replace(b"\0", b"").decode("utf-8", "replace"))
             size += len(json.dumps(text))
             if lines and size > PAGE_BYTES:
                 break
             lines.append(text)
-        copies = {message_id: "the node's store, until [mail] receipts_days have passed"} if reply else {}
+        copies = {message_id: "the node's store, until [mail] receipts_days have passed"} if reply or sent else {}
+        if sent and not reply:
+            copies[message_id] += "; and a mailbox on another node"
         if one := self._index.known(message_id):  # again: a prune may have moved its line
             copies |= {copy.message_id: f"the mailbox of {copy.mailbox}" for copy in self._index.copies_of(one)}
         more = skip + len(lines) < len(several) + len(kept)
         return Thread(thread=thread, lines=lines, more=more, copies=copies)
+
+
+def _in_order(here: list[Indexed], away: Iterable[Crossing]) -> list[Indexed]:
+    """A thread by this node's clock. Within a second, IDs follow other clocks, so a reply is put after its message."""
+    messages = {one.message_id: one for one in (*here, *(one.indexed() for one in away))}
+
+    def depth(one: Indexed) -> int:
+        count, ts = 0, one.ts
+        while count < len(messages) and one.re in messages and (one := messages[one.re]).ts == ts:
+            count += 1
+        return count
+
+    return sorted(messages.values(), key=lambda one: (one.ts, depth(one), one.message_id))
 
 
 def unknown(message_id: str) -> NotFound:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from typing import TYPE_CHECKING
 
+from sotbus.address import UUID
 from sotbus.errors import Refused
 
 if TYPE_CHECKING:
@@ -18,7 +19,8 @@ FOREVER = 0.0
 class Mutes:
     """The lists of all recipients of a node. Any thread may read; a change waits for the disk.
 
-    Recipients and senders are IDs: ``X``, ``X~2``, ``X/child``, or a service's name in lower case.
+    Recipients and senders are IDs: ``X``, ``X~2``, ``X/child``, or a service's name in lower case. A sender on another
+    node has ``@node`` after it.
 
     *Durability*: a change is synced when its method returns.
     *Errors* of all that change them: StoreError; nothing has changed.
@@ -62,18 +64,29 @@ class Mutes:
         """Whom a recipient has muted, each with when that ends, in seconds since the epoch; ``FOREVER`` for never."""
         return sorted((sender, until) for (owner, sender), until in self._until.items() if owner == recipient)
 
-    def until(self, recipient: str, sender: str) -> float | None:
-        """When a mute ends; None where there is none. One of a session is one of its subagents too."""
-        sender = _plain(sender)
-        for name in dict.fromkeys((sender, sender.partition("/")[0])):
+    def until(self, recipient: str, sender: str, label: str = "") -> float | None:
+        """When a mute ends; None where there is none. One of a session is one of its subagents too.
+
+        A session's ID without a node is muted on every node, since a conversation can move.
+
+        :param label: of a sender on another node, whose names this node cannot resolve.
+        """
+        if not self._until:
+            return None
+        own, at, node = _plain(sender).partition("@")
+        names = [own, own.partition("/")[0]]
+        if at:
+            anywhere = names if UUID.match(own) else []
+            names = [*(f"{name}@{node}" for name in (*names, label.lower())), *anywhere]
+        for name in names:
             until = self._until.get((recipient, name))
             if until is not None and (until == FOREVER or until > self._clock()):
                 return until
         return None
 
-    def check(self, recipient: str, sender: str) -> None:
+    def check(self, recipient: str, sender: str, label: str = "") -> None:
         """*Errors*: Refused under ``op_denied`` where the recipient takes nothing from the sender."""
-        if self.until(recipient, sender) is not None:
+        if self.until(recipient, sender, label) is not None:
             raise Refused("the recipient has muted you; nothing was filed", "op_denied")
 
     def expire(self) -> None:
@@ -87,6 +100,7 @@ class Mutes:
 
 
 def _plain(sender: str) -> str:
-    """An ID or a service's name in lower case; what a subagent is called keeps its case."""
-    head, slash, child = sender.partition("/")
-    return head.lower() + slash + child
+    """An ID or a service's name in lower case; a subagent's name and a node keep their case."""
+    own, at, node = sender.partition("@")
+    head, slash, child = own.partition("/")
+    return head.lower() + slash + child + at + node

@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING
 from sotbus.comm import cursor
 from sotbus.comm.folder import open_regular
 from sotbus.comm.state_mail import FOLDERS
+from sotbus.errors import BadRequest
 from sotbus.label import ANONYMOUS
+from sotbus.node.messages.crossings import Crossings
 from sotbus.node.messages.lines import Indexed
 from sotbus.node.send.sender import CLAIMED
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE
@@ -28,6 +30,7 @@ if TYPE_CHECKING:
 
 FILED, SHOWN, ACKED, REPLIED = "filed", "shown", "acked", "replied"
 HANDED_OVER, EXPIRED, MUTED, UNKNOWN = "handed over", "expired unread", "muted", "unknown"
+STATES = frozenset({FILED, SHOWN, ACKED, REPLIED, HANDED_OVER, EXPIRED, MUTED, UNKNOWN})
 
 MAX_KEPT = 100
 """Replies to senders that have gone, in one thread."""
@@ -45,13 +48,17 @@ def _fact(state: str, at: str, by: str) -> Fact:
 
 
 class Receipts:
-    """For worker threads.
+    """For worker threads. :param node: this one.
 
     *Errors*: StoreError where the state folder cannot be used.
     """
 
-    def __init__(self, index: MessageIndex, store: Store, mutes: Mutes, clock: Callable[[], float]) -> None:
+    def __init__(
+        self, index: MessageIndex, store: Store, mutes: Mutes, clock: Callable[[], float], node: str = ""
+    ) -> None:
         self.index = index
+        self.node = node
+        self.crossings = Crossings(store, node)
         self.recent: OrderedDict[str, Indexed] = OrderedDict()
         self._store = store
         self._mutes = mutes
@@ -59,18 +66,17 @@ class Receipts:
 
     def filed(self, new: Outgoing, sent: Dispatch) -> None:
         """Add an attested message to ``recent``, without its position. No I/O. A subagent's may still be moved."""
-        if new.sender.kind == CLAIMED or sent.kind not in (HANDLE, INSTANCE, SERVICE):
+        if new.sender.kind == CLAIMED or not sent.mailbox or sent.kind not in (HANDLE, INSTANCE, SERVICE):
             return
         thread, re = (new.replied_to.thread, new.replied_to.message_id) if new.replied_to else (sent.message_id, "")
-        sender, node = str(new.sender.recipient), new.sender.node
-        one = Indexed(sent.message_id, sent.kind, sent.mailbox, 0, 0, thread, re, sender, node, "", message.stamp(), "")
-        self.recent[sent.message_id] = one
+        origin = (str(new.sender.recipient), new.sender.node, "", message.stamp(), "", new.hop.peer)
+        self.recent[sent.message_id] = Indexed(sent.message_id, sent.kind, sent.mailbox, 0, 0, thread, re, *origin)
         if len(self.recent) > MAX_RECENT:
             self.recent.popitem(last=False)
 
     def is_taken(self, message_id: str) -> bool:
         """Whether a message has this ID."""
-        if message_id in self.recent:
+        if message_id in self.recent or self.crossings.own(message_id) is not None:
             return True
         self.index.update(*FOLDERS)
         return self.index.known(message_id) is not None
@@ -79,7 +85,10 @@ class Receipts:
         """Note that the recipient has seen to some messages. The first time stays; a later note replaces the first.
 
         *Durability*: synced when this returns.
+        *Errors*: BadRequest for a note that is too long.
         """
+        if len(note) > MAX_NOTE:
+            raise BadRequest(f"a note has at most {MAX_NOTE} characters; nothing was noted")
         values = [(message_id, note, self._clock()) for message_id in message_ids]
 
         def work(database: sqlite3.Connection) -> None:
@@ -125,10 +134,10 @@ class Receipts:
         return next(((re, line) for re, line in found), None)
 
     def expire(self, before_s: float) -> None:
-        """Forget older acknowledgements and kept replies. :param before_s: seconds since the epoch."""
+        """Forget older acknowledgements, kept replies and crossings. :param before_s: seconds since the epoch."""
 
         def work(database: sqlite3.Connection) -> None:
-            for table in ("acks", "kept_replies"):
+            for table in ("acks", "kept_replies", "crossings"):
                 database.execute(f"DELETE FROM {table} WHERE at < ?", (before_s,))
 
         self._store.change(work)
@@ -141,20 +150,31 @@ class Receipts:
         if moved is not None or is_moving:
             place = self._place(moved) if moved is not None else "its session's mailbox, which is being written"
             facts.append(_fact(HANDED_OVER, moved.ts if moved is not None else "", place))
-        names = [name for name in (one.message_id, one.moved) if name]
-        marks = ", ".join("?" * len(names))
-        acks = self._store.read(f"SELECT at, note FROM acks WHERE message_id IN ({marks})", names)
-        kept = self._store.read(f"SELECT at, message_id FROM kept_replies WHERE re IN ({marks})", names)
-        later = [_fact(ACKED, message.stamp(at), note) for at, note in acks]
-        later += [_fact(REPLIED, reply.ts, reply.message_id) for reply in self.index.replies_to(*names)]
-        later += [_fact(REPLIED, message.stamp(at), f"{reply}, kept here: {_why_kept(one)}") for at, reply in kept]
+        later = self.responses(one)
         seen = None if is_moving else self._seen(moved or one, [fact.at for fact in later])
         facts += [seen, *later] if seen is not None else later
         if (seen is None or seen.state != SHOWN) and one.exp and one.exp <= message.stamp(self._clock()):
             facts.append(_fact(EXPIRED, one.exp, "nobody has read it before"))
-        if self._mutes.until(one.mailbox.partition("/")[0], one.sender) is not None:
+        sender = one.sender if one.node == self.node else f"{one.sender}@{one.node}"
+        if self._mutes.until(one.mailbox.partition("/")[0], sender) is not None:
             facts.append(_fact(MUTED, "", "its recipient takes nothing from its sender now"))
         return facts
+
+    def responses(self, one: Indexed, *, fresh: bool = False) -> list[Fact]:
+        """The acknowledgement of a message and its replies. :param fresh: look for new replies first."""
+        if fresh:
+            self.index.update(*FOLDERS)
+        names = [name for name in (one.message_id, one.moved) if name]
+        marks = ", ".join("?" * len(names))
+        acks = self._store.read(f"SELECT at, note FROM acks WHERE message_id IN ({marks})", names)
+        kept = self._store.read(f"SELECT at, message_id FROM kept_replies WHERE re IN ({marks})", names)
+        sent = self.crossings.replies_to(one.message_id) if one.node != self.node else []
+        found = [_fact(ACKED, message.stamp(at), note) for at, note in acks]
+        replies = (*self.index.replies_to(*names), *(reply.indexed() for reply in sent))
+        found += [_fact(REPLIED, reply.ts, reply.message_id) for reply in replies]
+        return found + [
+            _fact(REPLIED, message.stamp(at), f"{reply}, kept here: {_why_kept(one)}") for at, reply in kept
+        ]
 
     def _folder(self, one: Indexed) -> Folder:
         return self.index.clients[one.kind].folder

@@ -64,8 +64,8 @@ async def forward(links: Links, hub: str, request: FileRequest, deadline: float)
     response.check()
 
 
-async def offer(links: Links, boxes: Sequence[str], request: FileRequest, deadline: float) -> None:
-    """Ask all boxes at once, and return as soon as one has filed the message. *Errors*: see :func:`_refusal`."""
+async def offer(links: Links, boxes: Sequence[str], request: FileRequest, deadline: float) -> str:
+    """Ask all boxes at once, and return the first that has filed the message. *Errors*: see :func:`_refusal`."""
     write_s = WRITE_WAIT_S if links.clients else 0.0
     bound_s = min(links.offer_s, deadline - write_s - trio.current_time())
     results: dict[str, Offered] = {}
@@ -81,8 +81,10 @@ async def offer(links: Links, boxes: Sequence[str], request: FileRequest, deadli
     async with trio.open_nursery() as nursery:
         for box in boxes:
             nursery.start_soon(ask, box)
-    if all(one.result != FILED for one in results.values()):
-        raise _refusal(request.to, [results[box] for box in boxes])
+    for box, one in results.items():
+        if one.result == FILED:
+            return box
+    raise _refusal(request.to, [results[box] for box in boxes])
 
 
 def _refusal(to: str, results: Sequence[Offered]) -> SotbusError:

@@ -7,15 +7,17 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import trio
 
+from sotbus.address import parse
 from sotbus.comm.settings import Settings
 from sotbus.comm.topology import HUB, LINKED
 from sotbus.config.peers import clash
-from sotbus.errors import SotbusError
+from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.node.log.rate import Rate
 from sotbus.node.operation import FILE_S, GRACE_S
 from sotbus.plugin.protocols import Destination, Filing, NotSentError, OutcomeUnknownError
 from sotbus.text import seconds
 from sotbus.wire.operations import FileRequest, HelloRequest
+from sotbus.wire.peer_operations import PeerAck, PeerMessage, PeerRecipients, PeerSend
 from sotbus.wire.response import Response, read_response, refusal_payload
 
 if TYPE_CHECKING:
@@ -23,10 +25,25 @@ if TYPE_CHECKING:
 
     from sotbus.config.peers import Peer
     from sotbus.plugin.protocols import Delivery
-    from sotbus.wire.fields import Request
+    from sotbus.wire.fields import R, Request
 
-DEADLINES_S = {HelloRequest.op: 5.0, FileRequest.op: FILE_S}
+LIST_S = 5.0
+
+FOLLOW_UP_S = 3.0
+"""Short enough that ``ack`` and ``message`` still respond within a client's 5 s when the other node does not."""
+
+DEADLINES_S = {
+    HelloRequest.op: 5.0,
+    FileRequest.op: FILE_S,
+    PeerSend.op: 5.0,
+    PeerRecipients.op: LIST_S,
+    PeerAck.op: FOLLOW_UP_S,
+    PeerMessage.op: FOLLOW_UP_S,
+}
 """How long a peer has for each operation."""
+
+MAX_CANDIDATES = 100
+"""Candidates that are repeated from a peer's refusal."""
 
 OFFER_MORE_S = 1.0
 """How much longer than an inbox lock is waited for each linked box has for an offer (sot-comm v1, The wire)."""
@@ -49,7 +66,8 @@ class Links:
     ``hub`` is the hub's node, None where this one has no link to it. ``clients`` are keyed by the name in their hello.
     ``up`` has for each connected peer since when each plugin's link is up, ``asked`` and ``taken`` the rates of
     requests to a peer and from it, and ``called`` the role that this node has for a peer. ``offer_s`` is how long a
-    linked box has for an offer.
+    linked box has for an offer. Of the ``peers``, addresses reach the ``federated`` ones, and bare names are looked up
+    on those ``in_view``.
     """
 
     def __init__(self, deliveries: Mapping[str, Delivery], peers: Iterable[Peer]) -> None:
@@ -68,6 +86,9 @@ class Links:
         """Replace the peers."""
         self.peers = {peer.name: peer for peer in peers}
         self.hub = next((name for name, peer in self.peers.items() if peer.role == HUB), None)
+        self.federated = {name: peer for name, peer in self.peers.items() if peer.is_federated}
+        self.in_view = {name: peer for name, peer in self.peers.items() if peer.in_view}
+        self.default_route = next((name for name, peer in self.federated.items() if peer.default_route), None)
         self.asked = {name: self.asked.get(name) or Rate() for name in self.peers}
         self.taken = {name: self.taken.get(name) or Rate() for name in self.peers}
         self.called = {name: role for name, role in self.called.items() if name in self.peers}
@@ -77,22 +98,43 @@ class Links:
         peer = self.peers.get(node)
         return peer.role if peer is not None else ""
 
+    def may(self, node: str, right: str) -> bool:
+        """Whether this node grants another one a right."""
+        return node in self.federated and self.federated[node].may(right)
+
+    def way_back(self, via: str, origin: str) -> str | None:
+        """The peer that takes a response to a message: the one that brought it, its sender's node, or the route."""
+        return next((node for node in (via, origin) if node in self.federated), self.default_route)
+
     def clash(self, node: str) -> str:
         """Why the roles that the two ends of a link have for each other do not fit; ``""`` where they do, or where the
         peer has not sent its own.
         """
         return clash(self.role(node), self.called.get(node, ""))
 
-    async def greet(self, node: str) -> None:
+    async def greet(self, node: str) -> Response:
         """Exchange roles with a peer; one of another release may refuse. *Errors*: as of :meth:`ask`."""
         response = await self.ask(node, HelloRequest(self.role(node)))
         if response.ok and isinstance(role := response.payload.get("role"), str):
             self.called[node] = role
+        return response
 
     def linked(self, without: str = "") -> list[str]:
         """The linked boxes, each once: nodes of the peers file, and boxes that dialled into the socket for offers."""
         listed = (name for name, peer in self.peers.items() if peer.role == LINKED)
         return [name for name in dict.fromkeys([*listed, *self.clients]) if name != without]
+
+    async def call(self, node: str, operation: Request[R], bound_s: float) -> R:
+        """The result of an address operation. *Errors*: as of :meth:`ask`; the node's refusal, under its own code."""
+        if bound_s <= 0:
+            raise NotSentError(f"no time was left to ask {node}; nothing was sent")
+        response = await self.ask(node, operation, bound_s)
+        if not response.ok:
+            raise _refusal(node, response)
+        try:
+            return operation.result.read(response.payload)
+        except ValueError as error:
+            raise OutcomeUnknownError(f"{node} sent an invalid response ({error}); the outcome is unknown") from None
 
     async def ask(self, node: str, operation: Request[Any], bound_s: float = math.inf) -> Response:
         """A node's response, which may be a refusal, within the operation's deadline and ``bound_s`` seconds.
@@ -106,7 +148,7 @@ class Links:
         bound_s = max(0.0, min(bound_s, DEADLINES_S[operation.op]))
         deadline = trio.current_time() + bound_s
         mail = operation if isinstance(operation, FileRequest) else None
-        if mail is not None and node in self.asked:
+        if operation.op != HelloRequest.op and node in self.asked:
             self.asked[node].note()
         if mail is not None and node in self.clients:
             return read_response(await self.clients[node].ask(mail.op, mail.payload(), bound_s), node)
@@ -125,6 +167,25 @@ class Links:
                 if bound_s <= 0:
                     break
         raise failure or NotSentError(f"no link of this node reaches {node}; nothing was sent")
+
+
+def _refusal(node: str, response: Response) -> Refused:
+    if response.code == "unknown_op":
+        hint = f"upgrade sotbus on {node}; mail for handles still works: sotbus send @HANDLE TEXT"
+        return Refused(f"{node}: its release does not take addresses over links", NotSentError.code, hint=hint)
+    text, unsure = f"{node}: {response.error}", response.outcome_unknown
+    error = Refused(text, response.code or SotbusError.code, hint=response.hint, outcome_unknown=unsure)
+    candidates, retry_after_s = response.payload.get("candidates"), response.payload.get("retry_after_s")
+    error.candidates = tuple(filter(_is_address, candidates[:MAX_CANDIDATES])) if isinstance(candidates, list) else ()
+    error.retry_after_s = retry_after_s if type(retry_after_s) is int else 0
+    return error
+
+
+def _is_address(text: object) -> bool:
+    try:
+        return isinstance(text, str) and bool(parse(text).node)
+    except BadRequest:
+        return False
 
 
 async def _deliver(delivery: Delivery, node: str, mail: FileRequest, bound_s: float) -> Response:

@@ -1,4 +1,4 @@
-"""The state of a node's links, for ``sotbus node`` and the log."""
+"""The state of a node's links, for ``sotbus node``, ``sotbus peers`` and the log."""
 
 from __future__ import annotations
 
@@ -6,11 +6,17 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.wire.results import LinkStatus
+from sotbus.config.peers import LIST, RIGHTS
+from sotbus.errors import SotbusError
+from sotbus.resolve.errors import UnknownNode
+from sotbus.resolve.nodes import KnownNode, select
+from sotbus.text import bounded
+from sotbus.wire.results import Hello, LinkStatus, PeerStatus
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from sotbus.config.peers import Peer
     from sotbus.node.log.rate import Rate
     from sotbus.node.peers.links import Links
 
@@ -51,6 +57,71 @@ def links_of(links: Links) -> list[LinkStatus]:
         since = min(links.up.get(name, {}).values(), default=None)
         found.append(row(name, one.role, DIALLED if one.address else DIALS_IN, one.address, since))
     return found + [row(name, LINK, DIALS_SOCKET, "", one.opened_at) for name, one in sorted(links.clients.items())]
+
+
+async def contact_peers(links: Links, here: str, selector: str) -> list[PeerStatus]:
+    """Greet all peers at once, or those that a selector matches. *Errors*: UnknownNode."""
+    peers = links.peers
+    known = [KnownNode(one.user, one.host, one.nickname or "") for one in peers.values()]
+    names = sorted(select(selector, known) if selector else peers)
+    if selector and not names:
+        raise UnknownNode(f"no peer {bounded(selector)} is known here", hint="'sotbus peers' lists them")
+    found: dict[str, PeerStatus] = {}
+
+    async def contact(name: str) -> None:
+        found[name] = await _contact(links, here, peers[name])
+
+    async with trio.open_nursery() as nursery:
+        for name in names:
+            nursery.start_soon(contact, name)
+    return [found[name] for name in names]
+
+
+async def _contact(links: Links, here: str, peer: Peer) -> PeerStatus:
+    begun, trip_s, hello = trio.current_time(), None, Hello()
+    try:
+        response = await links.greet(peer.name)
+        trip_s = round(trio.current_time() - begun, 6)
+        hello = Hello.read(response.payload) if response.ok else hello
+        detail = links.clash(peer.name) or _mismatch(peer, here, hello)
+        detail = detail if response.ok or response.code == "unknown_op" else str(response.error)
+    except SotbusError as error:
+        detail = why_down(links, peer.name) or str(error)
+    except ValueError as error:
+        detail = f"it sent an invalid response ({error})"
+    granted = None if hello.allow is None else [right for right in RIGHTS if right in hello.allow]
+    return PeerStatus(
+        node=peer.name,
+        nickname=peer.nickname or "",
+        role=peer.role,
+        address=peer.address or "",
+        state="down" if trip_s is None else "up",
+        detail=detail,
+        version=bounded(hello.version),
+        round_trip_s=trip_s,
+        allow=None if peer.allow is None else list(peer.allow),
+        granted=granted,
+        targets=None if peer.targets is None else list(peer.targets),
+        same_user=peer.same_user,
+        default_route=peer.default_route,
+        in_view=peer.in_view,
+        blocks_bare_names=peer.in_view and LIST not in (granted or ()),
+    )
+
+
+def _mismatch(peer: Peer, here: str, hello: Hello) -> str:
+    """Why addresses would not cross a link that is up; ``""`` if they would, or are not meant to."""
+    if not peer.is_federated:
+        return ""
+    if not hello.version:
+        return "its release does not take addresses over links; upgrade it"
+    if hello.allow is None:
+        return "its entry for this node has no allow, so it takes no addresses; run 'sotbus link'"
+    if not peer.is_called(hello.node):
+        return f"it calls itself {bounded(hello.node)}; its entry here must have that name"
+    if hello.caller.lower() != here.lower():
+        return f"it calls this node {bounded(hello.caller)}; its entry there must be named {here}"
+    return ""
 
 
 def why_down(links: Links, peer: str) -> str:

@@ -118,7 +118,7 @@ class Addresses:
         for one in clients.values():
             one.settings = Settings(inbox_read_wait_s=LOOK_WAIT_S)  # nothing else is asked of them
         index = MessageIndex(state, clients, self._receipts_s)
-        self._receipts = Receipts(index, self._store, self._mutes, time.time)
+        self._receipts = Receipts(index, self._store, self._mutes, time.time, self.recipients.node)
         self._reconciler = Reconciler(client, self.instances, self.children, self._hand_over)
         try:
             self._recover(client, state, log)

@@ -3,29 +3,31 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import trio
 
 from sotbus.address import AtHandle
-from sotbus.comm import reading
 from sotbus.comm.session.conversation import VARIABLES
 from sotbus.errors import BadRequest, MountHung, SotbusError
+from sotbus.node.messages.crossings import Crossing
 from sotbus.node.messages.ids import ULID
 from sotbus.node.messages.messages import Messages, unknown
 from sotbus.node.messages.service_mailbox import ServiceMailbox
 from sotbus.node.operation import GRACE_S, hung, in_thread
+from sotbus.node.peers.links import FOLLOW_UP_S
 from sotbus.node.recipients.callers import Unattested
 from sotbus.node.recipients.instances import Registration
+from sotbus.node.recipients.roster import Roster
 from sotbus.node.send.events import REPLY
 from sotbus.node.send.outgoing import Outgoing
 from sotbus.node.store.store import FILED, NOT_FILED
-from sotbus.resolve.errors import NotFound
-from sotbus.resolve.local import SERVICE, Destination, Resolution
+from sotbus.resolve.errors import NotFound, Unavailable
+from sotbus.resolve.local import REMOTE, SERVICE, Destination, Resolution
 from sotbus.text import seconds
 from sotbus.wire import results
-from sotbus.wire.message import counts, parse
 
 if TYPE_CHECKING:
     from sotbus.node.messages.receipts import Receipts
@@ -35,7 +37,6 @@ if TYPE_CHECKING:
     from sotbus.node.recipients.reconciler import Reconciler
     from sotbus.node.send.authentication import Authenticator
     from sotbus.node.send.events import Waiters
-    from sotbus.node.send.outgoing import Dispatch
     from sotbus.node.send.pipeline import Pipeline
     from sotbus.node.wake.loop import WakeLoop
     from sotbus.resolve.directory import Child
@@ -46,9 +47,6 @@ THREADS = 8
 
 SEARCHES = 4
 """Threads that may look for messages at a time, which can take long where much is new."""
-
-PAGE = 2000
-"""Recipients in one response: a frame has 1 MiB."""
 
 
 class AgentService:
@@ -74,7 +72,8 @@ class AgentService:
         self._recipients = pipeline.router.recipients
         self._children = self._recipients.children
         self._receipts = receipts
-        self._messages = Messages(receipts)
+        self.messages = Messages(receipts)
+        self.roster = Roster(pipeline.router, receipts.index.clients)
         self._waiters = waiters
         self._wakes = wakes
         self._reconciler = reconciler
@@ -219,49 +218,44 @@ class AgentService:
             if request.re:
                 re = await self._canonical(request.re, bound_s)
                 request = request.replace(re=re)
-                got = partial(self._messages.got, self._auth.party(sender, caller), re)
+                got = partial(self.messages.got, self._auth.party(sender, caller), re)
                 is_recent = re in self._receipts.recent  # so that it does no I/O
                 replied_to = got() if is_recent else await in_thread(got, bound_s, self._searching)
             new = Outgoing.of_send(request, sender, deadline, replied_to)
-            return _sent(await self.pipeline.send(new, lambda sent: caller.respond_now({"ok": True, **_sent(sent)})))
+            sent = await self.pipeline.send(
+                new, lambda one: caller.respond_now({"ok": True, **one.result(new.unreachable)})
+            )
+            return sent.result(new.unreachable)
         raise hung(bound_s)
 
     async def resolve(self, request: ops.ResolveRequest, _: Caller, bound_s: float) -> results.Resolved:
         """Which recipient an address names, step by step; nothing is sent."""
-        found = await self._router.resolve(request.to, trio.current_time() + bound_s)
+        deadline, nodes = trio.current_time() + bound_s, self._router.nodes
+        found = await self._router.resolve(request.to, deadline)
+        if isinstance(found.outcome, Destination) and found.outcome.kind == REMOTE and found.claim is None:
+            found = await nodes.inspect(found.outcome, deadline)
+        if (cached := nodes.cached(request.to)) is not None:
+            found.steps.insert(0, ("cache", f"a send tries {cached.node} first, where the ID was live a moment ago"))
         return results.Resolved(resolution=_resolution(found))
 
     async def recipients(self, request: ops.RecipientsRequest, _: Caller, bound_s: float) -> results.Recipients:
         """Whom a text can be sent to, in pages: ``more`` says that there are others after the last one."""
-        skip = request.skip
-        if skip < 0:
-            raise BadRequest("recipients takes skip as 0 or more")
-        now = trio.current_time()
-        snapshot = await self._router.snapshot(now + bound_s, since=now)  # the caller may have joined just now
-        self._router.check_node(request.node)
-        listed = await in_thread(
-            partial(self._recipients.listed, snapshot.folder.agents, snapshot.is_live), bound_s, self._threads
-        )
-        page = listed[skip : skip + PAGE]
-        rows = await in_thread(lambda: list(map(self._with_unread, page)), bound_s, self._threads)
-        return results.Recipients(recipients=rows, more=len(listed) > skip + PAGE)
-
-    def _with_unread(self, one: results.Listed) -> results.Listed:
-        """Add how much mail waits for a parked recipient and since when, if its mailbox can be read now."""
-        if one.parked:
-            key = one.address.partition("@")[0]
-            with suppress(SotbusError):
-                seen = reading.look_at(self._receipts.index.clients[one.kind], key, lambda _warning: None)
-                if count := reading.unread(seen, key):
-                    first = parse(next((line for line in seen.lines if counts(line, key)), b"")) or {}
-                    one.update(unread=count, unread_since=str(first.get("ts", "")))
-        return one
+        return await self.roster.for_agent(request.node, request.skip, trio.current_time() + bound_s)
 
     async def message(self, request: ops.MessageRequest, caller: Caller, bound_s: float) -> results.Receipt:
         """What became of a message: its state, and each fact that shows it."""
         party = self._auth.party(await self._auth.sender(caller, bound_s), caller)
-        request = request.replace(id=await self._canonical(request.id, bound_s))
-        found = await in_thread(partial(self._messages.facts, party, request.id), bound_s, self._searching)
+        request, deadline = (
+            request.replace(id=await self._canonical(request.id, bound_s)),
+            trio.current_time() + bound_s,
+        )
+
+        def work() -> Crossing | results.Receipt | None:
+            return self.messages.sent_away(party, request.id) or self.messages.facts(party, request.id)
+
+        found = await in_thread(work, bound_s, self._searching)
+        if isinstance(found, Crossing):
+            return await self.pipeline.deliveries.remote.receipt(found, deadline)
         if found is None:  # it is being written, or another node files it, or nobody has
             if (sent := await self.pipeline.repeats.by_id(request.id)) is None:
                 raise unknown(request.id)
@@ -274,7 +268,7 @@ class AgentService:
         if request.wait_s < 0:
             raise BadRequest("replies takes wait_s as 0 or more")
         party = self._auth.party(await self._auth.sender(caller, bound_s), caller)
-        work = partial(self._messages.replies, party, await self._canonical(request.id, bound_s), request.after)
+        work = partial(self.messages.replies, party, await self._canonical(request.id, bound_s), request.after)
         look = partial(in_thread, work, bound_s, self._searching)
         found = await self._waiters.long_poll((REPLY, request.id), look, bool, request.wait_s, caller.disconnected)
         return results.Replies(replies=found)
@@ -293,22 +287,28 @@ class AgentService:
 
     async def ack(self, request: ops.AckRequest, caller: Caller, bound_s: float) -> results.Acknowledged:
         """The caller has seen to some messages. *Durability*: synced before the response."""
-        party = self._auth.party(await self._auth.sender(caller, bound_s, request.child), caller)
+        deadline = trio.current_time() + bound_s
+        sender = await self._auth.sender(caller, bound_s, request.child)
+        party = self._auth.party(sender, caller)
         ids = [await self._canonical(one, bound_s) for one in request.ids]
-        await in_thread(partial(self._messages.ack, party, ids, request.note), bound_s, self._searching)
+        found = await in_thread(partial(self.messages.ack, party, ids, request.note), bound_s, self._searching)
+        with trio.move_on_at(min(deadline, trio.current_time() + FOLLOW_UP_S)):
+            for one in (one for one in found if one.node != party.node):
+                with suppress(SotbusError):  # the sender's node also learns of it when it asks for the receipt
+                    await self.pipeline.deliveries.remote.ack(one, sender.origin(), request.note, deadline)
         return results.Acknowledged(ids=ids)
 
     async def thread(self, request: ops.ThreadRequest, caller: Caller, bound_s: float) -> results.Thread:
         """The lines of a thread, in pages."""
         party = self._auth.party(await self._auth.sender(caller, bound_s), caller)
-        work = partial(self._messages.thread, party, await self._canonical(request.id, bound_s), request.skip)
+        work = partial(self.messages.thread, party, await self._canonical(request.id, bound_s), request.skip)
         return await in_thread(work, bound_s, self._searching)
 
     async def _canonical(self, typed: str, bound_s: float) -> str:
         """The message ID that the caller means. The usual spellings need no search."""
         if typed == typed.upper() or not ULID.fullmatch(typed):
             return typed
-        return await in_thread(partial(self._messages.canonical, typed), bound_s, self._searching)
+        return await in_thread(partial(self.messages.canonical, typed), bound_s, self._searching)
 
     async def mute(self, request: ops.MuteRequest, caller: Caller, bound_s: float) -> results.Mutes:
         """From whom the caller takes no mail. *Durability*: a change is synced before the response."""
@@ -332,20 +332,20 @@ class AgentService:
         return results.Bound(address=f"{child.parent}/{child.agent_id}@{self._recipients.node}")
 
 
-def _sent(sent: Dispatch) -> results.SendResult:
-    to = results.Addressed(kind=sent.kind, address=sent.address, live=not sent.waits)
-    if sent.waits:
-        return results.SendResult(outcome="queued", waits=sent.waits, id=sent.message_id, to=to)
-    return results.SendResult(outcome="delivered", id=sent.message_id, to=to)
-
-
 def _resolution(found: Resolution) -> results.Resolution:
     """Each step, then the destination or the error. Optional fields are left out when empty."""
     steps, one = [results.Step(step=step, found=what) for step, what in found.steps], found.outcome
     if not isinstance(one, Destination):
-        more = _given(candidates=list(getattr(one, "candidates", ())), hint=one.hint)
+        more = _given(hint=one.hint, **{name: list(getattr(one, name, ())) for name in ("candidates", "nodes")})
         return results.Resolution(steps=steps, error=one.code, detail=str(one), **more)
     is_live = not one.waits and (found.is_here or not isinstance(one.address, AtHandle))  # no other box was asked
+    if one.kind == REMOTE:
+        claim = found.claim
+        is_live = claim is not None and claim.live
+        if claim is not None and not (claim.live or claim.parked):
+            return _resolution(Resolution(Unavailable(f"{one.address} is listed there, and not running"), found.steps))
+        if claim is not None:
+            one = replace(one, kind=claim.kind, waits="" if is_live else "the conversation is parked")
     more = _given(agent_id=one.child and one.child.agent_id, node=one.node)
     to = results.Destination(kind=one.kind, address=str(one.address), live=is_live, waits=one.waits, **more)
     return results.Resolution(steps=steps, destination=to)

@@ -12,6 +12,7 @@ from sotbus.errors import BadRequest
 from sotbus.label import clean
 from sotbus.resolve.directory import PARKABLE, Directory, Handle
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT, Destination, resolve
+from sotbus.resolve.nodes import KnownNode
 from sotbus.wire.results import Listed
 
 if TYPE_CHECKING:
@@ -108,7 +109,7 @@ class Recipients:
         shown: Callable[[], Iterable[HarnessSession]] = tuple,
     ) -> None:
         self.node = f"{user}.{host}"
-        self._user = user
+        self.own = KnownNode(user, host)
         self._host = host
         self.instances = instances
         self.services = services
@@ -117,12 +118,6 @@ class Recipients:
 
     def __repr__(self) -> str:
         return f"<Recipients of {self.node}: {self.instances!r}, {self.services!r}>"
-
-    def is_here(self, selector: str) -> bool:
-        """Whether what stands after an address's ``@`` is this node: its name, or its host alone, in any case."""
-        user, host = f"{self._user}.", self._host.lower()
-        named = selector.startswith(user) and selector.removeprefix(user).lower() == host
-        return named or selector.lower() == host
 
     def directory(self, agents: Mapping[str, Any], is_live: Callable[[str, Mapping[str, Any]], bool]) -> Directory:
         """The snapshot that addresses are resolved against. No I/O but for whether a process runs, once it is asked."""
@@ -170,6 +165,8 @@ class Recipients:
                 entry, waits = entry_of(agents, name) or {}, bool(outcome.waits)
                 works = busy.get((entry.get("pid"), text_of(entry, "instance").partition("~")[0]))
                 found.append(_listed(HANDLE, f"{name}@{self.node}", "", waits, 0.0, works))
+                if holder := text_of(entry, "instance"):
+                    found[-1]["instance"] = holder
         sessions: dict[Instance, Known] = {}
         for one in self.instances:  # one ID may be known in two harnesses
             before = sessions.get(one.instance)

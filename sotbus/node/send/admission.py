@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from sotbus.node.messages.mutes import Mutes
+    from sotbus.node.send.outgoing import Outgoing
     from sotbus.node.send.sender import Sender
     from sotbus.resolve.local import Destination
 
@@ -73,7 +74,7 @@ class Admission:
         """Count a message of a sender, one of a subagent as its session's. *Errors*: :class:`RateLimited`."""
         (self._anonymous if sender.kind == ANONYMOUS else self._rates).take(sender.principal)
 
-    def check(self, sender: Sender, to: Destination, agents: Mapping[str, Any]) -> None:
+    def check(self, new: Outgoing, to: Destination, agents: Mapping[str, Any]) -> None:
         """*Errors*: Refused under ``op_denied`` where the recipient takes nothing from the sender.
 
         :param agents: the registry's entries, which say whose a handle is.
@@ -81,4 +82,6 @@ class Admission:
         recipient = to.mailbox.partition("/")[0]
         if to.kind == HANDLE:
             recipient = text_of(entry_of(agents, to.mailbox), "instance") or recipient
-        self.mutes.check(recipient, str(sender.recipient))
+        origin: Any = new.fields["origin"]  # mail for a handle may have one too, from another box
+        sender = f"{origin['id']}@{origin['node']}" if new.hop.peer else origin["id"]
+        self.mutes.check(recipient, sender, origin.get("label", ""))

@@ -13,15 +13,14 @@ import trio
 from sotbus.comm.folder import Folder
 from sotbus.errors import Refused, SotbusError
 from sotbus.node.messages.receipts import MAX_KEPT
-from sotbus.node.peers.forwarding import forward, offer
 from sotbus.node.peers.links import deliver_by
+from sotbus.node.peers.remote import Remote
 from sotbus.node.send.sender import ANONYMOUS
 from sotbus.plugin.folder_delivery import NODE_WRITER, FolderDelivery
 from sotbus.plugin.protocols import Destination
-from sotbus.resolve.local import ANY_BOX, HANDLE, HERE, SUBAGENT
+from sotbus.resolve.local import HANDLE, HERE, SUBAGENT
 from sotbus.runtime.threads import run_in_thread
 from sotbus.wire import message
-from sotbus.wire.operations import FileRequest
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Iterable, Mapping
@@ -49,7 +48,7 @@ class Deliveries:
         self, node: str, links: Links, writers: Mapping[str, FolderWriter], receipts: Receipts, hand_over: HandOver
     ) -> None:
         self._node = node
-        self._links = links
+        self.remote = Remote(links, receipts)
         self._writers = writers
         self._receipts = receipts
         self._hand_over = hand_over
@@ -64,7 +63,7 @@ class Deliveries:
         """
         bound_s = max(0.0, new.deadline - trio.current_time())
         if sent.node != HERE:
-            return self._to_peer(new, sent)
+            return self.remote.file(new, sent)
         if sent.kind == HANDLE:
             return self._to_folder(new.filing(sent, self._node), not sent.waits, bound_s, on_filed)
         if sent.kind == ANONYMOUS:
@@ -82,16 +81,6 @@ class Deliveries:
         if self._hand_over.is_due(filing.to):  # its turn has ended meanwhile
             with suppress(SotbusError):  # the message is filed, and handed over later
                 await run_in_thread(partial(self._hand_over.run, filing.to), self._threads)
-
-    async def _to_peer(self, new: Outgoing, sent: Dispatch) -> None:
-        is_offer = sent.node == ANY_BOX
-        request = FileRequest(
-            sent.name, sent.mailbox, new.text, new.broadcast, sent.message_id or None, True, is_offer, new.fields
-        )
-        if is_offer:
-            await offer(self._links, self._links.linked(new.hop.peer), request, new.deadline)
-        else:
-            await forward(self._links, sent.node, request, new.deadline)
 
     async def _to_folder(self, filing: Filing, live: bool, bound_s: float, on_filed: OnFiled | None) -> None:
         """File through the first plugin that reaches the mailbox, lending it the node's batching writer."""

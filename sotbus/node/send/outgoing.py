@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.address import Name
 from sotbus.node.send.sender import CLAIMED, Sender
@@ -13,9 +13,10 @@ from sotbus.resolve.child_header import for_parent, header_of
 from sotbus.resolve.local import HERE, INSTANCE, SUBAGENT
 from sotbus.text import bounded
 from sotbus.wire.message import stamp
+from sotbus.wire.results import Addressed, SendResult
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping, Sequence
 
     from sotbus.node.messages.lines import Indexed
     from sotbus.resolve.local import Destination
@@ -23,11 +24,15 @@ if TYPE_CHECKING:
 
 
 class Hop(NamedTuple):
-    """How a message reached this node: from which ``peer``, if any, and with which of the marks that prevent loops."""
+    """How a message reached this node: from which ``peer``, if any, and with which of the marks that prevent loops.
+
+    :param live_only: the peer sends by its cache, and wants a refusal if the recipient is not live.
+    """
 
     peer: str = ""
     forwarded: bool = False
     offer: bool = False
+    live_only: bool = False
 
 
 FIRST_HOP = Hop()
@@ -55,6 +60,14 @@ class Dispatch(NamedTuple):
         header = header_of(found.child) if found.child is not None and found.kind != SUBAGENT else ""
         return cls(message_id, found.kind, found.mailbox, str(found.address), found.waits, name, header, found.node)
 
+    def result(self, unreachable: Sequence[str] = ()) -> SendResult:
+        """The response to the sender."""
+        to = Addressed(kind=self.kind, address=self.address, live=not self.waits)
+        more: dict[str, Any] = {"waits": self.waits} if self.waits else {}
+        if unreachable:
+            more["unreachable"] = list(unreachable)
+        return SendResult(outcome="queued" if self.waits else "delivered", id=self.message_id, to=to, **more)
+
 
 @dataclass(slots=True)
 class Outgoing:
@@ -65,6 +78,8 @@ class Outgoing:
     :param deadline: by trio's clock.
     :param id: the message ID, if the sender chose one.
     :param key: the idempotency key.
+    :param assigned_id: the ID that another node has given a message that it will not repeat.
+    :param unreachable: the user's own nodes that could not be asked while it was resolved.
     """
 
     sender: Sender
@@ -77,14 +92,25 @@ class Outgoing:
     replied_to: Indexed | None = None
     broadcast: bool = False
     hop: Hop = FIRST_HOP
+    assigned_id: str | None = None
+    unreachable: tuple[str, ...] = ()
+
+    @property
+    def is_repeatable(self) -> bool:
+        return self.id is not None or self.key is not None
+
+    @staticmethod
+    def fields_of(sender: Sender, replied_to: Indexed | None) -> dict[str, object]:
+        """The fields of a line that the node itself vouches for."""
+        thread = {"thread": replied_to.thread, "re": replied_to.message_id} if replied_to else {}
+        return {**thread, "origin": sender.origin()}
 
     @classmethod
     def of_send(
         cls, request: SendRequest, sender: Sender, deadline: float, replied_to: Indexed | None = None
     ) -> Outgoing:
         """A message from ``agent.sock`` or HTTP, whose origin this node attests."""
-        fields: dict[str, object] = {"thread": replied_to.thread, "re": replied_to.message_id} if replied_to else {}
-        fields["origin"] = sender.origin()
+        fields = cls.fields_of(sender, replied_to)
         if request.expires_s:
             fields["exp"] = stamp(time.time() + request.expires_s)
         if request.quiet:
@@ -93,13 +119,23 @@ class Outgoing:
         return cls(sender, to, request.text, fields, deadline, request.id, request.key, replied_to)
 
     @classmethod
-    def of_file(cls, request: FileRequest, node: str, peer: str, deadline: float) -> Outgoing:
-        """A message from ``sotbus.sock`` of this ``node``, or from a ``peer``, which may attest its own senders."""
+    def of_file(
+        cls,
+        request: FileRequest,
+        node: str,
+        peer: str,
+        deadline: float,
+        relays: Callable[[str], bool] = lambda _: False,
+    ) -> Outgoing:
+        """A message from ``sotbus.sock`` of this ``node``, or from a ``peer``, which may attest its own senders.
+
+        :param relays: whether the peer may also attest those of another node.
+        """
         return cls(
             Sender(CLAIMED, Name(request.sender), peer or node, handle=request.sender),
             f"@{request.to}",
             request.text,
-            request.attested_by(peer or None).more,
+            request.attested_by(peer or None, relays).more,
             deadline,
             request.message_id,
             broadcast=request.broadcast,
@@ -109,7 +145,7 @@ class Outgoing:
     def filing(self, sent: Dispatch, node: str = "") -> Filing:
         """What a delivery into a mailbox of this ``node`` gets."""
         message_id, more = sent.message_id or None, self.fields
-        if message_id and self.id is None and self.key is None:
+        if message_id and not self.is_repeatable:
             message_id, more = None, {"id": message_id, **more}  # it cannot be repeated, which saves a store commit
         text = for_parent(self.text, sent.header) if sent.kind == INSTANCE else self.text
         via = self.hop.peer and bounded(self.hop.peer)

@@ -23,11 +23,11 @@ from sotbus.node.send.sender import CLAIMED
 from sotbus.node.standstill import asleep_s
 from sotbus.node.store.store import NOT_FILED
 from sotbus.resolve.errors import Gone, NotFound
-from sotbus.resolve.local import HERE
+from sotbus.resolve.local import HERE, REMOTE
 from sotbus.wire.message import check_text
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
     from sotbus.node.messages.lines import Indexed
     from sotbus.node.send.admission import Admission
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from sotbus.node.send.outgoing import Outgoing
     from sotbus.node.send.repeats import Repeats
     from sotbus.node.send.routing import Router
-    from sotbus.resolve.local import Resolution
+    from sotbus.resolve.local import Destination, Resolution
 
     Respond = Callable[[Dispatch], object]
 
@@ -86,43 +86,74 @@ class Pipeline:
         return sent
 
     async def _send_new(self, new: Outgoing, message_id: str | None, once: Once | None, respond: Respond) -> Dispatch:
-        slept_s = asleep_s()
-        is_plain = new.sender.kind == CLAIMED  # sot-comm has no limits or mutes, and its lines get no ID
+        slept_s, nodes = asleep_s(), self.router.nodes
+        is_plain = new.sender.kind == CLAIMED  # sot-comm has no limits, and its lines get no ID
         if not is_plain:
             self.admission.count(new.sender)  # first, so that sends to nobody count too
-            message_id = message_id or new_ulid(time.time())
-        if new.replied_to is None:
-            found = await self.router.resolve(new.to, new.deadline, new.hop)
-        else:
-            found = await self._resolve_reply(new, new.replied_to)
+            message_id = message_id or new.assigned_id or new_ulid(time.time(), new.sender.node)
+        dispatch = partial(self._dispatch, new, message_id or "", once, respond, slept_s)
+        if not new.hop.peer and (cached := nodes.cached(new.to)) is not None:
+            try:
+                return await dispatch(cached, live_only=True)
+            except SotbusError as error:
+                nodes.forget(new.to)
+                if error.outcome_unknown:  # any other node could file a second copy
+                    raise
+        found = await self._resolve(new)
         if not found.is_here and (filed := await self.repeats.in_mailbox(new)):
             return filed
-        destination = found.destination()
-        if not is_plain:
-            self.admission.check(new.sender, destination, (await self.router.snapshot(new.deadline)).folder.agents)
-        sent = Dispatch.to(destination, message_id or "", new.sender.name)
+        new.unreachable = found.unreachable
+        sent = await dispatch(found.destination())
+        nodes.remember(new.to, found)
+        return sent
+
+    def _resolve(self, new: Outgoing) -> Awaitable[Resolution]:
+        if new.replied_to is not None:
+            return self._resolve_reply(new, new.replied_to)
+        if new.sender.is_remote:
+            return self.router.resolve_for_peer(new.to, new.deadline, new.hop)
+        return self.router.resolve(new.to, new.deadline, new.hop)
+
+    async def _dispatch(
+        self,
+        new: Outgoing,
+        message_id: str,
+        once: Once | None,
+        respond: Respond,
+        slept_s: float,
+        destination: Destination,
+        live_only: bool = False,
+    ) -> Dispatch:
+        """Admit a resolved message, record where it goes if it may be repeated, and deliver it."""
+        if destination.kind != REMOTE and "origin" in new.fields:
+            self.admission.check(new, destination, (await self.router.snapshot(new.deadline)).folder.agents)
+        sent = Dispatch.to(destination, message_id, new.sender.name)
         if once is not None:
             await self.repeats.record(once, sent)
         new.deadline -= max(0.0, asleep_s() - slept_s)  # trio's clock stops during a suspend; the sender's does not
         try:
-            await self.deliveries.deliver(new, sent, partial(respond, sent))
+            return await self._deliver(new, sent, respond, live_only)
         except SotbusError as error:
             if once is not None and sent.node != HERE and not error.outcome_unknown:
                 with suppress(SotbusError):  # no other node has it, so a retry may resolve again
                     await self.repeats.record(once, sent._replace(node=HERE))
             raise
+
+    async def _deliver(self, new: Outgoing, sent: Dispatch, respond: Respond, live_only: bool = False) -> Dispatch:
+        if sent.kind == REMOTE:
+            return await self.deliveries.remote.send(new, sent, live_only=live_only)
+        await self.deliveries.deliver(new, sent, partial(respond, sent))
         return sent
 
     async def _repeat(self, new: Outgoing, sent: Dispatch, respond: Respond) -> Dispatch:
         """Deliver to the first destination again, which knows the ID. Any other could file a second copy."""
         try:
-            await self.deliveries.deliver(new, sent, partial(respond, sent))
+            return await self._deliver(new, sent, respond)
         except SotbusError as error:
             if sent.node != HERE and not error.outcome_unknown:
                 why = f"{error}; an earlier attempt may have been filed, so the outcome is unknown"
                 raise Refused(why, error.code, hint=error.hint, outcome_unknown=True) from error
             raise
-        return sent
 
     async def _resolve_reply(self, new: Outgoing, replied_to: Indexed) -> Resolution:
         found = await self.router.resolve_reply(replied_to, new.deadline)

@@ -55,13 +55,13 @@ class Once:
     def of(cls, new: Outgoing) -> Once | None:
         """None if the message's dispatch need not be stored. *Errors*: BadRequest."""
         sender = new.sender
-        if sender.kind == CLAIMED or (new.id is None and new.key is None):
+        if sender.kind == CLAIMED or not new.is_repeatable:
             return None
         if new.id is not None:
             check_message_id(new.id)
         if new.key is not None and not (new.key.isprintable() and 0 < len(new.key) <= MAX_KEY):
             raise BadRequest(f"a key is 1 to {MAX_KEY} printable characters; nothing was sent")
-        owner = sender.principal if sender.kind == ANONYMOUS else str(sender.recipient)
+        owner = sender.principal if sender.kind == ANONYMOUS else sender.identity
         return cls(owner, new.to, hashlib.sha256(new.text.encode()).digest(), new.key, new.id)
 
 

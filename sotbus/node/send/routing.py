@@ -1,6 +1,7 @@
 """Resolves a target to a destination: ``@name`` by :func:`route`, an address by :func:`sotbus.resolve.local.resolve`.
 
-Both are pure. :class:`Router` gives them a snapshot, and a fresh one before a message is refused or forwarded.
+Both are pure. :class:`Router` gives them a snapshot, and a fresh one before a message is refused or forwarded. An
+address that may be on another node goes to :class:`sotbus.node.peers.view.View`.
 """
 
 from __future__ import annotations
@@ -14,26 +15,31 @@ from sotbus.address import Address, AtHandle, Name, Subagent, parse, parse_targe
 from sotbus.comm.registry import entry_of, text_of
 from sotbus.comm.session.handles import is_handle
 from sotbus.comm.session.liveness import is_live
-from sotbus.errors import BadHandle, FilingFailed, NoLiveSession, NotHere, NoThread, SotbusError
+from sotbus.config.peers import FORWARD, SEND
+from sotbus.errors import BadHandle, FilingFailed, NoLiveSession, NotHere, NoThread, Refused, SotbusError
 from sotbus.label import ANONYMOUS as ANON
 from sotbus.node.folder_view import UNREADABLE
+from sotbus.node.peers import rights
+from sotbus.node.peers.view import View, remote
 from sotbus.node.send.outgoing import FIRST_HOP
 from sotbus.node.send.sender import ANONYMOUS
-from sotbus.resolve.errors import NotFound, Unavailable, UnknownNode
-from sotbus.resolve.local import ANY_BOX, HANDLE, HERE, LIST_HINT, Destination, Resolution, resolve
+from sotbus.resolve.errors import Ambiguous, NotFound, Unavailable, UnknownNode
+from sotbus.resolve.local import ANY_BOX, HANDLE, HERE, INSTANCE, LIST_HINT, Destination, Resolution, resolve
+from sotbus.resolve.ranking import claims_on
+from sotbus.resolve.view import looked_up
 from sotbus.text import bounded, quoted
+from sotbus.wire.peer_operations import NOT_LIVE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from sotbus.address import Target
+    from sotbus.address import Recipient, Target
+    from sotbus.config.peers import Peer
     from sotbus.node.folder_view import FolderView, Seen
     from sotbus.node.messages.lines import Indexed
     from sotbus.node.peers.links import Links
     from sotbus.node.recipients.directory import Recipients
     from sotbus.node.send.outgoing import Hop
-
-HANDLE_HINT = "send to its handle, which works across linked boxes: sotbus send @HANDLE TEXT"
 
 STEPS = {HERE: "live", ANY_BOX: "not listed here; a send offers it to the linked boxes"}
 
@@ -106,6 +112,7 @@ class Router:
         self.view = view
         self.links = links
         self.recipients = recipients
+        self.nodes = View(recipients.own, links)
         self._sees_alive = sees_alive
 
     async def snapshot(self, deadline: float, since: float | None = None) -> Snapshot:
@@ -125,29 +132,81 @@ class Router:
         except NoThread as error:
             raise FilingFailed(str(error), hint=error.hint) from error
 
-    def check_node(self, selector: str) -> None:
-        """Refuse a node selector that names another node."""
-        if selector and not self.recipients.is_here(selector):
-            remedy = f"; {HANDLE_HINT}" if self.links.peers else ""
-            raise UnknownNode(f"no node {selector} is known here", hint=f"this node is {self.recipients.node}{remedy}")
-
     async def resolve(self, to: str, deadline: float, hop: Hop = FIRST_HOP) -> Resolution:
         """Where a message for a target would go."""
         if (recent := self.view.recent()) is not None and (kept := recent.routes.get(to)):
             return kept
         target = parse_target(to)
-        if isinstance(target, Address):
-            self.check_node(target.node)
-        elif not is_handle(target.name):
-            raise BadHandle(f"not a handle: {quoted(target.name)}")
+        if isinstance(target, AtHandle):
+            if not is_handle(target.name):
+                raise BadHandle(f"not a handle: {quoted(target.name)}")
+        elif target.node and (far := self.nodes.explicit(target)) is not None:
+            return Resolution(far)
+        found, snapshot = await self._find_fresh(target, hop, deadline)
+        if isinstance(target, AtHandle):
+            if found.is_here:
+                snapshot.folder.routes[to] = found
+        elif not target.node and self.links.federated and not _polled_handle(target, snapshot):
+            return await self._over_view(target.recipient, found, snapshot, deadline)
+        return found
+
+    async def _find_fresh(self, target: Target, hop: Hop, deadline: float) -> tuple[Resolution, Snapshot]:
         begun = trio.current_time()
         snapshot = await self.snapshot(deadline)
         found = self._find(target, hop, snapshot)
         if not found.is_here and snapshot.folder.at < begun:  # the recipient may have just joined
-            found = self._find(target, hop, await self.snapshot(deadline, begun))
-        elif found.is_here and isinstance(target, AtHandle):
-            snapshot.folder.routes[to] = found
+            snapshot = await self.snapshot(deadline, begun)
+            found = self._find(target, hop, snapshot)
+        return found, snapshot
+
+    async def _over_view(self, wanted: Recipient, local: Resolution, snapshot: Snapshot, deadline: float) -> Resolution:
+        if self.links.in_view:
+            claims = claims_on(looked_up(wanted), self.recipients.directory(snapshot.folder.agents, snapshot.is_live))
+            return await self.nodes.resolve(wanted, claims, local, deadline, snapshot.folder.guest)
+        if isinstance(local.outcome, NotFound):
+            local.outcome.hint = self.nodes.not_found_hint(wanted)
+        return local
+
+    async def resolve_for_peer(self, to: str, deadline: float, hop: Hop) -> Resolution:
+        """Where another node's message goes: to a recipient here, or one hop further. *Errors*: also Refused."""
+        address, peer = parse(to), self.links.peers.get(hop.peer)
+        if peer is None:
+            raise Refused(f"this node no longer knows {hop.peer}", "peer_rejected")
+        if address.node and self.nodes.select(address.node, nicknames=False) != [self.recipients.node]:
+            if hop.forwarded:
+                raise Refused("a forwarded message is not forwarded again; nothing was sent", "no_forward")
+            rights.require(peer, FORWARD)
+            far = self.nodes.explicit(address, forwarding=True)
+            assert far is not None
+            return Resolution(far)
+        rights.require(peer, SEND)
+        found, snapshot = await self._find_fresh(Address(address.recipient, self.recipients.node), hop, deadline)
+        outcome = found.outcome
+        if isinstance(outcome, Destination):
+            is_visible = self.is_target(peer, outcome.kind, outcome.mailbox, snapshot)
+        else:  # any other refusal would show that there is such a recipient
+            is_visible = peer.targets is None or (
+                not isinstance(outcome, Ambiguous | NotFound)
+                and any(self.is_target(peer, kind, str(address.recipient), snapshot) for kind in (INSTANCE, HANDLE))
+            )
+        if not is_visible:
+            raise NotFound(f"nobody here answers to {bounded(str(address.recipient))}")
+        if hop.live_only and found.destination().waits:
+            raise Refused(f"{address.recipient} is not live", NOT_LIVE)
         return found
+
+    def is_target(self, peer: Peer, kind: str, key: str, snapshot: Snapshot) -> bool:
+        """Whether a peer may reach and see a recipient. A session counts under its ID and under its handle."""
+        if peer.targets is None:
+            return True
+        agents = snapshot.folder.agents
+        if kind == HANDLE:
+            return rights.may_reach(peer, kind, key, text_of(entry_of(agents, key), "instance"))
+        session = key.partition("/")[0]
+        held = (
+            one for one in peer.targets if one[0] == "@" and text_of(entry_of(agents, one[1:]), "instance") == session
+        )
+        return rights.may_reach(peer, kind, key, *held)
 
     def _find(self, target: Target, hop: Hop, snapshot: Snapshot) -> Resolution:
         if isinstance(target, AtHandle):
@@ -172,19 +231,29 @@ class Router:
     async def resolve_reply(self, replied_to: Indexed, deadline: float) -> Resolution:
         """Where a reply goes: to the message's sender, and to nobody in its place."""
         if replied_to.node != self.recipients.node:
-            why = f"the message came from another node, {replied_to.node}; nothing was sent"
-            return Resolution(Unavailable(why, hint="write to the sender's handle: sotbus send @HANDLE TEXT"))
+            if (peer := self.links.way_back(replied_to.via, replied_to.node)) is not None:
+                return Resolution(remote(Address(parse(replied_to.sender).recipient, replied_to.node), peer))
+            why = f"the message came from another node, {replied_to.node}, and no link carries replies there"
+            hint = "write to the sender's handle: sotbus send @HANDLE TEXT; 'sotbus link' enables replies"
+            return Resolution(Unavailable(f"{why}; nothing was sent", hint=hint))
         if replied_to.sender == ANON:
             address = Address(Name(ANON), replied_to.node)
             return Resolution(Destination(ANONYMOUS, address, "its sender is anonymous and asks for it"))
         return self._local(parse(replied_to.sender), await self.snapshot(deadline), exact=True)
 
     async def identity(self, named: str, deadline: float) -> str:
-        """The sender that a target names, for a mute: an ID, ``anon``, or a service's name in lower case."""
+        """The sender that a target names, for a mute: an ID, ``anon``, or a service's name in lower case.
+
+        An address on another node is not resolved, and keeps its node.
+        """
         target = parse_target(named)
         if isinstance(target, Address):
-            self.check_node(target.node)  # mail from other nodes is not checked against mutes
             recipient = target.recipient
+            if target.node and (far := self.nodes.explicit(target)) is not None:
+                if "." not in str(far.address).rpartition("@")[2]:
+                    hint = "use the sender as its mail shows it, with the node's whole name"
+                    raise UnknownNode(f"no node {target.node} is known here", hint=hint)
+                return str(far.address)
             if isinstance(recipient, Subagent):
                 bound = self.recipients.children.named(recipient.parent, recipient.child)
                 return str(Subagent(recipient.parent, bound[0].agent_id) if len(bound) == 1 else recipient)

@@ -34,6 +34,7 @@ class Sender(NamedTuple):
     :param node: the node that vouches for it: this one, or the peer that sent the request.
     :param handle: its handle in the comm folder, and ``repo`` its project there; ``""`` without one.
     :param proof: how the node knows which subagent it is: by ``SAID``, its session's word, or by a ``TOOL`` use.
+    :param is_remote: it is an attested sender of another node.
     """
 
     kind: str
@@ -43,6 +44,7 @@ class Sender(NamedTuple):
     handle: str = ""
     repo: str = "daemon"
     proof: str = ""
+    is_remote: bool = False
 
     def origin(self) -> dict[str, Any]:
         """What the line says of the sender, so that a reader can show it in the one canonical form."""
@@ -54,13 +56,20 @@ class Sender(NamedTuple):
         return {**parts, "attested": self.kind != ANONYMOUS}
 
     @property
+    def identity(self) -> str:
+        """Its ID or its service's name, with the node unless that is this one."""
+        return f"{self.recipient}@{self.node}" if self.is_remote else str(self.recipient)
+
+    @property
     def principal(self) -> str:
         """Whose messages are counted together, and whose keys are its own: a session's, a service's, or those of all
         anonymous senders that call themselves the same.
         """
         if self.kind == ANONYMOUS:
-            return f"http:{self.label}"
-        return str(self.recipient.parent if isinstance(self.recipient, Subagent) else self.recipient)
+            name = f"http:{self.label}"
+        else:
+            name = str(self.recipient.parent if isinstance(self.recipient, Subagent) else self.recipient)
+        return f"{name}@{self.node}" if self.is_remote else name
 
     @property
     def name(self) -> str:

@@ -15,8 +15,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
 LOST = (
-    "mutes, acknowledgements, releases, replies kept for absent senders and the message IDs of the last 24 h are "
-    "forgotten, so a message that is repeated with its ID may be filed twice"
+    "mutes, acknowledgements, releases, replies kept for absent senders, the records of mail sent to other nodes and "
+    "the message IDs of the last 24 h are forgotten, so replies to that mail are refused, and a message that is "
+    "repeated with its ID may be filed twice"
 )
 """What only the store knows."""
 
@@ -94,6 +95,15 @@ MIGRATIONS: tuple[tuple[str, ...], ...] = (
         " by TEXT NOT NULL) WITHOUT ROWID",
     ),
     ("ALTER TABLE sends ADD COLUMN node TEXT NOT NULL DEFAULT ''",),
+    (
+        "CREATE TABLE crossings ("
+        " link_id TEXT NOT NULL UNIQUE, message_id TEXT NOT NULL, thread TEXT NOT NULL, re TEXT NOT NULL,"
+        " sender TEXT NOT NULL, origin TEXT NOT NULL, via TEXT NOT NULL, peer TEXT NOT NULL, kind TEXT NOT NULL,"
+        " recipient TEXT NOT NULL, node TEXT NOT NULL, waits TEXT NOT NULL, filed INTEGER NOT NULL, at REAL NOT NULL,"
+        " line BLOB NOT NULL)",
+        "CREATE INDEX crossings_re ON crossings (re) WHERE re <> ''",
+        "CREATE INDEX crossings_thread ON crossings (thread) WHERE re <> ''",
+    ),
 )
 """The statements that make each version of the schema from the one before. Only add to it."""
 

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     import sqlite3
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
+    Statement = tuple[str, Sequence[object]]
+
 T = TypeVar("T")
 
 FILE = "node.db"
@@ -70,9 +72,10 @@ class StoreStatistics:
 
 @dataclass
 class _Ticket:
-    """Intents that wait for a commit, and its result."""
+    """Intents or statements that wait for a commit, and its result."""
 
     intents: Sequence[Intent]
+    statements: Sequence[Statement] = ()
     done: bool = False
     error: StoreError | None = None
 
@@ -83,6 +86,7 @@ class _Group:
 
     tickets: list[_Ticket] = field(default_factory=list)
     results: dict[str, int] = field(default_factory=dict)
+    deferred: list[Statement] = field(default_factory=list)
 
 
 @dataclass(frozen=True)
@@ -134,6 +138,7 @@ class Store:
         self._next = _Group()
         self._under_way: dict[str, int] = {}
         self._commits = self._intents = 0
+        self._has_deferred = False
         make_folder(os.path.dirname(self.path))
         self._lock_fd = lock_store(self.path)
         self.is_new = not os.path.exists(self.path) or not os.path.getsize(self.path)
@@ -179,7 +184,9 @@ class Store:
         *Durability*: synced when this returns.
         *Errors*: StoreError: nothing may be written under these IDs.
         """
-        ticket = _Ticket(intents)
+        self._wait_for(_Ticket(intents))
+
+    def _wait_for(self, ticket: _Ticket) -> None:
         with self._mutex:
             self._next.tickets.append(ticket)
         with self._writing:
@@ -197,7 +204,7 @@ class Store:
     def flush(self) -> None:
         """Write the results that wait. *Errors*: StoreError; the results still wait."""
         with self._writing:
-            error = self._commit() if self._next.results else None
+            error = self._commit() if self._next.results or self._next.deferred else None
         if error is not None:
             raise error
 
@@ -252,6 +259,21 @@ class Store:
         with self._writing, self._transaction():
             return work(self._writer)
 
+    def commit(self, sql: str, values: Sequence[object]) -> None:
+        """Execute one statement in a shared transaction, as :meth:`intend` does. *Errors*: StoreError."""
+        self._wait_for(_Ticket((), [(sql, values)]))
+
+    def defer(self, sql: str, values: Sequence[object]) -> None:
+        """Execute one statement with the next shared transaction. No I/O; a crash before that loses it."""
+        with self._mutex:
+            self._next.deferred.append((sql, values))
+            self._has_deferred = True
+
+    def flush_deferred(self) -> None:
+        """Make every deferred statement visible to :meth:`read`. *Errors*: StoreError."""
+        if self._has_deferred:
+            self.flush()
+
     def close(self) -> None:
         """Write what waits, and let the next process open the store. A second call does nothing.
 
@@ -261,7 +283,7 @@ class Store:
             if self._lock_fd < 0:
                 return
             try:
-                error = self._commit() if self._next.results else None
+                error = self._commit() if self._next.results or self._next.deferred else None
                 with sqlite_errors(self.path):
                     self._reader.close()
                     self._writer.close()
@@ -297,6 +319,8 @@ class Store:
         try:
             with self._transaction():
                 self._write(group.results, intents)
+                for statement in (*group.deferred, *(one for ticket in group.tickets for one in ticket.statements)):
+                    self._writer.execute(*statement)
             error = None
         except StoreError as caught:
             error = caught
@@ -305,7 +329,9 @@ class Store:
                 self._under_way = {}
                 if error is not None:
                     self._next.results = {**group.results, **self._next.results}
+                    self._next.deferred[:0] = group.deferred
                 else:
+                    self._has_deferred = bool(self._next.deferred)
                     self._commits += 1
                     self._intents += len(intents)
             for ticket in group.tickets:

@@ -21,6 +21,7 @@ from support.world import WAIT_S, World, until
 
 from sotbus.bus.bus import Bus, open_bus_over
 from sotbus.client import kept
+from sotbus.client.connection import FEDERATED_WAIT_S
 from sotbus.comm.settings import Settings
 from sotbus.errors import NotHere, Refused
 from sotbus.testing.forks import Fork, Line
@@ -133,7 +134,7 @@ async def test_a_late_response_is_nobody_elses(nodes: NodeWorld, monkeypatch: py
     async with bus_of(nodes) as bus:
         await bus.send("@far", "one")
         node.tell(signal.SIGSTOP)
-        monkeypatch.setattr(kept, "RESPONSE_WAIT_S", 0.2)
+        monkeypatch.setattr(kept, "wait_for", lambda _request: 0.2)
         with pytest.raises(Refused, match="did not answer") as refused:
             await bus.send("@far", "late")
         monkeypatch.undo()
@@ -328,7 +329,7 @@ async def test_an_answer_that_came_while_the_program_was_busy_counts(tmp_path, m
         await bus.send("@far", "one")
         nursery.start_soon(bus.send, "@far", "two")
         await trio.testing.wait_all_tasks_blocked()
-        mock_clock.jump(kept.RESPONSE_WAIT_S + 1)
+        mock_clock.jump(FEDERATED_WAIT_S + 1)
         may_answer.set()
         assert answered.wait(WAIT_S)
     assert asked(fake) == [2]

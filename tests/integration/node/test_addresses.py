@@ -440,7 +440,7 @@ def test_a_handle_that_was_given_back_is_no_label(bench: Bench) -> None:
     agent, other = bench.agent(), bench.agent(folder="other")
     other.join("two", CLAUDE_CODE_SESSION_ID=V)
     agent.join("one", CLAUDE_CODE_SESSION_ID=U)
-    assert f"{U}@{NODE}  live    one\n" in other.run("recipients")[1]
+    assert f"{U}@{NODE}  live    @one\n" in other.run("recipients")[1]
     assert agent.run("leave")[0] == 0
     assert other.run("send", "one", "to a label?")[0] == 1
     assert agent.run("send", V, "from no handle")[0] == 0
@@ -462,7 +462,7 @@ def test_a_session_that_was_released_and_registers_again_reads_the_mail_of_its_n
     assert not address.startswith(before)
     assert other.run("send", address, "to the new one")[0] == 0
     assert "to the new one" in agent.run("poll")[1]
-    assert f"{address}  live    one\n" in other.run("recipients")[1]
+    assert f"{address}  live    @one\n" in other.run("recipients")[1]
 
 
 def test_a_nested_agent_does_not_read_the_mail_of_a_session_whose_pin_it_inherited(bench: Bench) -> None:

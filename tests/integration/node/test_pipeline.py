@@ -193,7 +193,7 @@ def test_every_printed_sender_and_recipient_is_a_target(nodes, stack):
     printed = set(re.findall(r"@(?:one|two)\b", two.run("list")[1]))
     printed |= {line.split()[1] for line in two.run("recipients")[1].splitlines()}
     printed |= {line["from"] for line in nodes.lines("one") + nodes.lines("two")}
-    assert len(printed) >= 8
+    assert len(printed) >= 7
     for target in printed:
         sent = wire.ask("send", {"to": target, "text": "x"})
         receipt = wire.ask("message", {"id": sent["id"]})

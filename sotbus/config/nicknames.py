@@ -1,0 +1,45 @@
+"""What the reader of mail calls other nodes. Lines keep canonical names, so a changed nickname never misleads."""
+
+from __future__ import annotations
+
+import os
+
+from sotbus.config.loader import config_folder, peers_file
+from sotbus.errors import ConfigError
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from sotbus.comm.client import Client
+
+
+class Nicknames:
+    """The nicknames in the peers file of a client's box, as it is at each call. An invalid file has none."""
+
+    def __init__(self, client: Client) -> None:
+        self._path = peers_file(config_folder(client.environ), client.box.declared_host)
+        self._version: tuple[int, int] | None = None
+        self._by_node: dict[str, str] = {}
+
+    def of(self, node: str) -> str:
+        """A node's nickname, else its name."""
+        return self._read().get(node, node)
+
+    def expand(self, address: str) -> str:
+        """An address, also a pasted one, with the node's name in place of its nickname."""
+        head, at, selector = address.rpartition("@")
+        bare = selector.removesuffix("]")
+        node = next((node for node, nickname in self._read().items() if nickname.lower() == bare.lower()), "")
+        return f"{head}{at}{node}{selector[len(bare) :]}" if head and node else address
+
+    def _read(self) -> dict[str, str]:
+        try:
+            found = os.stat(self._path)
+            if self._version != (version := (found.st_ino, found.st_mtime_ns)):
+                from sotbus.config import peers  # slow to import, and most boxes have no such file
+
+                self._version, self._by_node = version, {}
+                if b"nickname" in peers.read_bytes(self._path):
+                    self._by_node = {one.name: one.nickname for one in peers.read(self._path) if one.nickname}
+        except (OSError, ConfigError):
+            return {}
+        return self._by_node

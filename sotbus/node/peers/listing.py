@@ -1,0 +1,123 @@
+"""Asks other nodes for their recipients. A node is believed only about itself, and only within bounds."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+import trio
+
+from sotbus.address import Address, Instance, Name, Subagent, is_service, parse
+from sotbus.errors import BadRequest, Refused, SotbusError
+from sotbus.label import clean
+from sotbus.node.peers.links import LIST_S
+from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
+from sotbus.resolve.ranking import Claim
+from sotbus.text import seconds
+from sotbus.wire.peer_operations import PeerRecipients
+from sotbus.wire.results import Listed, NodeAnswer
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from sotbus.address import Recipient
+    from sotbus.node.peers.links import Links
+
+OK, UNREACHABLE, TIMEOUT = "ok", "unreachable", "timeout"
+
+MAX_ROWS = 10_000
+"""The longest list that is taken from one node; a longer one counts as a failure."""
+
+MAX_MATCHES = 100
+"""The same for the recipients that answer to one name."""
+
+MAX_DETAIL = 200
+"""Characters of a failure that are repeated; an error may name many nodes."""
+
+
+class Listing(NamedTuple):
+    """One node's answer. ``rows`` is empty unless its status is ``OK``."""
+
+    answer: NodeAnswer
+    rows: list[Listed]
+
+    def claims(self) -> list[Claim]:
+        named = ((one, parse(one.address).recipient) for one in self.rows)
+        return [
+            Claim(one.kind, recipient, self.answer.node, one.live, one.parked, one.label)
+            for one, recipient in named
+            if not isinstance(recipient, Subagent)
+        ]
+
+
+async def list_nodes(
+    links: Links,
+    nodes: Iterable[str],
+    deadline: float,
+    to: str = "",
+    is_enough: Callable[[dict[str, Listing]], object] = lambda _: False,
+) -> dict[str, Listing]:
+    """Ask all nodes at once, for at most ``LIST_S`` seconds.
+
+    :param to: list only the recipients that answer to this name or ID.
+    :param is_enough: called after each answer; once it is true, the other nodes are not waited for.
+    """
+    found: dict[str, Listing] = {}
+    deadline = min(deadline, trio.current_time() + LIST_S)
+
+    async def ask(node: str) -> None:
+        found[node] = await _list(links, node, deadline, to)
+        if is_enough(found):
+            nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        for node in nodes:
+            nursery.start_soon(ask, node)
+    return found
+
+
+async def _list(links: Links, node: str, deadline: float, to: str) -> Listing:
+    rows: list[Listed] = []
+    most, taken = MAX_MATCHES if to else MAX_ROWS, 0
+    try:
+        while True:
+            page = await links.call(node, PeerRecipients(taken, to), deadline - trio.current_time())
+            taken += len(page.recipients)
+            if taken > most or (page.more and (to or not page.recipients)):
+                raise Refused(f"it lists more than {most} recipients", "too_large")
+            rows += filter(None, (_checked(one, node) for one in page.recipients))
+            if not page.more:
+                return Listing(NodeAnswer(node=node, status=OK), rows)
+    except SotbusError as error:
+        if trio.current_time() >= deadline:
+            return Listing(NodeAnswer(node=node, status=TIMEOUT, detail=f"no answer within {seconds(LIST_S)}"), [])
+        detail = str(error).removeprefix(f"{node}: ").removesuffix("; nothing was sent")
+        return Listing(NodeAnswer(node=node, status=UNREACHABLE, detail=detail[:MAX_DETAIL]), [])
+
+
+def _checked(one: Listed, node: str) -> Listed | None:
+    """A peer's row with only its known fields; None if it is invalid or about another node."""
+    try:
+        address = parse(one.address)
+    except BadRequest:
+        return None
+    if address.node.lower() != node.lower() or not is_kind(one.kind, address.recipient):
+        return None
+    row = Listed(
+        kind=one.kind,
+        address=str(Address(address.recipient, node)),
+        label=clean(one.label) or "",
+        live=one.live,
+        parked=one.parked and not one.live,
+        since=one.since,
+        busy=one.busy,
+    )
+    if one.kind == HANDLE and 0 < len(one.instance) <= MAX_DETAIL:
+        row["instance"] = one.instance
+    return row
+
+
+def is_kind(kind: str, recipient: Recipient) -> bool:
+    """Whether a recipient of this kind can have this name."""
+    if isinstance(recipient, Name):
+        return is_service(recipient.text) if kind == SERVICE else kind == HANDLE and len(recipient.text) <= MAX_DETAIL
+    return kind == (INSTANCE if isinstance(recipient, Instance) else SUBAGENT)

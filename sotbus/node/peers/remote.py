@@ -1,0 +1,182 @@
+"""Takes attested mail to other nodes, and follows it up: acknowledgements and receipts (docs/federation.md)."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import trio
+
+from sotbus.address import Address, parse
+from sotbus.config.peers import REPLY
+from sotbus.errors import BadRequest, SotbusError
+from sotbus.node.messages.crossings import Crossing
+from sotbus.node.messages.ids import id_on_links
+from sotbus.node.messages.receipts import ACKED, FILED, MAX_NOTE, REPLIED, STATES, UNKNOWN, state_of
+from sotbus.node.peers.forwarding import forward, offer
+from sotbus.node.peers.listing import is_kind
+from sotbus.node.send.sender import ANONYMOUS
+from sotbus.plugin.protocols import OutcomeUnknownError
+from sotbus.resolve.errors import Unavailable
+from sotbus.resolve.local import ANY_BOX, HANDLE
+from sotbus.resolve.nodes import may_select
+from sotbus.runtime.threads import run_in_thread
+from sotbus.wire import message
+from sotbus.wire.operations import FileRequest
+from sotbus.wire.peer_operations import NOT_LIVE, PeerAck, PeerMessage, PeerSend
+from sotbus.wire.results import Fact, Receipt
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Mapping
+
+    from sotbus.node.messages.lines import Indexed
+    from sotbus.node.messages.receipts import Receipts
+    from sotbus.node.peers.links import Links
+    from sotbus.node.send.outgoing import Dispatch, Outgoing
+
+THREADS = 32
+"""Threads that may record messages at a time. Those that wait share one commit."""
+
+MAX_FACTS = 8
+"""Facts that are taken from another node's receipt."""
+
+MAX_WAITS = 200
+"""Characters that are repeated of another node's reason for queueing."""
+
+
+class Remote:
+    """The way to other nodes. Deadlines are by trio's clock.
+
+    *Durability*: a message's record is synced before the message is sent, since a reply may overtake the response.
+    *Errors*: SotbusError: nothing was filed, unless ``outcome_unknown``.
+    """
+
+    def __init__(self, links: Links, receipts: Receipts) -> None:
+        self._links = links
+        self._receipts = receipts
+        self._crossings = receipts.crossings
+        self._threads = trio.CapacityLimiter(THREADS)
+
+    async def send(self, new: Outgoing, sent: Dispatch, *, live_only: bool = False) -> Dispatch:
+        """Have another node resolve an address and file a message; returns where it went. Its ``mailbox`` is empty."""
+        recipient, _, node = sent.address.rpartition("@")
+        link_id = id_on_links(sent.message_id, new.sender.node)
+        fields = {key: value for key, value in new.fields.items() if key != "thread"} | {"id": link_id}
+        to = "" if new.replied_to else recipient if node == sent.node else sent.address
+        got = new.replied_to.mailbox if new.replied_to else ""
+        request = PeerSend(to, new.text, fields, got, new.is_repeatable, live_only)
+
+        async def ask(one: Crossing) -> Crossing:
+            try:
+                result = await self._links.call(sent.node, request, new.deadline - trio.current_time())
+            except SotbusError as error:
+                if error.code == NOT_LIVE and not live_only:
+                    error.code = Unavailable.code
+                raise
+            kind, address = result.to.kind, _address_on(node, result.to.address)
+            if address is None or not (kind == ANONYMOUS or is_kind(kind, address.recipient)):
+                raise OutcomeUnknownError(f"{sent.node} sent an invalid response; the outcome is unknown")
+            waits = "" if result.to.live else result.waits[:MAX_WAITS] or "it is read later"
+            filed_on = node if node == sent.node else address.node
+            return one._replace(kind=kind, recipient=str(address.recipient), node=filed_on, waits=waits)
+
+        done = await self._recorded(new, sent, link_id, node, ask)
+        return sent._replace(kind=done.kind, mailbox="", address=f"{done.recipient}@{done.node}", waits=done.waits)
+
+    async def file(self, new: Outgoing, sent: Dispatch) -> None:
+        """Have the hub, or whichever linked box lists it, file mail for a handle."""
+        links, is_offer = self._links, sent.node == ANY_BOX
+        boxes = links.linked(new.hop.peer) if is_offer else [sent.node]
+        request = FileRequest(
+            sent.name, sent.mailbox, new.text, new.broadcast, sent.message_id or None, True, is_offer, new.fields
+        )
+
+        async def deliver() -> str:
+            if is_offer:
+                return await offer(links, boxes, request, new.deadline)
+            await forward(links, sent.node, request, new.deadline)
+            return sent.node
+
+        async def ask(one: Crossing) -> Crossing:
+            box = await deliver()
+            return one._replace(peer=box, node=box)
+
+        if sent.message_id and "origin" in new.fields and not links.federated.keys().isdisjoint(boxes):
+            await self._recorded(new, sent, sent.message_id, sent.node, ask)
+        else:  # nobody could reply
+            await deliver()
+
+    async def _recorded(
+        self, new: Outgoing, sent: Dispatch, link_id: str, node: str, ask: Callable[[Crossing], Awaitable[Crossing]]
+    ) -> Crossing:
+        """Record a message, send it by ``ask``, and note the result. A confirmed message is not sent again."""
+        origin: Any = new.fields["origin"]
+        thread, re = str(new.fields.get("thread", sent.message_id)), str(new.fields.get("re", ""))
+        route = (new.hop.peer, sent.node, sent.kind, sent.mailbox, node)
+        one = Crossing(
+            link_id, sent.message_id, thread, re, origin["id"], origin["node"], *route, "", False, time.time()
+        )
+        line = b""
+        if not new.hop.peer:
+            head = (sent.name, sent.address, new.sender.repo, new.text, message.stamp(one.at), sent.message_id)
+            line = message.encode(*head, more=new.fields)[:-1]
+
+        def record() -> Crossing | None:
+            earlier = self._crossings.on_link(link_id) if new.is_repeatable else None
+            if earlier is None or not earlier.filed:
+                self._crossings.record(one, line)
+            return earlier
+
+        earlier = await run_in_thread(record, self._threads)
+        if earlier is not None and earlier.filed and sent.kind != HANDLE:
+            return earlier
+        try:
+            one = await ask(one)
+        except SotbusError as error:
+            if earlier is None and not error.outcome_unknown:
+                self._crossings.forget(one)
+            raise
+        self._crossings.confirm(one)
+        return one
+
+    async def ack(self, one: Indexed, origin: Mapping[str, object], note: str, deadline: float) -> None:
+        """Tell the node of a message's sender that ``origin`` has acknowledged it."""
+        if (peer := self._links.way_back(one.via, one.node)) is None:
+            raise Unavailable(f"no link leads to {one.node}")
+        request = PeerAck({"origin": origin, "re": one.message_id}, one.mailbox, note)
+        await self._links.call(peer, request, deadline - trio.current_time())
+
+    async def receipt(self, one: Crossing, deadline: float) -> Receipt:
+        """What became of a message: what its node says now, and the responses that have arrived here."""
+        address = f"@{one.recipient}" if one.kind == HANDLE else f"{one.recipient}@{one.node}"
+        origin = {"kind": "", "id": one.sender, "node": one.origin}
+        try:
+            if one.peer == ANY_BOX:
+                raise Unavailable("no box confirmed it")
+            request = PeerMessage({"origin": origin, "id": one.link_id})
+            far = await self._links.call(one.peer, request, deadline - trio.current_time())
+            facts = [_checked(fact) for fact in far.facts[:MAX_FACTS] if fact.state in STATES]
+            with suppress(BadRequest):
+                address = str(parse(far.address))
+        except SotbusError as error:
+            facts = [Fact(state=FILED, at=message.stamp(one.at), by=f"confirmed by {one.peer}")] if one.filed else []
+            facts.append(Fact(state=UNKNOWN, at="", by=str(error).removesuffix("; nothing was sent")))
+        here = await run_in_thread(partial(self._receipts.responses, one.indexed(), fresh=True), self._threads)
+        takes_ack = self._links.may(one.peer, REPLY) and all(fact.state != ACKED for fact in here)
+        facts = [fact for fact in facts if fact.state != REPLIED and (takes_ack or fact.state != ACKED)] + here
+        return Receipt(id=one.message_id, state=state_of(facts), address=address, facts=facts)
+
+
+def _address_on(selector: str, text: str) -> Address | None:
+    """An address in a response, if it is valid and on the node that was meant."""
+    try:
+        address = parse(text)
+    except BadRequest:
+        return None
+    return address if may_select(selector, address.node) and len(text) <= message.MAX_SENDER * 2 else None
+
+
+def _checked(fact: Fact) -> Fact:
+    return Fact(state=fact.state, at=fact.at if message.is_stamp(fact.at) else "", by=fact.by[:MAX_NOTE])

@@ -1,0 +1,75 @@
+"""What a peer may do on this node, by its entry in the peers file (docs/federation.md). No I/O."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from sotbus.address import NODE, Name, parse
+from sotbus.comm.topology import LINKED
+from sotbus.config.peers import MAX_NAME, RELAYED
+from sotbus.errors import BadRequest, Refused
+from sotbus.label import ANONYMOUS as ANON
+from sotbus.label import clean
+from sotbus.node.peers.listing import is_kind
+from sotbus.node.send.sender import ANONYMOUS, SAID, TOOL, Sender
+from sotbus.resolve.local import ANY_BOX, HANDLE, REMOTE, SERVICE
+from sotbus.resolve.nodes import may_select
+from sotbus.text import quoted
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from sotbus.config.peers import Peer
+    from sotbus.node.messages.crossings import Crossing
+
+
+def require(peer: Peer, right: str) -> None:
+    """*Errors*: Refused under ``op_denied`` unless the peer has this right."""
+    if not peer.may(right):
+        hint = f"its owner can add \"{right}\" to allow in the entry for {peer.name}, or run 'sotbus link'"
+        raise Refused(f"it does not grant {peer.name} the right '{right}'", "op_denied", hint=hint)
+
+
+def origin_node(origin: Mapping[str, Any], peer: Peer, here: str) -> str:
+    """The node in an origin that a peer sent, which may be a third one. *Errors*: BadRequest."""
+    node: str = origin["node"]
+    if peer.is_called(node):
+        return peer.name
+    if not NODE.fullmatch(node) or "." not in node or len(node) > MAX_NAME or node.lower() == here.lower():
+        raise BadRequest(f"{peer.name} cannot send for the node {quoted(node)}; nothing was filed")
+    return node
+
+
+def sender_of(origin: Mapping[str, Any], peer: Peer, here: str) -> Sender:
+    """The sender in an origin that a peer sent. The caller checks a third node's claim. *Errors*: BadRequest."""
+    kind, address = origin["kind"], parse(origin["id"])
+    is_valid = address.recipient == Name(ANON) if kind == ANONYMOUS else is_kind(kind, address.recipient)
+    if not is_valid or kind == HANDLE or address.node:
+        raise BadRequest(f"the origin names no sender: {quoted(origin['id'])}; nothing was filed")
+    label = "" if kind == SERVICE else clean(origin.get("label")) or ""
+    proof = origin["proof"] if origin.get("proof") in (SAID, TOOL) else ""
+    return Sender(kind, address.recipient, origin_node(origin, peer, here), label, proof=proof, is_remote=True)
+
+
+def may_respond(peer: Peer, sender: Sender, got: str, one: Crossing) -> bool:
+    """Whether a reply or an acknowledgement comes over the recorded link, from the recorded node and recipient.
+
+    Mail for a handle may have been filed on any box behind the hub, so there the hub's right to relay decides.
+    """
+    if one.peer == ANY_BOX and peer.role == LINKED:
+        one = one._replace(peer=peer.name, node=peer.name)
+    is_node = may_select(one.node, sender.node) or (one.kind in (HANDLE, REMOTE) and peer.may(RELAYED))
+    return one.peer == peer.name and is_node and one.was_for(got, str(sender.recipient))
+
+
+def may_reach(peer: Peer, kind: str, key: str, *aliases: str) -> bool:
+    """Whether a peer's ``targets`` include a recipient. A subagent counts as its session.
+
+    :param key: the recipient's name or ID.
+    :param aliases: a session's ``@handle``, or a handle's session ID.
+    """
+    if peer.targets is None:
+        return True
+    names = {f"@{key}" if kind == HANDLE else key.partition("/")[0], *aliases}
+    listed = {one if one.startswith("@") else one.lower() for one in peer.targets}
+    return any((name if name.startswith("@") else name.lower()) in listed for name in names)

@@ -1,0 +1,149 @@
+"""The address operations for other nodes: checks each request against the peer's rights, then carries it out."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import trio
+
+from sotbus.address import Subagent, parse
+from sotbus.comm.topology import GUEST, HUB
+from sotbus.config.peers import LIST, RELAYED, REPLY, SEND
+from sotbus.errors import BadRequest, Conflict, Refused
+from sotbus.node.messages.ids import is_made_by
+from sotbus.node.messages.messages import Party, unknown
+from sotbus.node.messages.receipts import ACKED, EXPIRED, MUTED
+from sotbus.node.operation import GRACE_S, hung, in_thread
+from sotbus.node.peers import rights
+from sotbus.node.send.outgoing import Hop, Outgoing
+from sotbus.resolve.local import HANDLE
+from sotbus.text import bounded
+from sotbus.wire import results
+from sotbus.wire.message import check_fields
+
+if TYPE_CHECKING:
+    from sotbus.config.peers import Peer
+    from sotbus.node.messages.lines import Indexed
+    from sotbus.node.messages.messages import Messages
+    from sotbus.node.operation import Caller
+    from sotbus.node.recipients.roster import Roster
+    from sotbus.node.send.pipeline import Pipeline
+    from sotbus.node.send.sender import Sender
+    from sotbus.wire.peer_operations import PeerAck, PeerMessage, PeerRecipients, PeerSend
+
+THREADS = 4
+"""Threads that may look for messages for peers at a time, apart from those of this node's own agents."""
+
+
+class PeerService:
+    """*Errors* of every operation: SotbusError, which becomes a refusal; ``op_denied`` without the right."""
+
+    def __init__(self, pipeline: Pipeline, messages: Messages, roster: Roster) -> None:
+        self._pipeline = pipeline
+        self._router = pipeline.router
+        self._links = pipeline.router.links
+        self._node = pipeline.router.recipients.node
+        self._remote = pipeline.deliveries.remote
+        self._messages = messages
+        self._receipts = messages.receipts
+        self._roster = roster
+        self._threads = trio.CapacityLimiter(THREADS)
+
+    async def recipients(self, request: PeerRecipients, caller: Caller, bound_s: float) -> results.Recipients:
+        """This node's own recipients, as far as the peer may see them."""
+        peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
+        rights.require(peer, LIST)
+        if not request.to:
+            return await self._roster.for_peer(peer, request.skip, deadline)
+        wanted = parse(request.to).recipient
+        if isinstance(wanted, Subagent):
+            raise BadRequest("recipients takes to as a name or an ID")
+        return await self._roster.matches(peer, wanted, deadline)
+
+    async def send(self, request: PeerSend, caller: Caller, bound_s: float) -> results.SendResult:
+        """File a message or a reply, or forward it: :meth:`Pipeline.send`."""
+        peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
+        given = _fields(request.sotbus, "id")
+        message_id, sender = given["id"], rights.sender_of(given["origin"], peer, self._node)
+        with trio.move_on_at(deadline + GRACE_S):
+            replied_to, to = None, request.to
+            if "re" in given:
+                replied_to, to = await self._responded_to(peer, sender, given["re"], request.got, deadline), "re:"
+                to += replied_to.message_id
+            elif sender.node != peer.name:
+                rights.require(peer, RELAYED)
+            if not is_made_by(message_id, sender.node):  # so that no node can use up the IDs of another
+                raise BadRequest(f"{bounded(message_id)} is not a message ID of {sender.node}; nothing was filed")
+            if not request.once and message_id in self._receipts.recent:
+                raise Conflict.of(message_id)
+            fields = Outgoing.fields_of(sender, replied_to) | {
+                key: given[key] for key in ("exp", "quiet") if key in given
+            }
+            hop = Hop(peer.name, forwarded=sender.node != peer.name, live_only=request.live_only)
+            new = Outgoing(sender, to, request.text, fields, deadline, replied_to=replied_to, hop=hop)
+            new.id, new.assigned_id = (message_id, None) if request.once else (None, message_id)
+            return (await self._pipeline.send(new)).result()
+        raise hung(bound_s)
+
+    async def ack(self, request: PeerAck, caller: Caller, bound_s: float) -> results.Acknowledged:
+        """Note an acknowledgement, or pass it on towards the message's sender."""
+        peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
+        given = _fields(request.sotbus, "re")
+        sender = rights.sender_of(given["origin"], peer, self._node)
+        one = await self._responded_to(peer, sender, given["re"], request.got, deadline)
+        if one.node == self._node:
+            await in_thread(partial(self._receipts.ack, [one.message_id], request.note), bound_s, self._threads)
+        else:
+            await self._remote.ack(one, sender.origin(), request.note, deadline)
+        return results.Acknowledged(ids=[given["re"]])
+
+    async def message(self, request: PeerMessage, caller: Caller, bound_s: float) -> results.Receipt:
+        """The receipt of a message that came from the peer, without this box's paths."""
+        peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
+        rights.require(peer, REPLY if peer.may(REPLY) else SEND)
+        given = _fields(request.sotbus, "id")
+        party = Party(given["origin"]["id"], rights.origin_node(given["origin"], peer, self._node), frozenset())
+        passed_on = await in_thread(partial(self._receipts.crossings.on_link, given["id"]), bound_s, self._threads)
+        if passed_on is not None and passed_on.via == peer.name and party.has_sent(passed_on.indexed()):
+            return await self._remote.receipt(passed_on, deadline - GRACE_S)
+
+        def work() -> results.Receipt | None:
+            one = self._messages.find(given["id"])
+            is_from_peer = party.node == peer.name or peer.may(RELAYED) or (one is not None and one.via == peer.name)
+            is_own = one is None or party.has_sent(one)  # whether another sender's message exists is not told
+            return self._messages.facts(party, given["id"]) if is_from_peer and is_own else None
+
+        if (found := await in_thread(work, bound_s, self._threads)) is None:
+            raise unknown(given["id"])
+        for fact in found.facts:
+            if fact.state not in (ACKED, EXPIRED, MUTED):
+                fact["by"] = f"on {self._node}"
+        return found
+
+    async def _responded_to(self, peer: Peer, sender: Sender, link_id: str, got: str, deadline: float) -> Indexed:
+        """The message that a peer responds to, if it was sent to that responder. *Errors*: Refused."""
+        rights.require(peer, REPLY)
+        bound_s = deadline - trio.current_time()
+        sent = await in_thread(partial(self._receipts.crossings.on_link, link_id), bound_s, self._threads)
+        if sent is not None and rights.may_respond(peer, sender, got, sent):
+            return sent.indexed(got)
+        is_guest = (await self._router.snapshot(deadline)).folder.guest
+        if peer.role == (HUB if is_guest else GUEST) and (sender.node == peer.name or peer.may(RELAYED)):
+            # Mail for a handle of a shared comm folder crosses no link, so its line is the record.
+            one = await in_thread(partial(self._messages.find, link_id), bound_s, self._threads)
+            if (
+                one is not None
+                and (one.kind, one.mailbox) == (HANDLE, got)
+                and (one.node == self._node or not is_guest)
+            ):
+                return one
+        raise Refused(f"{bounded(link_id)} was not sent to {sender.identity} from here", "not_recipient")
+
+
+def _fields(given: dict[str, Any], needed: str) -> dict[str, Any]:
+    """The checked ``sotbus`` of a request, which has an origin and this key. *Errors*: BadRequest."""
+    fields = check_fields(given)
+    if "origin" not in fields or needed not in fields:
+        raise BadRequest(f"sotbus needs origin and {needed}; nothing was done")
+    return fields

@@ -1,0 +1,202 @@
+"""Resolves addresses that may be on other nodes: node selectors, the view, and the cache of where IDs were found."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import trio
+
+from sotbus.address import Address, Instance, Name
+from sotbus.errors import SotbusError
+from sotbus.node.peers.listing import OK, Listing, list_nodes
+from sotbus.resolve.errors import Ambiguous, NotFound, Unavailable, UnknownNode
+from sotbus.resolve.local import HANDLE, LIST_HINT, REMOTE, Destination, Resolution
+from sotbus.resolve.nodes import KnownNode, select
+from sotbus.resolve.ranking import Claim, rank
+from sotbus.resolve.view import OWN_USER, Answer, address_of, choose, decide, decide_own, looked_up
+from sotbus.text import bounded
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from sotbus.address import Recipient
+    from sotbus.node.peers.links import Links
+    from sotbus.resolve.view import Decision
+
+CACHED_S = 60.0
+"""How long bare sends go straight to the peer on which an ID was found live. Use does not extend it."""
+
+MAX_CACHED = 10_000
+
+HANDLE_HINT = "send to its handle, which works across linked boxes: sotbus send @HANDLE TEXT"
+
+
+def remote(address: Address, peer: str) -> Destination:
+    """A destination that another node resolves. :param peer: that node, or the one that forwards to it."""
+    return Destination(REMOTE, address, node=peer)
+
+
+class View:
+    """The other nodes as ``own`` addresses them. For the trio thread; deadlines are by its clock."""
+
+    def __init__(self, own: KnownNode, links: Links) -> None:
+        self._own = own
+        self._links = links
+        self._cache: dict[str, tuple[Destination, float]] = {}
+        self._cached_for = links.peers
+
+    def select(self, selector: str, *, nicknames: bool = True) -> list[str]:
+        """The nodes that a selector matches, among this one and the peers that carry addresses."""
+        peers = self._links.federated
+        known = [KnownNode(one.user, one.host, (nicknames and one.nickname) or "") for one in peers.values()]
+        return select(selector, [self._own, *known])
+
+    def unknown(self, selector: str) -> UnknownNode:
+        """The error for a selector that matches no node."""
+        links, hint = self._links, f"this node is {self._own.name}"
+        if named := select(selector, [KnownNode(one.user, one.host) for one in links.peers.values()]):
+            hint += f"; the link to {named[0]} carries no addresses until 'sotbus link' is run for it; {HANDLE_HINT}"
+        elif links.default_route:
+            hint += f"; {links.default_route} forwards mail for NAME@{selector}, but not lists"
+        elif links.federated:
+            hint += "; 'sotbus peers' lists the others"
+        elif links.peers:
+            hint += f"; {HANDLE_HINT}"
+        return UnknownNode(f"no node {selector} is known here", hint=hint)
+
+    def explicit(self, address: Address, *, forwarding: bool = False) -> Destination | None:
+        """The way to an address that names its node; None for this node. *Errors*: Ambiguous, UnknownNode.
+
+        :param forwarding: another node asks, so nicknames and the default route do not apply.
+        """
+        nodes, route = self.select(address.node, nicknames=not forwarding), self._links.default_route
+        if len(nodes) > 1:
+            candidates = [Address(address.recipient, node) for node in nodes]
+            raise Ambiguous(f"{len(nodes)} nodes are on the host {address.node}", candidates)
+        if nodes:
+            return None if nodes[0] == self._own.name else remote(Address(address.recipient, nodes[0]), nodes[0])
+        if forwarding:
+            raise UnknownNode(f"no node {address.node} is known here")
+        if route is None:
+            raise self.unknown(address.node)
+        return remote(address, route)
+
+    async def inspect(self, to: Destination, deadline: float) -> Resolution:
+        """Ask the node of an explicit address whom it names, for ``sotbus resolve``. A send does not ask first."""
+        assert isinstance(to.address, Address)
+        wanted, node = to.address.recipient, to.address.node
+        if node != to.node:
+            return Resolution(to, [("node", f"not a peer; the default route {to.node} forwards a send")])
+        listing = (await list_nodes(self._links, [node], deadline, str(looked_up(wanted))))[node]
+        steps = [_step(node, listing.claims(), listing.answer.detail)]
+        if listing.answer.status != OK:
+            down = Unavailable(f"{node} could not be asked ({listing.answer.detail})")
+            return Resolution(to if node in self._links.up else down, steps)
+        rule, best = rank(looked_up(wanted), listing.claims())
+        if not best:
+            return Resolution(NotFound(f"{node} does not list {bounded(str(wanted))}", hint=LIST_HINT), steps)
+        return _resolution(wanted, choose(wanted, node, rule, best), [*steps, ("rule", rule)])
+
+    async def resolve(
+        self,
+        wanted: Recipient,
+        claims: Sequence[Claim],
+        local: Resolution,
+        deadline: float,
+        is_guest: bool,
+    ) -> Resolution:
+        """Resolve a bare name or ID over this node and the peers in view.
+
+        :param claims: this node's own; ``local`` is the result on this node alone.
+        :param is_guest: the hub's handles are those of this node's own comm folder.
+        """
+        here, links = self._own.name, self._links
+        users = {name: OWN_USER if one.same_user else one.public_key for name, one in links.in_view.items()}
+        own = {name for name, user in users.items() if user == OWN_USER}
+        shared = links.hub if is_guest and links.hub in users else None
+        mine = Answer(
+            here, OWN_USER, [one._replace(node=shared or here) if one.kind == HANDLE else one for one in claims]
+        )
+
+        def answers(found: dict[str, Listing]) -> list[Answer]:
+            several = [mine]
+            for node, listing in sorted(found.items()):
+                listed = [one for one in listing.claims() if not (node == shared and one.kind == HANDLE)]
+                several.append(Answer(node, users[node], listed, listing.answer.detail))
+            return several
+
+        def is_decided(found: dict[str, Listing]) -> bool:
+            return (
+                not isinstance(wanted, Name) and own <= found.keys() and bool(decide_own(wanted, here, answers(found)))
+            )
+
+        asked = own if decide_own(wanted, here, [mine]) else users  # other users need not learn of a local ID
+        heard = answers(await list_nodes(links, asked, deadline, str(looked_up(wanted)), is_decided))
+        decision = decide(wanted, here, heard)
+        steps = [_step(one.node, one.claims, one.failure) for one in heard] + [("rule", decision.rule)]
+        found = self._apply(wanted, decision, mine, local, steps)
+        found.unreachable = decision.unreachable
+        return found
+
+    def _apply(
+        self,
+        wanted: Recipient,
+        decision: Decision,
+        mine: Answer,
+        local: Resolution,
+        steps: list[tuple[str, str]],
+    ) -> Resolution:
+        """This node's own resolver has the last word on its recipients, and knows which IDs have ended."""
+        outcome = decision.outcome
+        chosen = [outcome] if isinstance(outcome, Claim) else decision.best
+        if chosen and all(one in mine.claims for one in chosen):
+            return Resolution(local.outcome, steps + local.steps)
+        if isinstance(outcome, NotFound):
+            if isinstance(ended := local.outcome, SotbusError) and not isinstance(ended, NotFound):
+                return Resolution(ended, steps)
+            outcome.hint = self.not_found_hint(wanted)
+        return _resolution(wanted, outcome, steps)
+
+    def not_found_hint(self, wanted: Recipient) -> str:
+        """What else may reach a recipient that no node in view lists."""
+        links = self._links
+        if links.default_route is None and len(links.in_view) == len(links.federated):
+            return LIST_HINT
+        text = bounded(str(wanted))
+        others = f"@{text} or {text}@NODE" if isinstance(wanted, Name) else f"{text}@NODE"
+        return f"if it is on a box outside this node's view, use {others}; {LIST_HINT}"
+
+    def cached(self, to: str) -> Destination | None:
+        """The peer on which a bare ID was recently found live."""
+        if self._cached_for is not self._links.peers:  # the peers file was read again
+            self._cache, self._cached_for = {}, self._links.peers
+        destination, until = self._cache.get(to.lower(), (None, 0.0))
+        return destination if trio.current_time() < until else None
+
+    def remember(self, to: str, found: Resolution) -> None:
+        """Note where a message was filed, if its target was a bare ID that a peer listed as live."""
+        if found.claim is None or not found.claim.live or not isinstance(found.claim.recipient, Instance):
+            return
+        if to.lower() == str(found.claim.recipient):
+            self.forget(to)
+            self._cache[to.lower()] = found.destination(), trio.current_time() + CACHED_S
+            if len(self._cache) > MAX_CACHED:
+                del self._cache[next(iter(self._cache))]
+
+    def forget(self, to: str) -> None:
+        self._cache.pop(to.lower(), None)
+
+
+def _resolution(wanted: Recipient, outcome: Claim | SotbusError, steps: list[tuple[str, str]]) -> Resolution:
+    if isinstance(outcome, SotbusError):
+        return Resolution(outcome, steps)
+    return Resolution(remote(address_of(outcome, wanted), outcome.node), steps, claim=outcome)
+
+
+def _step(node: str, claims: Sequence[Claim], failure: str) -> tuple[str, str]:
+    """What a node answered, for ``sotbus resolve``."""
+    if failure:
+        return node, f"could not be asked ({failure})"
+    states = ("live" if one.live else "parked" if one.parked else "down" for one in claims)
+    listed = [f"{one.kind} {one.recipient} ({state})" for one, state in zip(claims, states, strict=True)]
+    return node, ", ".join(listed) or "no match"

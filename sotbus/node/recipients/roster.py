@@ -1,0 +1,110 @@
+"""Lists recipients: for this node's agents, with those of its peers; and for a peer, as far as it may see them."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+import trio
+
+from sotbus.address import Address
+from sotbus.comm import reading
+from sotbus.errors import BadRequest, SotbusError
+from sotbus.node.operation import in_thread
+from sotbus.node.peers.listing import OK, list_nodes
+from sotbus.resolve.local import HANDLE
+from sotbus.resolve.ranking import claims_on, rank
+from sotbus.wire.message import counts, parse
+from sotbus.wire.results import Listed, NodeAnswer, Recipients
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from sotbus.address import Instance, Name
+    from sotbus.comm.client import Client
+    from sotbus.config.peers import Peer
+    from sotbus.node.send.routing import Router, Snapshot
+
+THREADS = 4
+
+PAGE = 1000
+"""Recipients in one response: a frame has 1 MiB."""
+
+
+class Roster:
+    """Deadlines are by trio's clock. :param clients: a client of the folder of each kind of mailbox."""
+
+    def __init__(self, router: Router, clients: Mapping[str, Client]) -> None:
+        self._router = router
+        self._recipients = router.recipients
+        self._clients = clients
+        self._threads = trio.CapacityLimiter(THREADS)
+
+    async def for_agent(self, selector: str, skip: int, deadline: float) -> Recipients:
+        """A page of the recipients of all nodes, or of those that a selector matches. *Errors*: UnknownNode."""
+        here, links = self._recipients.node, self._router.links
+        nodes = self._router.nodes.select(selector) if selector else [here, *sorted(links.federated)]
+        if not nodes:
+            raise self._router.nodes.unknown(selector)
+        snapshot = await self._router.snapshot(deadline, since=trio.current_time())  # the caller may have just joined
+        rows = await self._own(snapshot, deadline) if here in nodes else []
+        found = await list_nodes(links, [node for node in nodes if node != here], deadline)
+        if snapshot.folder.guest and links.hub in found and found[links.hub].answer.status == OK:
+            rows = [one for one in rows if one.kind != HANDLE]  # the folder's hub lists them
+        own = len(rows)
+        rows += (row for node in nodes if node != here for row in found[node].rows)
+        page = _page(rows, skip)
+        add_unread = partial(self._add_unread, page.recipients[: max(0, own - skip)])
+        await in_thread(add_unread, deadline - trio.current_time(), self._threads)
+        if links.federated:
+            page["nodes"] = [found[node].answer if node != here else NodeAnswer(node=here, status=OK) for node in nodes]
+        return page
+
+    async def for_peer(self, peer: Peer, skip: int, deadline: float) -> Recipients:
+        """A page of this node's recipients."""
+        snapshot = await self._router.snapshot(deadline, since=trio.current_time())
+        return _page(self._visible(peer, await self._own(snapshot, deadline), snapshot), skip)
+
+    async def matches(self, peer: Peer, wanted: Instance | Name, deadline: float) -> Recipients:
+        """The recipients that rank first here for a name or an ID, including one that is down."""
+        snapshot = await self._router.snapshot(deadline)
+        claims = claims_on(wanted, self._recipients.directory(snapshot.folder.agents, snapshot.is_live))
+        rows = [
+            Listed(
+                kind=one.kind,
+                address=str(Address(one.recipient, one.node)),
+                label=one.label,
+                live=one.live,
+                parked=one.parked,
+            )
+            for one in rank(wanted, (one for one in claims if one.kind != HANDLE or not snapshot.folder.guest))[1]
+        ]
+        return Recipients(recipients=self._visible(peer, rows, snapshot))
+
+    def _visible(self, peer: Peer, rows: list[Listed], snapshot: Snapshot) -> list[Listed]:
+        """Only a folder's hub lists its handles."""
+        listed = (one for one in rows if one.kind != HANDLE or not snapshot.folder.guest)
+        return [
+            one for one in listed if self._router.is_target(peer, one.kind, one.address.partition("@")[0], snapshot)
+        ]
+
+    async def _own(self, snapshot: Snapshot, deadline: float) -> list[Listed]:
+        work = partial(self._recipients.listed, snapshot.folder.agents, snapshot.is_live)
+        return await in_thread(work, deadline - trio.current_time(), self._threads)
+
+    def _add_unread(self, rows: list[Listed]) -> None:
+        """Add how much mail waits for each parked recipient and since when, if its mailbox can be read now."""
+        for one in (one for one in rows if one.parked):
+            key = one.address.partition("@")[0]
+            with suppress(SotbusError):
+                seen = reading.look_at(self._clients[one.kind], key, lambda _warning: None)
+                if count := reading.unread(seen, key):
+                    first = parse(next((line for line in seen.lines if counts(line, key)), b"")) or {}
+                    one.update(unread=count, unread_since=str(first.get("ts", "")))
+
+
+def _page(rows: list[Listed], skip: int) -> Recipients:
+    if skip < 0:
+        raise BadRequest("recipients takes skip as 0 or more")
+    return Recipients(recipients=rows[skip : skip + PAGE], more=len(rows) > skip + PAGE)

@@ -1,0 +1,112 @@
+"""Which recipient a bare name or ID means, from the answers of the nodes in view (docs/addressing.md). No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from sotbus.address import Address, Instance, Name, Recipient, Subagent
+from sotbus.errors import SotbusError
+from sotbus.resolve.errors import Ambiguous, NotFound, Unavailable
+from sotbus.resolve.ranking import ENDED_HANDLE, FORKS, PARKED, Claim, rank
+from sotbus.text import bounded
+
+OWN_USER = ""
+
+
+class Answer(NamedTuple):
+    """What one node lists for a name or an ID, or the ``failure`` that kept it from answering.
+
+    :param user: ``OWN_USER``, or any text that only the nodes of one other user share.
+    """
+
+    node: str
+    user: str
+    claims: Sequence[Claim] = ()
+    failure: str = ""
+
+
+class Decision(NamedTuple):
+    """The chosen recipient or the error, and the ``rule`` that decided.
+
+    :param best: the claims that ranked first.
+    :param unreachable: the user's own nodes that did not answer, if the decision stands without them.
+    """
+
+    outcome: Claim | SotbusError
+    rule: str
+    best: Sequence[Claim] = ()
+    unreachable: tuple[str, ...] = ()
+
+
+def looked_up(wanted: Recipient) -> Instance | Name:
+    """What nodes are asked for. A subagent is where its parent is."""
+    return wanted.parent if isinstance(wanted, Subagent) else wanted
+
+
+def address_of(claim: Claim, wanted: Recipient) -> Address:
+    """The explicit address that reaches what was wanted through a claim."""
+    if isinstance(wanted, Subagent) and isinstance(claim.recipient, Instance):
+        return Address(Subagent(claim.recipient, wanted.child), claim.node)
+    return Address(claim.recipient, claim.node)
+
+
+def decide_own(wanted: Recipient, here: str, answers: Sequence[Answer]) -> Decision | None:
+    """The decision for an ID that the user's own nodes list; None if the other users' answers are needed."""
+    if isinstance(wanted, Name):
+        return None
+    own = [one for one in answers if one.user == OWN_USER]
+    rule, best = _rank(wanted, own)
+    if not best:
+        return None
+    failed = tuple(one.node for one in own if one.failure)
+    return Decision(choose(wanted, here, rule, best), f"your own nodes list the ID: {rule}", best, failed)
+
+
+def decide(wanted: Recipient, here: str, answers: Sequence[Answer]) -> Decision:
+    """:param answers: one for each node in view, including the node ``here``."""
+    if (own := decide_own(wanted, here, answers)) is not None:
+        return own
+    rule, best = _rank(wanted, answers)
+    if failed := [one for one in answers if one.failure]:
+        return Decision(_unavailable(wanted, failed, best), "every node in view must answer")
+    if not best:
+        return Decision(NotFound(f"no node in view lists {bounded(str(wanted))}"), "no node lists it")
+    if not isinstance(wanted, Name) and rule != FORKS:
+        users = dict.fromkeys(one.user for one in answers)
+        ranked = [_rank(wanted, [one for one in answers if one.user == user]) for user in users]
+        if len(listing := [claims for found, claims in ranked if found not in ("", FORKS)]) > 1:
+            best = [claim for claims in listing for claim in claims]
+            error = _ambiguous(f"{len(listing)} users list {looked_up(wanted)}", wanted, best)
+            return Decision(error, "different users list the ID", best)
+    return Decision(choose(wanted, here, rule, best), rule, best)
+
+
+def choose(wanted: Recipient, here: str, rule: str, best: Sequence[Claim]) -> Claim | SotbusError:
+    """The one recipient among the claims that :func:`rank` returned."""
+    if rule == FORKS:
+        return _ambiguous(f"no session runs as {looked_up(wanted)} itself, and forks of it do", wanted, best)
+    if rule in (PARKED, ENDED_HANDLE):
+        return min(best, key=lambda one: (one.node != here, one.node))
+    if len(best) > 1:
+        return _ambiguous(f"{len(best)} recipients answer to {bounded(str(looked_up(wanted)))}", wanted, best)
+    return best[0]
+
+
+def _rank(wanted: Recipient, answers: Sequence[Answer]) -> tuple[str, list[Claim]]:
+    return rank(looked_up(wanted), (claim for one in answers if not one.failure for claim in one.claims))
+
+
+def _ambiguous(text: str, wanted: Recipient, claims: Sequence[Claim]) -> Ambiguous:
+    return Ambiguous(text, dict.fromkeys(address_of(one, wanted) for one in claims))
+
+
+def _unavailable(wanted: Recipient, failed: Sequence[Answer], best: Sequence[Claim]) -> Unavailable:
+    why = "; ".join(f"{one.node} could not be asked ({one.failure})" for one in failed)
+    if known := [str(address_of(one, wanted)) for one in best if one.live or one.parked]:
+        hint = f"name the node: {' or '.join(dict.fromkeys(known))}"
+    else:
+        hint = f"no node that answered lists it; if it is on {failed[0].node}, use {Address(wanted, failed[0].node)}"
+    error = Unavailable(f"{why}, so {bounded(str(wanted))} cannot be resolved; nothing was sent", hint=hint)
+    error.nodes = tuple(one.node for one in failed)
+    return error

@@ -1,0 +1,158 @@
+"""Real nodes on loopback whose peers files have rights, and stand-in agents on them."""
+
+from __future__ import annotations
+
+import json
+import signal
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from sotbus.config import peers_edit
+from sotbus.config.key_file import KeyPair, create
+from sotbus.config.peers import Peer
+from support.agents import Agent
+from support.node_world import NodeProcess, NodeWorld
+from support.world import until
+from support.zmq_ends import reserved
+
+TALK = ("send", "reply", "list")
+
+
+class Site(NodeWorld):
+    """One box with a node ``user.host``. Write its peers with :meth:`Federation.link`, then start it."""
+
+    def __init__(self, base: Path, name: str, address: str) -> None:
+        base.mkdir()
+        super().__init__(base)
+        self.name, self.address = name, address
+        self.user, self.host = name.split(".")
+        self.settings = self.config / "sotbus"
+        self.settings.mkdir(parents=True)
+        self.peers_file = str(self.settings / f"{self.host}.peers.toml")
+        self.key = KeyPair.new()
+        create(str(self.settings / f"{self.host}.key"), lambda: self.key)
+        self.more_config = ""
+        self.agents: list[Agent] = []
+        self.process: NodeProcess | None = None
+
+    def environ(self, extra=None):
+        return super().environ({"SOT_SELF_HOST": self.host} | dict(extra or {}))
+
+    def start(self) -> None:
+        (self.settings / f"{self.host}.toml").write_text(
+            f'plugins = ["filesystem", "nfs", "zmq"]\n[node]\nuser = "{self.user}"\n{self.more_config}\n'
+            f'[plugin.zmq]\nlisten = "{self.address}"\nreconnect_min_s = 0.05\nreconnect_max_s = 0.2\n'
+        )
+        self.process = self.begin()
+
+    def until_linked(self) -> None:
+        self.process.until_said("READY=1")
+        self.until_links(up=True)
+
+    def until_links(self, *names: str, up: bool) -> None:
+        """Wait until the links to these nodes, or to all, are up or down."""
+        until(lambda: all(one["up"] == up for one in self.state()["links"] if not names or one["node"] in names))
+
+    def trust(self, other: Site, **keys: Any) -> None:
+        """Write the entry for another node, and have a running node read it. One end of each pair dials."""
+        keys = {"allow": TALK, "address": other.address if other.name > self.name else None} | keys
+        peers_edit.put(self.peers_file, Peer(other.user, other.host, other.key.public, **keys))
+        if self.process is not None:
+            self.process.tell(signal.SIGHUP)
+            self.process.until_said("READY=1")
+
+    def agent(self, handle: str = "", *, label: str = "", conversation: str = "", harness: str = "claude") -> Member:
+        """A live session, with a handle or without."""
+        made = Member(self, harness, f"project{len(self.agents)}")
+        self.agents.append(made)
+        if handle:
+            made.id = made.join(handle)
+        else:
+            named = ("--label", label) if label else ()
+            named += ("--harness", harness, "--conversation", conversation) if conversation else ()
+            made.id = made.ok("register", *named).partition("@")[0]
+        made.address = f"{made.id}@{self.name}"
+        return made
+
+    def service(self, name: str) -> Member:
+        """A program that is a service and no session."""
+        made = Member(self, "program", f"project{len(self.agents)}")
+        self.agents.append(made)
+        made.id, made.address = name, made.ok("service", "register", name)
+        return made
+
+    def texts(self) -> list[str]:
+        """The text of every line in a mailbox of this box."""
+        paths = [*(self.base / "state" / "sotbus" / "mail").glob("*/*.jsonl"), *self.home.glob("inbox/*.jsonl")]
+        return [json.loads(line)["msg"] for path in paths for line in path.read_text().splitlines() if line]
+
+    def close(self) -> None:
+        for agent in self.agents:
+            if agent.process.returncode is None:
+                agent.end()
+        super().close()
+
+
+class Member(Agent):
+    id = address = ""
+
+    def ok(self, *words: str) -> str:
+        """The output of a command that must succeed."""
+        status, out, errors = self.run(*words)
+        assert status == 0, (words, out, errors)
+        return out.strip()
+
+    def json(self, command: str, *words: str) -> dict[str, Any]:
+        """The result or the error of a command that prints one object."""
+        _, out, errors = self.run(command, "--json", *words)
+        assert out, errors
+        return json.loads(out)
+
+    def send(self, to: str, text: str = "text", *options: str) -> dict[str, Any]:
+        return self.json("send", *options, to, text)
+
+    def mail(self) -> list[dict[str, Any]]:
+        """Its new lines."""
+        return [json.loads(line) for line in self.ok("poll", "--json").splitlines()]
+
+
+class Federation:
+    def __init__(self, base: Path, stack: ExitStack) -> None:
+        self._base = base
+        self._stack = stack
+        self.sites: list[Site] = []
+
+    def site(self, name: str) -> Site:
+        made = Site(self._base / name, name, self._stack.enter_context(reserved()))
+        self._stack.callback(made.close)
+        self.sites.append(made)
+        return made
+
+    def link(self, one: Site, other: Site, **keys: Any) -> None:
+        """The same entry on both sides."""
+        one.trust(other, **keys)
+        other.trust(one, **keys)
+
+    def star(self, hub: Site, *spokes: Site, role: str = "linked") -> None:
+        """One user's boxes, as ``sotbus link`` joins them."""
+        for site in (hub, *spokes):
+            site.more_config += f'[topology]\nhub = "{hub.host}"\n'
+        for spoke in spokes:
+            hub.trust(spoke, role=role, allow=(*TALK, "forward"), same_user=True)
+            spoke.trust(hub, role="hub", allow=(*TALK, "relayed"), same_user=True, default_route=True)
+
+    def start(self) -> None:
+        for site in self.sites:
+            site.start()
+        for site in self.sites:
+            site.until_linked()
+
+
+@pytest.fixture
+def federation(tmp_path: Path) -> Iterator[Federation]:
+    with ExitStack() as stack:
+        yield Federation(tmp_path, stack)
