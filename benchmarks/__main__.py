@@ -13,6 +13,7 @@ import sotbus
 from benchmarks import (
     addresses,
     bus,
+    federation,
     hook,
     http,
     messages,
@@ -30,6 +31,7 @@ BENCHMARKS = (
     *(bus.sends, bus.by_node, bus.shown, plugins.facade, shared_home.sends),
     *(messages.follows, messages.receipts, messages.turns),
     *(node.link, node.many, node.idle, addresses.resolution, addresses.sends, hook.cold, hook.load),
+    *(federation.sends, federation.lookups),
     *(http.posts, http.streams, http.hostile, wakes.woken, wakes.idle),
 )
 

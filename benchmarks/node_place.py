@@ -69,9 +69,9 @@ class NodePlace:
         self.sotbus("keys", "new")
         return str(json.loads(self.sotbus("keys", "show", "--json"))["public_key"])
 
-    def trust(self, host: str, key: str, role: str, address: str | None = None) -> None:
-        """Add a peer to the peers file."""
-        lines = [f'[peers."{USER}.{host}"]', f'user = "{USER}"', f'public_key = "{key}"', f'role = "{role}"']
+    def trust(self, host: str, key: str, role: str, address: str | None = None, more: str = "") -> None:
+        """Add a peer to the peers file. :param more: further lines of its table."""
+        lines = [f'[peers."{USER}.{host}"]', f'user = "{USER}"', f'public_key = "{key}"', f'role = "{role}"', more]
         if address is not None:
             lines.append(f'address = "{address}"')
         path = self.config / f"{self.host}.peers.toml"

@@ -53,7 +53,7 @@ class Folder:
     client = SimpleNamespace(settings=Settings(), box=SimpleNamespace(declared_host="vm"), clock=time.time)
 
     def recent(self):
-        return SimpleNamespace(agents={}, routes={}, at=trio.current_time())
+        return SimpleNamespace(agents={}, routes={}, guest=False, at=trio.current_time())
 
 
 def outgoing(sender, request, replied_to=None):

@@ -67,7 +67,14 @@ def pipeline_of(view, links, writer, sees_alive=lambda _handle: False, warn=lamb
     links.offer_s = view.client.settings.inbox_lock_wait_s + 1
     router = Router(view, links, RECIPIENTS, sees_alive)
     deliveries = Deliveries("u.vm", links, {"handle": writer}, SimpleNamespace(crossings=None), None)
-    return Pipeline(Repeats(None, writer, None), router, SimpleNamespace(check=lambda *_: None), deliveries, (), [Counters(warn).failed])
+    return Pipeline(
+        Repeats(None, writer, None),
+        router,
+        SimpleNamespace(check=lambda *_: None),
+        deliveries,
+        (),
+        [Counters(warn).failed],
+    )
 
 
 def fake_pipeline(send=None, view=None):
@@ -77,7 +84,9 @@ def fake_pipeline(send=None, view=None):
 
 def service_of(pipeline, rows=None, log=None):
     """A service without the operations of ``agent.sock``."""
-    return Service(SimpleNamespace(pipeline=pipeline, messages=SimpleNamespace(receipts=None), roster=None), rows, log, dict)
+    return Service(
+        SimpleNamespace(pipeline=pipeline, messages=SimpleNamespace(receipts=None), roster=None), rows, log, dict
+    )
 
 
 async def response_of(pipeline, request, *, origin=None, bound_s=5.0):

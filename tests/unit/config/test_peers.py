@@ -412,3 +412,41 @@ def test_two_ends_fit_together_or_it_is_said_why_not(role: str, called: str, wor
     said = clash(role, called)
     assert said.startswith(words)
     assert bool(said) == bool(words)
+
+
+ENTRY = f'[peers."ann.labhost"]\npublic_key = "{ONE}"\n'
+SECOND = f'[peers."bob.box"]\npublic_key = "{TWO}"\n'
+
+
+def test_an_entry_with_every_key_is_written_and_read_back(path):
+    peer = Peer("ann", "lab", ONE, HUB, None, "lab", ("send", "relayed"), ("guard", "@a"), True, False, True)
+    peers_edit.put(str(path), peer)
+    assert peers.read(str(path)) == (peer,)
+    assert (peer.is_federated, peer.in_view, peer.may("send"), peer.may("list")) == (True, False, True, False)
+
+
+@pytest.mark.parametrize(
+    ("text", "line", "said"),
+    [
+        (f'{ENTRY}nickname = "a.b"\n', 3, "without dots"),
+        (f'{ENTRY}nickname = ""\n', 3, "without dots"),
+        (f'{ENTRY}allow = "send"\n', 3, "a list of any of"),
+        (f'{ENTRY}allow = ["send", "admin"]\n', 3, "a list of any of"),
+        (f"{ENTRY}allow = [[1]]\n", 3, "a list of any of"),
+        (f'{ENTRY}allow = []\ntargets = ["svc:guard"]\n', 4, "a list of service names"),
+        (f'{ENTRY}allow = []\ntargets = ["guard@lab"]\n', 4, "a list of service names"),
+        (f'{ENTRY}targets = ["guard"]\n', 3, "no effect without allow"),
+        (f"{ENTRY}default_route = true\n", 3, "no effect without allow"),
+        (f'{ENTRY}same_user = "yes"\n', 3, "true or false"),
+        (f"{ENTRY}view = 0\n", 3, "true or false"),
+        (f'{ENTRY}nickname = "x"\n{SECOND}nickname = "X"\n', 6, "has the nickname of"),
+        (
+            f"{ENTRY}allow = []\ndefault_route = true\n{SECOND}allow = []\ndefault_route = true\n",
+            8,
+            "one default route",
+        ),
+    ],
+)
+def test_an_invalid_right_or_route_rejects_the_whole_file_with_its_line(path, text, line, said):
+    with pytest.raises(ConfigError, match=f"^{path}:{line}: .*{said}"):
+        peers.read(written(path, text))

@@ -1,0 +1,134 @@
+"""Addresses across nodes: a send over a link, and a bare name over many peers."""
+
+from __future__ import annotations
+
+import logging
+import os
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import trio
+
+from benchmarks.harness import at_most, ms, ratio, timed
+from benchmarks.node_place import USER, NodePlace, ask, free_address
+from sotbus.comm.session import membership
+from sotbus.config.key_file import KeyPair
+from sotbus.config.peers import Peer
+from sotbus.machine.processes import start_ticks
+from sotbus.wire import link_frames
+
+if TYPE_CHECKING:
+    import socket
+
+TEXT = "x" * 200
+SEND_ROUNDS = 600
+EXPLICIT_TARGET, CACHED_TARGET = 1.25, 1.1
+
+PEERS = 20
+DELAY_S = 0.05
+LOOKUP_ROUNDS = 40
+LOOKUP_TARGET = 1.5
+
+TALK = 'allow = ["send", "reply", "list"]'
+
+
+def _session(place: NodePlace, stack: ExitStack) -> tuple[socket.socket, str]:
+    """A kept connection to ``agent.sock``, and the address of this process as a session of that node."""
+    sock = stack.enter_context(place.connect_to(str(Path(place.socket).with_name("agent.sock"))))
+    own = {"pid": os.getpid(), "start": int(start_ticks(os.getpid()) or 0)}
+    return sock, ask(sock, "register", {"harness": "claude", **own})["address"]
+
+
+def _must(sock: socket.socket, op: str, payload: dict[str, Any]) -> None:
+    response = ask(sock, op, payload)
+    assert response.get("ok"), response
+
+
+def sends(base: Path) -> bool:
+    """A send to ``id@node`` and to a cached bare ID, beside ``comm.file`` from the same node over the same link."""
+    address = free_address()
+    hub, linked = NodePlace(base, "hub"), NodePlace(base, "linked")
+    hub_key, linked_key = hub.configure("hub", address), linked.configure("hub")
+    hub.trust("linked", linked_key, "linked", more=TALK)
+    linked.trust("hub", hub_key, "hub", address, more=TALK)
+    with ExitStack() as stack:
+        stack.enter_context(hub.running())
+        stack.enter_context(linked.running(links=1))
+        plain = {"from": "bench", "to": membership.join(hub.client("reader")).handle, "text": TEXT}
+        (_, far), (agents, _), sock = (
+            _session(hub, stack),
+            _session(linked, stack),
+            stack.enter_context(linked.connect()),
+        )
+        wall: dict[str, list[float]] = {"file": [], "with ID": [], "explicit": [], "cached": []}
+        for number in range(SEND_ROUNDS):
+            with_id = plain | {"sotbus": {"id": f"bench-{number}"}}
+            wall["file"].append(timed(partial(_must, sock, "comm.file", plain)))
+            wall["explicit"].append(timed(partial(_must, agents, "send", {"to": far, "text": TEXT})))
+            wall["with ID"].append(timed(partial(_must, sock, "comm.file", with_id)))
+            wall["cached"].append(timed(partial(_must, agents, "send", {"to": far.partition("@")[0], "text": TEXT})))
+    print(f"comm.file: {ms(wall['file'])}; with a message ID: {ms(wall['with ID'])}")
+    print(f"id@node: {ms(wall['explicit'])}; cached bare ID: {ms(wall['cached'])}")
+    print(f"  id@node / comm.file with a message ID: {ratio(wall['explicit'], wall['with ID']):.2f} x")
+    met = at_most("id@node / comm.file", ratio(wall["explicit"], wall["file"]), EXPLICIT_TARGET)
+    return at_most("cached bare ID / id@node", ratio(wall["cached"], wall["explicit"]), CACHED_TARGET) and met
+
+
+class SlowPeer:
+    """Answers each request after ``DELAY_S``; the first peer lists the service ``guard``."""
+
+    def __init__(self, number: int) -> None:
+        self.host, self.key = f"peer{number}", KeyPair.new()
+        row = {"kind": "service", "address": f"guard@{USER}.{self.host}", "label": "", "live": True, "parked": False}
+        self._response = link_frames.encode_response({"ok": True, "recipients": [row] if number == 0 else []})
+
+    async def answer(self, _peer: str, _request: bytes) -> bytes:
+        await trio.sleep(DELAY_S)
+        return self._response
+
+    def up(self, peer: str) -> None:
+        pass
+
+    down = up
+
+
+def lookups(base: Path) -> bool:
+    """A bare name on a node with 20 slow peers, beside a node with one. The peers are transports in this process."""
+    from sotbus_zmq.transport import ZmqTransport
+
+    logging.getLogger("sotbus.zmq").addHandler(logging.NullHandler())  # they dial before the nodes listen
+    peers = [SlowPeer(number) for number in range(PEERS)]
+    places = {NodePlace(base, "one"): peers[:1], NodePlace(base, "many"): peers}
+    dials: dict[SlowPeer, list[Peer]] = {peer: [] for peer in peers}
+    for place, own in places.items():
+        address = free_address()
+        key = place.configure(place.host, address)
+        for peer in own:
+            place.trust(peer.host, peer.key.public, "peer", more=TALK)
+            dials[peer].append(Peer(USER, place.host, key, "peer", address))
+
+    def measure() -> list[list[float]]:
+        with ExitStack() as stack:
+            for place, own in places.items():
+                stack.enter_context(place.running(links=len(own)))
+            sockets = [_session(place, stack)[0] for place in places]
+            assert all("destination" in ask(sock, "resolve", {"to": "guard"})["resolution"] for sock in sockets)
+            rounds = [
+                [timed(partial(_must, sock, "resolve", {"to": "guard"})) for sock in sockets]
+                for _ in range(LOOKUP_ROUNDS)
+            ]
+        return [list(side) for side in zip(*rounds, strict=True)]
+
+    async def main() -> list[list[float]]:
+        async with trio.open_nursery() as nursery:
+            for peer in peers:
+                nursery.start_soon(ZmqTransport(f"{USER}.{peer.host}", peer.key, dials[peer]).serve, peer)
+            wall = await trio.to_thread.run_sync(measure)
+            nursery.cancel_scope.cancel()
+        return wall
+
+    one, many = trio.run(main)
+    print(f"1 peer: {ms(one)}; {PEERS} peers: {ms(many)}")
+    return at_most(f"{PEERS} peers / 1 peer", ratio(many, one), LOOKUP_TARGET)

@@ -1,0 +1,195 @@
+"""A peer with a valid key that does not keep to the protocol, against a real node."""
+
+import time
+from itertools import count
+from pathlib import Path
+
+import pytest
+import trio
+from support.agents import U, V
+from support.federation import TALK
+from support.zmq_ends import Node, serving, until_up
+
+from sotbus.config import peers_edit
+from sotbus.config.peers import Peer
+from sotbus.node.messages.ids import new_ulid
+from sotbus.testing import FakeInbound
+from sotbus.wire import link_frames
+
+EVE = "eve.far"
+
+
+class Scene:
+    """The nodes of ann and bob, and a transport in this process that ann's node trusts as eve's."""
+
+    def __init__(self, federation):
+        self.ann, self.bob, eve = federation.site("ann.alpha"), federation.site("bob.beta"), Node("eve", "far")
+        federation.link(self.ann, self.bob)
+        peers_edit.put(self.ann.peers_file, Peer("eve", "far", eve.key.public, allow=TALK))
+        self.ann.more_config = "[limits]\npeer_per_min = 1000000\n"
+        for site in federation.sites:
+            site.start()
+        self.ann.process.until_said("READY=1")
+        self.bob.until_linked()
+        self.ann.until_links("bob.beta", up=True)
+        self.transport = eve.to(Peer("ann", "alpha", self.ann.key.public, address=self.ann.address))
+        self.reader = self.ann.agent("reader")
+        self.responses = {}
+
+    def run(self, work):
+        async def answer(_peer, request):
+            response = self.responses.get(link_frames.decode_request(request).op, {"ok": True})
+            return link_frames.encode_response(await response() if callable(response) else response)
+
+        async def main():
+            async with serving(self.transport, FakeInbound(answer)) as inbound:
+                await until_up(inbound, "ann.alpha")
+                await trio.to_thread.run_sync(lambda: self.ann.until_links(EVE, up=True))
+                await trio.to_thread.run_sync(work)
+
+        trio.run(main)
+
+    def ask(self, op, sotbus=None, *, node=EVE, kind="instance", sender=U, **payload):
+        """Eve's request, from the thread of :meth:`run`; returns the refusal's code, or None."""
+        origin = {"kind": kind, "id": sender, "node": node}
+        payload["sotbus"] = {"id": new_ulid(time.time(), node), "origin": origin} | (sotbus or {})
+        request = link_frames.encode_request(op, payload, 20)
+        response = trio.from_thread.run(self.transport.request, "ann.alpha", request, 20)
+        return link_frames.decode_response(response).get("code")
+
+
+@pytest.fixture
+def scene(federation):
+    return Scene(federation)
+
+
+def test_a_false_origin_and_relaying_without_the_grant_are_refused(scene):
+    def work():
+        for claim, code in (
+            ({"node": "bob.beta"}, "op_denied"),
+            ({"node": "ANN.alpha"}, "bad_request"),
+            ({"node": "beta"}, "bad_request"),
+            ({"sender": f"{U}@bob.beta"}, "bad_request"),
+            ({"sender": "guard"}, "bad_request"),
+            ({"kind": "handle", "sender": "reader"}, "bad_request"),
+            ({"kind": "service", "sender": "x · y"}, "bad_request"),
+        ):
+            assert scene.ask("send", to="reader", text="forged", **claim) == code, claim
+        assert scene.ask("send", to="anybody@bob.beta", text="forged") == "op_denied"
+        assert scene.ask("send", to="@reader", text="forged") == "bad_request"
+        assert scene.ask("comm.file", to="reader", text="forged", **{"from": "x"}) == "op_denied"
+        origin = {"kind": "instance", "id": U, "node": EVE, "label": "boss · x@bob.beta"}
+        assert scene.ask("send", {"origin": origin, "thread": "theirs"}, to="reader", text="true") is None
+
+    scene.run(work)
+    assert (scene.ann.texts(), scene.bob.texts()) == (["true"], [])
+    (line,) = scene.reader.mail()
+    assert (line["from"], line["sotbus"].keys()) == (f"{U}@{EVE}", {"id", "origin", "via"})
+    assert "label" not in line["sotbus"]["origin"]
+
+
+def test_only_the_recorded_node_and_recipient_can_reply_acknowledge_or_ask(scene):
+    worker = scene.bob.agent("worker")
+    to = {"kind": "instance", "address": f"{U}@{EVE}", "live": True}
+    scene.responses["send"] = {"ok": True, "outcome": "delivered", "id": "x", "to": to}
+
+    def work():
+        for_bob, local = (scene.reader.send(one)["id"] for one in (worker.address, "reader@alpha"))
+        for_eve = scene.reader.send(f"label@{EVE}")["id"]
+        for re, claim in (
+            (for_bob, {"got": worker.id, "sender": worker.id}),
+            (for_bob, {"got": worker.id, "sender": worker.id, "node": "bob.beta"}),
+            (local, {"got": "reader"}),
+            ("never-sent", {"got": U}),
+            (for_eve, {"got": V, "sender": V}),
+            (for_eve, {"got": U, "sender": V}),
+            (for_eve, {"got": U, "sender": f"{U}~2"}),
+            (for_eve, {"got": "label"}),
+            (for_eve, {"got": U, "node": "cy.gamma"}),
+        ):
+            assert scene.ask("send", {"re": re}, to="", text="forged", **claim) == "not_recipient", (re, claim)
+            assert scene.ask("ack", {"re": re}, **claim) == "not_recipient", (re, claim)
+        for message_id in (for_bob, local):
+            assert scene.ask("message", {"id": message_id}, sender=scene.reader.id) == "not_found"
+        assert scene.reader.json("message", for_bob)["state"] == "filed"
+        assert scene.ask("send", {"re": for_eve}, to="", text="true", got=U) is None
+
+    scene.run(work)
+    assert sorted(scene.ann.texts()) == ["text", "true"]
+
+
+def test_a_peer_cannot_take_a_message_id(scene):
+    def work():
+        seen = scene.bob.agent("worker").send(scene.reader.address, "first")["id"]
+        for message_id in ("deploy-1", "01ARZ3NDEKTSV4RRFFQ69G5FAV", seen):
+            assert scene.ask("send", {"id": message_id}, to="reader", text="forged", once=True) == "bad_request"
+        own = {"id": new_ulid(time.time(), EVE)}
+        assert [scene.ask("send", own, to="reader", text=text) for text in ("own", "again")] == [None, "conflict"]
+        assert scene.reader.send("reader@alpha", "chosen", "--id", "deploy-1")["outcome"] == "delivered"
+
+    scene.run(work)
+    assert scene.ann.texts() == ["first", "own", "chosen"]
+
+
+def test_listing_the_ids_of_others_diverts_nothing(scene):
+    worker = scene.bob.agent("worker")
+    taken = (f"{scene.reader.id}@{EVE}", f"{worker.id}@{EVE}", f"{V}@bob.beta")
+    rows = [{"kind": "instance", "address": one, "label": "", "live": True, "parked": False} for one in taken]
+    scene.responses["recipients"] = {"ok": True, "recipients": rows}
+
+    def work():
+        assert scene.reader.send(scene.reader.id)["to"]["address"] == scene.reader.address
+        assert scene.reader.send(worker.id)["candidates"] == [worker.address, f"{worker.id}@{EVE}"]
+        assert V not in scene.reader.ok("recipients")
+
+    scene.run(work)
+
+
+def resident_mib(pid):
+    return int(Path(f"/proc/{pid}/status").read_text().split("VmRSS:")[1].split()[0]) / 1024
+
+
+def test_endless_lists_leave_the_nodes_memory_flat(scene):
+    numbers = count()
+
+    async def endless():
+        await trio.lowlevel.checkpoint()
+        row = {"kind": "service", "label": "x" * 200, "live": True, "parked": False}
+        return {
+            "ok": True,
+            "more": True,
+            "recipients": [row | {"address": f"s{next(numbers)}@{EVE}"} for _ in range(2600)],
+        }
+
+    scene.responses["recipients"] = endless
+
+    def work():
+        sizes = []
+        for _ in range(8):
+            status, out, errors = scene.reader.run("recipients")
+            assert (status, EVE in out, f"{EVE} is not listed" in errors) == (0, False, True)
+            assert scene.reader.send("reader")["nodes"] == [EVE]
+            sizes.append(resident_mib(scene.ann.process.pid))
+        assert sizes[-1] - sizes[2] < 15  # one list takes about 6 MiB
+
+    scene.run(work)
+
+
+def test_a_late_list_is_a_timeout_and_changes_nothing_when_it_comes(scene):
+    late = trio.Event()
+    row = {"kind": "service", "address": f"reader@{EVE}", "label": "", "live": True, "parked": False}
+
+    async def slow():
+        await late.wait()
+        return {"ok": True, "recipients": [row]}
+
+    scene.responses["recipients"] = slow
+
+    def work():
+        refused = scene.reader.send("reader")
+        assert (refused["error"], "no answer within 5s" in refused["detail"]) == ("unavailable", True)
+        scene.responses["recipients"] = {"ok": True, "recipients": []}
+        trio.from_thread.run_sync(late.set)
+        assert scene.reader.send("reader")["to"]["address"] == "reader@ann.alpha"
+
+    scene.run(work)

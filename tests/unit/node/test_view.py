@@ -1,0 +1,227 @@
+"""A node's sends over the view, with peers that a test scripts: deadlines, the location cache, and invalid lists."""
+
+import time
+from types import SimpleNamespace
+
+import pytest
+import trio
+from support.address_node import AddressNode, outgoing
+from support.agents import U, V
+
+from sotbus.config.peers import Peer
+from sotbus.errors import SotbusError
+from sotbus.node.peers import listing
+from sotbus.node.peers.links import Links
+from sotbus.node.send.admission import Admission, Rates
+from sotbus.node.send.deliveries import Deliveries
+from sotbus.node.send.pipeline import Pipeline
+from sotbus.node.send.repeats import Repeats
+from sotbus.node.send.routing import Router
+from sotbus.plugin.link_delivery import LinkDelivery
+from sotbus.plugin.protocols import NotSentError
+from sotbus.wire import link_frames
+from sotbus.wire.operations import SendRequest
+
+OWN, OTHER = "u.own", "bob.other"
+
+
+def listed(address, *, live=True, kind="instance", label=""):
+    return {"kind": kind, "address": address, "label": label, "live": live, "parked": not live}
+
+
+class Peers:
+    """A transport to scripted nodes. ``rows`` are their lists, and ``faults`` what they do for an operation instead."""
+
+    def __init__(self):
+        self.rows = {OWN: [], OTHER: []}
+        self.faults = {}
+        self.asked = []
+
+    def reaches(self, node):
+        return True
+
+    async def request(self, node, request, deadline_s):
+        op, payload, _ = link_frames.decode_request(request)
+        self.asked.append((op, node) if op != "send" else ("live_only" if payload.get("live_only") else op, node))
+        fault = self.faults.get((op, node))
+        if fault == "silent":
+            await trio.sleep_forever()
+        if fault == "down":
+            raise NotSentError("down")
+        return link_frames.encode_response(fault or self._response(op, payload, node))
+
+    def _response(self, op, payload, node):
+        if op == "recipients":
+            return {"ok": True, "recipients": self.rows[node]}
+        row = next((row for row in self.rows[node] if row["address"].startswith(payload["to"])), None)
+        if row is None or (payload.get("live_only") and not row["live"]):
+            return {"error": "no", "code": "not_live" if row else "not_found"}
+        return {"ok": True, "outcome": "delivered", "id": payload["sotbus"]["id"], "to": row}
+
+
+class Near:
+    def __init__(self, node):
+        self.node, self.peers = node, Peers()
+        self.entries = [Peer("u", "own", "k1", allow=(), same_user=True), Peer("bob", "other", "k2", allow=())]
+        self.links = Links({"fake": LinkDelivery(self.peers)}, self.entries)
+        no_folder = SimpleNamespace(target=SimpleNamespace(folder=SimpleNamespace(root="")))
+        self.pipeline = Pipeline(
+            Repeats(node.store, no_folder, node.receipts.is_taken),
+            Router(node.view, self.links, node.recipients, lambda _handle: False),
+            Admission(node.mutes, Rates(600, time.monotonic), Rates(60, time.monotonic)),
+            Deliveries("u.vm", self.links, {"handle": no_folder}, node.receipts, node.hand_over),
+            [],
+            [],
+        )
+
+    async def send(self, to, **more):
+        """The address or the error, and what the peers were asked."""
+        self.peers.asked = []
+        try:
+            result = (await self.pipeline.send(outgoing(V, SendRequest(to, "text", **more)))).address
+        except SotbusError as error:
+            result = error
+        return result, sorted(self.peers.asked)
+
+
+@pytest.fixture
+def near(tmp_path, world, monkeypatch):
+    async def inline(work, _limiter):  # a mock clock would jump while a thread works
+        return work()
+
+    for module in ("peers.remote", "send.repeats"):
+        monkeypatch.setattr(f"sotbus.node.{module}.run_in_thread", inline)
+    node = AddressNode(str(tmp_path / "state"), world.box())
+    yield Near(node)
+    node.receipts.index.close()
+    node.store.close()
+
+
+LOOKUP = [("recipients", OTHER), ("recipients", OWN)]
+
+
+@pytest.mark.spec("X46")
+async def test_silent_peers_are_asked_at_once_and_cost_five_seconds_in_all(near, autojump_clock):
+    near.peers.faults = {("recipients", OWN): "silent", ("recipients", OTHER): "silent"}
+    error, _ = await near.send("guard")
+    assert (error.code, error.nodes, error.outcome_unknown) == ("unavailable", (OTHER, OWN), False)
+    assert trio.current_time() == pytest.approx(5)
+
+
+@pytest.mark.spec("X47", "X54")
+async def test_only_a_node_marked_as_the_users_own_decides_without_the_others(near, autojump_clock):
+    near.peers.rows[OWN] = [listed(f"{U}@{OWN}")]
+    near.peers.faults["recipients", OTHER] = "silent"
+    assert (await near.send(U))[0] == f"{U}@{OWN}"
+    assert trio.current_time() == 0
+    near.links.replace([Peer("u", "own", "k1", allow=()), near.entries[1]])
+    assert (await near.send(U))[0].code == "unavailable"
+
+
+async def test_other_users_are_not_asked_for_a_local_id(near):
+    near.node.register(U)
+    found = await near.pipeline.router.resolve(U, trio.current_time() + 5)
+    assert (found.is_here, near.peers.asked) == (True, [("recipients", OWN)])
+
+
+@pytest.mark.spec("X62", "X63")
+async def test_a_location_is_used_for_sixty_seconds_and_use_does_not_extend_them(near, mock_clock):
+    near.peers.rows[OTHER] = [listed(f"{U}@{OTHER}")]
+    assert await near.send(U) == (f"{U}@{OTHER}", [*LOOKUP, ("send", OTHER)])
+    near.peers.faults["recipients", OWN] = "down"
+    mock_clock.jump(59)
+    assert await near.send(U.upper()) == (f"{U}@{OTHER}", [("live_only", OTHER)])
+    mock_clock.jump(1)
+    assert (await near.send(U))[0].code == "unavailable"
+
+
+@pytest.mark.spec("X62")
+@pytest.mark.parametrize(
+    ("to", "row", "refusal"),
+    [
+        ("guard", listed(f"{U}@{OTHER}", label="guard"), None),
+        (f"{U}@{OTHER}", listed(f"{U}@{OTHER}"), None),
+        (U, listed(f"{U}@{OTHER}", live=False), None),
+        (U, listed(f"{U}@{OTHER}"), {"error": "no", "code": "op_denied"}),
+    ],
+    ids=["a name", "an explicit address", "a parked session", "a refused message"],
+)
+async def test_nothing_else_is_cached(near, to, row, refusal):
+    near.peers.rows[OTHER], near.peers.faults["send", OTHER] = [row], refusal
+    assert ("send", OTHER) in (await near.send(to))[1]
+    assert (await near.send(U))[1] == [*LOOKUP, ("send", OTHER)]
+
+
+@pytest.mark.spec("X64")
+@pytest.mark.parametrize("fault", [None, "down", {"error": "no", "code": "gone"}, {"error": "no", "code": "op_denied"}])
+async def test_a_certain_failure_of_a_cached_send_resolves_again(near, fault):
+    near.peers.rows[OTHER] = [listed(f"{U}@{OTHER}")]
+    await near.send(U)
+    near.peers.rows = {OTHER: [listed(f"{U}@{OTHER}", live=False)], OWN: [listed(f"{U}@{OWN}")]}
+    near.peers.faults["send", OTHER] = fault
+    address, asked = await near.send(U, key="k")
+    assert (address, asked[0], asked[-1]) == (f"{U}@{OWN}", ("live_only", OTHER), ("send", OWN))
+    assert (await near.send(U))[1] == [("live_only", OWN)]
+
+
+async def test_an_unknown_outcome_evicts_and_is_retried_only_at_the_same_node(near, autojump_clock):
+    near.peers.rows[OTHER] = [listed(f"{U}@{OTHER}")]
+    await near.send(U)
+    near.peers.rows[OWN], near.peers.faults["send", OTHER] = [listed(f"{U}@{OWN}")], "silent"
+    error, asked = await near.send(U, key="k")
+    assert (error.outcome_unknown, asked, trio.current_time()) == (True, [("live_only", OTHER)], pytest.approx(5))
+    near.peers.faults["send", OTHER] = "down"
+    error, asked = await near.send(U, key="k")
+    assert (error.outcome_unknown, asked) == (True, [("send", OTHER)])
+    assert (await near.send(U))[0] == f"{U}@{OWN}"
+
+
+async def test_reading_the_peers_file_again_empties_the_cache(near):
+    near.peers.rows[OTHER] = [listed(f"{U}@{OTHER}")]
+    await near.send(U)
+    near.links.replace(near.entries)
+    assert (await near.send(U))[1] == [*LOOKUP, ("send", OTHER)]
+
+
+async def test_a_sender_never_sees_not_live(near):
+    near.peers.faults["send", OTHER] = {"error": "no", "code": "not_live"}
+    assert (await near.send(f"{U}@{OTHER}"))[0].code == "unavailable"
+
+
+@pytest.mark.spec("X49")
+@pytest.mark.parametrize(
+    "row",
+    [
+        listed(f"guard@{OWN}", kind="service"),
+        listed(f"guard@{OTHER}"),
+        listed(f"{U}@{OTHER}", kind="service", label="guard"),
+        listed(f"{U}@{OTHER}", label="guard@"),
+        listed(f"guard@{OTHER}@x", kind="service"),
+    ],
+    ids=["another node's", "a name as an ID", "an ID as a service", "an invalid label", "no address"],
+)
+async def test_an_invalid_row_captures_no_name(near, row):
+    near.peers.rows[OTHER] = [row]
+    assert (await near.send("guard"))[0].code == "not_found"
+
+
+@pytest.mark.parametrize(
+    "response",
+    [
+        {"ok": True},
+        {"ok": True, "outcome": "delivered", "id": "x", "to": listed(f"{U}@{OWN}")},
+        {"ok": True, "outcome": "delivered", "id": "x", "to": listed(f"{U}@{OTHER}", kind="service")},
+    ],
+)
+async def test_an_invalid_response_leaves_the_outcome_unknown(near, response):
+    near.peers.faults["send", OTHER] = response
+    assert (await near.send(f"{U}@{OTHER}"))[0].outcome_unknown
+
+
+@pytest.mark.parametrize("rows", [0, 2500])
+async def test_an_endless_list_is_cut_off_and_counts_as_a_failure(near, rows):
+    page = {"ok": True, "recipients": [listed(f"{U}@{OTHER}")] * rows, "more": True}
+    near.peers.faults["recipients", OTHER] = page
+    found = (await listing.list_nodes(near.links, [OTHER], trio.current_time() + 5))[OTHER]
+    assert (found.answer.status, found.rows) == ("unreachable", [])
+    assert len(near.peers.asked) <= listing.MAX_ROWS // 2500 + 1
