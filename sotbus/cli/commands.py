@@ -762,6 +762,89 @@ def _hooks(parser: Parser) -> None:
     parser.flag("--yes", "install without a question")
 
 
+def _peer_value(name: str) -> Callable[[str], object]:
+    """The argument type for a key of a peer's entry. Lists have commas; ``""`` stands for no value."""
+    from sotbus.config.peers import KEYS
+
+    def read(text: str) -> object:
+        try:
+            return text and KEYS[name].read(text.split(",") if name in ("allow", "targets") else text)
+        except ValueError as error:
+            raise ValueError(f"{text!r} is invalid; expected {str(error).replace(' in quotes', '')}") from None
+
+    return _checked(read)
+
+
+def _port(text: str) -> int:
+    if not (text.isascii() and text.isdecimal() and 0 < int(text) < 1 << 16):
+        raise ArgumentTypeError(f"{text!r} is not a port; give 1 to 65535")
+    return int(text)
+
+
+def _host(text: str) -> str:
+    from sotbus.link import endpoints
+
+    if not endpoints.can_dial(endpoints.join(text, 1)):
+        raise ArgumentTypeError(f"{text!r} is not a host name or an IP address; give the port with --port")
+    return text
+
+
+def _add_remote(parser: Parser) -> None:
+    parser.flag("--yes", "do not ask")
+    parser.add("--remote-command", "how to run sotbus on the other box, if it is not found", metavar="COMMAND")
+
+
+@command(ADMINISTRATION, "link", "link this box with another one")
+def _link(parser: Parser) -> None:
+    parser.describe(
+        "Link this box with another of yours over ssh, or with another person's by invitation. Shows what each side "
+        "grants and which port opens, asks, restarts the nodes and checks the link. Only one box needs to be "
+        "reachable. Running it again keeps your edits.",
+        "  sotbus link gpu                   your own box; both use the same hub afterwards\n"
+        "  sotbus link gpu --roaming         the same from a laptop\n"
+        "  sotbus link --invite              print a line for another person, and run theirs\n"
+        "  sotbus link bob@lab --peer --allow reply\n\n"
+        "exit status: 0 done, 1 declined or failed, 2 usage",
+    )
+    form, view = parser.add_mutually_exclusive_group(required=True), parser.add_mutually_exclusive_group()
+    parser.add("destination", "the other box, as you name it to ssh", metavar="[USER@]HOST", nargs="?", group=form)
+    parser.flag("--invite", "print a line for the other person to run; it holds no secret", group=form)
+    parser.add("--accept", "link with the node that printed this", metavar="INVITATION", group=form)
+    parser.flag("--stdio", SUPPRESS, group=form)
+    _add_remote(parser)
+    parser.flag("--peer", "the other node is another person's", default=None)
+    parser.add("--nickname", "a short name for the other node", metavar="NAME", type=_peer_value("nickname"))
+    parser.add(
+        "--allow",
+        "grant the other node only these rights, such as send,reply",
+        metavar="RIGHTS",
+        type=lambda text: _peer_value("allow")(text) or (),
+    )
+    parser.add("--view", "look up bare names on the other node", action=BooleanOptionalAction, group=view)
+    parser.flag(
+        "--roaming", "the joining box is often offline; without a hub, that is this box", default=None, group=view
+    )
+    parser.add("--address", "the name or IP address of the box that listens", metavar="HOST", type=_host)
+    parser.add("--port", "the TCP port to open (a free one from 7710 to 7809)", type=_port)
+    parser.add("--no-listen", "open no port on this box", action="store_false", dest="listen")
+    parser.flag("--replace", "accept a new key for a known node", default=None)
+
+
+@command(ADMINISTRATION, "link", "remove a link")
+def _unlink(parser: Parser) -> None:
+    parser.describe(
+        "Remove a link and the settings that only it needs, on both boxes if ssh reaches the other one. Mail and keys "
+        "are kept.",
+        "  sotbus unlink gpu\n  sotbus unlink bob.lab --local --yes\n\n"
+        "exit status: 0 done on this box, 1 declined or failed, 2 usage",
+    )
+    parser.add("node", "the node's name, nickname or host", metavar="NODE")
+    _add_remote(parser)
+    where = parser.add_mutually_exclusive_group()
+    parser.add("--ssh", "reach the other box by this name", metavar="[USER@]HOST", group=where)
+    parser.flag("--local", "change only this box", group=where)
+
+
 @command(ADMINISTRATION, "peers", "show the linked nodes and their rights")
 def _peers(parser: Parser) -> None:
     parser.describe(
@@ -780,11 +863,12 @@ def _keys(parser: Parser) -> None:
     parser.describe(
         "The key pair that proves this node to others over a network, and the nodes that this one trusts. A link needs "
         "both sides: each trusts the other's public key. The key file and the peers file are this host's own, also "
-        "where several boxes share a home.",
+        "where several boxes share a home. 'sotbus link' does all of this for you.",
         "  sotbus keys new                            make this node's key pair; --replace keeps the old one aside\n"
         "  sotbus keys show                           its public key, and what to run on the other box\n"
         "  sotbus keys show --json | jq -r .public_key\n"
-        "  sotbus keys trust bob.box2 'KEY'           a peer that dials this box\n"
+        "  sotbus keys trust bob.box2 'KEY' --allow send,reply,list    a peer that dials this box\n"
+        "  sotbus keys trust bob.box2 --nickname bob  change an entry; '' removes a value\n"
         "  sotbus keys trust ann.labhost 'KEY' --role hub --address tcp://labhost:7710\n"
         "  sotbus keys trust a.b.box3 'KEY' --user a.b    which part of the name is the user\n"
         "  sotbus keys trust bob.box2 --remove        stop trusting it\n\n"
@@ -803,6 +887,10 @@ def _keys(parser: Parser) -> None:
         if name in ("user", "role", "address"):
             choices = peers.ROLES if name == "role" else None
             trust.add(f"--{name}", key.about, metavar=None if choices else name[0].upper(), choices=choices)
+        elif isinstance(getattr(peers.Peer, name, None), bool):
+            trust.add(f"--{name.replace('_', '-')}", key.about, action=BooleanOptionalAction)
+        elif name != "public_key":
+            trust.add(f"--{name}", key.about, metavar="NAME" if name == "nickname" else "A,B", type=_peer_value(name))
     trust.flag("--replace", "take another key for a name that is trusted already")
     trust.flag("--remove", "take the node off the list")
     # A key may begin with a hyphen.

@@ -11,12 +11,14 @@ from sotbus.cli import output
 from sotbus.cli.context import this_box
 from sotbus.comm.folder import Folder
 from sotbus.comm.lock.managers import identity_of
-from sotbus.comm.topology import GUEST, HUB, LINKED, Topology
+from sotbus.comm.topology import GUEST, HUB, LINKED, PEER, Topology
 from sotbus.config import key_file, peers, peers_edit
 from sotbus.config import loader as configuration
 from sotbus.config.node_name import own_user
 from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest, FolderError, SotbusError, UsageError
+from sotbus.link.config_edit import DEFAULT
+from sotbus.link.planning import GRANTS
 from sotbus.machine.mounts import mount_of
 
 TYPE_CHECKING = False
@@ -26,9 +28,6 @@ if TYPE_CHECKING:
 
     from sotbus.machine.box import Box
     from sotbus.plugin.manager import Plugins
-
-DEFAULT = "zmq"
-"""The plugin that validates addresses where the config names none that dials."""
 
 
 class Here:
@@ -61,6 +60,11 @@ class Here:
         if address is not None:
             words += ["--address", address]
         return words
+
+    def grant_words(self) -> list[str]:
+        """The options of that command without which no address crosses the link."""
+        role = self.role() or PEER
+        return ["--allow", ",".join(GRANTS[role]), *{HUB: ["--default-route"], PEER: ["--no-view"]}.get(role, [])]
 
     def plugins(self) -> Plugins:
         """The plugins of the config, loaded at the first call. *Errors*: ConfigError, PluginError."""
@@ -151,8 +155,9 @@ def _show(given: Namespace, here: Here) -> int:
     ]
     for title, value in rows:
         say(f"{title:<11} {output.shown(value)}")
-    say("on the other box, if it is to trust this one:")
-    say(f"  {output.shown(shlex.join(words))}")
+    say("to link two boxes in one step: sotbus link [USER@]HOST, or sotbus link --invite")
+    say("to trust this node by hand, run on the other box:")
+    say(f"  {output.shown(shlex.join([*words, *here.grant_words()]))}")
     _hint(here)
     return 0
 
@@ -169,8 +174,9 @@ def _hint(here: Here) -> None:
 
 def _trust(given: Namespace, here: Here) -> int:
     """Change the peers file. *Errors*: BadRequest, ConfigError."""
+    values = {key: value for key in peers.KEYS if key != "user" and (value := getattr(given, key)) is not None}
     if given.remove:
-        if given.replace or any(getattr(given, key, None) for key in peers.KEYS if key != "user"):
+        if given.replace or any(value != "" for value in values.values()):
             raise UsageError("sotbus keys trust: --remove takes the name alone")
         old = peers_edit.remove(here.peers_file, given.name)
         if old is None:
@@ -178,20 +184,32 @@ def _trust(given: Namespace, here: Here) -> int:
         output.answer(f"removed     {old.name}")
         return _done(here)
     if given.public_key is None:
-        raise UsageError("sotbus keys trust: a PUBLIC_KEY is needed, or --remove")
-    old, peer = _wanted(given, here)
+        known = next((peer for peer in peers.read(here.peers_file) if peer.is_called(given.name)), None)
+        if known is None or not values:
+            raise UsageError("sotbus keys trust: a PUBLIC_KEY is needed, or --remove")
+        given.public_key = known.public_key
+    old, peer = _wanted(given, here, values)
     peers_edit.put(here.peers_file, peer)
     way = f"dialled at {peer.address}" if peer.address else "it dials this box"
     output.answer(f"trusted     {peer.name} ({peer.role}; {way})")
     if old is not None and old.public_key != peer.public_key:
         output.answer(f"old key     {_fingerprint(old)}")
     output.answer(f"fingerprint {_fingerprint(peer)}")
+    if peer.allow:
+        output.answer(f"allow       {', '.join(peer.allow)}")
+    elif peer.role == PEER:
+        output.err(
+            f"hint: this entry accepts no mail from {peer.name}; grant it rights: "
+            f"sotbus keys trust {peer.name} --allow {','.join(GRANTS[PEER])} --no-view"
+        )
+    else:
+        output.answer(f"allow       only mail to @handles; for addresses add --allow {','.join(GRANTS[peer.role])}")
     if peer.role == LINKED and here.role() != HUB:
         output.err(f"hint: {peers.BOTH_LINKED}")
     return _done(here)
 
 
-def _wanted(given: Namespace, here: Here) -> tuple[Peer | None, Peer]:
+def _wanted(given: Namespace, here: Here, values: dict[str, Any]) -> tuple[Peer | None, Peer]:
     """The present peer of this name, if any, and the new one. *Errors*: BadRequest, ConfigError."""
     key = given.public_key
     if not peers.is_public_key(key):
@@ -204,10 +222,9 @@ def _wanted(given: Namespace, here: Here) -> tuple[Peer | None, Peer]:
     trusted = peers.read(here.peers_file)
     old = next((peer for peer in trusted if peer.is_called(given.name)), None)
     user, host = peers.name_of(given.name, given.user or (old.user if old else None))
-    changed: dict[str, Any] = {
-        name: getattr(given, name) or None for name in peers.KEYS if getattr(given, name, None) is not None
-    }
-    peer = Peer(**(asdict(old) if old else {}) | changed | {"user": user, "host": host, "public_key": key})
+    changed: dict[str, Any] = {name: None if value == "" else value for name, value in values.items()}
+    changed |= {"user": user, "host": host, "public_key": key}
+    peer = Peer(**(asdict(old) if old else {}) | changed)
     if peer.is_called(here.name):
         raise BadRequest(f"{given.name} is this node itself; nothing was changed")
     if key == _own_public(here):

@@ -9,6 +9,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from sotbus.comm.autostart import stop_marker
+from sotbus.comm.folder import remove_quietly
 from sotbus.comm.session.conversation import environ_at_start
 from sotbus.comm.state_mail import state_path
 from sotbus.config import documents, loader
@@ -27,6 +29,8 @@ USER_FOLDERS = ("/var/lib/sotbus", "/local", "/localhome", "/var/local")
 
 STATE_FALLBACK = "/var/tmp"
 """Survives a reboot (FHS 5.15), but some systems delete its old files."""
+
+LINGER_NOTE = "To keep the node running while you are logged out: loginctl enable-linger"
 
 
 def install(plan: Plan, node: NodeControl, harnesses: Sequence[str], state: str | None) -> None:
@@ -58,7 +62,7 @@ def install(plan: Plan, node: NodeControl, harnesses: Sequence[str], state: str 
     else:
         how = f"with {'your own' if systemd.is_foreign(unit) else 'the'} systemd user unit {unit}"
         if unit != node.record.unit:
-            plan.notes.append("To keep the node running while you are logged out: loginctl enable-linger")
+            plan.notes.append(LINGER_NOTE)
     plan.add("node", f"run it {how}", partial(_run, node, environ, unit))
     plan.notes += [
         f"Agents use this node only if they are started with {name}={os.environ[name]}"
@@ -91,6 +95,32 @@ def remove(plan: Plan, node: NodeControl) -> None:
     plan.add("node", f"stop it, and delete {record.unit}" if deletes else "stop it", stop)
     plan.add("config", f"remove autostart and added plugins from {config}", partial(documents.edit, config, restore))
     plan.notes.append(f"Your mail stays in {record.node['environ']['SOT_COMM_HOME']} and {record.node['state']}.")
+
+
+def restart(node: NodeControl) -> None:
+    """Restart the recorded node with the config file that is in effect now."""
+    node.stop(recorded=True)
+    record_config(node)
+    node.start()
+
+
+def record_config(node: NodeControl) -> None:
+    """Record the config file that is in effect now. The node keeps its environment, which a remote command lacks."""
+    node.reload()
+    record, environ = node.record, node.record.node["environ"]
+    record.node = launch.describe(environ, node.config.path or "", environ["SOT_COMM_HOME"], record.node["state"])
+    record.save()
+    if record.unit:
+        systemd.install(record.unit, record.node)
+
+
+def forget(node: NodeControl) -> None:
+    """Stop a node that :func:`install` has just set up, and delete its unit and the record."""
+    node.stop(recorded=True)
+    if node.record.unit:
+        systemd.remove(node.record.unit)
+    remove_quietly(node.record.path)
+    remove_quietly(stop_marker(node.record.path))
 
 
 def _node_environ(node: NodeControl) -> dict[str, str]:

@@ -191,9 +191,10 @@ def test_show_says_what_to_run_on_the_other_box_and_that_runs(folder: Path, caps
     assert 'links need "zmq" in the list plugins' in said.err
     [line] = [line.strip() for line in said.out.splitlines() if line.startswith("  sotbus keys trust")]
     words = shlex.split(line)
-    assert words == ["sotbus", "keys", "trust", "ann.vm", public]
+    assert words == ["sotbus", "keys", "trust", "ann.vm", public, "--allow", "send,reply,list", "--no-view"]
     assert run(*words[2:], host="other") == 0
-    assert peers.read(str(folder / "other.peers.toml")) == (Peer("ann", "vm", public),)
+    [entry] = peers.read(str(folder / "other.peers.toml"))
+    assert entry == Peer("ann", "vm", public, allow=("send", "reply", "list"), view=False)
 
 
 def test_show_names_the_address_that_others_dial(folder: Path, capsys: Out) -> None:
@@ -207,7 +208,7 @@ def test_show_names_the_address_that_others_dial(folder: Path, capsys: Out) -> N
         capsys.readouterr()
         assert run("show") == 0
         said = capsys.readouterr()
-        assert f" --address {shlex.quote(address)}\n" in said.out
+        assert f" --address {shlex.quote(address)} " in said.out
         assert said.err == ""
 
 
@@ -296,6 +297,24 @@ def test_trusting_a_linked_box_says_what_its_other_end_is_to_be_where_this_box_i
     assert capsys.readouterr().err == ""
 
 
+def test_trust_warns_of_an_entry_that_accepts_no_mail_and_its_remedy_works(folder, capsys):
+    assert run("trust", "bob.box2", ONE) == 0
+    remedy = capsys.readouterr().err.partition("sotbus keys ")[2]
+    assert run(*remedy.split()) == 0
+    assert trusted(folder)[0].may("send")
+    assert capsys.readouterr().err == ""
+
+
+def test_trust_sets_and_clears_the_federation_keys(folder):
+    options = "--nickname b --allow reply,send --targets guard,@api --same-user --no-view --default-route"
+    assert run("trust", "bob.box2", ONE, *options.split()) == 0
+    assert trusted(folder) == (
+        Peer("bob", "box2", ONE, PEER, None, "b", ("send", "reply"), ("guard", "@api"), True, False, True),
+    )
+    assert run("trust", "bob.box2", "--nickname=", "--targets=", "--no-same-user", "--view", "--no-default-route") == 0
+    assert trusted(folder) == (Peer("bob", "box2", ONE, allow=("send", "reply")),)
+
+
 def test_a_key_that_begins_with_a_hyphen_is_no_option(folder: Path) -> None:
     assert run("trust", "bob.box2", HYPHEN) == 0
     assert trusted(folder)[0].public_key == HYPHEN
@@ -372,6 +391,9 @@ def test_remove_takes_a_peer_off_the_list(folder: Path, capsys: Out) -> None:
         ("trust", "bob.box2", ONE, "--remove"),
         ("trust", "bob.box2", "--remove", "--role", "hub"),
         ("trust", "bob.box2", ONE, "--role", "boss"),
+        ("trust", "bob.box2", ONE, "--allow", "send,all"),
+        ("trust", "bob.box2", "--remove", "--no-view"),
+        ("trust", "bob.box2", "--nickname", "b"),
         ("show", "--jso"),
     ],
 )
@@ -406,7 +428,7 @@ def test_addresses_have_the_scheme_of_a_plugin_that_dials_them(
     (folder / "vm.toml").write_text('plugins = ["filesystem", "spool"]\n')
     assert run("new") == 0
     shown = capsys.readouterr()
-    assert " --address spool:/srv/vm\n" in shown.out
+    assert " --address spool:/srv/vm " in shown.out
     assert shown.err == ""
     assert run("trust", "bob.box2", ONE, "--address", "spool:/srv/box2") == 0
     assert trusted(folder) == (Peer("bob", "box2", ONE, PEER, "spool:/srv/box2"),)

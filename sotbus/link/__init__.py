@@ -1,0 +1,1 @@
+"""Link two boxes and unlink them (docs/federation.md)."""

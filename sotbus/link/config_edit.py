@@ -1,0 +1,52 @@
+"""Add the settings of a link to a parsed config file, and remove them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any
+
+from sotbus.config import documents
+from sotbus.config.loader import DEFAULT_PLUGINS
+
+DEFAULT = "zmq"
+"""The default transport: ``sotbus link`` sets it up, and it validates addresses where no other plugin dials."""
+
+PLUGIN, HUB, LISTEN = "plugin", "hub", "listen"
+"""The settings that a link can add."""
+
+_KEYS = {HUB: ("topology", "hub"), LISTEN: ("plugin", DEFAULT, "listen")}
+
+
+def add(hub: str, listen: str, document: Any) -> list[str]:
+    """Load the transport, and set the values that are not ``""``; return the settings that were missing."""
+    added = []
+    if DEFAULT not in document.get("plugins", ()):
+        documents.put(document, ("plugins",), list(DEFAULT_PLUGINS))
+        document["plugins"].append(DEFAULT)
+        added.append(PLUGIN)
+    for setting, value in ((HUB, hub), (LISTEN, listen)):
+        if value and documents.put(document, _KEYS[setting], value):
+            added.append(setting)
+    if listen:
+        document["plugin"][DEFAULT]["listen"] = listen
+    return added
+
+
+def remove(settings: Collection[str], document: Any) -> None:
+    """The transport stays loaded if the user has given it other settings."""
+    for setting in _KEYS.keys() & settings:
+        _delete(document, _KEYS[setting])
+    if PLUGIN in settings and DEFAULT in document.get("plugins", ()) and DEFAULT not in document.get("plugin", ()):
+        document["plugins"].remove(DEFAULT)
+        if tuple(document["plugins"]) == DEFAULT_PLUGINS:
+            del document["plugins"]
+
+
+def _delete(table: Any, keys: tuple[str, ...]) -> None:
+    """Delete a nested key. A table that becomes empty is deleted too, except ``[topology]`` with its comments."""
+    first, rest = keys[0], keys[1:]
+    if first in table:
+        if rest:
+            _delete(table[first], rest)
+        if not rest or (not table[first] and first != "topology"):
+            del table[first]

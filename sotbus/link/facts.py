@@ -1,0 +1,108 @@
+"""What a box reports about itself before a link is planned, and the change that it is then asked to make."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, fields
+from typing import Any
+
+import tomlkit
+
+from sotbus.comm.topology import GUEST, HUB, LINKED
+from sotbus.config import peers
+from sotbus.config.key import is_dotted
+from sotbus.config.peers import Peer
+from sotbus.config.peers_edit import table_of
+from sotbus.link import endpoints
+from sotbus.wire.fields import convert
+
+
+@dataclass(frozen=True)
+class Facts:
+    """A box and its link settings. *Errors*: ValueError or BadRequest for an invalid value.
+
+    :param hub, listen: from its config; ``""`` if not set.
+    :param config: the config file that a link changes.
+    :param copy_of: the shared config file that this file will start as a copy of.
+    :param is_set_up: whether ``sotbus setup`` has recorded how to start its node.
+    :param on_own_disk: whether its comm folder is on its own disk.
+    :param can_file: False if the folder's lock record excludes this box.
+    """
+
+    user: str
+    host: str
+    public_key: str
+    hub: str = ""
+    listen: str = ""
+    peers: tuple[Peer, ...] = ()
+    config: str = ""
+    copy_of: str = ""
+    is_set_up: bool = True
+    on_own_disk: bool = False
+    can_file: bool = True
+
+    def __post_init__(self) -> None:
+        peers.name_of(self.name, self.user)
+        if not peers.is_public_key(self.public_key):
+            raise ValueError("invalid public key")
+        if self.hub and not is_dotted(self.hub):
+            raise ValueError("topology.hub is not a host name")
+        if self.listen:
+            endpoints.split(self.listen)
+
+    @property
+    def name(self) -> str:
+        return f"{self.user}.{self.host}"
+
+    @property
+    def hub_entry(self) -> Peer | None:
+        return next((peer for peer in self.peers if peer.role == HUB), None)
+
+    @property
+    def hub_host(self) -> str:
+        """The host of its hub in lower case, which may be its own; ``""`` if it has no hub."""
+        if self.hub_entry:
+            return self.hub_entry.host.lower()
+        has_spokes = any(peer.role in (LINKED, GUEST) for peer in self.peers)
+        return (self.hub or (self.host if has_spokes else "")).lower()
+
+    def entry_for(self, other: Facts) -> Peer | None:
+        return next((peer for peer in self.peers if peer.is_called(other.name)), None)
+
+    def to_json(self) -> dict[str, Any]:
+        return vars(self) | {"peers": write_peers(self.peers)}
+
+    @classmethod
+    def from_json(cls, value: object) -> Facts:
+        """*Errors*: ValueError, KeyError, BadRequest."""
+        given = convert(dict, value)
+        values = {one.name: convert(bool if one.type == "bool" else str, given[one.name]) for one in fields(cls)}
+        values["peers"] = read_peers(values["peers"])
+        return cls(**values)
+
+
+@dataclass(frozen=True)
+class Change:
+    """One box's half of a link.
+
+    :param entry: its entry for the other node.
+    :param hub: the value for ``topology.hub``; ``""`` for a link between peers.
+    :param listen: where it listens for the other node; ``""`` if it only dials.
+    """
+
+    entry: Peer
+    hub: str = ""
+    listen: str = ""
+
+
+def write_peers(entries: Iterable[Peer]) -> str:
+    """Entries travel as the text of a peers file, so that they are validated like one."""
+    return tomlkit.dumps({peers.TABLE: {peer.name: table_of(peer) for peer in entries}})
+
+
+def read_peers(text: str) -> tuple[Peer, ...]:
+    """*Errors*: ValueError."""
+    entries, problems = peers.validate("its peers file", text.encode())
+    if problems:
+        raise ValueError(str(problems[0]))
+    return entries

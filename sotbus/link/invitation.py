@@ -1,0 +1,30 @@
+"""The argument of ``sotbus link --accept``: a node's name, its address and its public key. It grants nothing."""
+
+from __future__ import annotations
+
+import base64
+
+from sotbus.errors import BadRequest
+from sotbus.link import endpoints
+from sotbus.link.facts import Facts
+
+VERSION = "v1"
+
+
+def write(box: Facts, address: str) -> str:
+    """The key is encoded because Z85 has shell characters, and comes last so that a truncated line is invalid."""
+    key = base64.b32encode(box.public_key.encode()).decode().lower()
+    return ",".join((VERSION, box.user, box.host, address, key))
+
+
+def read(text: str) -> tuple[Facts, str]:
+    """The node and its address, which is ``""`` if it does not listen. *Errors*: BadRequest."""
+    try:
+        version, user, host, address, key = text.split(",")
+        if version == VERSION and (not address or endpoints.can_dial(address)):
+            return Facts(user, host, base64.b32decode(key, casefold=True).decode()), address
+    except (ValueError, BadRequest):
+        pass
+    raise BadRequest(
+        "invalid invitation; nothing was changed", hint="paste the whole line that 'sotbus link --invite' printed"
+    )

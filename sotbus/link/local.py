@@ -1,0 +1,297 @@
+"""This box's half of a link: its files and its node. Changes are undone unless they are committed."""
+
+from __future__ import annotations
+
+import errno
+import os
+import signal
+import subprocess
+import time
+from contextlib import ExitStack, suppress
+from functools import cached_property, partial
+from pathlib import Path
+
+import tomli
+
+from sotbus.comm import autostart
+from sotbus.comm.folder import remove_quietly
+from sotbus.comm.lock import manager_record
+from sotbus.comm.lock.flock import LockTimeoutError
+from sotbus.comm.lock.lock_file import acquire
+from sotbus.comm.topology import PEER
+from sotbus.config import documents, key_file, loader, peers, peers_edit
+from sotbus.config.node_name import own_user
+from sotbus.errors import ConfigError, SotbusError
+from sotbus.link import config_edit, endpoints, probes
+from sotbus.link.facts import Facts, read_peers
+from sotbus.link.memo import Memo
+from sotbus.machine import HAS_NODE, NO_NODE, file_systems, installation
+from sotbus.machine.box import Box
+from sotbus.setup import node_steps
+from sotbus.setup.control import NodeControl
+from sotbus.setup.plan import Plan
+from sotbus.wire.operations import PeersRequest
+
+LOCK_WAIT_S = 60.0
+"""How long to wait for another ``sotbus link`` that is changing this box."""
+
+POLL_S = 0.1
+
+COPIED = "file"
+"""In :attr:`Memo.added`: the config file was created as a copy of the shared one."""
+
+LINGER = "/var/lib/systemd/linger"
+"""Has a file for each user whose units keep running after logout (loginctl(1))."""
+
+
+class LocalBox:
+    """The operations that :class:`sotbus.link.side.Side` calls, here or over ssh. Their values are JSON.
+
+    *Errors* of all methods: SotbusError, OSError.
+    """
+
+    def __init__(self, box: Box) -> None:
+        if not HAS_NODE:
+            raise SotbusError(NO_NODE)
+        self.node = NodeControl(box)
+        self.node.client.folder.check_owner()
+        host, folder = box.declared_host, loader.config_folder(os.environ)
+        own, self._common = loader.host_file(os.environ, host), f"{folder}/{loader.COMMON_LEAF}"
+        # Even a home on a local disk may be exported to other boxes, so the common file is never changed.
+        self._config = os.environ.get("SOTBUS_CONFIG") or own
+        if self._config == self._common:
+            raise ConfigError(f"other boxes may read {self._common} too", hint=f"copy it to {own}, and use that")
+        self._peers = peers.peers_file(folder, host)
+        self._key_file = key_file.key_path(self.node.config.node_key_file, folder, host)
+        self._memo = own.removesuffix(".toml") + ".links.json"
+        self._probes, self._undo, self._lock = ExitStack(), ExitStack(), ExitStack()
+        self._was_set_up = self.node.is_recorded
+        self._restarted = False
+
+    @property
+    def memo(self) -> Memo:
+        return Memo.load(self._memo)
+
+    @property
+    def _listen(self) -> str:
+        return str(self.node.config.plugin_tables.get(config_edit.DEFAULT, {}).get("listen", ""))
+
+    @cached_property
+    def _key(self) -> key_file.KeyPair:
+        """A new key is saved only with a link or an invitation."""
+        return key_file.load_key_pair(self._key_file) if os.path.lexists(self._key_file) else key_file.KeyPair.new()
+
+    def facts(self) -> dict[str, object]:
+        config, box, folder = self.node.config, self.node.box, self.node.client.folder
+        identity, record = manager_record.own_identity(folder, box), manager_record.read(folder)
+        try:
+            return Facts(
+                own_user(config, box.declared_host),
+                box.declared_host,
+                self._key.public,
+                hub=config.hub or "",
+                listen=self._listen,
+                peers=peers.read(self._peers),
+                config=self._config,
+                copy_of=self._common if config.path == self._common else "",
+                is_set_up=self._was_set_up,
+                on_own_disk=config.own_folder or file_systems.of_lock(identity).own_disk,
+                can_file=record is None or manager_record.allows(record, identity),
+            ).to_json()
+        except ValueError as error:
+            raise ConfigError(f"{config.path}: {error}", hint="correct the file, then try again") from error
+
+    def require_control(self) -> None:
+        """Refuse a node that could not be started again as it runs now."""
+        if self._was_set_up:
+            return
+        if self.node.record.node:
+            used = self.node.record.node["environ"]
+            raise ConfigError(
+                f"the node was set up for the config {used['SOTBUS_CONFIG']} and the folder {used['SOT_COMM_HOME']}",
+                hint="set SOTBUS_CONFIG and SOT_COMM_HOME to these (over ssh: --remote-command 'env NAME=VALUE "
+                "sotbus'), or run 'sotbus setup' again",
+            )
+        if pid := self.node.pid():
+            raise SotbusError(
+                f"the node (pid {pid}) was not started by 'sotbus setup', so it cannot be restarted",
+                hint="run 'sotbus setup' or 'sotbus node stop' on that box, then try again",
+            )
+
+    # Probes
+
+    def choose_listen(self, port: int) -> str:
+        """The configured listen address, else a free one. :param port: the port that the user asked for, or 0."""
+        if not self._listen:
+            return probes.free_listen(port)
+        host, current = endpoints.split(self._listen)
+        if port in (0, current):
+            return self._listen
+        raise ConfigError(
+            f"the node already listens on {self._listen}, where its other peers expect it",
+            hint=f'omit --port, or set listen = "{endpoints.join(host, port)}" in {self.node.config.path}',
+        )
+
+    def open_port(self, listen: str, token: str) -> bool:
+        """Answer with the token until :meth:`end_probes`; return False if the node has the port."""
+        try:
+            self._probes.enter_context(probes.answering(listen, token))
+        except OSError as error:
+            if error.errno == errno.EADDRINUSE and listen == self._listen and self.node.pid():
+                return False
+            raise SotbusError(
+                f"cannot listen on {listen}: {os.strerror(error.errno or errno.EINVAL)}",
+                hint=f"stop the program that uses the port, or change listen in {self._config}",
+            ) from error
+        return True
+
+    def reach(self, addresses: list[str], token: str) -> str:
+        return probes.first_reachable(addresses, token)
+
+    def mark_folder(self, name: str, token: str) -> None:
+        self._probes.enter_context(probes.marked(self.node.client.folder.root, name, token))
+
+    def read_mark(self, name: str) -> str:
+        return probes.read_mark(self.node.client.folder.root, name)
+
+    def end_probes(self) -> None:
+        self._probes.close()
+
+    # Changes
+
+    def invite(self, listen: str, address: str) -> None:
+        """Save the key, and what an invitation promises."""
+        self._begin()
+        memo = self.memo
+        memo.invited = [listen, address]
+        memo.save(self._memo)
+        self._save_key()
+
+    def add(self, entry: str, hub: str, listen: str, ssh: list[str]) -> None:
+        """Write a :class:`Change`. The config is last, because a node cannot listen without a key and a peer."""
+        [peer] = read_peers(entry)
+        if not self._was_set_up:
+            # Its exit status is ignored: a guest cannot claim the folder, and has no hub in its config yet.
+            init = [*installation.command(), "init"]
+            subprocess.run(init, stdin=subprocess.DEVNULL, capture_output=True, check=False)
+        self._begin()
+        self._save_key()
+        peers_edit.put(self._peers, peer)
+        memo = self.memo
+        if not os.path.lexists(self._config):
+            documents.write(self._config, documents.read(self._common))
+            memo.added.append(COPIED)
+        memo.added = sorted({*memo.added, *documents.edit(self._config, partial(config_edit.add, hub, listen))})
+        memo.callers = sorted({*memo.callers, peer.name}) if listen else memo.callers
+        memo.ssh |= {peer.name: ssh} if ssh else {}
+        memo.save(self._memo)
+        self.node.reload()
+
+    def remove(self, name: str) -> None:
+        """Remove an entry, and the settings that links have added and no other entry needs."""
+        self._begin()
+        memo, rest = self.memo, [peer for peer in peers.read(self._peers) if not peer.is_called(name)]
+        needed = {
+            config_edit.PLUGIN: bool(rest),
+            config_edit.HUB: any(peer.role != PEER for peer in rest),
+            config_edit.LISTEN: any(not peer.address or peer.name in memo.callers for peer in rest),
+            COPIED: bool(rest),
+        }
+        unused = {setting for setting in memo.added if not needed.get(setting)}
+        if self._listen and not rest:  # whoever added it: a node does not listen without peers
+            unused.add(config_edit.LISTEN)
+        if unused and not os.path.lexists(self._config):
+            documents.write(self._config, documents.read(self._common))
+        documents.edit(self._config, partial(config_edit.remove, unused))
+        if COPIED in unused and os.path.exists(self._common) and _settings(self._config) == _settings(self._common):
+            os.unlink(self._config)
+        peers_edit.remove(self._peers, name)
+        if not documents.read(self._peers).strip():
+            remove_quietly(self._peers)
+        names = {peer.name for peer in rest}
+        memo.added = sorted(set(memo.added) - unused)
+        memo.callers = sorted(names.intersection(memo.callers))
+        memo.ssh = {node: way for node, way in memo.ssh.items() if node in names}
+        memo.save(self._memo)
+
+    def restart(self) -> list[str]:
+        """Start the node with the new files, after setting it up if necessary; return notes for the user."""
+        self._restarted = True
+        if self._was_set_up:
+            node_steps.restart(self.node)
+            user = self.node.record.node["environ"].get("USER", "")
+            stops = self.node.record.unit and not os.path.isfile(f"{LINGER}/{user}")
+            return [node_steps.LINGER_NOTE] if stops else []
+        plan = Plan()
+        node_steps.install(plan, self.node, [], None)
+        for step in plan.steps:
+            step.apply()
+        return [*plan.notes, "To connect your coding agents, run: sotbus setup"]
+
+    def refresh(self) -> None:
+        """Make a running node use the new files; do not start one."""
+        pid = self.node.pid(recorded=True)
+        if self._was_set_up:
+            node_steps.restart(self.node) if pid else node_steps.record_config(self.node)
+        elif pid:
+            os.kill(pid, signal.SIGHUP)
+
+    def round_trip(self, name: str, wait_s: float) -> float:
+        """Wait until the node reaches a peer, and return the round trip in seconds."""
+        deadline = time.monotonic() + wait_s
+        while True:
+            [peer] = autostart.node_of(self.node.client).call(PeersRequest(name), PeersRequest.wait_s).peers
+            if peer.state == "up":
+                return peer.round_trip_s or 0.0
+            if time.monotonic() >= deadline:
+                raise SotbusError(f"no answer from {name}: {peer.detail}")
+            time.sleep(POLL_S)
+
+    def commit(self) -> None:
+        self._undo.pop_all()
+        self._restarted = False
+        self._lock.close()
+
+    def close(self) -> None:
+        """Restore the files and the node, unless the changes were committed."""
+        with self._lock, self._probes:
+            restarted, self._restarted = self._restarted, False
+            with self._undo:
+                if restarted and not self._was_set_up:
+                    node_steps.forget(self.node)
+            if restarted and self._was_set_up:
+                node_steps.restart(self.node)
+
+    def _begin(self) -> None:
+        """Exclude other runs, and keep the present files for :meth:`close`."""
+        os.makedirs(os.path.dirname(self._memo), 0o700, exist_ok=True)
+        try:
+            lock = acquire(f"{self._memo}.lock", exclusive=True, bound_s=LOCK_WAIT_S, polling=True)
+        except LockTimeoutError:
+            raise SotbusError("another 'sotbus link' is changing this box", hint="try again when it is done") from None
+        self._lock.callback(lock.release)
+        for path in (self._memo, self._key_file, self._peers, self._config):  # restored in reverse order
+            self._undo.callback(_restore, path, _content(path))
+
+    def _save_key(self) -> None:
+        if not os.path.lexists(self._key_file):
+            key_file.create(self._key_file, lambda: self._key)
+        if key_file.load_key_pair(self._key_file).public != self._key.public:
+            raise SotbusError("the node's key has changed meanwhile", hint="run this command again")
+
+
+def _content(path: str) -> bytes | None:
+    with suppress(FileNotFoundError):
+        return Path(path).read_bytes()
+    return None
+
+
+def _restore(path: str, content: bytes | None) -> None:
+    if content is None:
+        remove_quietly(path)
+    elif content != _content(path):
+        documents.write(path, content.decode())
+
+
+def _settings(path: str) -> dict[str, object]:
+    return {key: value for key, value in tomli.loads(documents.read(path)).items() if value != {}}

@@ -1,0 +1,44 @@
+"""What ``sotbus link`` remembers on a box, so that ``unlink`` can reach the other box and restore the config."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, dataclass, field
+from typing import get_type_hints
+
+from sotbus.config import documents
+from sotbus.errors import ConfigError
+from sotbus.wire.fields import convert
+
+
+@dataclass
+class Memo:
+    """The file ``<host>.links.json``. Links work without it.
+
+    :param added: what links have added to the config (:mod:`sotbus.link.config_edit`).
+    :param callers: the nodes that dial this one.
+    :param ssh: by node, the ssh destination and the remote command that reached it.
+    :param invited: the listen address and the dial address of the last invitation; both ``""`` if it had none.
+    """
+
+    added: list[str] = field(default_factory=list)
+    callers: list[str] = field(default_factory=list)
+    ssh: dict[str, list[str]] = field(default_factory=dict)
+    invited: list[str] = field(default_factory=list)
+
+    @classmethod
+    def load(cls, path: str) -> Memo:
+        """*Errors*: ConfigError."""
+        try:
+            saved = convert(dict, json.loads(documents.read(path) or "{}"))
+            kinds = get_type_hints(cls)
+            memo = cls(**{name: convert(kind, saved[name]) for name, kind in kinds.items() if name in saved})
+            if any(len(pair) != 2 for pair in (*memo.ssh.values(), memo.invited or ["", ""])):
+                raise ValueError("expected pairs of strings")
+        except (OSError, ValueError) as error:
+            raise ConfigError(f"{path} cannot be used: {error}", hint="delete it; your links keep working") from error
+        return memo
+
+    def save(self, path: str) -> None:
+        """*Errors*: OSError."""
+        documents.write(path, json.dumps(asdict(self), indent=2) + "\n")

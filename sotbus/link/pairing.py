@@ -1,0 +1,257 @@
+"""The steps of ``sotbus link`` and ``sotbus unlink``, from the first connection to the round trip."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Callable, Iterable
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
+
+from sotbus.comm.topology import HUB
+from sotbus.config.key_file import fingerprint
+from sotbus.config.peers import Peer
+from sotbus.errors import BadRequest, SotbusError
+from sotbus.link import endpoints, invitation, planning, probes, report, ssh, survey
+from sotbus.link.facts import Facts
+from sotbus.link.local import LocalBox
+from sotbus.link.planning import Options
+from sotbus.link.side import Side
+from sotbus.text import quoted
+
+UP_S = 15.0
+"""How long a new link may take to come up."""
+
+INVITED_UP_S = 3.0
+"""The same after an invitation, where the other person may not have run their line yet."""
+
+
+@dataclass
+class Pairing:
+    """*Errors* of all methods: SotbusError.
+
+    :param stack: closes the ssh connections.
+    :param say: shows a line, which may contain text from another box.
+    :param confirm: asks whether to go on, and raises if not.
+    """
+
+    local: LocalBox
+    stack: ExitStack
+    say: Callable[[str], None]
+    confirm: Callable[[], None]
+
+    def __post_init__(self) -> None:
+        self.here = Side.of(self.local)
+
+    def link(self, destination: str, command: str, options: Options) -> None:
+        here = self.here
+        here.do("require_control")
+        there = self.stack.enter_context(ssh.connect(destination, command))
+        planning.check_distinct(here.facts, there.facts)
+        spoke = planning.spoke_of_another(here.facts, there.facts, options)
+        if spoke is None:
+            self._pair(here, there, options)
+            return
+        joining = [side for side in (here, there) if not side.facts.hub_entry]
+        if not joining:
+            self.say(f"{here.facts.name} and {there.facts.name} are already linked through the hub {spoke.hub_host}.")
+            return
+        names = " and ".join(side.facts.name for side in joining)
+        self.say(f"The hub of {spoke.name} is {spoke.hub_host}; linking {names} with it.")
+        hub = self._reach_hub(spoke, joining, command, options)
+        for side in joining:
+            if side is here:  # the nickname was meant for the spoke
+                self._pair(here, hub, replace(options, nickname=None))
+            else:
+                self._pair(hub, side, options)
+            hub.refresh_facts()
+
+    def _reach_hub(self, spoke: Facts, joining: list[Side], command: str, options: Options) -> Side:
+        entry = spoke.hub_entry or Peer(spoke.user, spoke.hub_host, "")
+        hub = self._reach(entry, self._ways_to(entry, command))
+        if hub is None or hub.facts.hub_host not in ("", hub.facts.host.lower()):
+            flag = " --roaming" if options.roaming else ""
+            steps = (
+                f"on {side.facts.host} run 'sotbus link {entry.user}@{entry.host}{flag}', "
+                f"or on {entry.host} run 'sotbus link {side.facts.user}@{side.facts.host}{flag}'"
+                for side in joining
+            )
+            raise SotbusError(f"cannot reach the hub {entry.name} with ssh; nothing was changed", hint="; ".join(steps))
+        if entry.address and endpoints.can_dial(entry.address):
+            hub.hosts.append(endpoints.split(entry.address)[0])
+        return hub
+
+    def _ways_to(self, entry: Peer, command: str) -> list[list[str]]:
+        """The ssh destinations and remote commands to try for one of the user's own nodes."""
+        if remembered := self.local.memo.ssh.get(entry.name):
+            return [remembered]
+        hosts = [entry.host]
+        if entry.address and endpoints.can_dial(entry.address):
+            hosts.append(endpoints.split(entry.address)[0])
+        return [[f"{entry.user}@{host}", command] for host in dict.fromkeys(hosts)]
+
+    def _reach(self, entry: Peer, ways: Iterable[list[str]]) -> Side | None:
+        """The first destination that has the node of this entry."""
+        for destination, command in ways:
+            self.say(f"Connecting to {destination} ...")
+            try:
+                side = self.stack.enter_context(ssh.connect(destination, command, is_guess=True))
+            except SotbusError as error:
+                self.say(f"  {error}")
+                continue
+            if entry.is_called(side.facts.name) and entry.public_key in ("", side.facts.public_key):
+                return side
+            self.say(f"  the node there, {side.facts.name}, does not have the name and the key of {entry.name}")
+        return None
+
+    def _pair(self, first: Side, second: Side, options: Options) -> None:
+        planning.check_distinct(first.facts, second.facts)
+        for side in (first, second):
+            side.do("require_control")
+        if first is self.here:
+            first.hosts = [os.uname().nodename, second.client_address]
+            if endpoints.is_ip(second.server_address):  # behind a jump host, the client address is the jump host's
+                first.hosts.append(probes.source_address(second.server_address))
+        reason = planning.why_peers(first.facts, second.facts, options)
+        same_folder = not reason and survey.share_folder(first, second)
+        routes = survey.routes(first, second, options)
+        changes = planning.plan(first.facts, second.facts, routes, options, same_folder=same_folder)
+        halves = [(first, changes[0]), (second, changes[1])]
+        if reason:
+            self.say(f"The nodes become peers, because {reason}.")
+        for side, change in halves:
+            self._show(report.describe(side.facts, change, side.title))
+        self.confirm()
+        try:
+            # The hub is first, so that it claims a shared comm folder; the listener starts before it is dialled.
+            for side, change in sorted(halves, key=lambda half: half[1].entry.role == HUB):
+                side.add(change, second.ssh if side is self.here else ())
+            notes = [
+                f"- On {side.facts.host}: {note}"
+                for side, _ in sorted(halves, key=lambda half: not half[1].listen)
+                for note in side.restart()
+            ]
+            for side, change in halves:
+                self._round_trip(side, change.entry, UP_S)
+            for side in (second, first):
+                side.do("commit")
+        except SotbusError as error:
+            error.hint = error.hint or "check the address and the firewall, or use --address and --port"
+            self._undo(first, second)
+            raise
+        self.say(f"Linked {first.facts.name} and {second.facts.name}. Check it at any time with 'sotbus peers'.")
+        self._show(notes)
+
+    def _undo(self, *sides: Side) -> None:
+        for side in sides:
+            try:
+                side.do("close")
+                self.say(f"Restored the previous settings of {side.facts.name}.")
+            except SotbusError as error:
+                self.say(f"Could not confirm that {side.facts.name} is restored ({error}); run 'sotbus doctor' there.")
+
+    def _round_trip(self, side: Side, entry: Peer, wait_s: float) -> None:
+        seconds = side.round_trip(entry.name, wait_s)
+        self.say(f"{side.facts.name} -> {entry.name}: round trip {seconds * 1000:.1f} ms")
+
+    def _show(self, lines: Iterable[str]) -> None:
+        for line in lines:
+            self.say(line)
+
+    def invite(self, options: Options) -> None:
+        """Show the line for the other person. No port opens until this box accepts their line."""
+        listen, address = self._offer(options)
+        self.here.do("invite", listen, address)
+        self.here.do("commit")
+        self._show_invitation(address)
+        if address:
+            self.say(f"They will dial {address}. If they know this box by another name, invite again with --address.")
+        self.say("Then run the line that their 'sotbus link --invite' prints.")
+
+    def _offer(self, options: Options) -> list[str]:
+        """Where this box will listen, and where it is dialled."""
+        if not options.listen:
+            return ["", ""]
+        listen = self.here.choose_listen(options.port)
+        bound, port = endpoints.split(listen)
+        host = options.address or (os.uname().nodename if bound in endpoints.ALL_INTERFACES else bound)
+        if not endpoints.can_dial(address := endpoints.join(host, port)):
+            raise BadRequest(f"{quoted(host)} is not a host name", hint="give one with --address")
+        return [endpoints.join("::", port) if ":" in host and not self.here.facts.listen else listen, address]
+
+    def _show_invitation(self, address: str) -> None:
+        own = self.here.facts
+        self.say("Send this line to the other person. It holds no secret.")
+        self.say(f"  {shlex.join(['sotbus', 'link', '--accept', invitation.write(own, address)])}")
+        self.say(f"It shows them the key {fingerprint(own.public_key)}; compare that by another channel.")
+
+    def accept(self, text: str, options: Options) -> None:
+        here, (other, other_address) = self.here, invitation.read(text)
+        here.do("require_control")
+        promised = self.local.memo.invited
+        is_new = not promised or bool(options.address or options.port or not options.listen)
+        listen, address = self._offer(options) if is_new else promised
+        if listen and here.facts.listen:
+            listen = here.facts.listen
+        elif listen:
+            here.choose_listen(endpoints.split(listen)[1])  # another program may have taken the port
+        change = planning.plan_invited(here.facts, other, other_address, listen, options)
+        self._show(report.describe(here.facts, change, here.title))
+        self.confirm()
+        here.add(change)
+        notes = here.restart()
+        here.do("commit")
+        here.do("invite", listen, address)
+        here.do("commit")
+        try:
+            self._round_trip(here, change.entry, INVITED_UP_S)
+        except SotbusError:
+            self.say(f"This side is ready. The link comes up within a minute after {other.name} accepts your line.")
+            self._show_invitation(address)
+            self.say("'sotbus peers' shows the link, or why it is down.")
+        else:
+            self.say(f"Linked {here.facts.name} and {other.name}. Check it at any time with 'sotbus peers'.")
+        self._show(f"- {note}" for note in notes)
+
+    def unlink(self, node: str, destination: str | None, command: str) -> None:
+        """:param destination: for ssh; None for the one that made the link, ``""`` to change only this box."""
+        here, entry = self.here, _select(self.here.facts, node)
+        if destination is not None:
+            ways = [[destination, command]] if destination else []
+        elif entry.same_user or entry.name in self.local.memo.ssh:
+            ways = [[way[0], command or way[1]] for way in self._ways_to(entry, command)]
+        else:
+            ways = []
+        there = self._reach(entry, ways)
+        halves = [(here, entry.name)]
+        if there and there.facts.entry_for(here.facts):
+            halves.append((there, here.facts.name))
+        for side, name in halves:
+            self.say(f"On {side.facts.name} ({side.title}): remove {name} and the settings that only it needs.")
+        self.confirm()
+        by_hand = f"To remove the other half, run on {entry.host}: sotbus unlink --local {here.facts.name}"
+        for side, name in halves:
+            try:
+                side.do("remove", name)
+                side.do("commit")  # the entry stays removed even if the node does not start again
+                side.do("refresh")
+            except SotbusError as error:
+                error.hint = error.hint if side is here else by_hand
+                raise
+            self.say(f"Removed {name} from {side.facts.name}.")
+        if there is None:
+            self.say(by_hand)
+
+
+def _select(box: Facts, node: str) -> Peer:
+    """The entry with this name, else nickname, else host."""
+    found = (
+        [peer for peer in box.peers if peer.is_called(node)]
+        or [peer for peer in box.peers if peer.nickname and peer.nickname.lower() == node.lower()]
+        or [peer for peer in box.peers if node.lower() in (peer.host.lower(), f"{peer.user}@{peer.host}".lower())]
+    )
+    if len(found) == 1:
+        return found[0]
+    names = ", ".join(peer.name for peer in found or box.peers)
+    problem = "names several nodes" if found else "is not linked with this box"
+    raise BadRequest(f"{quoted(node)} {problem}", hint=f"choose one of: {names}" if names else "")

@@ -1,0 +1,200 @@
+"""Decide the roles, the rights and the direction of a link. These functions do no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+
+from sotbus.comm.topology import GUEST, HUB, LINKED, PEER
+from sotbus.config.key_file import fingerprint
+from sotbus.config.peers import FORWARD, LIST, RELAYED, REPLY, SEND, Peer
+from sotbus.errors import BadRequest
+from sotbus.link.facts import Change, Facts
+
+GRANTS = {
+    HUB: (SEND, REPLY, LIST, RELAYED),
+    LINKED: (SEND, REPLY, LIST, FORWARD),
+    GUEST: (SEND, REPLY, LIST, FORWARD),
+    PEER: (SEND, REPLY, LIST),
+}
+"""The rights that a node of each role gets by default. ``link`` never grants more."""
+
+
+@dataclass(frozen=True)
+class Options:
+    """The options of ``sotbus link``; None keeps what an existing entry has.
+
+    ``nickname``, ``allow`` and ``view`` apply to the first box's entry for the second.
+    """
+
+    peer: bool = False
+    roaming: bool = False
+    replace: bool = False
+    nickname: str | None = None
+    allow: tuple[str, ...] | None = None
+    view: bool | None = None
+    address: str = ""
+    port: int = 0
+    listen: bool = True
+
+
+@dataclass(frozen=True)
+class Route:
+    """A box that listens on ``listen`` can be dialled at ``address``."""
+
+    listen: str
+    address: str
+
+
+def check_distinct(first: Facts, second: Facts) -> None:
+    """*Errors*: BadRequest unless these are two nodes with different names and keys."""
+    if first.public_key == second.public_key:
+        raise BadRequest(
+            f"{second.name} has the key of {first.name}; a node cannot be linked with itself",
+            hint="if these are two boxes, run on one of them: sotbus keys new --replace",
+        )
+    if first.user == second.user and first.host.lower() == second.host.lower():
+        raise BadRequest(
+            f"both nodes are called {first.name}",
+            hint="if these are two boxes, give one of them another host name, or set SOT_SELF_HOST there",
+        )
+
+
+def why_peers(first: Facts, second: Facts, options: Options) -> str:
+    """Why two nodes become peers instead of hub and spoke; ``""`` if they do not."""
+    if options.peer:
+        return "they belong to different people"
+    if _peer_entries(first, second):
+        return "they were linked as peers before"
+    if first.host.lower() == second.host.lower():
+        return "a hub and its spoke need different host names"
+    if first.hub_host and second.hub_host and first.hub_host != second.hub_host:
+        return "they have different hubs"
+    return ""
+
+
+def spoke_of_another(first: Facts, second: Facts, options: Options) -> Facts | None:
+    """The box whose hub is a third box, if the other one has to join that hub instead."""
+    if why_peers(first, second, options):
+        return None
+    for box, other in ((first, second), (second, first)):
+        if box.hub_entry and not box.hub_entry.is_called(other.name):
+            return box
+    hosts = ("", first.host.lower(), second.host.lower())
+    return next((box for box in (first, second) if box.hub_host not in hosts), None)
+
+
+def plan(
+    first: Facts, second: Facts, routes: Mapping[str, Route], options: Options, *, same_folder: bool = False
+) -> tuple[Change, Change]:
+    """The changes for the two boxes, neither of which may be the spoke of a third unless they become peers.
+
+    :param routes: by node name, how each box can be reached from the other.
+
+    *Errors*: BadRequest.
+    """
+    if not routes:
+        raise BadRequest(
+            f"neither {first.name} nor {second.name} can connect to the other; nothing was changed",
+            hint="open a TCP port on one of them and name it with --port; give its name or IP address with --address",
+        )
+    hub = None if why_peers(first, second, options) else _choose_hub(first, second, routes, options, same_folder)
+    listener = _choose_listener(first, second, routes, hub)
+    is_foreign = options.peer or any(not entry.same_user for entry in _peer_entries(first, second))
+
+    def change(box: Facts, other: Facts) -> Change:
+        role = PEER if hub is None else HUB if other is hub else GUEST if same_folder else LINKED
+        entry = _entry(box, other, role, options, same_user=not is_foreign)
+        if other is listener:
+            entry = replace(entry, address=routes[other.name].address)
+        if box is first:
+            entry = _customized(entry, options)
+        if options.roaming and box is (hub or second):
+            entry = replace(entry, view=False)
+        return Change(entry, hub.host if hub else "", routes[box.name].listen if box is listener else "")
+
+    return change(first, second), change(second, first)
+
+
+def plan_invited(own: Facts, other: Facts, address: str, listen: str, options: Options) -> Change:
+    """The change for a box that accepts an invitation. Nothing in an invitation affects the role or the rights.
+
+    :param address: where the other node is dialled, or ``""``.
+    :param listen: where this box's own invitation promised to listen, or ``""``.
+
+    *Errors*: BadRequest.
+    """
+    check_distinct(own, other)
+    entry = _customized(_entry(own, other, PEER, options, same_user=False), options)
+    entry = replace(entry, address=address or entry.address)
+    if not (entry.address or listen):
+        raise BadRequest(
+            f"neither {own.name} nor {other.name} offers to listen; nothing was changed",
+            hint="on a box that the other can reach, run 'sotbus link --invite' without --no-listen",
+        )
+    return Change(entry, listen=listen)
+
+
+def _peer_entries(first: Facts, second: Facts) -> list[Peer]:
+    entries = (first.entry_for(second), second.entry_for(first))
+    return [entry for entry in entries if entry and entry.is_federated and entry.role == PEER]
+
+
+def _choose_hub(first: Facts, second: Facts, routes: Mapping[str, Route], options: Options, same_folder: bool) -> Facts:
+    if existing := first.hub_host or second.hub_host:
+        return first if first.host.lower() == existing else second
+
+    def merit(box: Facts) -> tuple[bool, ...]:
+        owns_folder = (box.on_own_disk, box.can_file) if same_folder else ()
+        return (*owns_folder, not (options.roaming and box is first), box.name in routes)
+
+    hub = max((second, first), key=merit)
+    if options.roaming and hub is first:
+        raise BadRequest(f"{first.name} owns the shared comm folder, so it must be the hub", hint="omit --roaming")
+    return hub
+
+
+def _choose_listener(first: Facts, second: Facts, routes: Mapping[str, Route], hub: Facts | None) -> Facts:
+    """Keep the direction of a link that works, and avoid opening a second port."""
+
+    def merit(box: Facts) -> tuple[bool, ...]:
+        entry = (second if box is first else first).entry_for(box)
+        return (entry is not None and entry.address == routes[box.name].address, box is hub, bool(box.listen))
+
+    return max((box for box in (second, first) if box.name in routes), key=merit)
+
+
+def _entry(box: Facts, other: Facts, role: str, options: Options, *, same_user: bool) -> Peer:
+    """An entry that has rights is kept as the user left it; any other gets the defaults of its role."""
+    old = box.entry_for(other)
+    if old and old.public_key != other.public_key and not options.replace:
+        raise BadRequest(
+            f"{box.name} knows {old.name} by another key (fingerprint {fingerprint(old.public_key)}, "
+            f"now {fingerprint(other.public_key)}); nothing was changed",
+            hint="if that node really has a new key, add --replace",
+        )
+    entry = replace(old or Peer(other.user, other.host, other.public_key), public_key=other.public_key, role=role)
+    if old and (old.is_federated or old.role != PEER) and GRANTS[old.role] != GRANTS[role]:
+        raise BadRequest(
+            f"{old.name} has the role {old.role} on {box.name}, and would become {role}; nothing was changed",
+            hint=f"first run on {box.host}: sotbus unlink {old.name}",
+        )
+    if entry.is_federated:
+        return replace(entry, same_user=False) if options.peer else entry
+    default_route = role == HUB and not any(peer.default_route for peer in box.peers)
+    view = entry.view and role != PEER
+    return replace(entry, allow=GRANTS[role], same_user=same_user, view=view, default_route=default_route)
+
+
+def _customized(entry: Peer, options: Options) -> Peer:
+    if options.allow is not None:
+        grants = GRANTS[entry.role]
+        if extra := [right for right in options.allow if right not in grants]:
+            raise BadRequest(
+                f"--allow can only narrow the rights of {entry.name} ({entry.role}), which lack {', '.join(extra)}",
+                hint=f"choose from {','.join(grants)}; 'sotbus keys trust' can grant more",
+            )
+        entry = replace(entry, allow=options.allow)
+    if options.nickname is not None:
+        entry = replace(entry, nickname=options.nickname or None)
+    return entry if options.view is None else replace(entry, view=options.view)

@@ -1,0 +1,130 @@
+"""Test whether one box can connect to another, and whether two boxes use the same comm folder."""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+from sotbus.comm.folder import make_folders, read_start, refresh_folder, remove_quietly, write_synced
+from sotbus.errors import SotbusError
+from sotbus.link import endpoints
+
+FIRST_PORT, PORTS = 7710, 100
+"""The range of the default port. The search starts at an offset given by the uid, so that users of one machine choose
+different ports even while their nodes are stopped."""
+
+CONNECT_S = 3.0
+"""How long to wait for a name lookup and a connection; a firewall may drop packets without an answer."""
+
+MARK = ".link-probe."
+
+
+def bind(listen: str) -> socket.socket:
+    """A listening socket. For ``*`` it also accepts IPv6 where possible. *Errors*: OSError."""
+    host, port = endpoints.split(listen)
+    if host in ("*", "::") and socket.has_dualstack_ipv6():
+        return socket.create_server(("", port), family=socket.AF_INET6, dualstack_ipv6=True)
+    return socket.create_server((host.strip("*"), port), family=_family(host))
+
+
+def free_listen(port: int = 0) -> str:
+    """An address on all interfaces with this port, or with a free default port. *Errors*: SotbusError."""
+    reason = ""
+    for one in [port] if port else (FIRST_PORT + (os.geteuid() + step) % PORTS for step in range(PORTS)):
+        try:
+            bind(listen := endpoints.join("*", one)).close()
+        except OSError as error:
+            reason = f"cannot listen on port {one}: {os.strerror(error.errno or errno.EINVAL)}"
+        else:
+            return listen
+    raise SotbusError(reason, hint="choose another port with --port")
+
+
+@contextmanager
+def answering(listen: str, token: str) -> Iterator[None]:
+    """Send the token to everyone who connects, and read nothing. *Errors*: OSError."""
+    done = threading.Event()
+
+    def answer() -> None:
+        while not done.is_set():
+            with suppress(OSError), server.accept()[0] as connection:
+                connection.sendall(token.encode())
+
+    with bind(listen) as server:
+        server.settimeout(0.05)
+        thread = threading.Thread(target=answer, daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            done.set()
+            thread.join()
+
+
+def first_reachable(addresses: Sequence[str], token: str) -> str:
+    """Try all addresses at once; return the first in the list that sends the token, or ``""``.
+
+    :param token: ``""`` if a node has the port; any connection counts then.
+    """
+    reached = set()
+
+    def connect(address: str) -> None:
+        host, port = endpoints.split(address)
+        with suppress(OSError, ValueError), socket.socket(_family(host)) as connection:
+            connection.settimeout(CONNECT_S)
+            connection.connect((host, port))
+            with connection.makefile("rb") as stream:
+                if stream.read(len(token)) == token.encode():
+                    reached.add(address)
+
+    # Daemon threads, because a name lookup has no timeout.
+    threads = {address: threading.Thread(target=connect, args=(address,), daemon=True) for address in addresses}
+    deadline = time.monotonic() + CONNECT_S
+    for thread in threads.values():
+        thread.start()
+    for address, thread in threads.items():
+        thread.join(max(0, deadline - time.monotonic()))
+        if address in reached:
+            return address
+    return ""
+
+
+def source_address(destination: str) -> str:
+    """This box's IP address on the route to another IP address, or ``""``. No packet is sent (udp(7))."""
+    with suppress(OSError), socket.socket(_family(destination), socket.SOCK_DGRAM) as probe:
+        probe.connect((destination, FIRST_PORT))
+        return str(probe.getsockname()[0])
+    return ""
+
+
+def _family(host: str) -> socket.AddressFamily:
+    """The transport resolves a name to IPv4 only."""
+    return socket.AF_INET6 if ":" in host else socket.AF_INET
+
+
+@contextmanager
+def marked(folder: str, name: str, token: str) -> Iterator[None]:
+    """Keep a file with the token in a folder. A missing folder exists only as long as the file. *Errors*: OSError."""
+    with ExitStack() as stack:
+        if not os.path.isdir(folder):
+            make_folders(folder)
+            stack.enter_context(suppress(OSError))
+            stack.callback(Path(folder).rmdir)
+        write_synced(path := f"{folder}/{MARK}{name}", token.encode())
+        stack.callback(remove_quietly, path)
+        yield
+
+
+def read_mark(folder: str, name: str) -> str:
+    """The token that :func:`marked` has put into this folder, or ``""``."""
+    refresh_folder(folder)
+    try:
+        return read_start(f"{folder}/{MARK}{name}").decode(errors="replace")
+    except OSError:
+        return ""

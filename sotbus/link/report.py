@@ -1,0 +1,44 @@
+"""Describe the changes of a link for the user to confirm."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from sotbus.comm.topology import GUEST, HUB, LINKED, PEER
+from sotbus.config.key_file import fingerprint
+from sotbus.link import endpoints
+from sotbus.link.facts import Change, Facts
+
+ROLES = {HUB: "its hub", LINKED: "a linked box", GUEST: "a guest of its comm folder", PEER: "a peer"}
+
+
+def describe(box: Facts, change: Change, title: str) -> Iterator[str]:
+    yield f"On {box.name} ({title}):"
+    for topic, text in _rows(box, change):
+        yield f"  {topic:<8} {text}"
+
+
+def _rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
+    entry = change.entry
+    nickname = f', nicknamed "{entry.nickname}"' if entry.nickname else ""
+    yield (
+        "trust",
+        f"{entry.name} as {ROLES[entry.role]}, of {'the same' if entry.same_user else 'another'} user{nickname}",
+    )
+    yield "key", fingerprint(entry.public_key)
+    targets = f"; only for {', '.join(entry.targets) or 'no recipient'}" if entry.targets is not None else ""
+    handles = "; and mail to any @handle" if entry.role != PEER else ""
+    yield "grant", f"{', '.join(entry.allow or ()) or 'nothing'}{targets}{handles}"
+    route = "; it forwards mail for other nodes" if entry.default_route else ""
+    yield "names", f"bare names are {'' if entry.view else 'not '}looked up there{route}"
+    if entry.address:
+        yield "dial", entry.address
+    if change.listen:
+        host, port = endpoints.split(change.listen)
+        where = "all interfaces" if host in endpoints.ALL_INTERFACES else host
+        yield "port", f"{'keep' if box.listen else 'open'} TCP port {port} on {where}, for trusted keys only"
+    else:
+        yield "port", "open none"
+    copy = f", a new copy of {box.copy_of}, which this host then no longer reads" if box.copy_of else ""
+    yield "config", f"{box.config}{copy}"
+    yield "node", "restart it" if box.is_set_up else "set it up, start it and keep it running"

@@ -1,0 +1,76 @@
+"""One end of a link, on this box or behind ssh. Every answer is validated, since it may come from another box."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from sotbus.errors import BadRequest, SotbusError
+from sotbus.link import endpoints
+from sotbus.link.facts import Change, Facts, write_peers
+from sotbus.link.local import LocalBox
+from sotbus.wire.fields import convert
+
+
+class Side:
+    """Calls the methods of a :class:`LocalBox`. *Errors* of all methods: SotbusError, which names the box.
+
+    :param call: takes the name of a method and its arguments.
+    :param title: what errors call the box.
+    :param hosts: the names and IP addresses at which the box may be reachable, the best first.
+    :param ssh: the destination and the remote command; empty for this box.
+
+    ``client_address`` and ``server_address`` are the IP addresses of the ssh connection, as the box sees them.
+    """
+
+    def __init__(self, call: Callable[..., object], title: str, hosts: Sequence[str], ssh: Sequence[str] = ()) -> None:
+        self._call, self.title, self.hosts, self.ssh = call, title, list(hosts), list(ssh)
+        self.client_address = self.server_address = ""
+        self.refresh_facts()
+
+    @classmethod
+    def of(cls, box: LocalBox) -> Side:
+        return cls(lambda name, *values: getattr(box, name)(*values), "this box", [])
+
+    def refresh_facts(self) -> None:
+        self.facts: Facts = self._ask(Facts.from_json, "facts")
+
+    def do(self, name: str, *values: object) -> None:
+        """Call a method that has no result."""
+        self._ask(lambda _: None, name, *values)
+
+    def choose_listen(self, port: int) -> str:
+        return str(
+            self._ask(lambda value: endpoints.join(*endpoints.split(convert(str, value))), "choose_listen", port)
+        )
+
+    def open_port(self, listen: str, token: str) -> bool:
+        return bool(self._ask(bool, "open_port", listen, token))
+
+    def reach(self, addresses: list[str], token: str) -> str:
+        return str(self._ask(lambda value: value if value in addresses else "", "reach", addresses, token))
+
+    def sees_mark(self, name: str, token: str) -> bool:
+        return bool(self._ask(lambda value: value == token, "read_mark", name))
+
+    def add(self, change: Change, ssh: Sequence[str] = ()) -> None:
+        self.do("add", write_peers([change.entry]), change.hub, change.listen, list(ssh))
+
+    def restart(self) -> list[str]:
+        return list(self._ask(lambda value: convert(list[str], value), "restart"))
+
+    def round_trip(self, name: str, wait_s: float) -> float:
+        return float(self._ask(lambda value: float(convert(float, value)), "round_trip", name, wait_s))
+
+    def _ask(self, read: Callable[[Any], Any], name: str, *values: object) -> Any:
+        try:
+            answer = self._call(name, *values)
+        except (SotbusError, OSError) as error:
+            raise SotbusError(f"on {self.title}: {error}", hint=getattr(error, "hint", "")) from error
+        try:
+            return read(answer)
+        except (ValueError, KeyError, OverflowError, BadRequest) as error:
+            raise SotbusError(
+                f"{self.title} sent an invalid response to '{name}': {error}",
+                hint="install the same version of sotbus on both boxes",
+            ) from error

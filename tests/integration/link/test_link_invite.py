@@ -1,0 +1,101 @@
+"""Invitations between two real nodes on loopback. tests/netns/test_link.py has the links over ssh."""
+
+import json
+import re
+import socket
+from contextlib import ExitStack
+
+import pytest
+from support.setup_home import setup_home
+
+from sotbus.config import loader, peers
+
+
+@pytest.fixture
+def homes(tmp_path):
+    with ExitStack() as stack:
+        made = []
+        for host in ("vm", "lab"):
+            (tmp_path / host).mkdir()
+            home = stack.enter_context(setup_home(tmp_path / host))
+            home.environ["SOT_SELF_HOST"] = host
+            home.config = home.config.with_name(f"{host}.toml")
+            made.append(home)
+        yield made
+
+
+def invite(home, *options):
+    return re.search(r"sotbus link --accept (\S+)", home.run("link", "--invite", *options))[1]
+
+
+def listening():
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        return "--address", "127.0.0.1", "--port", str(probe.getsockname()[1])
+
+
+def entries(home):
+    return peers.read(str(home.config.with_suffix(".peers.toml")))
+
+
+def test_two_invitations_make_a_link_and_unlink_closes_the_port(homes):
+    vm, lab = homes
+    vm.run("setup", "--yes")
+    from_vm, from_lab = invite(vm, *listening()), invite(lab, "--no-listen")
+    assert "This side is ready" in vm.run("link", "--accept", from_lab, "--yes", "--allow", "reply", "--nickname", "l")
+    assert "round trip" in lab.run("link", "--accept", from_vm, "--yes")
+    status = json.loads(vm.run("peers", "--json"))
+    assert (status["state"], status["allow"], status["granted"]) == ("up", ["reply"], ["send", "reply", "list"])
+    assert not loader.load(str(lab.config)).plugin_tables
+
+    before = entries(vm)
+    vm.run("link", "--accept", from_lab, "--yes")
+    assert entries(vm) == before
+
+    assert "sotbus unlink --local" in vm.run("unlink", "l", "--yes")
+    config = loader.load(str(vm.config))
+    assert (entries(vm), config.plugin_tables, config.plugins) == ((), {}, loader.DEFAULT_PLUGINS)
+    assert json.loads(vm.run("node", "--json"))["links"] == []
+
+
+def test_nothing_changes_without_a_confirmation(homes):
+    vm, lab = homes
+    shown = vm.run("link", "--accept", invite(lab, *listening()), "--no-listen", status=2)
+    assert "send, reply, list" in shown
+    assert not vm.config.parent.exists()
+
+
+def test_a_node_that_does_not_start_leaves_the_previous_files(homes):
+    vm, lab = homes
+    text = 'plugins = ["filesystem", "zmq"]\n[plugin.zmq]\nheartbeat_s = 0\n'
+    vm.write(".config/sotbus/config.toml", text)
+    vm.run("link", "--accept", invite(lab, *listening()), "--no-listen", "--yes", status=1)
+    assert {path.name for path in vm.config.parent.iterdir() if path.suffix != ".lock"} == {"config.toml"}
+    assert vm.nodes() == []
+
+
+def test_a_node_with_other_folders_is_not_restarted(homes):
+    vm, lab = homes
+    vm.run("setup", "--yes")
+    running, line = vm.nodes(), invite(lab, *listening())
+    assert "SOT_COMM_HOME" in vm.run("link", "--accept", line, "--yes", status=1, SOT_COMM_HOME=str(vm.path / "other"))
+    assert vm.nodes() == running
+
+
+@pytest.mark.parametrize(
+    ("words", "status"),
+    [
+        (["link"], 2),
+        (["link", "gpu", "--invite"], 2),
+        (["link", "--invite", "--allow", "send"], 2),
+        (["link", "gpu", "--allow", "everything"], 2),
+        (["link", "gpu", "--nickname", "a.b"], 2),
+        (["link", "gpu", "--port", "0"], 2),
+        (["link", "gpu", "--address", "gpu:7710"], 2),
+        (["link", "--accept", "v1,ann"], 1),
+        (["link", "gpu"], 1),  # this home has no ssh on its PATH
+        (["unlink", "gpu"], 1),
+    ],
+)
+def test_bad_input_changes_nothing(homes, words, status):
+    assert "Traceback" not in homes[0].run(*words, status=status)
+    assert not homes[0].config.parent.exists()

@@ -1,0 +1,104 @@
+"""Text from the other box, text for its shell, and edits of the config."""
+
+import shlex
+from functools import partial
+
+import pytest
+import tomli
+from support.cli.keys import ONE
+from support.paths import ROOT
+
+from sotbus.config import documents
+from sotbus.config.peers import Peer
+from sotbus.errors import BadRequest, SotbusError
+from sotbus.link import config_edit, invitation, ssh
+from sotbus.link.facts import Facts
+from sotbus.link.side import Side
+
+BOX = Facts("a.b", "desk", ONE, peers=(Peer("bob", "lab", "1" * 40, allow=("send",), targets=("guard",)),))
+LINE = invitation.write(BOX, "tcp://desk:7710")
+
+
+def test_an_invitation_needs_no_quotes_and_has_only_name_key_and_address():
+    assert shlex.quote(LINE) == LINE
+    assert invitation.read(LINE) == (Facts("a.b", "desk", ONE), "tcp://desk:7710")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        *(LINE[:length] for length in (0, 10, -8, -1)),
+        f"{LINE},forward",
+        LINE.replace("v1", "v2", 1),
+        LINE.replace("a.b", "a\x1b[2J"),
+        LINE.replace(",desk,", ",../desk,"),
+        *(LINE.replace("tcp://desk:7710", one) for one in ("ipc:///x", "tcp://*:1", "tcp://a:0", "tcp://a;b:1")),
+    ],
+)
+def test_an_invalid_invitation_is_refused(text):
+    with pytest.raises(BadRequest):
+        invitation.read(text)
+
+
+def test_facts_survive_the_connection():
+    assert Side(lambda _: BOX.to_json(), "desk", []).facts == BOX
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [
+        None,
+        {},
+        *(
+            BOX.to_json() | wrong
+            for wrong in (
+                {"user": "$(id)"},
+                {"host": 7},
+                {"public_key": "short"},
+                {"hub": "a b"},
+                {"listen": "tcp://*:99999"},
+                {"can_file": "yes"},
+                {"peers": '[peers."x.y"]\nrole = "boss"'},
+            )
+        ),
+    ],
+)
+def test_invalid_facts_are_refused(answer):
+    with pytest.raises(SotbusError, match="invalid response"):
+        Side(lambda _: answer, "desk", [])
+
+
+def test_the_other_box_cannot_name_an_address_that_was_not_offered():
+    side = Side(lambda name, *_: BOX.to_json() if name == "facts" else "tcp://elsewhere:1", "desk", [])
+    assert side.reach(["tcp://gpu:7710"], "token") == ""
+
+
+def test_the_remote_shell_expands_only_the_home_folder():
+    assert ssh.remote_command("'~/my venv/sotbus' $(id);") == "~/'my venv/sotbus' '$(id);' link --stdio"
+
+
+@pytest.mark.parametrize("destination", ["", "-oProxyCommand=false", "a b", "a\nb"])
+def test_a_destination_is_never_an_option(destination):
+    with pytest.raises(BadRequest), ssh.connect(destination):
+        pass
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "",
+        (ROOT / "conf/reference.toml").read_text(),
+        'plugins = ["filesystem"]  # mine\n[plugin.filesystem]\n',
+        'plugins = ["zmq"]\n[topology]\nhub = "gpu"  # mine\n[plugin.zmq]\nheartbeat_s = 1\n',
+    ],
+    ids=["empty", "reference", "own plugins", "own hub"],
+)
+def test_removing_what_a_link_added_restores_the_settings_and_keeps_comments(text):
+    linked, added = documents.edit_toml(text, partial(config_edit.add, "gpu", "tcp://*:7710"))
+    settings = tomli.loads(linked)
+    assert "zmq" in settings["plugins"]
+    assert (settings["topology"]["hub"], settings["plugin"]["zmq"]["listen"]) == ("gpu", "tcp://*:7710")
+    assert documents.edit_toml(linked, partial(config_edit.add, "gpu", "tcp://*:7710")) == (linked, [])
+    restored = documents.edit_toml(linked, partial(config_edit.remove, added))[0]
+    assert {"topology": {}} | tomli.loads(restored) == {"topology": {}} | tomli.loads(text)
+    assert restored.count("#") == text.count("#")

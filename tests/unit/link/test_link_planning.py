@@ -1,0 +1,167 @@
+"""The roles, rights and direction that ``sotbus link`` chooses."""
+
+from dataclasses import replace
+
+import pytest
+
+from sotbus.config.peers import Peer
+from sotbus.errors import BadRequest
+from sotbus.link import planning
+from sotbus.link.facts import Facts
+from sotbus.link.planning import Options, Route
+
+DESK, GPU, LAB = (Facts("ann", host, str(number) * 40) for number, host in enumerate(("desk", "gpu", "lab")))
+BASIC = ("send", "reply", "list")
+
+
+def plan(first, second, reachable=None, same_folder=False, **options):
+    boxes = (first, second) if reachable is None else reachable
+    routes = {box.name: Route("tcp://*:7710", f"tcp://{box.host}:7710") for box in boxes}
+    return planning.plan(first, second, routes, Options(**options), same_folder=same_folder)
+
+
+def linked(first, second, *arguments, **options):
+    """The two boxes after a link."""
+    changes = plan(first, second, *arguments, **options)
+    return [
+        replace(box, hub=box.hub or change.hub, listen=change.listen, peers=(*box.peers, change.entry))
+        for box, change in zip((first, second), changes, strict=True)
+    ]
+
+
+def test_the_named_box_becomes_the_hub_and_listens():
+    spoke, hub = plan(DESK, GPU)
+    assert spoke.entry == Peer(
+        "ann",
+        "gpu",
+        GPU.public_key,
+        "hub",
+        "tcp://gpu:7710",
+        allow=(*BASIC, "relayed"),
+        same_user=True,
+        default_route=True,
+    )
+    assert hub.entry == Peer("ann", "desk", DESK.public_key, "linked", allow=(*BASIC, "forward"), same_user=True)
+    assert [(change.hub, change.listen) for change in (spoke, hub)] == [("gpu", ""), ("gpu", "tcp://*:7710")]
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "reachable", "options", "hub", "listener"),
+    [
+        (DESK, GPU, [DESK], {}, "desk", "desk"),
+        (DESK, GPU, [GPU], {}, "gpu", "gpu"),
+        (DESK, GPU, [DESK], {"roaming": True}, "gpu", "desk"),
+        (replace(DESK, hub="DESK"), GPU, None, {}, "desk", "desk"),
+        (replace(DESK, hub="desk"), GPU, [GPU], {}, "desk", "gpu"),
+        (DESK, replace(GPU, hub="desk"), None, {}, "desk", "desk"),
+        (replace(DESK, on_own_disk=True), GPU, None, {}, "gpu", "gpu"),
+        (replace(DESK, on_own_disk=True), GPU, [GPU], {"same_folder": True}, "desk", "gpu"),
+        (DESK, replace(GPU, can_file=False), None, {"same_folder": True}, "desk", "desk"),
+    ],
+)
+def test_which_box_is_the_hub_and_which_listens(first, second, reachable, options, hub, listener):
+    for box, change in zip((first, second), plan(first, second, reachable, **options), strict=True):
+        assert change.hub == hub
+        assert (change.entry.role == "hub") == (box.host != hub)
+        assert bool(change.listen) == (box.host == listener) == (change.entry.address is None)
+
+
+def test_a_box_on_the_folder_of_the_hub_is_a_guest():
+    assert [change.entry.role for change in plan(DESK, GPU, same_folder=True)] == ["hub", "guest"]
+
+
+def test_roaming_marks_the_spoke_whichever_box_runs_the_command():
+    assert [change.entry.view for change in plan(DESK, GPU, roaming=True)] == [True, False]
+    assert [change.entry.view for change in plan(replace(GPU, hub="gpu"), DESK, roaming=True)] == [False, True]
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "options", "same_user"),
+    [
+        (DESK, GPU, {"peer": True}, False),
+        (replace(DESK, hub="desk"), replace(GPU, hub="gpu"), {}, True),
+        (DESK, replace(GPU, user="bob", host="desk"), {}, True),
+    ],
+)
+def test_peers_get_basic_rights_and_stay_outside_the_view(first, second, options, same_user):
+    for change in plan(first, second, **options):
+        entry = change.entry
+        assert (entry.role, entry.allow, entry.view, entry.same_user) == ("peer", BASIC, False, same_user)
+        assert (change.hub, entry.default_route) == ("", False)
+
+
+def test_options_describe_the_other_node_only():
+    own, other = plan(DESK, GPU, peer=True, view=True, nickname="g", allow=("reply",))
+    assert (own.entry.view, own.entry.nickname, own.entry.allow) == (True, "g", ("reply",))
+    assert other == plan(DESK, GPU, peer=True)[1]
+
+
+def test_a_second_run_keeps_edits_and_the_direction():
+    desk, gpu = linked(replace(DESK, hub="desk"), GPU, [GPU])
+    edited = replace(desk.peers[0], nickname="g", targets=("guard",), allow=("reply",), view=False, same_user=False)
+    desk = replace(desk, peers=(edited,))
+    assert [change.entry for change in plan(desk, gpu)] == [edited, gpu.peers[0]]
+    assert plan(desk, gpu, nickname="", view=True)[0].entry == replace(edited, nickname=None, view=True)
+
+
+def test_a_peer_that_has_lost_its_entry_does_not_become_ones_own_box():
+    desk, _ = linked(DESK, GPU, peer=True)
+    for change in plan(desk, replace(GPU, hub="gpu")):
+        assert (change.entry.role, change.entry.allow, change.entry.same_user) == ("peer", BASIC, False)
+
+
+def test_an_entry_that_carries_no_mail_is_completed():
+    desk = replace(DESK, peers=(Peer("ann", "gpu", GPU.public_key, nickname="g"),))
+    assert plan(desk, GPU)[0].entry == replace(plan(DESK, GPU)[0].entry, nickname="g")
+
+
+def test_an_existing_default_route_stays_the_only_one():
+    desk = replace(DESK, peers=(Peer("ann", "lab", LAB.public_key, allow=BASIC, default_route=True),))
+    assert not plan(desk, GPU)[0].entry.default_route
+
+
+def test_a_third_box_is_sent_to_the_hub():
+    desk, gpu = linked(DESK, GPU)
+    assert planning.spoke_of_another(LAB, desk, Options()) is desk
+    assert planning.spoke_of_another(desk, LAB, Options()) is desk
+    assert planning.spoke_of_another(LAB, replace(DESK, hub="gpu"), Options()).host == "desk"
+    for first, second, options in ((LAB, gpu, Options()), (desk, gpu, Options()), (LAB, desk, Options(peer=True))):
+        assert planning.spoke_of_another(first, second, options) is None
+
+
+def test_a_new_key_needs_replace():
+    desk, gpu = linked(DESK, GPU)
+    gpu = replace(gpu, public_key="3" * 40)
+    with pytest.raises(BadRequest):
+        plan(desk, gpu)
+    assert plan(desk, gpu, replace=True)[0].entry == replace(desk.peers[0], public_key="3" * 40)
+
+
+@pytest.mark.parametrize(
+    ("boxes", "options", "remedy"),
+    [
+        ((DESK, GPU), {"reachable": []}, "--port"),
+        ((DESK, GPU), {"peer": True, "allow": ("send", "forward")}, "keys trust"),
+        (linked(DESK, GPU), {"peer": True}, "sotbus unlink ann.gpu"),
+        ((replace(DESK, on_own_disk=True), GPU), {"same_folder": True, "roaming": True}, "--roaming"),
+    ],
+)
+def test_an_impossible_link_is_refused_with_a_remedy(boxes, options, remedy):
+    with pytest.raises(BadRequest) as caught:
+        plan(*boxes, **options)
+    assert remedy in caught.value.hint
+
+
+@pytest.mark.parametrize("other", [replace(GPU, public_key=DESK.public_key), replace(GPU, host="DESK")])
+def test_two_nodes_need_two_names_and_two_keys(other):
+    with pytest.raises(BadRequest):
+        planning.check_distinct(DESK, other)
+
+
+def test_an_invitation_makes_a_peer_and_cannot_redirect_the_hub():
+    change = planning.plan_invited(DESK, LAB, "tcp://lab:1", "", Options())
+    assert change.entry == Peer("ann", "lab", LAB.public_key, "peer", "tcp://lab:1", allow=BASIC, view=False)
+    desk, _ = linked(DESK, GPU)
+    for other, address in ((GPU, "tcp://lab:1"), (replace(GPU, public_key="3" * 40), "tcp://lab:1"), (LAB, "")):
+        with pytest.raises(BadRequest):
+            planning.plan_invited(desk, other, address, "", Options(replace=True))
