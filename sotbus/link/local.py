@@ -27,7 +27,8 @@ from sotbus.link.facts import Facts, read_peers
 from sotbus.link.memo import Memo
 from sotbus.machine import HAS_NODE, NO_NODE, file_systems, installation
 from sotbus.machine.box import Box
-from sotbus.setup import node_steps
+from sotbus.node.setup import read as read_node_setup
+from sotbus.setup import node_steps, systemd
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import Plan
 from sotbus.wire.operations import PeersRequest
@@ -104,6 +105,11 @@ class LocalBox:
     def require_control(self) -> None:
         """Refuse a node that could not be started again as it runs now."""
         if self._was_set_up:
+            environ = self.node.record.node["environ"]
+            read_node_setup(environ, None, [])
+            if self.node.record.unit:  # a remote command may lack the variable by which systemctl finds the manager
+                os.environ.setdefault("XDG_RUNTIME_DIR", environ.get("XDG_RUNTIME_DIR", ""))
+                systemd.systemctl("show", "--property=Version")
             return
         if self.node.record.node:
             used = self.node.record.node["environ"]
@@ -231,10 +237,12 @@ class LocalBox:
     def refresh(self) -> None:
         """Make a running node use the new files; do not start one."""
         pid = self.node.pid(recorded=True)
-        if self._was_set_up:
-            node_steps.restart(self.node) if pid else node_steps.record_config(self.node)
-        elif pid:
+        if pid and not self._was_set_up:
             os.kill(pid, signal.SIGHUP)
+        elif pid:
+            node_steps.restart(self.node)
+        elif self._was_set_up:
+            node_steps.record_config(self.node)
 
     def round_trip(self, name: str, wait_s: float) -> float:
         """Wait until the node reaches a peer, and return the round trip in seconds."""
@@ -244,12 +252,13 @@ class LocalBox:
             if peer.state == "up":
                 return peer.round_trip_s or 0.0
             if time.monotonic() >= deadline:
-                raise SotbusError(f"no answer from {name}: {peer.detail}")
+                hint = "check the address and the firewall, or use --address and --port"
+                raise SotbusError(f"no answer from {name}: {peer.detail}", hint=hint)
             time.sleep(POLL_S)
 
     def commit(self) -> None:
         self._undo.pop_all()
-        self._restarted = False
+        self._restarted, self._was_set_up = False, self.node.is_recorded
         self._lock.close()
 
     def close(self) -> None:

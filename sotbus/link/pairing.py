@@ -135,8 +135,7 @@ class Pairing:
                 self._round_trip(side, change.entry, UP_S)
             for side in (second, first):
                 side.do("commit")
-        except SotbusError as error:
-            error.hint = error.hint or "check the address and the firewall, or use --address and --port"
+        except SotbusError:
             self._undo(first, second)
             raise
         self.say(f"Linked {first.facts.name} and {second.facts.name}. Check it at any time with 'sotbus peers'.")

@@ -67,9 +67,10 @@ def end(process: subprocess.Popen[Any], number: int = signal.SIGKILL, bound_s: f
 class Namespace:
     """A network namespace, held by a process that only waits for the end of its input."""
 
-    def __init__(self) -> None:
+    def __init__(self, *holder: str) -> None:
+        """:param holder: more arguments of unshare(1), and a command that prints "up" and reads its input."""
         self._holder = subprocess.Popen(
-            ["unshare", "--net", "--", "sh", "-c", "echo up; exec cat"],
+            ["unshare", "--net", *(holder or ("--", "sh", "-c", "echo up; exec cat"))],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
         )

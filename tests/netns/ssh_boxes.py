@@ -1,0 +1,217 @@
+"""Boxes with a real sshd and ordinary users, who have installed sotbus in ``~/.local/bin`` and nothing else.
+
+Each box has its own network, mounts, host name and processes. All its processes end with its first one.
+"""
+
+import os
+import select
+import shutil
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+from netns.boxes import OWN_DISK, Namespace, wait_until
+from support.paths import ROOT
+
+from sotbus.config import loader, peers
+
+USERS = {"ann": 1000, "bob": 1001}
+
+PASSWORD = "sesame"
+PASSWORD_HASH = "$6$sotbus$0Gh6XiSBH03vre.igdUuSgOQjp8iVMWkBRGNIjFQhun3BQLFeC3n9UmDi.tXOT7QbWVXpFW0gzSmcm6HwGzGX."
+
+BOOT = """
+set -e
+base=$1 home=$2; hostname=$3; shift 3
+echo "$hostname" >/proc/sys/kernel/hostname
+mount -n -t tmpfs -o mode=755 tmpfs /run
+mkdir /run/sshd /run/box /run/home
+mount -n --bind "$base" /run/box
+mount -n --bind "$home" /run/home
+for file in passwd shadow group hosts resolv.conf; do mount -n --bind /run/box/$file /etc/$file; done
+[ ! -e /etc/machine-id ] || mount -n --bind /run/box/machine-id /etc/machine-id
+# The users need the interpreter and the checkout, which may lie below a private folder or one that is replaced.
+for path; do mkdir -p "/run/keep$path"; mount -n --bind "$path" "/run/keep$path"; done
+mount -n -t tmpfs -o mode=755 tmpfs /root
+mount -n -t tmpfs -o mode=755 tmpfs /home
+mount -n --bind /run/box/tmp /var/tmp
+mount -n --bind /run/box/tmp /tmp
+for path; do mkdir -p "$path"; mount -n --bind "/run/keep$path" "$path"; done
+"$SSHD" -f /run/box/sshd_config -E /run/box/sshd.log
+echo up
+cat
+"""
+
+SSHD_CONFIG = """
+HostKey /run/box/host_key
+PidFile /run/sshd.pid
+UsePAM no
+KexAlgorithms curve25519-sha256
+SetEnv PYTHONPATH=/run/box/site
+"""
+
+SSH_CONFIG = "Host *\n  StrictHostKeyChecking no\n  UserKnownHostsFile /dev/null\n  LogLevel ERROR\n"
+
+NFS_HOME = f"{OWN_DISK}22 21 0:40 / /run/home rw,relatime shared:2 - nfs4 filer:/home rw,vers=4.2,local_lock=none\n"
+
+SIMULATE_NFS = """
+from sotbus.machine.box import Box
+Box.__init__.__defaults__ = ("/run/box/mountinfo", "/proc")
+"""
+
+END = "--- exit status "
+
+
+class Shell:
+    """A user's shell on a box, and one session of sotbus."""
+
+    def __init__(self, box, user):
+        self.box, self.user = box, user
+        self.home = box.homes / user
+        self.folder = self.home / ".config/sotbus"
+        self.config = self.folder / f"{box.name}.toml"
+        self.process = subprocess.Popen(
+            box.as_user(user, "setsid", "sh"), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+        )
+        self.run(f"mkdir -p ~/{box.name} && cd ~/{box.name} && export SOT_COMM_SELF_FILE=$PWD/self")
+
+    def start(self, line):
+        self.process.stdin.write(f"{{ {line}\n}} </dev/null; echo {END}$?\n".encode())
+        self.process.stdin.flush()
+
+    def finish(self, status=0):
+        """The output of the command that was started."""
+        text = b""
+        while END.encode() not in text or not text.endswith(b"\n"):
+            assert select.select([self.process.stdout], [], [], 90)[0], text
+            text += (more := os.read(self.process.stdout.fileno(), 65536))
+            assert more, text
+        output, _, ended = text.decode().rpartition(END)
+        assert status in (None, int(ended)), output
+        return output
+
+    def run(self, line, status=0):
+        self.start(line)
+        return self.finish(status)
+
+    def write(self, name, text):
+        self.run(f"mkdir -p \"$(dirname ~/{name})\" && cat >~/{name} <<'END'\n{text}\nEND\n")
+
+    def peers(self):
+        path = self.folder / f"{self.box.name}.peers.toml"
+        found, problems = peers.validate(str(path), path.read_bytes() if path.exists() else b"")
+        assert not problems
+        return {peer.name: peer for peer in found}
+
+    def settings(self):
+        """The hub and the listen address."""
+        config = loader.load(str(self.config))
+        return config.hub, config.plugin_tables.get("zmq", {}).get("listen")
+
+    def files(self):
+        return {path.name: path.read_bytes() for path in self.folder.glob("*") if path.suffix in (".toml", ".key")}
+
+    def close(self):
+        self.process.stdin.close()
+        self.process.stdout.close()
+        self.process.wait(10)
+
+
+class SshBox(Namespace):
+    def __init__(self, base, name, number, homes, hosts):
+        self.name, self.address, self.base, self.homes = name, f"10.78.0.{number}", base / name, homes
+        users = "".join(f"{user}:x:{uid}:{uid}::/run/home/{user}:/bin/bash\n" for user, uid in USERS.items())
+        files = {
+            "passwd": f"root:x:0:0::/root:/bin/sh\nsshd:x:100:65534::/run/sshd:/usr/sbin/nologin\n{users}",
+            "shadow": "".join(f"{user}:{PASSWORD_HASH}:::::::\n" for user in USERS),
+            "group": "root:x:0:\n" + "".join(f"{user}:x:{uid}:\n" for user, uid in USERS.items()),
+            "hosts": f"127.0.0.1 localhost\n{hosts}",
+            "resolv.conf": "nameserver 127.0.0.1\n",
+            "machine-id": f"{number:032x}\n",
+            "sshd_config": SSHD_CONFIG,
+            "mountinfo": NFS_HOME,
+        }
+        for folder in ("tmp", "site"):
+            (self.base / folder).mkdir(parents=True)
+        (self.base / "tmp").chmod(0o1777)
+        for file, text in files.items():
+            (self.base / file).write_text(text)
+        shutil.copy(base / "key", self.base / "host_key")
+        keep = sorted({str(ROOT), sys.prefix, sys.base_prefix} - {"/usr"})
+        isolate = ("--mount", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc")
+        sshd = shutil.which("sshd", path=f"{os.environ['PATH']}:/usr/sbin")
+        super().__init__(*isolate, "env", f"SSHD={sshd}", "sh", "-c", BOOT, "sh", self.base, homes, name, *keep)
+        wait_until(lambda: ":22 " in self.run("ss", "-ltn"), f"sshd on {name}")
+
+    def as_user(self, user, *words):
+        home, uid = f"/run/home/{user}", USERS[user]
+        enter = ["--net", "--mount", "--uts", f"--pid=/proc/{self.pid}/ns/pid_for_children", f"-S{uid}", f"-G{uid}"]
+        environ = [f"HOME={home}", f"USER={user}", f"PATH={home}/.local/bin:/usr/bin:/bin", "PYTHONPATH=/run/box/site"]
+        return ["nsenter", "--target", str(self.pid), *enter, "env", "-i", *environ, *words]
+
+    def filter(self, rule):
+        """Add a firewall rule for incoming packets."""
+        self.run(
+            "nft",
+            f"add table inet f; add chain inet f i {{ type filter hook input priority 0; }}; add rule inet f i {rule}",
+        )
+
+    def close_ports(self):
+        self.filter("tcp dport 7710-7809 reject with tcp reset")
+
+    def open_ports(self):
+        """The listening TCP ports, without that of sshd."""
+        return {int(line.split()[3].rpartition(":")[2]) for line in self.run("ss", "-Hltn").splitlines()} - {22}
+
+    def logins(self):
+        return (self.base / "sshd.log").read_text().count("Accepted ")
+
+
+class Network(ExitStack):
+    """Boxes on one switch. Every user can log in everywhere with one key."""
+
+    NAMES = ("desk", "gpu", "laptop", "lab", "node1")
+    """The names that resolve on every box."""
+
+    def __init__(self, base):
+        super().__init__()
+        self.base, self.boxes = base, {}
+        subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", base / "key"], check=True)
+        self.switch = Namespace()
+        self.callback(self.switch.close)
+        self.switch.run("ip", "link", "add", "switch", "up", "type", "bridge")
+
+    def box(self, name, nfs_home=False):
+        """:param nfs_home: share the homes with the other such boxes, and show sotbus an NFS v4 mount there."""
+        names = list(dict.fromkeys([*self.NAMES, *self.boxes, name]))
+        hosts = "".join(f"10.78.0.{number} {host}\n" for number, host in enumerate(self.NAMES, 1))
+        homes = self._homes("nfs" if nfs_home else name)
+        box = self.boxes[name] = SshBox(self.base, name, names.index(name) + 1, homes, hosts)
+        self.callback(box.close)
+        if nfs_home:
+            (box.base / "site/sitecustomize.py").write_text(SIMULATE_NFS)
+        self.switch.run("ip", "link", "add", name, "type", "veth", "peer", "name", "eth0", "netns", str(box.pid))
+        self.switch.run("ip", "link", "set", "dev", name, "master", "switch", "up")
+        box.run("ip", "address", "add", f"{box.address}/24", "dev", "eth0")
+        box.run("ip", "link", "set", "eth0", "up")
+        return box
+
+    def shell(self, name, user="ann", nfs_home=False):
+        shell = Shell(self.boxes.get(name) or self.box(name, nfs_home), user)
+        self.callback(shell.close)
+        return shell
+
+    def _homes(self, name):
+        homes = self.base / f"homes-{name}"
+        for user, uid in () if homes.exists() else USERS.items():
+            home = homes / user
+            (home / ".ssh").mkdir(parents=True)
+            (home / ".local/bin").mkdir(parents=True)
+            (home / ".local/bin/sotbus").symlink_to(Path(sys.executable).with_name("sotbus"))
+            (home / ".ssh/config").write_text(SSH_CONFIG)
+            shutil.copy(self.base / "key", home / ".ssh/id_ed25519")
+            shutil.copy(self.base / "key.pub", home / ".ssh/authorized_keys")
+            for path in (home, *home.rglob("*")):
+                os.lchown(path, uid, uid)
+        return homes

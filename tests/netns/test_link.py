@@ -1,0 +1,182 @@
+"""``sotbus link`` and ``unlink`` through a real sshd, run by ordinary users."""
+
+import compileall
+import json
+import re
+
+import pytest
+from netns.boxes import wait_until
+from netns.ssh_boxes import PASSWORD, Network
+from support.paths import ROOT
+from support.tools import require_tool
+
+pytestmark = pytest.mark.lab
+
+LISTEN = "tcp://*:7710"
+
+
+@pytest.fixture(scope="module")
+def tools(namespaces):
+    require_tool("sshd", "openssh-server")
+    require_tool("ssh", "openssh-client")
+    for folder in ("sotbus", "plugins"):  # the users cannot write the cache
+        compileall.compile_dir(ROOT / folder, quiet=1)
+
+
+@pytest.fixture
+def network(tools, tmp_path):
+    with Network(tmp_path) as network:
+        yield network
+
+
+def roles(shell):
+    return {name: peer.role for name, peer in shell.peers().items()}
+
+
+def exchange_mail(first, second, address="@{host}"):
+    for shell in (first, second):
+        shell.run(f"sotbus join --name {shell.box.name}")
+    for sender, recipient in ((first, second), (second, first)):
+        sender.run(f"sotbus send {address.format(host=recipient.box.name, user=recipient.user)} hello")
+        assert "hello" in recipient.run("sotbus poll")
+
+
+def test_the_commands_of_the_documentation(network):
+    page = "".join(re.findall(r"```console\n(.*?)```", (ROOT / "docs/federation.md").read_text(), re.DOTALL))
+    shells, printed, asking = {}, "", None
+    for user, host, line, expected in re.findall(
+        r"^(\w+)@(\w+) \$ (.*)\n((?:(?!\w+@\w+ \$).*\n)*)", page, re.MULTILINE
+    ):
+        shell = shells[host] = shells.get(host) or network.shell(host, user)
+        if short := re.search(r"(\S+)\.\.\.", line):  # an invitation or a message ID that was printed before
+            pattern = r"(?<=id )\w{26}" if "reply" in line else re.escape(short[1]) + r"\w+"
+            line = line.replace(short[0], re.findall(pattern, printed)[-1])
+        if line.startswith("sotbus ask"):
+            (asking := shell).start(line)
+            continue
+        output = shell.run(f"{line} --yes" if line.split()[1] in ("setup", "link", "unlink") else line)
+        printed += output
+        for one in set(expected.splitlines()) - {"Continue? [y/N] y"}:
+            assert re.search(".*".join(map(re.escape, re.sub(r"key  .*", "key", one).split("..."))), output), line
+        if line.startswith("sotbus reply"):
+            assert "step 4200" in asking.finish()
+    mail = shells["desk"].run("sotbus poll")
+    assert "by handle" in mail
+    assert "through the hub" in mail
+    assert "look at the branch" in shells["lab"].run("sotbus poll")
+    assert {name: peer.view for name, peer in shells["gpu"].peers().items()} == {"ann.node1": True, "ann.laptop": False}
+    assert (shells["desk"].settings(), shells["desk"].box.open_ports()) == ((None, None), set())
+    assert shells["gpu"].settings() == ("gpu", LISTEN)
+
+
+def test_a_jump_host_a_password_and_a_login_shell_need_one_login(network):
+    desk, gpu, _ = (network.shell(name) for name in ("desk", "gpu", "lab"))
+    gpu.run("rm ~/.ssh/authorized_keys; mv ~/.local/bin ~/tools")
+    gpu.write(".bashrc", "printf 'welcome'")
+    gpu.write(".bash_profile", "PATH=~/tools:$PATH")
+    desk.run("printf 'Host big\\n HostName gpu\\n ProxyJump lab\\n RequestTTY force\\n' >>~/.ssh/config")
+    desk.write("askpass", f"#!/bin/sh\necho {PASSWORD}")
+    gpu.box.close_ports()
+    desk.run("chmod +x ~/askpass; SSH_ASKPASS=~/askpass SSH_ASKPASS_REQUIRE=force sotbus link big --yes")
+    assert gpu.box.logins() == 1
+    assert (desk.settings(), gpu.settings()) == (("desk", LISTEN), ("desk", None))
+
+
+def test_only_the_far_box_is_reachable_and_a_second_run_keeps_edits(network):
+    desk, far = network.shell("desk"), network.shell("unlisted")
+    desk.run(f"printf 'Host far\\n HostName {far.box.address}\\n' >>~/.ssh/config")
+    desk.box.filter("tcp dport 7710 drop")
+    desk.run("sotbus link far --yes --nickname big")
+    assert desk.peers()["ann.unlisted"].address == f"tcp://{far.box.address}:7710"
+    assert (desk.box.open_ports(), far.box.open_ports()) == (set(), {7710})
+    exchange_mail(desk, far)
+
+    far.run("sotbus keys trust ann.desk --targets guard --allow reply,list")
+    before = desk.files(), far.files()
+    desk.run("sotbus link far --yes --no-listen")
+    assert (desk.files(), far.files()) == before
+
+    desk.run("sotbus unlink big --yes")
+    for shell in (desk, far):
+        assert (shell.peers(), shell.settings(), shell.box.open_ports()) == ({}, (None, None), set())
+        shell.run("sotbus node")
+
+
+def test_a_spoke_links_a_third_box_with_the_hub(network):
+    desk, gpu, node1 = (network.shell(name) for name in ("desk", "gpu", "node1"))
+    desk.run("sotbus link gpu --yes")
+    gpu.run("mv ~/.ssh/authorized_keys ~/keys")
+    for shell in (desk, node1):
+        shell.run("echo 'PasswordAuthentication no' >>~/.ssh/config")
+    assert "'sotbus link ann@gpu'" in node1.run("sotbus link desk --yes", 1)
+    assert node1.files() == {}
+
+    gpu.run("mv ~/keys ~/.ssh/authorized_keys")
+    gpu.box.close_ports()  # so the hub dials this spoke
+    desk.run("sotbus link node1 --yes")
+    assert (roles(desk), roles(node1)) == ({"ann.gpu": "hub"}, {"ann.gpu": "hub"})
+    assert roles(gpu) == {"ann.desk": "linked", "ann.node1": "linked"}
+    assert gpu.peers()["ann.node1"].address == "tcp://node1:7710"
+    assert "already linked" in node1.run("sotbus link desk --yes")
+
+
+def test_failures_leave_both_boxes_as_they_were(network):
+    desk, gpu = network.shell("desk"), network.shell("gpu")
+    for shell in (desk, gpu):
+        shell.run("sotbus setup --yes")
+    before = desk.files(), gpu.files()
+
+    def is_restored():
+        return (desk.files(), gpu.files()) == before and not gpu.box.open_ports()
+
+    gpu.write("old", "exit 2")
+    assert "too old" in desk.run("sotbus link gpu --yes --remote-command 'sh ~/old'", 1)
+    assert "--remote-command" in desk.run("sotbus link gpu --yes --remote-command '~/missing'", 1)
+    assert "cannot connect" in desk.run("sotbus link nowhere --yes", 1)
+    assert "--yes" in desk.run("sotbus link gpu", 2)
+    assert is_restored()
+
+    gpu.write("cut", 'sed -u /round_trip/Q | ~/.local/bin/sotbus "$@"')  # both nodes have restarted by then
+    assert "connection was lost" in desk.run("sotbus link gpu --yes --remote-command 'sh ~/cut'", 1)
+    wait_until(is_restored, "the previous settings")
+    for shell in (desk, gpu):
+        assert json.loads(shell.run("sotbus node --json"))["links"] == []
+
+    for shell in (desk, gpu):
+        shell.box.close_ports()
+    assert "--port" in desk.run("sotbus link gpu --yes", 1)
+    assert is_restored()
+    desk.run("sotbus link gpu --yes --port 9000")
+    assert gpu.box.open_ports() == {9000}
+
+
+def test_two_boxes_on_one_home(network):
+    desk, gpu = (network.shell(name, nfs_home=True) for name in ("desk", "gpu"))
+    desk.write(".config/sotbus/config.toml", "[message]\nmax_bytes = 20")
+    shared = desk.files()["config.toml"]
+    desk.run("sotbus link gpu --yes")
+    assert (roles(desk), roles(gpu)) == ({"ann.gpu": "hub"}, {"ann.desk": "guest"})
+    files = desk.files()
+    assert files.pop("config.toml") == shared
+    assert set(files) == {f"{host}.{kind}" for host in ("desk", "gpu") for kind in ("toml", "peers.toml", "key")}
+    exchange_mail(desk, gpu, "{host}@{user}.{host}")
+    for shell in (desk, gpu):
+        assert "limit is 20" in shell.run(f"sotbus send @desk {'x' * 21}", 1)
+
+
+def test_boxes_on_one_home_join_the_hub_that_their_config_names(network):
+    desk, gpu, lab = (network.shell(name, nfs_home=True) for name in ("desk", "gpu", "lab"))
+    desk.write(".config/sotbus/config.toml", '[topology]\nhub = "lab"')
+    desk.run("sotbus link gpu --yes")
+    assert roles(lab) == {"ann.desk": "guest", "ann.gpu": "guest"}
+    lab.run("sotbus unlink gpu --yes")
+    assert (roles(lab), roles(gpu), gpu.settings()) == ({"ann.desk": "guest"}, {}, ("lab", None))
+
+
+def test_two_users_of_one_box_become_peers(network):
+    ann, bob = network.shell("desk"), network.shell("desk", "bob")
+    ann.run("sotbus link bob@localhost --peer --yes")
+    for shell, other in ((ann, "bob.desk"), (bob, "ann.desk")):
+        entry = shell.peers()[other]
+        assert (entry.role, entry.same_user, entry.view) == ("peer", False, False)
+    exchange_mail(ann, bob, "{host}@{user}.{host}")
