@@ -48,15 +48,15 @@ class Route:
 
 def check_distinct(first: Facts, second: Facts) -> None:
     """*Errors*: BadRequest unless these are two nodes with different names and keys."""
-    if first.public_key == second.public_key:
-        raise BadRequest(
-            f"{second.name} has the key of {first.name}; a node cannot be linked with itself",
-            hint="if these are two boxes, run on one of them: sotbus keys new --replace",
-        )
     if first.user == second.user and first.host.lower() == second.host.lower():
         raise BadRequest(
-            f"both nodes are called {first.name}",
+            f"both ends are {first.name}; a node cannot be linked with itself",
             hint="if these are two boxes, give one of them another host name, or set SOT_SELF_HOST there",
+        )
+    if first.public_key == second.public_key:
+        raise BadRequest(
+            f"{second.name} has the key of {first.name}",
+            hint="run on one of them: sotbus keys new --replace",
         )
 
 

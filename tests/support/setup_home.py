@@ -16,6 +16,15 @@ from sotbus.machine.box import Box
 from sotbus.plugin.assembly import assemble
 from support import fork_server
 
+SYSTEMCTL = """\
+#!/bin/sh
+echo "$*" >> "$HOME/systemctl"
+case $2 in
+show) echo "/etc/systemd/user $UNITS" ;;
+restart) "$COMMAND" -m sotbus serve > /dev/null 2>&1 & ;;
+esac
+"""
+
 
 class SetupHome:
     def __init__(self, path, runtime):

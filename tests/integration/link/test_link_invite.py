@@ -2,11 +2,13 @@
 
 import json
 import re
+import shlex
 import socket
+import sys
 from contextlib import ExitStack
 
 import pytest
-from support.setup_home import setup_home
+from support.setup_home import SYSTEMCTL, setup_home
 
 from sotbus.config import loader, peers
 
@@ -55,6 +57,23 @@ def test_two_invitations_make_a_link_and_unlink_closes_the_port(homes):
     config = loader.load(str(vm.config))
     assert (entries(vm), config.plugin_tables, config.plugins) == ((), {}, loader.DEFAULT_PLUGINS)
     assert json.loads(vm.run("node", "--json"))["links"] == []
+
+
+def test_a_systemd_unit_gets_the_new_config_file_and_keeps_its_path(homes):
+    vm, lab = homes
+    unit = vm.path / ".config/systemd/user/sotbus.service"
+    vm.write("bin/systemctl", SYSTEMCTL).chmod(0o755)
+    vm.write(".config/sotbus/config.toml", "")
+    vm.environ |= {"UNITS": shlex.quote(str(unit.parent)), "COMMAND": sys.executable}
+    vm.run("setup", "--yes", PATH=f"{vm.bin}:/agents")
+    before = vm.nodes()
+    vm.run("link", "--accept", invite(lab, *listening()), "--no-listen", "--yes")
+    assert "/vm.toml" in unit.read_text()
+    assert ":/agents:" in unit.read_text()
+    assert vm.nodes() not in ([], before)
+    vm.run("unlink", "lab", "--yes")
+    assert "/config.toml" in unit.read_text()
+    assert not vm.config.exists()
 
 
 def test_nothing_changes_without_a_confirmation(homes):

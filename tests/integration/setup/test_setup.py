@@ -10,16 +10,7 @@ import sys
 
 import pytest
 from support.agent_program import install_program
-from support.setup_home import setup_home
-
-SYSTEMCTL = """\
-#!/bin/sh
-echo "$*" >> "$HOME/systemctl"
-case $2 in
-show) echo "/etc/systemd/user $UNITS" ;;
-restart) "$COMMAND" -m sotbus serve > /dev/null 2>&1 & ;;
-esac
-"""
+from support.setup_home import SYSTEMCTL, setup_home
 
 
 @pytest.fixture

@@ -90,8 +90,9 @@ def test_a_destination_is_never_an_option(destination):
         (ROOT / "conf/reference.toml").read_text(),
         'plugins = ["filesystem"]  # mine\n[plugin.filesystem]\n',
         'plugins = ["zmq"]\n[topology]\nhub = "gpu"  # mine\n[plugin.zmq]\nheartbeat_s = 1\n',
+        "[topology]\n# about the next table\n[node]\nautostart = true\n",
     ],
-    ids=["empty", "reference", "own plugins", "own hub"],
+    ids=["empty", "reference", "own plugins", "own hub", "comment"],
 )
 def test_removing_what_a_link_added_restores_the_settings_and_keeps_comments(text):
     linked, added = documents.edit_toml(text, partial(config_edit.add, "gpu", "tcp://*:7710"))
@@ -100,5 +101,7 @@ def test_removing_what_a_link_added_restores_the_settings_and_keeps_comments(tex
     assert (settings["topology"]["hub"], settings["plugin"]["zmq"]["listen"]) == ("gpu", "tcp://*:7710")
     assert documents.edit_toml(linked, partial(config_edit.add, "gpu", "tcp://*:7710")) == (linked, [])
     restored = documents.edit_toml(linked, partial(config_edit.remove, added))[0]
-    assert {"topology": {}} | tomli.loads(restored) == {"topology": {}} | tomli.loads(text)
+    assert tomli.loads(restored) == {
+        key: value for key, value in tomli.loads(text).items() if key != "topology" or value
+    }
     assert restored.count("#") == text.count("#")
