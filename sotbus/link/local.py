@@ -27,11 +27,12 @@ from sotbus.link.facts import Facts, read_peers
 from sotbus.link.memo import Memo
 from sotbus.machine import HAS_NODE, NO_NODE, file_systems, installation
 from sotbus.machine.box import Box
+from sotbus.machine.terminals import wait_until
 from sotbus.node.setup import read as read_node_setup
 from sotbus.setup import node_steps, systemd
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import Plan
-from sotbus.wire.operations import PeersRequest
+from sotbus.wire.operations import PeersRequest, StatusRequest
 
 LOCK_WAIT_S = 60.0
 """How long to wait for another ``sotbus link`` that is changing this box."""
@@ -68,6 +69,7 @@ class LocalBox:
         self._probes, self._undo, self._lock = ExitStack(), ExitStack(), ExitStack()
         self._was_set_up = self.node.is_recorded
         self._restarted = False
+        self._were_up: set[str] = set()
 
     @property
     def memo(self) -> Memo:
@@ -222,7 +224,7 @@ class LocalBox:
 
     def restart(self) -> list[str]:
         """Start the node with the new files, after setting it up if necessary; return notes for the user."""
-        self._restarted = True
+        self._restarted, self._were_up = True, self._links_up()
         if self._was_set_up:
             node_steps.restart(self.node)
             user = self.node.record.node["environ"].get("USER", "")
@@ -248,13 +250,23 @@ class LocalBox:
         """Wait until the node reaches a peer, and return the round trip in seconds."""
         deadline = time.monotonic() + wait_s
         while True:
-            [peer] = autostart.node_of(self.node.client).call(PeersRequest(name), PeersRequest.wait_s).peers
+            [peer] = autostart.node_of(self.node.client).call(PeersRequest(name)).peers
             if peer.state == "up":
                 return peer.round_trip_s or 0.0
             if time.monotonic() >= deadline:
                 hint = "check the address and the firewall, or use --address and --port"
                 raise SotbusError(f"no answer from {name}: {peer.detail}", hint=hint)
             time.sleep(POLL_S)
+
+    def await_others(self, wait_s: float) -> None:
+        """Give the links that :meth:`restart` has interrupted time to come back."""
+        wait_until(lambda: self._were_up <= self._links_up(), wait_s)
+
+    def _links_up(self) -> set[str]:
+        with suppress(SotbusError):
+            if status := autostart.node_of(self.node.client).call(StatusRequest()).status:
+                return {link.node for link in status.links if link.up}
+        return set()
 
     def commit(self) -> None:
         self._undo.pop_all()

@@ -25,6 +25,9 @@ UP_S = 15.0
 INVITED_UP_S = 3.0
 """The same after an invitation, where the other person may not have run their line yet."""
 
+OTHERS_S = 10.0
+"""How long to wait for the other links of a restarted node. Their dialling ends pause before they reconnect."""
+
 
 @dataclass
 class Pairing:
@@ -138,6 +141,8 @@ class Pairing:
         except SotbusError:
             self._undo(first, second)
             raise
+        for side in (first, second):
+            side.do("await_others", OTHERS_S)
         self.say(f"Linked {first.facts.name} and {second.facts.name}. Check it at any time with 'sotbus peers'.")
         self._show(notes)
 
@@ -202,6 +207,7 @@ class Pairing:
         here.do("commit")
         here.do("invite", listen, address)
         here.do("commit")
+        here.do("await_others", OTHERS_S)
         try:
             self._round_trip(here, change.entry, INVITED_UP_S)
         except SotbusError:

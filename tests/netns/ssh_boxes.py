@@ -113,9 +113,8 @@ class Shell:
         return {path.name: path.read_bytes() for path in self.folder.glob("*") if path.suffix in (".toml", ".key")}
 
     def close(self):
-        self.process.stdin.close()
-        self.process.stdout.close()
-        self.process.wait(10)
+        """Call it after the end of the box, which also ends a command that still runs."""
+        self.process.communicate(timeout=10)
 
 
 class SshBox(Namespace):
@@ -178,6 +177,7 @@ class Network(ExitStack):
         super().__init__()
         self.base, self.boxes = base, {}
         subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", base / "key"], check=True)
+        self._shells = self.enter_context(ExitStack())
         self.switch = Namespace()
         self.callback(self.switch.close)
         self.switch.run("ip", "link", "add", "switch", "up", "type", "bridge")
@@ -199,7 +199,7 @@ class Network(ExitStack):
 
     def shell(self, name, user="ann", nfs_home=False):
         shell = Shell(self.boxes.get(name) or self.box(name, nfs_home), user)
-        self.callback(shell.close)
+        self._shells.callback(shell.close)
         return shell
 
     def _homes(self, name):
