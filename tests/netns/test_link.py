@@ -112,11 +112,12 @@ def test_a_spoke_links_a_third_box_with_the_hub(network):
     assert node1.files() == {}
 
     gpu.run("mv ~/keys ~/.ssh/authorized_keys")
-    gpu.box.close_ports()  # so the hub dials this spoke
+    gpu.box.filter(f"ip saddr {node1.box.address} tcp dport 7710 reject")  # so the hub dials this spoke
     desk.run("sotbus link node1 --yes")
     assert (roles(desk), roles(node1)) == ({"ann.gpu": "hub"}, {"ann.gpu": "hub"})
     assert roles(gpu) == {"ann.desk": "linked", "ann.node1": "linked"}
     assert gpu.peers()["ann.node1"].address == "tcp://node1:7710"
+    exchange_mail(desk, node1, "{host}@{user}.{host}")
     assert "already linked" in node1.run("sotbus link desk --yes")
 
 
@@ -180,3 +181,12 @@ def test_two_users_of_one_box_become_peers(network):
         entry = shell.peers()[other]
         assert (entry.role, entry.same_user, entry.view) == ("peer", False, False)
     exchange_mail(ann, bob, "{host}@{user}.{host}")
+
+
+def test_a_node_that_was_started_by_hand_is_left_running(network):
+    desk, gpu = network.shell("desk"), network.shell("gpu")
+    gpu.run("sotbus serve >/dev/null 2>&1 &")
+    wait_until(lambda: '"pid"' in gpu.run("sotbus node --json", None), "the node")
+    assert "sotbus setup" in desk.run("sotbus link gpu --yes", 1)
+    assert desk.files() == gpu.files() == {}
+    gpu.run("sotbus node")
