@@ -14,7 +14,7 @@ export PYTHONDONTWRITEBYTECODE :=
 
 .PHONY: demo test compat faults lab harness bench spec-map versions lint types clean
 
-demo: $(VENV)/.run        ## two sessions ask, wake and reply through a node
+demo: $(VENV)/.run        ## sessions ask, wake and reply, on one node and across two
 	@$(BIN)/python demo/demo.py
 
 test: $(VENV)/.compiled   ## the whole suite but for what is marked lab and slow

@@ -1,6 +1,6 @@
-"""``make demo``: two sessions ask, wake and reply through a node; then mail survives two crashes.
+"""``make demo``: two sessions ask, wake and reply through a node; mail survives two crashes; a second node answers.
 
-The commands, the hooks and the node are real. Two shells stand in for Claude Code, so no agent or account is needed.
+The commands, the hooks and the nodes are real. Shells stand in for Claude Code, so no agent or account is needed.
 Everything happens in a temporary folder.
 """
 
@@ -9,11 +9,13 @@ from __future__ import annotations
 import json
 import os
 import re
+import shlex
 import signal
 import socket
 import subprocess
 import sys
 import tempfile
+import time
 import uuid
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -87,6 +89,7 @@ class Shell(ExitStack):
 def node(base: Path) -> Iterator[None]:
     """Run ``sotbus serve``, and wait until it reports that it is ready."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify, (base / "node.log").open("w") as log:
+        (base / "notify").unlink(missing_ok=True)
         notify.bind(str(base / "notify"))
         notify.settimeout(30)
         environ = environment(base) | {"NOTIFY_SOCKET": notify.getsockname()}
@@ -123,6 +126,7 @@ def environment(base: Path) -> dict[str, str]:
         "XDG_STATE_HOME": str(base / "state"),
         "PATH": os.path.dirname(sys.executable) + os.pathsep + os.environ.get("PATH", os.defpath),
         "NO_COLOR": "1",
+        "SOT_SELF_HOST": base.name,
     }
 
 
@@ -131,7 +135,7 @@ def proving_folder() -> str | None:
     box = Box.here(os.environ)
     for folder in (None, "/dev/shm", "/var/tmp"):
         path = folder or tempfile.gettempdir()
-        if len(path) < 50 and os.access(path, os.W_OK) and fresh_read_doubt(path, box) is None:
+        if len(path) < 45 and os.access(path, os.W_OK) and fresh_read_doubt(path, box) is None:
             return folder
     return None
 
@@ -140,7 +144,7 @@ def ask_wake_reply(api: Shell, web: Shell) -> None:
     say("1. A node is running. Two agent sessions start, and their hooks join the bus. (Shells play the agents.)")
     for session in (api, web):
         session.run("sotbus hook start --harness claude >/dev/null")
-    address = re.search(r"api-\S+@\S+", web.run("sotbus recipients"))[0]
+    address = re.search(r"@api-\S+", web.run("sotbus recipients"))[0]
     say("2. api is idle, with a hook waiting in the background. web asks a question, and the node wakes api.")
     api.begin("sotbus hook wait --harness claude")
     web.begin(f"sotbus ask {address} 'which port does the service listen on?'")
@@ -179,18 +183,65 @@ def dead_holder(web: Shell, base: Path, environ: dict[str, str]) -> None:
     expect(web.run("sotbus join --expertise frontend"), "Joined")
 
 
+def sotbus(base: Path, *words: str) -> str:
+    """Run a command of a box without showing it."""
+    done = subprocess.run(["sotbus", *words], env=environment(base), capture_output=True, text=True, check=False)
+    if done.returncode:
+        sys.exit(f"sotbus {shlex.join(words)} failed:\n{done.stderr}")
+    return done.stdout
+
+
+def new_box(base: Path) -> Path:
+    base.mkdir(mode=0o700)
+    sotbus(base, "init")  # a container may have no machine ID until init creates one
+    return base
+
+
+def link_on_loopback(dialling: Path, listening: Path) -> None:
+    """Pair two boxes by hand, because ``sotbus link`` would install a service and listen on every interface."""
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        address = f"tcp://127.0.0.1:{probe.getsockname()[1]}"
+    keys = {}
+    for box, more in ((dialling, ""), (listening, f'\n[plugin.zmq]\nlisten = "{address}"\n')):
+        config = box / "config" / "sotbus" / f"{box.name}.toml"
+        config.write_text(f'plugins = ["filesystem", "nfs", "zmq"]\n{config.read_text()}{more}')
+        sotbus(box, "keys", "new")
+        keys[box] = json.loads(sotbus(box, "keys", "show", "--json"))
+    for box, other, more in ((dialling, listening, ("--address", address)), (listening, dialling, ())):
+        entry = (keys[other]["node"], keys[other]["public_key"], "--user", keys[other]["user"])
+        sotbus(box, "keys", "trust", *entry, "--allow", "send,reply,list", *more)
+
+
+def second_node(web: Shell, desk: Path, gpu: Path) -> None:
+    say("6. A second box, gpu, runs its own node, linked to this one on loopback. (Real boxes use 'sotbus link gpu'.)")
+    link_on_loopback(desk, gpu)
+    with node(gpu), node(desk), Shell("train", gpu) as train:
+        while json.loads(sotbus(desk, "peers", "--json"))["state"] != "up":
+            time.sleep(0.1)
+        train.run("sotbus hook start --harness claude >/dev/null")
+        expect(web.run("sotbus peers"), ": up")
+        handle = re.search(r"@(train-\S+)", web.run("sotbus recipients --node gpu"))[1]
+        say("7. web asks the idle session on gpu. The node there wakes it, and its reply crosses the link.")
+        train.begin("sotbus hook wait --harness claude")
+        web.begin(f"sotbus ask {handle}@gpu 'which checkpoint is the best?'")
+        expect(train.finish(status=2), "you have mail")
+        question = re.search(r", id (\w+)", train.run("sotbus poll"))[1]
+        expect(train.run(f"sotbus reply {question} 'step 4200'"), "delivered")
+        expect(web.finish(), "step 4200", ".gpu]")
+
+
 def main() -> int:
     signal.signal(signal.SIGALRM, lambda *_: sys.exit(f"the demo did not finish within {TIMEOUT_S} s"))
     signal.alarm(TIMEOUT_S)
     with tempfile.TemporaryDirectory(prefix="sotbus-demo-", dir=proving_folder()) as folder:
-        base = Path(folder)
-        # A container may have no machine ID until init creates one.
-        subprocess.run(["sotbus", "init"], env=environment(base), stdout=subprocess.DEVNULL, check=True)
+        base, gpu = (new_box(Path(folder) / host) for host in ("desk", "gpu"))
         with Shell("api", base) as api, Shell("web", base) as web:
             with node(base):
                 ask_wake_reply(api, web)
             torn_inbox(api, web, base)
             dead_holder(web, base, environment(base))
+            second_node(web, base, gpu)
     say("Done. To connect your own agents, install sotbus and run 'sotbus setup' (see README.md).")
     return 0
 
