@@ -14,10 +14,10 @@ from sotbus.config.loader import DEFAULT_PLUGINS
 DEFAULT = "zmq"
 """The default transport: ``sotbus link`` sets it up, and it validates addresses where no other plugin dials."""
 
-PLUGIN, HUB, LISTEN = "plugin", "hub", "listen"
+PLUGIN, HUB_HOST, LISTEN = "plugin", "hub", "listen"
 """The settings that a link can add."""
 
-_KEYS = {HUB: ("topology", "hub"), LISTEN: ("plugin", DEFAULT, "listen")}
+_KEYS = {HUB_HOST: ("topology", "hub"), LISTEN: ("plugin", DEFAULT, "listen")}
 
 
 def add(hub: str, listen: str, document: Any) -> list[str]:
@@ -27,7 +27,7 @@ def add(hub: str, listen: str, document: Any) -> list[str]:
         documents.put(document, ("plugins",), list(DEFAULT_PLUGINS))
         document["plugins"].append(DEFAULT)
         added.append(PLUGIN)
-    for setting, value in ((HUB, hub), (LISTEN, listen)):
+    for setting, value in ((HUB_HOST, hub), (LISTEN, listen)):
         if value and documents.put(document, _KEYS[setting], value):
             added.append(setting)
     if listen:

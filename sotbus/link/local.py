@@ -201,7 +201,7 @@ class LocalBox:
         memo, rest = self.memo, [peer for peer in peers.read(self._peers) if not peer.is_called(name)]
         needed = {
             config_edit.PLUGIN: bool(rest),
-            config_edit.HUB: any(peer.role != PEER for peer in rest),
+            config_edit.HUB_HOST: any(peer.role != PEER for peer in rest),
             config_edit.LISTEN: any(not peer.address or peer.name in memo.callers for peer in rest),
             COPIED: bool(rest),
         }
