@@ -39,7 +39,7 @@ class NodeProcess:
         self.said: list[str] = []
         self.log = box.runtime / f"log-{time.monotonic_ns()}"
         command, environ = (
-            [sys.executable, str(ENTRY), "serve", *words],
+            [*box.node_program, "serve", *words],
             {**box.environ(env), "NOTIFY_SOCKET": str(name)},
         )
         with self.log.open("wb") as errors:
@@ -96,6 +96,9 @@ class NodeProcess:
 
 class NodeWorld(World):
     """A :class:`World` with places for a node, whose runtime folder has a short name: a socket's path is bounded."""
+
+    node_program: tuple[str, ...] = (sys.executable, str(ENTRY))
+    """The ``sotbus`` command that runs a node."""
 
     def __init__(self, base: Path) -> None:
         super().__init__(base)
