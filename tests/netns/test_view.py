@@ -207,10 +207,10 @@ def test_an_own_node_that_is_down_is_reported_and_does_not_block_an_id_on_anothe
 def test_an_id_on_an_own_node_does_not_wait_for_another_users_silent_node(view, x):
     view.live(LAB, x)
     with view.stopped(BOB):
-        asked = view.sender.ok("resolve", x)
+        begun = time.monotonic()
         assert view.sent(x) == ("delivered", f"{x}@{LAB}")
+        assert time.monotonic() - begun < TIMEOUT_S
     assert "unreachable" not in view.result
-    assert BOB not in asked
 
 
 # ---- IDs that only other users list
