@@ -1,0 +1,150 @@
+"""A new node that carries addresses is linked to an old one that does not, and opens the old one's databases."""
+
+import json
+import sqlite3
+from contextlib import ExitStack, closing
+from types import SimpleNamespace
+
+import pytest
+from compat.machine import Machine, Session
+from compat.releases import WORKING_TREE
+from support.world import until
+from support.zmq_ends import reserved
+
+from sotbus.node.messages import index
+
+pytestmark = pytest.mark.since("3c96f41")
+
+RIGHTS = ("--allow", "send,reply,list,forward,relayed")
+
+
+@pytest.fixture(params=["hub", "laptop"], ids=["new hub", "new linked box"])
+def link(request, release, tmp_path):
+    """Links a hub and a laptop with the release, and upgrades one of them. Its entry then gets the given options."""
+
+    def make(*options):
+        address = stack.enter_context(reserved())
+        hub, laptop = (stack.enter_context(Machine(tmp_path / host, release, host)) for host in ("hub", "laptop"))
+        config = 'plugins = ["filesystem", "zmq"]\n[node]\nuser = "ann"\n[topology]\nhub = "hub"\n'
+        hub.config.write_text(f'{config}[plugin.zmq]\nlisten = "{address}"\n')
+        laptop.config.write_text(f'{config}folder = "own"\n[plugin.zmq]\nreconnect_min_s = 0.05\n')
+        sessions = [Session(machine, "project") for machine in (hub, laptop)]
+        roles = (("--role", "hub", "--address", address), ("--role", "linked"))
+        entries = {}
+        for own, other, role in zip(sessions, sessions[::-1], roles, strict=True):
+            own("keys", "new")
+            key = json.loads(own("keys", "show", "--json"))
+            entries[other] = (*role, "--", key["node"], key["public_key"])
+            other("keys", "trust", *entries[other])
+        new, old = sessions if request.param == "hub" else sessions[::-1]
+        new("join", "--name", "new")
+        old("join", "--name", "old")
+        new.machine.install(WORKING_TREE)
+        if options:
+            new("keys", "trust", *options, *entries[new])
+        hub.serve()
+        laptop.serve()
+        until_linked(new, old)
+        return SimpleNamespace(new=new, old=old, old_node=entries[new][-2])
+
+    with ExitStack() as stack:
+        yield make
+
+
+def until_linked(*sessions):
+    until(lambda: all(session.json("node")[0]["links"][0]["up"] for session in sessions))
+
+
+def refusal(session, command):
+    session.begin(f"sotbus {command}")
+    status, out, errors = session.result()
+    assert status == 1, out + errors
+    return json.loads(out)
+
+
+def texts(session):
+    return [message["msg"] for message in session.json("poll")]
+
+
+@pytest.mark.parametrize("options", [(), RIGHTS], ids=["without allow", "with allow"])
+def test_mail_for_handles_crosses_both_ways_and_a_repeat_is_filed_once(link, options):
+    both = link(*options)
+    for sender, handle, reader in ((both.new, "@old", both.old), (both.old, "@new", both.new)):
+        sender("send", handle, "plain")
+        for _ in range(2):
+            sender("send", "--id", f"to-{handle[1:]}", handle, "with an ID")
+        assert texts(reader) == ["plain", "with an ID"]
+    for _ in range(2):  # the release had no keys for handles
+        both.new("send", "--key", "once", "@old", "with a key")
+    assert texts(both.old) == ["with a key"]
+
+
+def test_an_entry_without_allow_leaves_bare_names_local(link):
+    both = link()
+    assert both.new.json("send", "new", "to myself")[0]["outcome"] == "delivered"
+    assert refusal(both.new, "send --json old hello")["error"] == "not_found"
+    assert (texts(both.new), texts(both.old)) == (["to myself"], [])
+
+
+def test_an_address_on_an_old_node_certainly_fails_and_the_hint_names_what_works(link):
+    both = link(*RIGHTS)
+    for options in ("", "--key once", "--key once"):
+        error = refusal(both.new, f"send --json {options} old@{both.old_node} hello")
+        assert (error["error"], error.get("outcome_unknown")) == ("unavailable", None), error
+        assert f"{both.old_node}: its release does not take addresses" in error["detail"]
+        assert f"upgrade sotbus on {both.old_node}" in error["hint"]
+        assert "@HANDLE" in error["hint"]
+    assert texts(both.old) == []
+
+
+def test_an_old_node_in_the_view_makes_bare_names_certainly_fail(link):
+    both = link(*RIGHTS)
+    for name in ("old", "new"):
+        error = refusal(both.new, f"send --json {name} hello")
+        assert (error["error"], error["nodes"], error.get("outcome_unknown")) == ("unavailable", [both.old_node], None)
+        assert "its release does not take addresses" in error["detail"]
+    assert texts(both.old) == texts(both.new) == []
+
+
+def test_peers_says_that_a_node_is_of_an_older_release(link):
+    both = link(*RIGHTS)
+    both.new.begin("sotbus peers")
+    _, out, _ = both.new.result()
+    assert out.startswith(f"{both.old_node}: up")
+    assert "its release does not take addresses over links; upgrade it" in out
+    both.new.begin("sotbus peers --json")
+    assert json.loads(both.new.result()[1])["blocks_bare_names"] is True
+
+
+def index_of(machine):
+    """The schema version of ``messages.db``, and the IDs in it."""
+    [path] = machine.base.glob(f".local/state/**/{index.FILE}")
+    with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as database:
+        [(version,)] = database.execute("PRAGMA user_version")
+        return version, {one for (one,) in database.execute("SELECT message_id FROM messages")}
+
+
+@pytest.mark.parametrize("pruned", [False, True], ids=["in its mailbox", "pruned"])
+def test_a_message_in_the_old_databases_can_be_replied_to(machine, pruned):
+    """Only ``messages.db`` still knows a pruned message, so that file must be migrated and not rebuilt."""
+    machine.serve()
+    api, web = Session(machine, "api"), Session(machine, "web")
+    for session in (api, web):
+        session("join")
+    question = web.json("send", "api-vm", "which port?")[0]["id"]
+    later = web.json("send", "api-vm", "the last message read is never pruned")[0]["id"]
+    api("poll")
+    api("ack", question, "looking")
+    api("thread", question)  # which makes the node index its mailboxes
+    if pruned:
+        api("prune", "--message", question, "--yes")
+        assert "which port?" not in (machine.base / "comm" / "inbox" / "api-vm.jsonl").read_text()
+    assert index_of(machine) == (1, {question, later})
+
+    machine.upgrade("new node")
+
+    [reply] = api.json("reply", question, "8080")
+    assert [(one["msg"], one["sotbus"]["re"]) for one in web.json("poll")] == [("8080", question)]
+    facts = {fact["state"]: fact["by"] for fact in web.json("message", question)[0]["facts"]}
+    assert (facts["acked"], "replied" in facts) == ("looking", True)
+    assert index_of(machine) == (index.VERSION, {question, later, reply["id"]})
