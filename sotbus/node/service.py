@@ -111,8 +111,8 @@ class Service:
                 )
             bound_s = max(0.0, min(operation.bound_s, caller.bound_s) - age_s)
             request = operation.read(payload)
-            if self.links.peers and isinstance(request, Request) and request.may_cross():
-                bound_s += FEDERATED_S - ANSWER_S if self.links.federated or name == ops.PeersRequest.op else 0
+            if self.links.federated and isinstance(request, Request) and request.may_cross():
+                bound_s += FEDERATED_S - ANSWER_S
             result = await operation.handler(self, request, caller, bound_s)
         except SotbusError as error:
             self.outcomes[known, error.code] += 1
@@ -131,9 +131,9 @@ class Service:
 
     async def hello(self, request: ops.HelloRequest, caller: Caller, _: float) -> results.Hello:
         """The two ends of a link exchange which role and which rights each gives the other."""
-        await trio.lowlevel.checkpoint()
-        self.links.called[caller.name] = request.role
         peer = self.links.peers[caller.name]
+        self.links.called[caller.name] = request.role
+        await trio.lowlevel.checkpoint()
         if peer.allow is None:
             return results.Hello(role=peer.role, version=__version__)
         return results.Hello(role=peer.role, version=__version__, node=self.name, caller=peer.name, allow=[*peer.allow])

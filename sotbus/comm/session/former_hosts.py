@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from sotbus.comm.registry import Registry
     from sotbus.machine.box import Box
 
-CONFIG_ENDINGS = (".peers.toml", ".toml", ".key")
+CONFIG_ENDINGS = (".links.json", ".peers.toml", ".toml", ".key")
 """A host's files in the config folder. Those that prove the old name are moved last."""
 
 COMMON_CONFIG = "config.toml"

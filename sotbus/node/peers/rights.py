@@ -58,7 +58,9 @@ def may_respond(peer: Peer, sender: Sender, got: str, one: Crossing) -> bool:
     """
     if one.peer == ANY_BOX and peer.role == LINKED:
         one = one._replace(peer=peer.name, node=peer.name)
-    is_node = may_select(one.node, sender.node) or (one.kind in (HANDLE, REMOTE) and peer.may(RELAYED))
+    is_selector = one.kind == REMOTE and one.node != one.peer  # the forwarding node has not said which node it chose
+    is_node = may_select(one.node, sender.node) if is_selector else one.node == sender.node
+    is_node |= one.kind in (HANDLE, REMOTE) and peer.may(RELAYED)
     return one.peer == peer.name and is_node and one.was_for(got, str(sender.recipient))
 
 

@@ -106,6 +106,7 @@ def test_only_the_recorded_node_and_recipient_can_reply_acknowledge_or_ask(scene
             (for_eve, {"got": U, "sender": f"{U}~2"}),
             (for_eve, {"got": "label"}),
             (for_eve, {"got": U, "node": "cy.gamma"}),
+            (for_eve, {"got": U, "node": f"cy.{EVE}"}),
         ):
             assert scene.ask("send", {"re": re}, to="", text="forged", **claim) == "not_recipient", (re, claim)
             assert scene.ask("ack", {"re": re}, **claim) == "not_recipient", (re, claim)
