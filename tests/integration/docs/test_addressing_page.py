@@ -1,4 +1,7 @@
-"""The examples of the page about addresses, run in order at a node where those sessions are."""
+"""The examples of the page about addresses, run in order at a node where those sessions are.
+
+Those that need a second node are in test_examples_across_nodes.py.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ def test_each_example_prints_what_the_page_says(nodes: NodeWorld) -> None:
         assert review.run("register", "--conversation", REVIEW, "--label", "review")[0] == 0
         assert design.run("service", "register", "guard")[0] == 0
         review.end()
-        page = PAGE.read_text().replace("alice.vm", f"{getpass.getuser()}.vm")
+        page = PAGE.read_text().partition("\n## Other nodes")[0].replace("alice.vm", f"{getpass.getuser()}.vm")
         ran = 0
         for command, printed in examples(page):
             _, out, errors = design.run(*shlex.split(command)[1:])

@@ -610,7 +610,7 @@ def test_the_screen_says_what_was_turned_away(nodes: NodeWorld) -> None:
 def test_the_page_has_every_field_of_the_nodes_state_and_no_other(nodes: NodeWorld) -> None:
     nodes.serve()
     page = (Path(sotbus.__file__).parents[1] / "docs" / "operations.md").read_text()
-    table = page.partition("`sotbus node --json` prints")[2].partition("\nWho may do what")[0]
+    table = page.partition("`sotbus node --json` prints")[2].partition("\n## ")[0]
     cells = [line.split("|")[1] for line in table.splitlines() if line.startswith("| `")]
     assert sorted(re.findall(r"`(\w+)`", " ".join(cells))) == sorted(nodes.state())
 

@@ -75,7 +75,7 @@ def gone(nodes: NodeWorld) -> Iterator[NodeProcess]:
     yield node
 
 
-@fault("The node can start no more threads")
+@fault("The node is out of threads")
 def no_threads(nodes: NodeWorld) -> Iterator[NodeProcess]:
     flag = nodes.base / "no threads"
     nodes.join("a")
@@ -85,7 +85,7 @@ def no_threads(nodes: NodeWorld) -> Iterator[NodeProcess]:
     flag.unlink()
 
 
-@fault("The node can open no more files")
+@fault("The node is out of file descriptors")
 def no_files(nodes: NodeWorld) -> Iterator[NodeProcess]:
     node = nodes.serve()
     _, hard = resource.prlimit(node.pid, resource.RLIMIT_NOFILE)
@@ -94,7 +94,7 @@ def no_files(nodes: NodeWorld) -> Iterator[NodeProcess]:
     resource.prlimit(node.pid, resource.RLIMIT_NOFILE, (hard, hard))
 
 
-@fault("Another program holds a mailbox")
+@fault("Another program has locked a mailbox")
 def held(nodes: NodeWorld) -> Iterator[NodeProcess]:
     nodes.join("a", "far")
     node = nodes.serve(env={"SOT_INBOX_LOCK_WAIT_SECS": "60"})
@@ -106,7 +106,7 @@ def held(nodes: NodeWorld) -> Iterator[NodeProcess]:
         yield node
 
 
-@fault("A mailbox is no plain file")
+@fault("A mailbox is not a regular file")
 def no_file(nodes: NodeWorld) -> Iterator[NodeProcess]:
     nodes.join("a", "far")
     Path(nodes.folder.inbox("far")).unlink()
@@ -143,7 +143,7 @@ def _guest(nodes: NodeWorld, address: str) -> NodeProcess:
     return nodes.serve()
 
 
-@fault("The name of the hub's machine is unknown")
+@fault("The hub's host name does not resolve")
 def no_name(nodes: NodeWorld) -> Iterator[NodeProcess]:
     yield _guest(nodes, "tcp://nowhere.invalid:1")
 
@@ -164,7 +164,7 @@ def both_linked(nodes: NodeWorld) -> Iterator[NodeProcess]:
             other.close()
 
 
-@fault("A box comes with a key that nobody has trusted")
+@fault("A box connects with an untrusted key")
 def stranger(nodes: NodeWorld) -> Iterator[NodeProcess]:
     known, unknown = Node("ann", "box1"), Node("bob", "box2")
     with reserved() as address:
@@ -195,14 +195,14 @@ def lost(nodes: NodeWorld) -> Iterator[NodeProcess]:
         yield node
 
 
-@fault("The listen address is another program's")
+@fault("The listen address is in use")
 def taken(nodes: NodeWorld) -> Iterator[NodeProcess]:
     with socket.create_server(("127.0.0.1", 0)) as other:
         make_hub(nodes, f"tcp://127.0.0.1:{other.getsockname()[1]}", [Node("ann", "box1")])
         yield nodes.serve()
 
 
-@fault("The peers file is gone at a reload")
+@fault("The peers file is missing at a reload")
 def no_peers_file(nodes: NodeWorld) -> Iterator[NodeProcess]:
     yield from _reloaded(nodes, os.unlink)
 
