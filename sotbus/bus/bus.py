@@ -234,7 +234,7 @@ class Bus(Replies):
         Refused by the node. In each case nothing was filed, unless the error says ``outcome_unknown``.
         *Cancellation*: a send that has not begun files nothing. One that has begun is waited for, and this returns its
         result. Only where the mount hangs for longer than the lock's bound and 5 s is Cancelled raised; the message may
-        have been filed then, whole.
+        have been filed then, whole. A send to an address waits up to 20 s for the node.
         """
         self._check_open()
         _check_texts(to=to, text=text)
@@ -310,7 +310,7 @@ class Bus(Replies):
         return MessageReceipt(found.id, found.state, found.address, facts)
 
     async def recipients(self) -> tuple[Recipient, ...]:
-        """Everybody who has an address at this box's node. *Errors*: NeedsNode; Refused."""
+        """The recipients of this node, and of the peers that answered. *Errors*: NeedsNode; Refused."""
         self._check_open()
         listed = await self._read_worker.run(self._node.recipients)
         return tuple(Recipient(one.kind, one.address, one.live, one.label) for one in listed)

@@ -16,6 +16,7 @@ from sotbus.comm.session.handles import is_handle
 from sotbus.comm.topology import GUEST, HUB, LINKED, PEER
 from sotbus.config.peers import RELAYED
 from sotbus.errors import Busy, FilingFailed, FolderError, MountHung, Refused, SotbusError
+from sotbus.node.messages.mutes import Muted
 from sotbus.node.operation import AGENT, ANSWER_S, CLIENTS, FEDERATED_S, FILE_S, HTTP, SESSION, Operation, in_thread
 from sotbus.node.peers.serving import PeerService
 from sotbus.node.peers.status import contact_peers
@@ -124,7 +125,12 @@ class Service:
         """Send sot-comm mail: :meth:`Pipeline.send`."""
         peer = "" if caller.kind == SESSION else caller.name
         new = Outgoing.of_file(request, self.name, peer, trio.current_time() + bound_s, partial(self._relays, peer))
-        await self.pipeline.send(new, lambda _sent: caller.respond_now({"ok": True}))
+        try:
+            await self.pipeline.send(new, lambda _sent: caller.respond_now({"ok": True}))
+        except Muted as error:
+            if request.offer:  # to a hub, op_denied does not say that this box lists the handle
+                raise FilingFailed(str(error)) from error
+            raise
 
     def _relays(self, peer: str, node: str) -> bool:
         return self.links.may(peer, RELAYED) and node.lower() != self.name.lower()

@@ -186,7 +186,7 @@ class PeerState:
         if self._state == CONNECTING:
             text = f"{address} is being dialled"
         elif address is None:
-            text = "it dials this node, and has not"
+            text = "it has not dialled in"
         else:
             text = f"it was dialled at {address}"
         if self.why:

@@ -25,6 +25,7 @@ class Crossing(NamedTuple):
     :param via: the peer that it came from; ``""`` for a sender of this node.
     :param peer: the peer that it went to, or ``ANY_BOX``.
     :param kind: of the ``recipient`` at ``node``. While it is ``REMOTE``, both are as the sender wrote them.
+        The recipient of mail that is routed by handle is ``@name``.
     :param filed: whether the peer has confirmed it. A message that certainly failed has no record.
     :param at: seconds since the epoch.
     """
@@ -51,7 +52,8 @@ class Crossing(NamedTuple):
 
     def was_for(self, mailbox: str, responder: str) -> bool:
         """Whether the recorded recipient is a responder who says that it got the message in this mailbox."""
-        mailbox, responder, recipient = (one.partition("/")[0].lower() for one in (mailbox, responder, self.recipient))
+        names = (mailbox, responder, self.recipient.removeprefix("@"))
+        mailbox, responder, recipient = (one.partition("/")[0].lower() for one in names)
         if self.kind == HANDLE or not UUID.match(mailbox):  # only its own node knows who holds a handle or a service
             return mailbox == recipient
         may_be_label = self.kind == REMOTE and not UUID.match(recipient)

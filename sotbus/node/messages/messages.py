@@ -190,7 +190,7 @@ class Messages:
             lines.append(text)
         copies = {message_id: "the node's store, until [mail] receipts_days have passed"} if reply or sent else {}
         if sent and not reply:
-            copies[message_id] += "; and a mailbox on another node"
+            copies[message_id] = f"a mailbox on another node, and in {copies[message_id]}"
         if one := self._index.known(message_id):  # again: a prune may have moved its line
             copies |= {copy.message_id: f"the mailbox of {copy.mailbox}" for copy in self._index.copies_of(one)}
         more = skip + len(lines) < len(several) + len(kept)

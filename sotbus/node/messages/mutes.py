@@ -16,6 +16,11 @@ if TYPE_CHECKING:
 FOREVER = 0.0
 
 
+class Muted(Refused):
+    def __init__(self) -> None:
+        super().__init__("the recipient has muted you; nothing was filed", "op_denied")
+
+
 class Mutes:
     """The lists of all recipients of a node. Any thread may read; a change waits for the disk.
 
@@ -85,9 +90,9 @@ class Mutes:
         return None
 
     def check(self, recipient: str, sender: str, label: str = "") -> None:
-        """*Errors*: Refused under ``op_denied`` where the recipient takes nothing from the sender."""
+        """*Errors*: :class:`Muted` where the recipient takes nothing from the sender."""
         if self.until(recipient, sender, label) is not None:
-            raise Refused("the recipient has muted you; nothing was filed", "op_denied")
+            raise Muted
 
     def expire(self) -> None:
         """Forget those that have ended."""

@@ -90,7 +90,7 @@ async def _list(links: Links, node: str, deadline: float, to: str) -> Listing:
     except SotbusError as error:
         if trio.current_time() >= deadline:
             return Listing(NodeAnswer(node=node, status=TIMEOUT, detail=f"no answer within {seconds(LIST_S)}"), [])
-        detail = str(error).removeprefix(f"{node}: ").removesuffix("; nothing was sent")
+        detail = str(error).removeprefix(f"{node}: ").removeprefix(f"{node} is ").removesuffix("; nothing was sent")
         return Listing(NodeAnswer(node=node, status=UNREACHABLE, detail=detail[:MAX_DETAIL]), [])
 
 

@@ -104,7 +104,7 @@ class Remote:
             return one._replace(peer=box, node=box)
 
         if sent.message_id and "origin" in new.fields and not links.federated.keys().isdisjoint(boxes):
-            await self._recorded(new, sent, sent.message_id, sent.node, ask)
+            await self._recorded(new, sent._replace(mailbox=f"@{sent.mailbox}"), sent.message_id, sent.node, ask)
         else:  # nobody could reply
             await deliver()
 
@@ -150,7 +150,7 @@ class Remote:
 
     async def receipt(self, one: Crossing, deadline: float) -> Receipt:
         """What became of a message: what its node says now, and the responses that have arrived here."""
-        address = f"@{one.recipient}" if one.kind == HANDLE else f"{one.recipient}@{one.node}"
+        address = one.recipient if one.recipient.startswith("@") else f"{one.recipient}@{one.node}"
         origin = {"kind": "", "id": one.sender, "node": one.origin}
         try:
             if one.peer == ANY_BOX:

@@ -265,6 +265,8 @@ class Router:
         else:
             found = self._local(target, snapshot)
             handle = _polled_handle(target, snapshot) if isinstance(found.outcome, NotFound) else ""
+            if not handle and self.links.federated and isinstance(found.outcome, NotFound):
+                found.outcome.hint = f"for a sender on another node, use {bounded(named)}@NODE"
             if not handle and found.destination().kind != HANDLE:
                 return found.destination().mailbox
             handle = handle or str(recipient)

@@ -26,7 +26,7 @@ def renamed(world: World) -> World:
     assert run(world, "join", "--name", "me", host="old").returncode == 0
     config = world.base / ".config" / "sotbus"
     config.mkdir(parents=True)
-    for ending in (".toml", ".key", ".peers.toml"):
+    for ending in (".toml", ".key", ".peers.toml", ".links.json"):
         (config / f"old{ending}").write_text("# of this box\n")
     return world
 
@@ -36,7 +36,7 @@ def test_a_renamed_machine_keeps_its_session_config_and_key(renamed: World) -> N
     assert run(renamed, "whoami", host="new").returncode == 1
     done = run(renamed, "init", "--rename", "old", host="new")
     assert done.returncode == 0, done
-    assert done.stdout.count("renamed  ") == 4
+    assert done.stdout.count("renamed  ") == 5
     assert {"new.toml", "new.key", "new.peers.toml"} <= set(os.listdir(config))
     assert not [name for name in (*os.listdir(config), *os.listdir(renamed.home / "self")) if name.startswith("old")]
     assert (entries(renamed)["me"]["host"], entries(renamed)["me"]["slot"]) == ("new", "new__ws-1.txt")

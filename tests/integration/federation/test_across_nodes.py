@@ -247,7 +247,12 @@ def test_a_mute_also_stops_attested_mail_for_a_handle_from_another_box(star):
     _, left, right = star
     noisy, reader = left.agent("noisy"), right.agent("reader")
     reader.ok("mute", f"noisy · {noisy.address}")
-    assert "muted" in noisy.send("@reader", "text", "--key", "k")["detail"]
+    refused = noisy.send("@reader", "text", "--key", "k")
+    assert (refused["detail"], refused.get("outcome_unknown")) == (
+        "the recipient has muted you; nothing was filed",
+        None,
+    )
+    assert "noisy@NODE" in reader.run("mute", "noisy")[2]
     assert "muted" in noisy.send("reader@right")["detail"]
     assert right.texts() == []
 
@@ -266,13 +271,17 @@ def test_a_reply_finds_its_way_after_every_node_was_killed(star, federation):
 def test_a_node_that_is_down_is_a_certain_failure_and_is_named(pair):
     a, b = pair
     sender, worker = a.agent("sender"), b.agent("worker")
-    sent = sender.send(worker.address, "first", "--key", "k")
+    sent = sender.send("worker@beta", "first", "--key", "k")
     b.process.end()
     a.until_links(up=False)
     refused = sender.send(worker.address, "second")
     assert (refused["error"], refused.get("outcome_unknown")) == ("unavailable", None)
-    assert sender.send(worker.address, "first", "--key", "k") == sent
-    assert [fact["state"] for fact in sender.json("message", sent["id"])["facts"]] == ["filed", "unknown"]
+    assert sender.send("worker@beta", "first", "--key", "k") == sent
+    receipt = sender.json("message", sent["id"])
+    assert (receipt["address"], [fact["state"] for fact in receipt["facts"]]) == (
+        "worker@bob.beta",
+        ["filed", "unknown"],
+    )
     refused = sender.send("sender")
     assert (refused["nodes"], refused["hint"]) == (["bob.beta"], "name the node: sender@ann.alpha")
     peer = sender.json("peers")

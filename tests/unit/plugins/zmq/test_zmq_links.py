@@ -241,7 +241,7 @@ async def test_a_peer_that_never_dialled(near: Node, far: Node, monkeypatch: pyt
     async with serving(transport):
         with trio.fail_after(PATIENT_S):
             said = await refused(transport, near.name, NEVER_S)
-    assert said == "ann.near is not connected: it dials this node, and has not; nothing was sent"
+    assert said == "ann.near is not connected: it has not dialled in; nothing was sent"
 
 
 async def test_one_that_tries_again_at_once_lets_others_run(near: Node, far: Node) -> None:
