@@ -94,6 +94,9 @@ def run_recipients(given: Namespace) -> int:
     for node in listing.nodes:
         if node.status != "ok":
             output.err(output.shown(f"{node.node} is not listed: {node.status} ({node.detail})"))
+        elif given.node and not given.json:
+            output.flush()
+            output.err(f"{node.node}: ok")
     return 0
 
 

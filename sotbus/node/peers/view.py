@@ -21,7 +21,6 @@ if TYPE_CHECKING:
 
     from sotbus.address import Recipient
     from sotbus.node.peers.links import Links
-    from sotbus.resolve.view import Decision
 
 CACHED_S = 60.0
 """How long bare sends go straight to the peer on which an ID was found live. Use does not extend it."""
@@ -97,65 +96,41 @@ class View:
             return Resolution(NotFound(f"{node} does not list {bounded(str(wanted))}", hint=LIST_HINT), steps)
         return _resolution(wanted, choose(wanted, node, rule, best), [*steps, ("rule", rule)])
 
-    async def resolve(
-        self,
-        wanted: Recipient,
-        claims: Sequence[Claim],
-        local: Resolution,
-        deadline: float,
-        is_guest: bool,
-    ) -> Resolution:
+    async def decide(
+        self, wanted: Recipient, claims: Sequence[Claim], deadline: float, is_guest: bool
+    ) -> tuple[Resolution, bool]:
         """Resolve a bare name or ID over this node and the peers in view.
 
-        :param claims: this node's own; ``local`` is the result on this node alone.
+        Also returns whether only this node's own recipients are left, on which its own resolver has the last word.
+
+        :param claims: this node's own.
         :param is_guest: the hub's handles are those of this node's own comm folder.
         """
         here, links = self._own.name, self._links
         users = {name: OWN_USER if one.same_user else one.public_key for name, one in links.in_view.items()}
         own = {name for name, user in users.items() if user == OWN_USER}
-        shared = links.hub if is_guest and links.hub in users else None
-        mine = Answer(
-            here, OWN_USER, [one._replace(node=shared or here) if one.kind == HANDLE else one for one in claims]
-        )
 
         def answers(found: dict[str, Listing]) -> list[Answer]:
-            several = [mine]
+            hub = found.get(links.hub or "") if is_guest else None
+            owner = hub.answer.node if hub is not None and hub.answer.status == OK else here
+            several = [Answer(here, OWN_USER, [c._replace(node=owner) if c.kind == HANDLE else c for c in claims])]
             for node, listing in sorted(found.items()):
-                listed = [one for one in listing.claims() if not (node == shared and one.kind == HANDLE)]
+                listed = [claim for claim in listing.claims() if not (node == owner and claim.kind == HANDLE)]
                 several.append(Answer(node, users[node], listed, listing.answer.detail))
             return several
 
         def is_decided(found: dict[str, Listing]) -> bool:
-            return (
-                not isinstance(wanted, Name) and own <= found.keys() and bool(decide_own(wanted, here, answers(found)))
-            )
+            is_id = not isinstance(wanted, Name)
+            return is_id and own <= found.keys() and decide_own(wanted, here, answers(found)) is not None
 
-        asked = own if decide_own(wanted, here, [mine]) else users  # other users need not learn of a local ID
+        asked = own if decide_own(wanted, here, answers({})) else users  # other users need not learn of a local ID
         heard = answers(await list_nodes(links, asked, deadline, str(looked_up(wanted)), is_decided))
         decision = decide(wanted, here, heard)
         steps = [_step(one.node, one.claims, one.failure) for one in heard] + [("rule", decision.rule)]
-        found = self._apply(wanted, decision, mine, local, steps)
+        found = _resolution(wanted, decision.outcome, steps)
         found.unreachable = decision.unreachable
-        return found
-
-    def _apply(
-        self,
-        wanted: Recipient,
-        decision: Decision,
-        mine: Answer,
-        local: Resolution,
-        steps: list[tuple[str, str]],
-    ) -> Resolution:
-        """This node's own resolver has the last word on its recipients, and knows which IDs have ended."""
-        outcome = decision.outcome
-        chosen = [outcome] if isinstance(outcome, Claim) else decision.best
-        if chosen and all(one in mine.claims for one in chosen):
-            return Resolution(local.outcome, steps + local.steps)
-        if isinstance(outcome, NotFound):
-            if isinstance(ended := local.outcome, SotbusError) and not isinstance(ended, NotFound):
-                return Resolution(ended, steps)
-            outcome.hint = self.not_found_hint(wanted)
-        return _resolution(wanted, outcome, steps)
+        chosen = [decision.outcome] if isinstance(decision.outcome, Claim) else decision.best
+        return found, bool(chosen) and all(one in heard[0].claims for one in chosen)
 
     def not_found_hint(self, wanted: Recipient) -> str:
         """What else may reach a recipient that no node in view lists."""

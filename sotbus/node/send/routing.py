@@ -23,7 +23,7 @@ from sotbus.node.peers import rights
 from sotbus.node.peers.view import View, remote
 from sotbus.node.send.outgoing import FIRST_HOP
 from sotbus.node.send.sender import ANONYMOUS
-from sotbus.resolve.errors import Ambiguous, NotFound, Unavailable, UnknownNode
+from sotbus.resolve.errors import Ambiguous, Gone, NotFound, Unavailable, UnknownNode
 from sotbus.resolve.local import ANY_BOX, HANDLE, HERE, INSTANCE, LIST_HINT, Destination, Resolution, resolve
 from sotbus.resolve.ranking import claims_on
 from sotbus.resolve.view import looked_up
@@ -33,7 +33,7 @@ from sotbus.wire.peer_operations import NOT_LIVE
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from sotbus.address import Recipient, Target
+    from sotbus.address import Target
     from sotbus.config.peers import Peer
     from sotbus.node.folder_view import FolderView, Seen
     from sotbus.node.messages.lines import Indexed
@@ -147,7 +147,7 @@ class Router:
             if found.is_here:
                 snapshot.folder.routes[to] = found
         elif not target.node and self.links.federated and not _polled_handle(target, snapshot):
-            return await self._over_view(target.recipient, found, snapshot, deadline)
+            return await self._over_view(target, found, snapshot, deadline)
         return found
 
     async def _find_fresh(self, target: Target, hop: Hop, deadline: float) -> tuple[Resolution, Snapshot]:
@@ -159,13 +159,21 @@ class Router:
             found = self._find(target, hop, snapshot)
         return found, snapshot
 
-    async def _over_view(self, wanted: Recipient, local: Resolution, snapshot: Snapshot, deadline: float) -> Resolution:
+    async def _over_view(self, target: Address, found: Resolution, snapshot: Snapshot, deadline: float) -> Resolution:
+        """:param found: the result on this node alone, which also knows the IDs that have ended here."""
+        wanted = target.recipient
         if self.links.in_view:
             claims = claims_on(looked_up(wanted), self.recipients.directory(snapshot.folder.agents, snapshot.is_live))
-            return await self.nodes.resolve(wanted, claims, local, deadline, snapshot.folder.guest)
-        if isinstance(local.outcome, NotFound):
-            local.outcome.hint = self.nodes.not_found_hint(wanted)
-        return local
+            local = found.outcome
+            found, is_local = await self.nodes.decide(wanted, claims, deadline, snapshot.folder.guest)
+            if is_local:  # again, since the peers may have taken seconds
+                fresh, _ = await self._find_fresh(target, FIRST_HOP, deadline)
+                return Resolution(fresh.outcome, found.steps + fresh.steps, unreachable=found.unreachable)
+            if isinstance(found.outcome, NotFound) and isinstance(local, Gone):
+                found.outcome = local
+        if isinstance(found.outcome, NotFound):
+            found.outcome.hint = self.nodes.not_found_hint(wanted)
+        return found
 
     async def resolve_for_peer(self, to: str, deadline: float, hop: Hop) -> Resolution:
         """Where another node's message goes: to a recipient here, or one hop further. *Errors*: also Refused."""

@@ -105,6 +105,10 @@ def test_boxes_on_one_comm_folder_converse_with_each_other_and_with_a_linked_box
     assert sorted(row["address"] for row in rows if row["kind"] == "handle") == [
         f"{name}@ann.hub" for name in ("boss", "first", "second")
     ]
+    hub.process.end()
+    one.until_links(up=False)
+    assert first.send("second")["hint"] == "name the node: second@ann.one"
+    assert first.send("second@ann.one")["outcome"] == "delivered"
 
 
 def test_ask_waits_for_a_reply_from_another_node(star, tmp_path):
@@ -143,6 +147,7 @@ def test_a_host_with_two_users_is_ambiguous_and_lists_both(federation):
         sender.address,
         "guard@bob.lab",
     ]
+    assert sender.run("recipients", "--node", "lab")[2] == "ann.lab: ok\nbob.lab: ok\n"
 
 
 def test_an_entry_without_allow_changes_no_result(federation):

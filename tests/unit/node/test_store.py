@@ -206,6 +206,19 @@ def test_an_intent_is_on_disk_at_once_and_a_result_with_the_next_commit(store: S
     assert store.statistics().commits == 3
 
 
+def test_a_deferred_statement_precedes_the_next_commit_and_outlasts_a_failed_one(store):
+    insert, notes = "INSERT INTO acks VALUES (?, ?, 0)", "SELECT message_id, note FROM acks"
+    store.commit(insert, ("m", "first"))
+    store.defer("DELETE FROM acks WHERE message_id = ?", ("m",))
+    with pytest.raises(StoreError):
+        store.commit("INSERT INTO no_such_table VALUES (?)", (1,))
+    assert store.read(notes) == [("m", "first")]
+    store.commit(insert, ("m", "second"))
+    store.defer(insert, ("n", "third"))
+    store.flush_deferred()
+    assert store.read(notes) == [("m", "second"), ("n", "third")]
+
+
 def test_an_id_that_was_not_filed_is_intended_anew_and_open_again(store: Store) -> None:
     store.intend([intent("1", offset=1)])
     store.settle({"1": False})

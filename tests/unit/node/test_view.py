@@ -124,6 +124,22 @@ async def test_other_users_are_not_asked_for_a_local_id(near):
     assert (found.is_here, near.peers.asked) == (True, [("recipients", OWN)])
 
 
+async def test_a_local_recipient_that_ends_while_the_peers_are_asked_is_not_written_to(near, autojump_clock):
+    session = near.node.register(U)
+    near.peers.faults["recipients", OWN] = "silent"
+
+    async def end():
+        await trio.sleep(1)
+        near.node.instances.release(session, "released")
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(end)
+        found = await near.pipeline.router.resolve(U, trio.current_time() + 15)
+    assert (found.outcome.code, found.unreachable) == ("gone", (OWN,))
+    near.peers.faults.clear()
+    assert (await near.send(U))[0].code == "gone"
+
+
 @pytest.mark.spec("X62", "X63")
 async def test_a_location_is_used_for_sixty_seconds_and_use_does_not_extend_them(near, mock_clock):
     near.peers.rows[OTHER] = [listed(f"{U}@{OTHER}")]
