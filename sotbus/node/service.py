@@ -16,6 +16,7 @@ from sotbus.comm.session.handles import is_handle
 from sotbus.comm.topology import GUEST, HUB, LINKED, PEER
 from sotbus.config.peers import RELAYED
 from sotbus.errors import Busy, FilingFailed, FolderError, MountHung, Refused, SotbusError
+from sotbus.node.messages.mutes import Muted
 from sotbus.node.operation import AGENT, ANSWER_S, CLIENTS, FEDERATED_S, FILE_S, HTTP, SESSION, Operation, in_thread
 from sotbus.node.peers.serving import PeerService
 from sotbus.node.peers.status import contact_peers
@@ -111,8 +112,8 @@ class Service:
                 )
             bound_s = max(0.0, min(operation.bound_s, caller.bound_s) - age_s)
             request = operation.read(payload)
-            if self.links.peers and isinstance(request, Request) and request.may_cross():
-                bound_s += FEDERATED_S - ANSWER_S if self.links.federated or name == ops.PeersRequest.op else 0
+            if self.links.federated and isinstance(request, Request) and request.may_cross():
+                bound_s += FEDERATED_S - ANSWER_S
             result = await operation.handler(self, request, caller, bound_s)
         except SotbusError as error:
             self.outcomes[known, error.code] += 1
@@ -124,16 +125,21 @@ class Service:
         """Send sot-comm mail: :meth:`Pipeline.send`."""
         peer = "" if caller.kind == SESSION else caller.name
         new = Outgoing.of_file(request, self.name, peer, trio.current_time() + bound_s, partial(self._relays, peer))
-        await self.pipeline.send(new, lambda _sent: caller.respond_now({"ok": True}))
+        try:
+            await self.pipeline.send(new, lambda _sent: caller.respond_now({"ok": True}))
+        except Muted as error:
+            if request.offer:  # to a hub, op_denied does not say that this box lists the handle
+                raise FilingFailed(str(error)) from error
+            raise
 
     def _relays(self, peer: str, node: str) -> bool:
         return self.links.may(peer, RELAYED) and node.lower() != self.name.lower()
 
     async def hello(self, request: ops.HelloRequest, caller: Caller, _: float) -> results.Hello:
         """The two ends of a link exchange which role and which rights each gives the other."""
-        await trio.lowlevel.checkpoint()
-        self.links.called[caller.name] = request.role
         peer = self.links.peers[caller.name]
+        self.links.called[caller.name] = request.role
+        await trio.lowlevel.checkpoint()
         if peer.allow is None:
             return results.Hello(role=peer.role, version=__version__)
         return results.Hello(role=peer.role, version=__version__, node=self.name, caller=peer.name, allow=[*peer.allow])
