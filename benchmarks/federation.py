@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
+import random
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
@@ -63,12 +64,16 @@ def sends(base: Path) -> bool:
             stack.enter_context(linked.connect()),
         )
         wall: dict[str, list[float]] = {"file": [], "with ID": [], "explicit": [], "cached": []}
+        order = random.Random(0)  # a send may find the node still busy with the one before
         for number in range(SEND_ROUNDS):
-            with_id = plain | {"sotbus": {"id": f"bench-{number}"}}
-            wall["file"].append(timed(partial(_must, sock, "comm.file", plain)))
-            wall["explicit"].append(timed(partial(_must, agents, "send", {"to": far, "text": TEXT})))
-            wall["with ID"].append(timed(partial(_must, sock, "comm.file", with_id)))
-            wall["cached"].append(timed(partial(_must, agents, "send", {"to": far.partition("@")[0], "text": TEXT})))
+            requests = {
+                "file": (sock, "comm.file", plain),
+                "with ID": (sock, "comm.file", plain | {"sotbus": {"id": f"bench-{number}"}}),
+                "explicit": (agents, "send", {"to": far, "text": TEXT}),
+                "cached": (agents, "send", {"to": far.partition("@")[0], "text": TEXT}),
+            }
+            for side in order.sample(sorted(requests), len(requests)):
+                wall[side].append(timed(partial(_must, *requests[side])))
     print(f"comm.file: {ms(wall['file'])}; with a message ID: {ms(wall['with ID'])}")
     print(f"id@node: {ms(wall['explicit'])}; cached bare ID: {ms(wall['cached'])}")
     print(f"  id@node / comm.file with a message ID: {ratio(wall['explicit'], wall['with ID']):.2f} x")

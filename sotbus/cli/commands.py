@@ -806,7 +806,7 @@ def _link(parser: Parser) -> None:
         "  sotbus link bob@lab --peer --allow reply\n\n"
         "exit status: 0 done, 1 declined or failed, 2 usage",
     )
-    form, view = parser.add_mutually_exclusive_group(required=True), parser.add_mutually_exclusive_group()
+    form = parser.add_mutually_exclusive_group(required=True)
     parser.add("destination", "the other box, as you name it to ssh", metavar="[USER@]HOST", nargs="?", group=form)
     parser.flag("--invite", "print a line for the other person to run; it holds no secret", group=form)
     parser.add("--accept", "link with the node that printed this", metavar="INVITATION", group=form)
@@ -820,10 +820,8 @@ def _link(parser: Parser) -> None:
         metavar="RIGHTS",
         type=lambda text: _peer_value("allow")(text) or (),
     )
-    parser.add("--view", "look up bare names on the other node", action=BooleanOptionalAction, group=view)
-    parser.flag(
-        "--roaming", "the joining box is often offline; without a hub, that is this box", default=None, group=view
-    )
+    parser.add("--view", "look up bare names on the other node", action=BooleanOptionalAction)
+    parser.flag("--roaming", "the joining box is often offline; without a hub, that is this box", default=None)
     parser.add("--address", "the name or IP address of the box that listens", metavar="HOST", type=_host)
     parser.add("--port", "the TCP port to open (a free one from 7710 to 7809)", type=_port)
     parser.add("--no-listen", "open no port on this box", action="store_false", dest="listen")

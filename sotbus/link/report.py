@@ -38,7 +38,7 @@ def _rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
         where = "all interfaces" if host in endpoints.ALL_INTERFACES else host
         yield "port", f"{'keep' if box.listen else 'open'} TCP port {port} on {where}, for trusted keys only"
     else:
-        yield "port", "open none"
+        yield "port", "open no further one" if box.listen else "open none"
     copy = f", a new copy of {box.copy_of}, which this host then no longer reads" if box.copy_of else ""
     yield "config", f"{box.config}{copy}"
     yield "node", "restart it" if box.is_set_up else "set it up, start it and keep it running"

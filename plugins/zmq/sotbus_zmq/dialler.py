@@ -30,15 +30,15 @@ async def keep_dialled(serving: Serving, state: PeerState) -> None:
     wait_s = settings.reconnect_min_s
     while True:
         state.set_dialling(CONNECTING)
-        lasted_s = await _dial(serving, state)
-        if lasted_s is not None and lasted_s >= settings.good_after_s:
-            wait_s = settings.reconnect_min_s
+        link = await _dial(serving, state)
+        if link is not None and (link.peer_stopped or trio.current_time() - link.since >= settings.good_after_s):
+            wait_s = settings.reconnect_min_s  # a node that restarts cannot dial back, and its lookups fail meanwhile
         await state.wait_to_dial(wait_s)
         wait_s = min(settings.reconnect_max_s, 2 * wait_s)
 
 
-async def _dial(serving: Serving, state: PeerState) -> float | None:
-    """Try the peer's addresses in order; returns for how many seconds the link was up, None where there was none."""
+async def _dial(serving: Serving, state: PeerState) -> Link | None:
+    """Try the peer's addresses in order; returns the link once it has ended, None where there was none."""
     assert state.peer.address is not None
     endpoint = Endpoint.to_dial(state.peer.address)
     failure: Failure | None = None
@@ -50,9 +50,8 @@ async def _dial(serving: Serving, state: PeerState) -> float | None:
         return None
     for one in addresses:
         connection = Connection(serving, state, one)
-        lasted_s = await connection.run()
-        if lasted_s is not None:
-            return lasted_s
+        if (link := await connection.run()) is not None:
+            return link
         if failure is None or connection.reached:
             failure = connection.failure
     if failure is not None:
@@ -99,8 +98,8 @@ class Connection:
         self._pump: Pump
         self._events: Pump
 
-    async def run(self) -> float | None:
-        """Connect, and keep the link until it ends; returns for how many seconds it was up, None for no link.
+    async def run(self) -> Link | None:
+        """Connect, and keep the link until it ends; returns it, or None if there was none.
 
         *Cancellation*: the peer gets a BYE, and the socket is closed.
         """
@@ -132,7 +131,7 @@ class Connection:
             socket.disable_monitor()
             events.close()
             socket.close(linger=None if bye is not None else 0)
-        return trio.current_time() - self._link.since if self._link else None
+        return self._link
 
     def _set_up(self, socket: zmq.Socket[bytes]) -> None:
         socket.setsockopt(zmq.CONNECT_TIMEOUT, int(GREETING_S * 1000))

@@ -85,6 +85,7 @@ class Link:
         self.kind = ""
         self.why = ""
         self.bye: Reason | None = None
+        self.peer_stopped = False
         """The reason to send to the peer; None where it gets none."""
         self.since = self._heard = trio.current_time()
         self._send = send
@@ -160,6 +161,7 @@ class Link:
             lost = OutcomeUnknownError(f"{self.peer} took the request and has no answer to it; the outcome is unknown")
             self._settle(frame.number, error=lost)
         elif frame.kind is Kind.BYE:
+            self.peer_stopped = frame.number == Reason.STOPPING
             self.close("bye", f"it said goodbye: {frames.reason_words(frame.number)}")
         else:
             raise MalformedError(f"a {frame.kind.name} in the middle of a connection")

@@ -8,7 +8,7 @@ from sotbus.comm.autostart import start_hint
 from sotbus.comm.lock import manager_record
 from sotbus.comm.topology import ENDPOINT, HUB
 from sotbus.config.loader import setup_record
-from sotbus.doctor.check import Check, NotChecked, counted, fault, ok
+from sotbus.doctor.check import FAULT, Check, NotChecked, counted, fault, ok
 from sotbus.doctor.checks.hooks import programs_with_hooks
 from sotbus.doctor.place import Place
 from sotbus.machine import HAS_NODE, NO_NODE
@@ -22,6 +22,18 @@ AGAIN = "see what it last logged, end it, then run: sotbus serve"
 
 
 def node(place: Place) -> Check:
+    """The node runs where one is needed, its peers file is valid, and no peer that is down blocks bare names."""
+    found = _runs(place)
+    if found.status == FAULT:
+        return found
+    in_view = {peer.name for peer in place.peers if peer.in_view}
+    if down := [link.node for link in place.node.links if link.node in in_view and not link.up]:
+        remedy = f"start its node; if it is often offline, run: sotbus keys trust {down[0]} --no-view"
+        return fault(f"runs (pid {place.node.pid}), but bare names fail while {down[0]} is down", remedy)
+    return found
+
+
+def _runs(place: Place) -> Check:
     """This box's node runs, and its link to its hub is up, where this box needs that to send or to be reached.
 
     A stopped node is no fault without a topology, nor in a shared home whose boxes are linked to nobody: each files

@@ -23,7 +23,7 @@ class Crossing(NamedTuple):
     :param link_id: its ID on the link and on the other nodes; ``message_id`` is its ID here.
     :param sender: the sender's ID at the node ``origin``.
     :param via: the peer that it came from; ``""`` for a sender of this node.
-    :param peer: the peer that it went to, or ``ANY_BOX``.
+    :param peer: the peer that it went to, or ``ANY_BOX`` for an offer, which several boxes may file.
     :param kind: of the ``recipient`` at ``node``. While it is ``REMOTE``, both are as the sender wrote them.
         The recipient of mail that is routed by handle is ``@name``.
     :param filed: whether the peer has confirmed it. A message that certainly failed has no record.
@@ -85,8 +85,8 @@ class Crossings:
 
     def confirm(self, one: Crossing) -> None:
         """Note where a message was filed. No I/O; after a crash its outcome is unknown until the peer is asked."""
-        sql = f"UPDATE crossings SET (peer, kind, recipient, node, waits, filed) = (?, ?, ?, ?, ?, 1) WHERE {_OWN_ROW}"
-        where = (one.peer, one.kind, one.recipient, one.node, one.waits)
+        sql = f"UPDATE crossings SET (kind, recipient, node, waits, filed) = (?, ?, ?, ?, 1) WHERE {_OWN_ROW}"
+        where = (one.kind, one.recipient, one.node, one.waits)
         self._store.defer(sql, (*where, one.link_id, one.sender, one.origin))
 
     def forget(self, one: Crossing) -> None:

@@ -100,8 +100,7 @@ class Remote:
             return sent.node
 
         async def ask(one: Crossing) -> Crossing:
-            box = await deliver()
-            return one._replace(peer=box, node=box)
+            return one._replace(node=await deliver())
 
         if sent.message_id and "origin" in new.fields and not links.federated.keys().isdisjoint(boxes):
             await self._recorded(new, sent._replace(mailbox=f"@{sent.mailbox}"), sent.message_id, sent.node, ask)
@@ -151,20 +150,21 @@ class Remote:
     async def receipt(self, one: Crossing, deadline: float) -> Receipt:
         """What became of a message: what its node says now, and the responses that have arrived here."""
         address = one.recipient if one.recipient.startswith("@") else f"{one.recipient}@{one.node}"
+        peer = one.node if one.peer == ANY_BOX else one.peer
         origin = {"kind": "", "id": one.sender, "node": one.origin}
         try:
-            if one.peer == ANY_BOX:
+            if peer == ANY_BOX:
                 raise Unavailable("no box confirmed it")
             request = PeerMessage({"origin": origin, "id": one.link_id})
-            far = await self._links.call(one.peer, request, deadline - trio.current_time())
+            far = await self._links.call(peer, request, deadline - trio.current_time())
             facts = [_checked(fact) for fact in far.facts[:MAX_FACTS] if fact.state in STATES]
             with suppress(BadRequest):
                 address = str(parse(far.address))
         except SotbusError as error:
-            facts = [Fact(state=FILED, at=message.stamp(one.at), by=f"confirmed by {one.peer}")] if one.filed else []
+            facts = [Fact(state=FILED, at=message.stamp(one.at), by=f"confirmed by {peer}")] if one.filed else []
             facts.append(Fact(state=UNKNOWN, at="", by=str(error).removesuffix("; nothing was sent")))
         here = await run_in_thread(partial(self._receipts.responses, one.indexed(), fresh=True), self._threads)
-        takes_ack = self._links.may(one.peer, REPLY) and all(fact.state != ACKED for fact in here)
+        takes_ack = self._links.may(peer, REPLY) and all(fact.state != ACKED for fact in here)
         facts = [fact for fact in facts if fact.state != REPLIED and (takes_ack or fact.state != ACKED)] + here
         return Receipt(id=one.message_id, state=state_of(facts), address=address, facts=facts)
 

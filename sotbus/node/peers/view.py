@@ -138,7 +138,8 @@ class View:
         if links.default_route is None and len(links.in_view) == len(links.federated):
             return LIST_HINT
         text = bounded(str(wanted))
-        others = f"@{text} or {text}@NODE" if isinstance(wanted, Name) else f"{text}@NODE"
+        has_handles = isinstance(wanted, Name) and (links.hub or links.linked())
+        others = f"@{text} or {text}@NODE" if has_handles else f"{text}@NODE"
         return f"if it is on a box outside this node's view, use {others}; {LIST_HINT}"
 
     def cached(self, to: str) -> Destination | None:

@@ -143,6 +143,15 @@ class Repeats:
 
         await run_in_thread(partial(self._store.change, work), self._threads)
 
+    async def forget(self, sent: Dispatch) -> None:
+        """Free the ID and the keys of a message that no node has. *Durability*: synced when this returns."""
+
+        def work(database: sqlite3.Connection) -> None:
+            for table in ("sends", "send_keys"):
+                database.execute(f"DELETE FROM {table} WHERE message_id = ?", (sent.message_id,))
+
+        await run_in_thread(partial(self._store.change, work), self._threads)
+
     def expire(self) -> None:
         """In a thread: forget those of more than 24 h ago."""
         before = self._store.clock() - KEPT_S
@@ -173,7 +182,9 @@ def _find(read: Callable[[str, Sequence[object]], list[Any]], once: Once) -> tup
         *sent, sender, target, text_hash = rows[0]
         if (sender, target, text_hash) != (once.sender, once.target, once.text_hash):
             which = f"{what} {bounded(name or '')}"
-            raise Conflict(f"the {which} is that of another message (another address or text); nothing was sent")
+            raise Conflict(
+                f"the {which} is that of another message (another sender, address or text); nothing was sent"
+            )
         return Dispatch(*sent)
 
     by_key = "(SELECT message_id FROM send_keys WHERE sender = ? AND target = ? AND key = ?)"

@@ -135,3 +135,11 @@ def test_the_log_is_bounded(tmp_path):
         subprocess.run([sys.executable, "-c", code], cwd=tmp_path, stderr=log, check=True)
     sizes = {path.name: path.stat().st_size / autostart.LOG_BYTES for path in tmp_path.glob("log*")}
     assert sizes == {"log": 0.5, "log.1": 1}
+
+
+def test_a_restart_with_an_invalid_peers_file_leaves_the_node_running(home):
+    assert ensure_node(home.client(), 60)
+    running = home.nodes()
+    (home.record.parent / f"{home.client().box.declared_host}.peers.toml").write_text("[pears]\n")
+    assert "peers.toml:1" in home.run("node", "restart", status=1)
+    assert home.nodes() == running

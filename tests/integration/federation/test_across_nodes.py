@@ -79,6 +79,22 @@ def test_a_hub_and_a_spoke_converse_by_handle(star):
     converse(second, "@first", first)
 
 
+def test_each_box_that_files_an_offer_can_reply(star):
+    hub, *spokes = star
+    asker, holders = hub.agent("asker"), [spoke.agent("twin") for spoke in spokes]
+    sent = asker.send("@twin", "who?", "--key", "k")
+    for holder in holders:
+        until(holder.mail)
+        holder.ok("reply", sent["id"], holder.id)
+    assert [line["msg"] for line in asker.mail()] == [holder.id for holder in holders]
+
+
+def test_a_refusal_by_another_node_does_not_use_up_the_id(pair):
+    sender, _ = pair[0].agent("sender"), pair[1].agent("worker")
+    assert sender.send("nobody@beta", "text", "--id", "m1")["error"] == "not_found"
+    assert sender.send("worker@beta", "text", "--id", "m1")["outcome"] == "delivered"
+
+
 def test_boxes_on_one_comm_folder_converse_with_each_other_and_with_a_linked_box(federation):
     hub, one, two, far = (federation.site(f"ann.{host}") for host in ("hub", "one", "two", "far"))
     federation.star(hub, one, two, role="guest")
@@ -291,8 +307,12 @@ def test_a_node_that_is_down_is_a_certain_failure_and_is_named(pair):
     assert (refused["nodes"], refused["hint"]) == (["bob.beta"], "name the node: sender@ann.alpha")
     peer = sender.json("peers")
     assert (peer["state"], peer["blocks_bare_names"]) == ("down", True)
+    assert "bare names fail while bob.beta is down" in a.command("doctor").stdout
     a.trust(b, view=False)
     assert sender.send("sender")["outcome"] == "delivered"
+    with open(a.peers_file, "a") as file:
+        file.write("colour = true\n")
+    assert "has no key 'colour'" in a.command("doctor").stdout
 
 
 def test_http_lists_each_nodes_status_and_keeps_a_reply_for_an_anonymous_sender(federation):

@@ -21,6 +21,7 @@ from sotbus_zmq import frames, peer_state
 from sotbus_zmq.endpoint import Endpoint
 from sotbus_zmq.frames import Kind, Reason
 from sotbus_zmq.link import Link
+from sotbus_zmq.peer_state import PeerState
 from sotbus_zmq.pump import Pump
 from sotbus_zmq.serving import Serving
 from sotbus_zmq.settings import Settings
@@ -466,6 +467,23 @@ async def test_a_listener_that_comes_back_is_found_again(near: Node, far: Node) 
             await until_down(own, far.name)
             await until_told(transport, far.name, "it said goodbye: it stops", "nobody listens")
     assert transport.statistics().peers[0].connects == 3
+
+
+async def test_a_clean_stop_of_the_peer_resets_the_delay_between_dials(near, far, monkeypatch):
+    waits, wait_to_dial = [], PeerState.wait_to_dial
+
+    async def noted(state, wait_s):
+        waits.append(wait_s)
+        await wait_to_dial(state, wait_s)
+
+    monkeypatch.setattr(PeerState, "wait_to_dial", noted)
+    async with serving(near.to(far.peer())) as own:
+        await eventually(lambda: PATIENT.reconnect_max_s in waits)
+        async with serving(far.to(near.peer())):
+            await until_up(own, far.name)
+            waits.clear()
+        await eventually(lambda: waits)
+    assert waits[0] == PATIENT.reconnect_min_s
 
 
 async def test_a_request_does_not_wait_for_the_next_dial(near: Node, far: Node) -> None:

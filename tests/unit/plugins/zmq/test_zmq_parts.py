@@ -8,6 +8,7 @@ import socket
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -101,13 +102,13 @@ class Dials:
         self.lasts = lasts
         self.at: list[float] = []
 
-    async def __call__(self, serving: Serving, state: PeerState) -> float | None:
+    async def __call__(self, serving: Serving, state: PeerState):
         self.at.append(trio.current_time())
         if len(self.at) > len(self.lasts):
             await trio.sleep_forever()
         lasted = self.lasts[len(self.at) - 1]
         await trio.sleep(lasted or 0)
-        return lasted
+        return lasted and SimpleNamespace(since=self.at[-1], peer_stopped=False)
 
 
 async def test_a_peer_is_dialled_again_after_1_s_doubling_to_30_s_and_from_the_start_after_60_s_of_connection(
