@@ -64,10 +64,10 @@ def receipts(base: Path) -> bool:
     index = MessageIndex(state, {kind: place.client("reader").with_folder(folder) for kind, folder in folders.items()})
     index.update()
     named = ((number, _id(number), _id(number - 1)) for number in range(1, RECORDS + 1))
-    rows = ((own, "instance", "u", number, 0, own, re, "v", "n", "", "2026", "") for number, own, re in named)
+    rows = ((own, "instance", "u", number, 0, own, re, "v", "n", "", "2026", "", "") for number, own, re in named)
     with index._transaction() as database:
-        database.executemany(f"INSERT INTO messages VALUES ({', '.join('?' * 12)})", rows)
-    messages = Messages(Receipts(index, store, Mutes(store, time.time), time.time))
+        database.executemany(f"INSERT INTO messages VALUES ({', '.join('?' * 13)})", rows)
+    messages = Messages(Receipts(index, store, Mutes(store, time.time), time.time, "n"))
     party = Party("v", "n", frozenset())
     times = [timed(partial(messages.facts, party, _id(1 + number * 997))) for number in range(ROUNDS)]
     index.close()

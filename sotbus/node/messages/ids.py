@@ -23,7 +23,7 @@ _PAIRS = tuple(first + second for first in ALPHABET for second in ALPHABET)
 """Two digits at a time take a fifth of the time."""
 
 
-def new_ulid(now_s: float, node: str = "") -> str:
+def new_ulid(now_s: float, node: str) -> str:
     """A new ID of 26 characters. :param now_s: seconds since the epoch."""
     return _checked(int(now_s * 1000) << 60 | int.from_bytes(os.urandom(8), "big") >> 4, node)
 

@@ -53,9 +53,7 @@ class Receipts:
     *Errors*: StoreError where the state folder cannot be used.
     """
 
-    def __init__(
-        self, index: MessageIndex, store: Store, mutes: Mutes, clock: Callable[[], float], node: str = ""
-    ) -> None:
+    def __init__(self, index: MessageIndex, store: Store, mutes: Mutes, clock: Callable[[], float], node: str) -> None:
         self.index = index
         self.node = node
         self.crossings = Crossings(store, node)
