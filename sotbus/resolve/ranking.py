@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from sotbus.address import Instance, Name
@@ -28,28 +28,34 @@ BY_SERVICE, BY_LABEL = "services come first", "no service or handle has the name
 LIVE_HANDLE, PARKED_HANDLE, ENDED_HANDLE = "a live handle", "a parked handle", "a handle without a session"
 
 
+_RULES = (LIVE, PARKED, FORKS, BY_SERVICE, LIVE_HANDLE, PARKED_HANDLE, ENDED_HANDLE, BY_LABEL)
+"""In order of precedence."""
+
+
 def rank(wanted: Instance | Name, claims: Iterable[Claim]) -> tuple[str, list[Claim]]:
     """The first rule that any claim meets, and all claims that meet it; ``("", [])`` if none does."""
-    tiers: dict[str, Callable[[Claim], bool]]
-    if isinstance(wanted, Instance):
-        tiers = {
-            LIVE: lambda one: one.live and one.recipient == wanted,
-            PARKED: lambda one: one.parked and one.recipient == wanted,
-            FORKS: lambda one: one.live and wanted.fork == 1 and getattr(one.recipient, "uuid", "") == wanted.uuid,
-        }
-    else:
-        tiers = {
-            BY_SERVICE: lambda one: one.kind == SERVICE and str(one.recipient).lower() == wanted.text.lower(),
-            LIVE_HANDLE: lambda one: one.kind == HANDLE and one.recipient == wanted and one.live,
-            PARKED_HANDLE: lambda one: one.kind == HANDLE and one.recipient == wanted and one.parked,
-            ENDED_HANDLE: lambda one: one.kind == HANDLE and one.recipient == wanted,
-            BY_LABEL: lambda one: one.kind == INSTANCE and one.label == wanted.text and one.live,
-        }
-    claims = list(claims)
-    for rule, meets in tiers.items():
-        if found := list(filter(meets, claims)):
-            return rule, sorted(found, key=lambda one: (one.node, one.recipient))
+    by_rule: dict[str, list[Claim]] = {}
+    for claim in claims:
+        by_rule.setdefault(_rule(wanted, claim), []).append(claim)
+    for rule in _RULES:
+        if found := by_rule.get(rule):
+            return rule, sorted(found, key=lambda one: (one.node, one.recipient)) if len(found) > 1 else found
     return "", []
+
+
+def _rule(wanted: Instance | Name, claim: Claim) -> str:
+    """The rule by which a claim answers to a name or an ID; ``""`` if it does not."""
+    recipient = claim.recipient
+    if isinstance(wanted, Instance):
+        if recipient == wanted:
+            return LIVE if claim.live else PARKED if claim.parked else ""
+        is_fork = isinstance(recipient, Instance) and recipient.uuid == wanted.uuid and wanted.fork == 1
+        return FORKS if is_fork and claim.live else ""
+    if claim.kind == SERVICE and str(recipient).lower() == wanted.text.lower():
+        return BY_SERVICE
+    if claim.kind == HANDLE and recipient == wanted:
+        return LIVE_HANDLE if claim.live else PARKED_HANDLE if claim.parked else ENDED_HANDLE
+    return BY_LABEL if claim.kind == INSTANCE and claim.label == wanted.text and claim.live else ""
 
 
 def claims_on(wanted: Instance | Name, directory: Directory) -> list[Claim]:

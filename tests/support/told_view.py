@@ -10,6 +10,7 @@ import trio
 from sotbus.comm.lock.managers import FlockManager
 from sotbus.errors import SotbusError
 from sotbus.node.folder_view import Seen
+from sotbus.node.messages.mutes import Mutes
 from sotbus.node.peers.links import Links
 from sotbus.node.send.deliveries import Deliveries
 from sotbus.node.send.events import Counters
@@ -70,7 +71,7 @@ def pipeline_of(view, links, writer, sees_alive=lambda _handle: False, warn=lamb
     return Pipeline(
         Repeats(None, writer, None),
         router,
-        SimpleNamespace(check=lambda *_: None),
+        SimpleNamespace(mutes=Mutes(None, None)),
         deliveries,
         (),
         [Counters(warn).failed],

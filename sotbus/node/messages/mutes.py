@@ -40,6 +40,10 @@ class Mutes:
     def __repr__(self) -> str:
         return f"<Mutes, {len(self._until)}>"
 
+    @property
+    def is_empty(self) -> bool:
+        return not self._until
+
     def load(self) -> None:
         """Take up those that the node before this one kept. *Errors*: StoreError."""
         found = self._store.read("SELECT recipient, sender, until FROM mutes")
@@ -76,8 +80,6 @@ class Mutes:
 
         :param label: of a sender on another node, whose names this node cannot resolve.
         """
-        if not self._until:
-            return None
         own, at, node = _plain(sender).partition("@")
         names = [own, own.partition("/")[0]]
         if at:

@@ -146,6 +146,8 @@ class View:
         """The peer on which a bare ID was recently found live."""
         if self._cached_for is not self._links.peers:  # the peers file was read again
             self._cache, self._cached_for = {}, self._links.peers
+        if not self._cache:
+            return None
         destination, until = self._cache.get(to.lower(), (None, 0.0))
         return destination if trio.current_time() < until else None
 

@@ -125,7 +125,7 @@ class Pipeline:
         live_only: bool = False,
     ) -> Dispatch:
         """Admit a resolved message, record where it goes if it may be repeated, and deliver it."""
-        if destination.kind != REMOTE and "origin" in new.fields:
+        if destination.kind != REMOTE and "origin" in new.fields and not self.admission.mutes.is_empty:
             self.admission.check(new, destination, (await self.router.snapshot(new.deadline)).folder.agents)
         sent = Dispatch.to(destination, message_id, new.sender.name)
         if once is not None:
