@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import math
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
@@ -133,7 +133,7 @@ class Api:
 
     async def _document(self, _: Sender, __: dict[str, Any], ___: Request) -> Response:
         await trio.lowlevel.checkpoint()
-        return _json(openapi.document())
+        return Response(_encoded_document(), media_type=JSON, headers=SAFE)
 
     async def _list(self, sender: Sender, given: dict[str, Any], _: Request) -> Response:
         pages: list[Recipients] = []
@@ -223,6 +223,12 @@ class Api:
 
 
 SAFE = {"cache-control": "no-store", "x-content-type-options": "nosniff"}
+
+
+@cache
+def _encoded_document() -> bytes:
+    """Encoded once: it is long, and a client that asks for it in a loop would delay mail."""
+    return json.dumps(openapi.document()).encode()
 
 
 def _json(value: object, status: int = 200) -> Response:
