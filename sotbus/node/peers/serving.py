@@ -69,17 +69,16 @@ class PeerService:
         with trio.move_on_at(deadline + GRACE_S):
             replied_to, to = None, request.to
             if "re" in given:
-                replied_to, to = await self._responded_to(peer, sender, given["re"], request.got, deadline), "re:"
-                to += replied_to.message_id
+                replied_to = await self._responded_to(peer, sender, given["re"], request.got, deadline)
+                to = f"re:{replied_to.message_id}"
             elif sender.node != peer.name:
                 rights.require(peer, RELAYED)
             if not is_made_by(message_id, sender.node):  # so that no node can use up the IDs of another
                 raise BadRequest(f"{bounded(message_id)} is not a message ID of {sender.node}; nothing was filed")
             if not request.once and message_id in self._receipts.recent:
                 raise Conflict.of(message_id)
-            fields = Outgoing.fields_of(sender, replied_to) | {
-                key: given[key] for key in ("exp", "quiet") if key in given
-            }
+            options = {key: given[key] for key in ("exp", "quiet") if key in given}
+            fields = Outgoing.fields_of(sender, replied_to) | options
             hop = Hop(peer.name, forwarded=sender.node != peer.name, live_only=request.live_only)
             new = Outgoing(sender, to, request.text, fields, deadline, replied_to=replied_to, hop=hop)
             new.id, new.assigned_id = (message_id, None) if request.once else (None, message_id)
@@ -132,11 +131,7 @@ class PeerService:
         if peer.role == (HUB if is_guest else GUEST) and (sender.node == peer.name or peer.may(RELAYED)):
             # Mail for a handle of a shared comm folder crosses no link, so its line is the record.
             one = await in_thread(partial(self._messages.find, link_id), bound_s, self._threads)
-            if (
-                one is not None
-                and (one.kind, one.mailbox) == (HANDLE, got)
-                and (one.node == self._node or not is_guest)
-            ):
+            if one and (one.kind, one.mailbox) == (HANDLE, got) and (one.node == self._node or not is_guest):
                 return one
         raise Refused(f"{bounded(link_id)} was not sent to {sender.identity} from here", "not_recipient")
 
