@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import subprocess
 import sys
 import time
@@ -15,7 +16,6 @@ from lab.job import Job
 from lab.server import SERVER_ADDRESS
 
 PORT = 7710
-ADDRESS = f"tcp://{SERVER_ADDRESS}:{PORT}"
 QUICK_LINKS = "heartbeat_s = 0.5\ndead_after_s = 2.0\nreconnect_min_s = 0.1\nreconnect_max_s = 0.5\n"
 """A link's times, shorter than the defaults so that a cut is noticed and mended within seconds."""
 
@@ -24,14 +24,15 @@ START_S = 60.0
 
 
 class NodeBox:
-    """One box of a bus, whose hub is the lab's server.
+    """One box of a bus, whose hub is the lab's server unless ``hub`` has another box's name and address.
 
     :param role: ``hub``, ``linked`` or ``guest``.
     :param comm: the comm folder as this box sees it.
     """
 
-    def __init__(self, box: Box, role: str, comm: str) -> None:
+    def __init__(self, box: Box, role: str, comm: str, hub: tuple[str, str] = ("server", SERVER_ADDRESS)) -> None:
         self.box, self.role, self.comm = box, role, comm
+        self.hub_address = f"tcp://{hub[1]}:{PORT}"
         self.base = f"/run/bus-{comm.strip('/').replace('/', '-')}"
         self.socket = f"{self.base}/run/sotbus/sotbus.sock"
         self._node: Job | None = None
@@ -41,11 +42,11 @@ class NodeBox:
             "XDG_RUNTIME_DIR": f"{self.base}/run",
             "XDG_STATE_HOME": f"{self.base}/state",
         }
-        listen = f'listen = "{ADDRESS}"\n' if role == "hub" else ""
+        listen = f'listen = "{self.hub_address}"\n' if role == "hub" else ""
         box.call(
             in_box_bus.furnish,
             base=self.base,
-            config='plugins = ["filesystem", "nfs", "zmq"]\n[topology]\nhub = "server"\n'
+            config=f'plugins = ["filesystem", "nfs", "zmq"]\n[topology]\nhub = "{hub[0]}"\n'
             f"[plugin.zmq]\n{listen}{QUICK_LINKS}",
         )
         self.did("admin", "keys", "new")
@@ -60,6 +61,12 @@ class NodeBox:
         """A command of one session of this box."""
         pin = {"SOT_COMM_SELF_FILE": f"{self.comm}/self/{self.box.name}-{session}.txt"}
         return self.box.run([sys.executable, "-m", "sotbus", *words], self._env | pin, f"{self.base}/projects")
+
+    def script(self, session: str, text: str) -> Job:
+        """Begin a shell script that is one session, so that the node can attest its commands."""
+        pin = {"SOT_COMM_SELF_FILE": f"{self.comm}/self/{self.box.name}-{session}.txt"}
+        text = f'sotbus() {{ {shlex.quote(sys.executable)} -m sotbus "$@"; }}; sotbus join --name {session}; {text}'
+        return self.box.spawn(["/bin/sh", "-ec", text], self._env | pin, f"{self.base}/projects")
 
     def did(self, session: str, *words: str) -> str:
         """The output of a command that must succeed."""
@@ -88,9 +95,9 @@ class NodeBox:
 
     # ---- its node
 
-    def trust(self, other: NodeBox) -> None:
+    def trust(self, other: NodeBox, *options: str) -> None:
         """Write another box's key into this one's peers."""
-        where = ("--address", ADDRESS) if other.role == "hub" else ()
+        where = ("--address", self.hub_address, *options) if other.role == "hub" else options
         self.did("admin", "keys", "trust", other.key["node"], other.key["public_key"], "--role", other.role, *where)
 
     def start(self) -> None:

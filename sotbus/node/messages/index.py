@@ -128,6 +128,13 @@ class MessageIndex:
                 with suppress(SotbusError):
                     self._take_up(kind, client, name.removesuffix(".jsonl"))
 
+    def update_handle(self, handle: str) -> None:
+        """Read a handle's inbox even if it looks unchanged: on NFS only opening it shows what other boxes appended."""
+        with self._mutex:
+            self._opened()
+        with suppress(SotbusError):
+            self._take_up(HANDLE, self.clients[HANDLE], handle)
+
     def lines_in(self, path: str) -> int:
         """How many lines a mailbox's file had at the last :meth:`update`."""
         read = self._read.get(path)

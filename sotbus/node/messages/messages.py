@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.bus.values import as_data, message_of
 from sotbus.comm.own_mail import filed_at
+from sotbus.comm.session.handles import is_handle
 from sotbus.comm.state_mail import FOLDERS
 from sotbus.errors import Refused
 from sotbus.node.messages.ids import canonical_id
@@ -77,6 +78,13 @@ class Messages:
         """A message in a mailbox of this node."""
         return self.receipts.recent.get(message_id) or self._index.find(message_id)
 
+    def find_for_handle(self, handle: str, message_id: str) -> Indexed | None:
+        """A message in a handle's inbox, whichever box has filed it."""
+        if message_id not in self.receipts.recent and is_handle(handle):
+            self._index.update_handle(handle)
+        one = self.receipts.recent.get(message_id) or self._index.known(message_id)
+        return one if one is not None and (one.kind, one.mailbox) == (HANDLE, handle) else None
+
     def sent_away(self, party: Party, message_id: str) -> Crossing | None:
         """The record of a message that this party has sent to another node."""
         one = self._crossings.own(message_id)
@@ -110,7 +118,9 @@ class Messages:
             return Receipt(id=message_id, state=FILED, address=address, facts=[])
         if one is None:
             return self._kept(party, message_id)
-        self._index.update(*dict.fromkeys((*FOLDERS, one.kind)))  # replies are in no handle's mailbox
+        self._index.update(*FOLDERS)  # replies are in no handle's mailbox
+        if one.kind == HANDLE:
+            self._index.update_handle(one.mailbox)
         if not party.may_see(one):
             raise Refused(f"{bounded(message_id)} is neither from you nor for you", "not_recipient")
         one = self._index.first_of(one)

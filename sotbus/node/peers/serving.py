@@ -17,7 +17,6 @@ from sotbus.node.messages.receipts import ACKED, EXPIRED, MUTED
 from sotbus.node.operation import GRACE_S, hung, in_thread
 from sotbus.node.peers import rights
 from sotbus.node.send.outgoing import Hop, Outgoing
-from sotbus.resolve.local import HANDLE
 from sotbus.text import bounded
 from sotbus.wire import results
 from sotbus.wire.message import check_fields
@@ -130,8 +129,8 @@ class PeerService:
         is_guest = (await self._router.snapshot(deadline)).folder.guest
         if peer.role == (HUB if is_guest else GUEST) and (sender.node == peer.name or peer.may(RELAYED)):
             # Mail for a handle of a shared comm folder crosses no link, so its line is the record.
-            one = await in_thread(partial(self._messages.find, link_id), bound_s, self._threads)
-            if one and (one.kind, one.mailbox) == (HANDLE, got) and (one.node == self._node or not is_guest):
+            one = await in_thread(partial(self._messages.find_for_handle, got, link_id), bound_s, self._threads)
+            if one is not None and (one.node == self._node or not is_guest):
                 return one
         raise Refused(f"{bounded(link_id)} was not sent to {sender.identity} from here", "not_recipient")
 
