@@ -91,7 +91,7 @@ async def _list(links: Links, node: str, deadline: float, to: str) -> Listing:
         if trio.current_time() >= deadline:
             return Listing(NodeAnswer(node=node, status=TIMEOUT, detail=f"no answer within {seconds(LIST_S)}"), [])
         detail = str(error).removeprefix(f"{node}: ").removeprefix(f"{node} is ").removesuffix("; nothing was sent")
-        detail = detail.removesuffix("; the outcome is unknown")
+        detail = detail.removesuffix("; the outcome is unknown") or "it gave no reason"
         return Listing(NodeAnswer(node=node, status=UNREACHABLE, detail=detail[:MAX_DETAIL]), [])
 
 
