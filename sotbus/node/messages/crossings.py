@@ -5,11 +5,13 @@ It decides whose replies are accepted, leads them back to the sender, and holds 
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.address import UUID
 from sotbus.node.messages.ids import id_on_links
 from sotbus.node.messages.lines import Indexed
+from sotbus.node.store.database import StoreError
 from sotbus.resolve.local import HANDLE, REMOTE
 from sotbus.wire.message import stamp
 
@@ -117,5 +119,6 @@ class Crossings:
         return next((line for (line,) in found), b"")
 
     def _select(self, where: str, *values: str) -> list[Crossing]:
-        self._store.flush_deferred()
+        with suppress(StoreError):  # on a full disk the last outcome stays unknown, as after a crash
+            self._store.flush_deferred()
         return [Crossing(*row) for row in self._store.read(f"SELECT {_COLUMNS} FROM crossings WHERE {where}", values)]
