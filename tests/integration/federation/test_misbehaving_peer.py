@@ -1,6 +1,7 @@
 """A peer with a valid key that does not keep to the protocol, against a real node."""
 
 import time
+from dataclasses import replace
 from itertools import count
 from pathlib import Path
 
@@ -10,7 +11,7 @@ from support.agents import U, V
 from support.federation import TALK
 from support.zmq_ends import Node, serving, until_up
 
-from sotbus.config import peers_edit
+from sotbus.config import peers, peers_edit
 from sotbus.config.peers import Peer
 from sotbus.node.messages.ids import new_ulid
 from sotbus.testing import FakeInbound
@@ -86,6 +87,21 @@ def test_a_false_origin_and_relaying_without_the_grant_are_refused(scene):
     (line,) = scene.reader.mail()
     assert (line["from"], line["sotbus"].keys()) == (f"{U}@{EVE}", {"id", "origin", "via"})
     assert "label" not in line["sotbus"]["origin"]
+
+
+def test_a_relayed_message_is_not_forwarded_again(scene):
+    entry = next(peer for peer in peers.read(scene.ann.peers_file) if peer.name == EVE)
+    peers_edit.put(scene.ann.peers_file, replace(entry, allow=peers.RIGHTS))
+    scene.bob.trust(scene.ann, allow=peers.RIGHTS)
+    scene.ann.trust(scene.bob)  # which also reloads eve's entry
+    worker = scene.bob.agent("worker")
+
+    def work():
+        assert scene.ask("send", to=worker.address, text="two hops", node="cy.gamma") == "no_forward"
+        assert scene.ask("send", to=worker.address, text="one hop") is None
+
+    scene.run(work)
+    assert scene.bob.texts() == ["one hop"]
 
 
 def test_only_the_recorded_node_and_recipient_can_reply_acknowledge_or_ask(scene):

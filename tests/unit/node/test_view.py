@@ -1,5 +1,6 @@
 """A node's sends over the view, with peers that a test scripts: deadlines, the location cache, and invalid lists."""
 
+import sqlite3
 import time
 from types import SimpleNamespace
 
@@ -197,6 +198,28 @@ async def test_reading_the_peers_file_again_empties_the_cache(near):
     await near.send(U)
     near.links.replace(near.entries)
     assert (await near.send(U))[1] == [*LOOKUP, ("send", OTHER)]
+
+
+async def test_a_refusal_without_a_reason_still_fails_closed(near):
+    near.peers.rows[OWN] = [listed(f"guard@{OWN}", kind="service")]
+    near.peers.faults["recipients", OTHER] = {"error": "", "code": "op_denied"}
+    error, asked = await near.send("guard")
+    assert (getattr(error, "nodes", error), asked) == ((OTHER,), LOOKUP)
+
+
+async def test_a_full_disk_sends_nothing_and_leaves_earlier_records_readable(near, monkeypatch):
+    near.peers.rows[OTHER] = [listed(f"{U}@{OTHER}")]
+    await near.send(f"{U}@{OTHER}", id="first")
+
+    def full(*_):
+        raise sqlite3.OperationalError("database or disk is full")
+
+    with monkeypatch.context() as disk:
+        disk.setattr(near.node.store, "_write", full)
+        error, asked = await near.send(f"{U}@{OTHER}")
+        assert (error.outcome_unknown, asked) == (False, [])
+        assert near.node.receipts.crossings.own("first").peer == OTHER
+    assert near.node.receipts.crossings.own("first").filed
 
 
 async def test_a_sender_never_sees_not_live(near):
