@@ -30,13 +30,18 @@ if TYPE_CHECKING:
     from sotbus.errors import TooLarge as TooLarge
     from sotbus.machine.file_systems import FileSystem as FileSystem
     from sotbus.machine.file_systems import stale_read_reason as stale_read_reason
+    from sotbus.machine.harnesses import harness_name as harness_name
+    from sotbus.machine.installation import install_hint as install_hint
     from sotbus.machine.mounts import Mount as Mount
     from sotbus.machine.processes import ancestry as ancestry
-    from sotbus.machine.processes import harness_name as harness_name
+    from sotbus.machine.processes import arguments_of as arguments_of
     from sotbus.machine.processes import is_alive as is_alive
+    from sotbus.plugin.base_harness import BaseHarness as BaseHarness
     from sotbus.plugin.folder_delivery import FolderDelivery as FolderDelivery
     from sotbus.plugin.harnesses import harness_named as harness_named
     from sotbus.plugin.hookspecs import hookimpl as hookimpl
+    from sotbus.plugin.installer import Installer as Installer
+    from sotbus.plugin.installer import Rules as Rules
     from sotbus.plugin.link_delivery import LinkDelivery as LinkDelivery
     from sotbus.plugin.protocols import Addresses as Addresses
     from sotbus.plugin.protocols import BoxFacts as BoxFacts
@@ -73,7 +78,11 @@ __all__, __getattr__, __dir__ = public_names(
         "sotbus.machine.file_systems": "FileSystem stale_read_reason",
         "sotbus_filesystem": "LOCAL_FILE_SYSTEMS",
         "sotbus_nfs": "recovers_lost_locks",
-        "sotbus.machine.processes": "ancestry harness_name is_alive",
+        "sotbus.machine.processes": "ancestry arguments_of is_alive",
+        "sotbus.machine.harnesses": "harness_name",
+        "sotbus.machine.installation": "install_hint",
+        "sotbus.plugin.base_harness": "BaseHarness",
+        "sotbus.plugin.installer": "Installer Rules",
         "sotbus.plugin.protocols": "Addresses BoxFacts Delivery Destination Filing Harness HarnessSession Inbound "
         "LockManager NotSentError OutcomeUnknownError Prompt Receipt Screen Transport WakeOutcome Waker",
         "sotbus.comm.folder": "Folder",

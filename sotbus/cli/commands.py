@@ -15,6 +15,7 @@ from sotbus.cli import output
 from sotbus.cli.parser import LITERAL, InvalidArguments, Parser
 from sotbus.cli.shortcut import from_comm_send
 from sotbus.errors import EX_FAILED, EX_USAGE, UsageError
+from sotbus.machine.harnesses import BUNDLED
 from sotbus.package import __version__
 
 TYPE_CHECKING = False
@@ -291,7 +292,7 @@ def _read_comm_join(parser: Parser, words: list[str]) -> Namespace:
 @command(EVERYDAY, "setup", "connect your coding agents and start the node")
 def _setup(parser: Parser) -> None:
     parser.describe(
-        "Connect Claude Code and Codex to sotbus, and keep the node running. Shows its plan and asks before it changes "
+        "Connect your coding agents to sotbus, and keep the node running. Shows its plan and asks before it changes "
         "anything. Run it again after you upgrade or move sotbus, or install another agent.",
         "  sotbus setup\n  sotbus setup --yes --no-permissions\n  sotbus setup --remove\n\n"
         "exit status: 0 done, 1 declined or failed, 2 usage",
@@ -744,21 +745,25 @@ def _config(parser: Parser) -> None:
         one.flag("--json", f"print {form}")
 
 
+class _Agents(tuple[str, ...]):
+    """Choices for help and completion. A plugin may add an agent, so the command itself checks the name."""
+
+    def __contains__(self, _: object) -> bool:
+        return True
+
+
 @command(ADMINISTRATION, "hooks", "install, inspect or remove an agent's hooks")
 def _hooks(parser: Parser) -> None:
-    from sotbus.hook.program import PROGRAMS
-
     parser.describe(
-        "Let each session of Claude Code or Codex join by itself, hold its turn while mail waits, and leave. The "
-        "program's own plugin commands install the hooks; no file of it is edited. 'sotbus setup' does this too, and "
-        "also starts the node, without which no idle session is woken.",
+        "Let each session of a coding agent join by itself, hold its turn while mail waits, and leave. "
+        "'sotbus setup' does this too, and also starts the node, without which no idle session is woken.",
         "  sotbus hooks install claude\n"
         "  sotbus hooks status\n"
         "  sotbus hooks remove claude\n\n"
         "exit status: 0 done, 1 FAILED, 2 usage",
     )
     parser.add("action", "what to do", choices=("install", "status", "remove"))
-    parser.add("harness", "whose; of 'status' each by default", nargs="?", choices=tuple(PROGRAMS))
+    parser.add("harness", "whose; of 'status' each by default", nargs="?", choices=_Agents(BUNDLED))
     parser.flag("--yes", "install without a question")
 
 
@@ -949,7 +954,7 @@ def _completion(parser: Parser) -> None:
 
 @command(FOR_PROGRAMS, "hook", "handle an event of a coding agent")
 def _hook(parser: Parser) -> None:
-    from sotbus.hook.events import BOUNDS_S
+    from sotbus.plugin.base_harness import BOUNDS_S
 
     parser.describe(
         "Called by the hooks that 'sotbus hooks install' sets up. Reads the hook's JSON on standard input, and prints "
@@ -960,7 +965,7 @@ def _hook(parser: Parser) -> None:
     )
     parser.usage_status = 0  # Claude Code takes a hook's exit status 2 for a refusal
     parser.add("event", f"one of {', '.join(BOUNDS_S)}, wait", metavar="EVENT")
-    parser.add("--harness", "the calling program: claude, codex, or a plugin's", metavar="NAME", required=True)
+    parser.add("--harness", "the calling agent, such as claude", metavar="NAME", required=True)
 
 
 @command(FOR_PROGRAMS, "mcp", "serve the mail tools over MCP")
@@ -973,7 +978,7 @@ def _mcp(parser: Parser) -> None:
         "exit status: 0 standard input has ended, 1 it cannot serve",
     )
     parser.add("action", "print settings; nothing serves", nargs="?", choices=("config",))
-    parser.add("program", "whose settings", nargs="?", choices=("claude", "codex", "json"))
+    parser.add("program", "whose settings", nargs="?", choices=_Agents((*BUNDLED, "json")))
     parser.flag("--reply-only", "offer no tool that starts a conversation")
 
 

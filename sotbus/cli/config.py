@@ -19,7 +19,7 @@ from sotbus.config.schema import FORMER_NAMES, PLUGIN
 from sotbus.config.table import Problem, is_secret, quoted, shown
 from sotbus.config.toml_lines import line_of
 from sotbus.errors import EX_FAILED, ConfigError, FolderError, PluginError, SotbusError
-from sotbus.machine import IS_MACOS
+from sotbus.machine import IS_MACOS, harnesses
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -41,7 +41,6 @@ VARIABLES = {
     "session.row": "SOT_WORKSPACE_ID",
     "session.name": "SOT_COMM_NAME",
     "session.expertise": "SOT_COMM_EXPERTISE",
-    "session.id": "CLAUDE_CODE_SESSION_ID",
     "hub.endpoint": ENDPOINT,
 }
 """Settings that only the environment has: a session's own, and the hub's address."""
@@ -254,7 +253,8 @@ def _environment_rows(here: Box) -> Iterator[Row]:
         yield Row("box.host", here.declared_host, ENVIRONMENT, "SOT_SELF_HOST")
     else:
         yield Row("box.host", here.declared_host, MACHINE, "the host name")
-    for setting, variable in VARIABLES.items():
+    named = (name for kind in harnesses.known() for name in kind.variables if os.environ.get(name))
+    for setting, variable in {**VARIABLES, "session.id": next(named, "")}.items():
         text = os.environ.get(variable)
         yield Row(setting, _plain("", text), ENVIRONMENT, variable) if text else Row(setting, None, DEFAULT)
 

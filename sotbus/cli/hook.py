@@ -9,14 +9,20 @@ from __future__ import annotations
 import os
 
 from sotbus.cli.context import open_client, this_box
-from sotbus.hook.call import HookCall
+from sotbus.config import loader
+from sotbus.errors import PluginError
+from sotbus.hook.call import HookCall, read_input
 from sotbus.hook.deadline import end_after
-from sotbus.hook.events import BOUNDS_S, handle
+from sotbus.hook.events import handle
 from sotbus.hook.log import HookLog
+from sotbus.plugin import harnesses
+from sotbus.plugin.base_harness import BOUNDS_S
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
+
+    from sotbus.machine.box import Box
 
 
 def run_hook(given: Namespace) -> int:
@@ -29,11 +35,13 @@ def run_hook(given: Namespace) -> int:
         log(f"unknown event; expected one of {', '.join(BOUNDS_S)}")
         return 0
     try:
-        if event == "wait":
-            return _wait(harness, log)
-        done = end_after(BOUNDS_S[event])
-        call = _read_call(harness, log)
-        text = handle(event, call, this_box(), log)
+        done = end_after(BOUNDS_S.get(event, BOUNDS_S["start"]))
+        box = this_box()
+        call, config = _read_call(event, harness, box, log)
+        if call.is_ignored or event == "wait":
+            done()
+            return 0 if call.is_ignored else _wait(call, log)
+        text = handle(event, call, box, config, log)
         done()
         if text:
             os.write(1, text.encode() + b"\n")
@@ -44,19 +52,27 @@ def run_hook(given: Namespace) -> int:
     return 0
 
 
-def _read_call(harness: str, log: HookLog) -> HookCall:
-    """Read the hook's input, and change to the session's folder unless that was removed."""
-    call = HookCall.read(harness, 0, os.environ, log)
+def _read_call(event: str, name: str, box: Box, log: HookLog) -> tuple[HookCall, loader.Config]:
+    """Read the hook's input and the config, and change to the session's folder unless that was removed."""
+    given, data = read_input(0, log)
+    cache = loader.cache_folder(os.environ)
+    config = loader.load(loader.find(os.environ, box.declared_host), cache)
+    harnesses.configure(config.plugins, cache, box.declared_host, lambda error: log(str(error)))
+    try:
+        harness = harnesses.harness_named(name)
+    except PluginError as error:  # its session can join all the same
+        log(str(error))
+        harness = harnesses.unknown(name)
+    call = HookCall(harness, event, given, os.environ, data)
     if os.path.isdir(call.folder):
         os.chdir(call.folder)
-    return call
+    return call, config
 
 
-def _wait(harness: str, log: HookLog) -> int:
+def _wait(call: HookCall, log: HookLog) -> int:
     """Wait for mail in the background; 2 wakes the session. What goes wrong wakes nobody."""
     from sotbus.hook.watcher import wait
 
-    call = _read_call(harness, log)
     if not call.is_interactive:
         return 0
     client = open_client(environ=call.environ)

@@ -2,95 +2,107 @@
 
 from __future__ import annotations
 
-import json
 import os
 from argparse import Namespace
-from importlib.util import find_spec
+from collections.abc import Iterable, Mapping
 
 from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
-from sotbus.hook.program import CODEX_REVIEW, PROGRAMS, Program, reviewed_hooks
 from sotbus.hook.tick import last_event
-from sotbus.setup.agent_plugin import AgentPlugin
+from sotbus.plugin.harnesses import installers
+from sotbus.plugin.installer import Installer
+from sotbus.text import quoted
 
 
 def run_hooks(given: Namespace) -> int:
-    if given.action == "status":
-        return _status([PROGRAMS[given.harness]] if given.harness else list(PROGRAMS.values()))
-    if given.harness is None:
-        raise UsageError(
-            f"sotbus hooks {given.action}: for which program?", hint=f"sotbus hooks {given.action} {'|'.join(PROGRAMS)}"
-        )
-    program = PROGRAMS[given.harness]
+    known = known_installers()
     watchdog.pause()  # the program takes its own time, and so does the person
-    return _install(program, sure=given.yes) if given.action == "install" else _remove(program)
-
-
-def _install(program: Program, *, sure: bool) -> int:
-    """*Errors*: SotbusError."""
-    if not program.is_there():
-        raise SotbusError(
-            f"there is no command '{program.name}'; nothing was installed",
-            hint=f"install {program.title}, or put it on the PATH",
+    if given.harness is None:
+        if given.action == "status":
+            return _status(known.values())
+        raise UsageError(
+            f"sotbus hooks {given.action}: for which program?", hint=f"sotbus hooks {given.action} {'|'.join(known)}"
         )
-    plugin = AgentPlugin(program, os.environ)
-    if not program.takes_plugins():
-        output.err(f"{program.title} {program.version()} has no plugins. Put this into {program.hooks_file} yourself:")
-        output.out(json.dumps(plugin.hooks, indent=2))
+    installer = chosen(known, given.harness)
+    if given.action == "status":
+        return _status([installer])
+    return _install(installer, sure=given.yes) if given.action == "install" else _remove(installer)
+
+
+def known_installers() -> dict[str, Installer]:
+    """Those of the bundled and the configured harnesses. A broken config must not prevent a removal."""
+    try:
+        open_client()
+    except SotbusError as error:
+        output.err(f"warning: only the bundled agents are known: {output.shown(str(error))}")
+    return installers(os.environ)
+
+
+def chosen(known: Mapping[str, Installer], name: str) -> Installer:
+    """*Errors*: UsageError."""
+    if name not in known:
+        hint = f"choose from {', '.join(known)}, or add its plugin to 'plugins' in the config"
+        raise UsageError(f"unknown agent {quoted(name)}", hint=hint)
+    return known[name]
+
+
+def _install(installer: Installer, *, sure: bool) -> int:
+    """*Errors*: SotbusError."""
+    title = installer.title
+    if not installer.is_there():
+        raise SotbusError(
+            f"there is no command '{installer.program}'; nothing was installed",
+            hint=f"install {title}, or put it on the PATH",
+        )
+    if obstacle := installer.obstacle():
+        manual = installer.manual_settings()
+        if manual is None:
+            raise SotbusError(f"nothing was installed, because {obstacle}", hint=f"upgrade {title}")
+        output.err(f"{title} {installer.version()} has no plugins. Put this into {manual[0]} yourself:")
+        output.out(manual[1])
         return EX_FAILED
-    output.out(f"{program.title} will run these commands, and have a skill that says how to write to others:")
-    for own, several in plugin.hooks["hooks"].items():
-        for one in several:
-            output.out(f"  {own:<18}  {one['hooks'][0]['command']}")
-    if find_spec("mcp") is not None:
-        output.out("It will also start 'sotbus mcp', so that its agent has tools for mail.")
-    output.out(f"The plugin is in {output.shown(plugin.folder)}.")
+    output.out(f"For {title}:")
+    for line in (*installer.describe(), *(f"  {command}" for command in installer.commands())):
+        output.out(f"  {output.shown(line)}")
     output.flush()
     if not sure and output.prompt("Install it? [y/N] ", "hooks install") not in ("y", "yes"):
         output.out("Nothing was installed.")
         return EX_FAILED
-    plugin.install()
-    output.out(f"Installed. Each session of {program.title} that starts from now on joins by itself.")
-    if program.name == "codex":
-        output.out(CODEX_REVIEW)
+    changed = installer.install()
+    output.out(f"Installed. Each session of {title} that starts from now on joins by itself.")
+    for note in installer.notes(changed=changed):
+        output.out(output.shown(note))
     return 0
 
 
-def _remove(program: Program) -> int:
+def _remove(installer: Installer) -> int:
     """*Errors*: SotbusError."""
-    if not AgentPlugin(program, os.environ).remove():
-        output.out(f"The hooks are not installed in {program.title}.")
+    if not installer.remove():
+        output.out(f"The hooks are not installed in {installer.title}.")
         return 0
-    output.out(f"Removed from {program.title}. Sessions that run now keep their hooks until they end.")
+    output.out(f"Removed from {installer.title}. Sessions that run now keep their hooks until they end.")
     return 0
 
 
-def _status(programs: list[Program]) -> int:
-    """For each program: its version, whether the hooks are installed and allowed, and the last event."""
+def _status(several: Iterable[Installer]) -> int:
+    """For each agent: its version, whether the hooks are installed and allowed, and the last event."""
     folder = open_client().folder
     watchdog.pause()
-    for program in programs:
-        output.out(f"{program.title}:")
-        for what, found in _facts(program, last_event(folder, program.name)).items():
+    for installer in several:
+        output.out(f"{installer.title}:")
+        for what, found in {**_facts(installer), "last event": last_event(folder, installer.name) or "none"}.items():
             output.out(f"  {what:<11} {output.shown(found)}")
     return 0
 
 
-def _facts(program: Program, last: str) -> dict[str, str]:
-    if not program.is_there():
-        return {"version": f"there is no command '{program.name}'", "last event": last or "none"}
+def _facts(installer: Installer) -> Mapping[str, str]:
+    if not installer.is_there():
+        return {"version": f"there is no command '{installer.program}'"}
+    facts = {"version": "unknown"}
     try:
-        plugin = program.installed() if program.takes_plugins() else None
+        facts["version"] = installer.version() or "unknown"
+        return {**facts, **installer.status()}
     except SotbusError as error:
-        return {"version": program.version(), "hooks": str(error), "last event": last or "none"}
-    found = {"version": program.version() or "unknown"}
-    if plugin is None:
-        found["hooks"] = f"not installed: sotbus hooks install {program.name}"
-    else:
-        found["hooks"] = "installed" if plugin.get("enabled") else "installed, and disabled by the person"
-        if program.name == "codex":
-            number = reviewed_hooks(os.environ)
-            found["reviewed"] = f"{number} hooks" if number else "no; codex asks for it at its next start"
-    return {**found, "last event": last or "none"}
+        return {**facts, "hooks": str(error)}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import gc
-import json
+import os
 import signal
 from argparse import Namespace
 
@@ -35,11 +35,8 @@ def run_mcp(given: Namespace) -> int:
 
 def snippet(program: str, *, reply_only: bool = False) -> str:
     """The settings that make an agent's program start this server."""
-    from sotbus.hook.plugin_folder import mcp_server
+    from sotbus.cli.hooks import chosen, known_installers
+    from sotbus.plugin.installer import Installer
 
-    server = mcp_server(program, *(["--reply-only"] if reply_only else []))
-    if program == "codex":
-        import tomlkit
-
-        return tomlkit.dumps({"mcp_servers": {"sotbus": server}}).strip()
-    return json.dumps({"mcpServers": {"sotbus": server}}, indent=2)
+    installer = Installer(program, "", os.environ) if program == "json" else chosen(known_installers(), program)
+    return installer.mcp_settings([*installer.command, "mcp", *(["--reply-only"] if reply_only else [])])

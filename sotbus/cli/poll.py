@@ -19,16 +19,21 @@ from sotbus.wire import message, plain_lines
 def run_poll(given: Namespace) -> int:
     """Show what is new, then move the cursor: never the other way round."""
     client = open_client()
+    if client.session.subagent:
+        return _show_subagent(client, client.session.subagent, given)
     boxes = own_mailboxes(client, adopt=True, waits=given.wait is not None)
     client.folder.ensure()
     return show(client, boxes, given)
 
 
 def run_inbox(given: Namespace) -> int:
+    return _show_subagent(open_client(), given.child, given)
+
+
+def _show_subagent(client: Client, child: str, given: Namespace) -> int:
     from sotbus.comm.child_mail import child_mailboxes
 
-    client = open_client()
-    return show(client, child_mailboxes(client, given.child), given)
+    return show(client, child_mailboxes(client, child), given)
 
 
 def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:

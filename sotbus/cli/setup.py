@@ -30,16 +30,17 @@ def run_setup(given: Namespace) -> int:
     else:
         record.permissions = record.permissions if given.permissions is None else given.permissions
         record.systemd = record.systemd if given.systemd is None else given.systemd
-        programs = agent_steps.find_programs(plan)
+        agents = agent_steps.find_agents(plan)
         what = f"create the config file, the comm folder {node.client.folder.root} and ~/.local/bin/sotd, if missing"
         plan.add("init", what, _init)
-        node_steps.install(plan, node, [program.name for program in programs], given.state)
-        agent_steps.install(plan, record, programs)
+        node_steps.install(plan, node, [agent.name for agent in agents], given.state)
+        agent_steps.install(plan, record, agents)
     if not plan.steps:
         output.out("Nothing to remove.")
         return 0
     _show(plan)
-    if not given.yes and not _confirm(record, has_rules=not given.remove and record.permissions and bool(programs)):
+    has_rules = not given.remove and record.permissions and any(agent.rules() for agent in agents)
+    if not given.yes and not _confirm(record, has_rules=has_rules):
         output.out("Nothing was changed.")
         return EX_FAILED
     for step in plan.steps:

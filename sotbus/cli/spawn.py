@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from argparse import Namespace
-from importlib import import_module
 
 from sotbus.cli import output
 from sotbus.cli.context import open_client
@@ -14,12 +13,8 @@ from sotbus.comm.client import Client
 from sotbus.comm.session.project import project_of
 from sotbus.comm.spawning import IDENTITY_VARIABLES, Spawn, Spawned
 from sotbus.errors import SotbusError, UsageError
-from sotbus.machine import terminals
-from sotbus.plugin.harnesses import IN_TREE
+from sotbus.machine import harnesses, terminals
 from sotbus.wire.operations import StatusRequest
-
-AGENTS = {name: import_module(f"{package}.spawn") for name, package in IN_TREE.items()}
-"""By program name, the plugin module that has the agent's ``IDENTITY_VARIABLES`` and ``arguments``."""
 
 START_S = 1.0
 """A program that exits within this many seconds has failed to start."""
@@ -57,10 +52,13 @@ def run_spawn(given: Namespace) -> int:
 
 def _start(client: Client, spawn: Spawn, program: str, command: list[str], folder: str, *, has_task: bool) -> None:
     """Run the command in a new terminal. *Errors*: SotbusError, OSError; the program is not running then."""
-    agent = AGENTS.get(os.path.basename(command[0]))
+    agent = harnesses.named(harnesses.harness_of(command[:1]))
     if agent:
-        command = [command[0], *agent.arguments(command[1:], has_task=has_task, has_node=_has_node(client))]
-    identity = set(IDENTITY_VARIABLES).union(*(one.IDENTITY_VARIABLES for one in AGENTS.values()))
+        arguments = agent.harness.spawn_arguments(command[1:], has_task=has_task, has_node=_has_node(client))
+        command = [command[0], *arguments]
+    identity = set(IDENTITY_VARIABLES)
+    for kind in harnesses.known():
+        identity |= {kind.variable, *kind.variables, *kind.harness.identity_variables}
     environ = {name: value for name, value in client.environ.items() if name not in identity}
     environ |= {"SOT_COMM_SELF_FILE": spawn.self_file, "PWD": folder}
     terminal: terminals.Terminal

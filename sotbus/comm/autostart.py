@@ -12,10 +12,9 @@ import os
 import time
 
 from sotbus.comm.folder import make_folders
-from sotbus.comm.session.conversation import VARIABLES
 from sotbus.errors import NeedsNode, SotbusError
 from sotbus.files import open_regular
-from sotbus.machine import HAS_NODE, NO_NODE
+from sotbus.machine import HAS_NODE, NO_NODE, harnesses
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -48,7 +47,7 @@ def node_of(client: Client, name: str = "") -> NodeClient:
     from sotbus.client.node import NodeClient
 
     settings = client.settings
-    named = (client.environ.get(variable, "") for several in VARIABLES.values() for variable in several)
+    named = (client.environ.get(name, "") for name in harnesses.shared_variables())
     return NodeClient(
         client.environ,
         client.box.declared_host,

@@ -87,11 +87,25 @@ class Client:
 
     def _session_in(self, root: str) -> Session:
         session = session_here(self.folder, self.box, self.environ, root)
+        if session.conversation and session.shared[0] and (parent := self._parent_of(session)):
+            subagent, session = session.conversation, session_here(self.folder, self.box, self.environ, root, parent)
+            session.subagent = subagent
         if session.conversation and session.shared[0] and not session.guarded and self._is_fork(session):
             session.become_fork()
         elif session.guarded and session.harness and self._is_script(session):
             session.become_script()
         return session
+
+    def _parent_of(self, session: Session) -> str:
+        """The conversation of the same process that has reported this one as its subagent, or ``""``."""
+        if not session.guarded and os.path.lexists(session.own_path):
+            return ""
+        from sotbus.comm.session.record import Records
+
+        for one in Records(self.folder, self.box).live():
+            if one.process == session.shared and session.conversation in one.running | one.finished:
+                return one.native
+        return ""
 
     def _is_script(self, session: Session) -> bool:
         """Whether a pin belongs to a script, because the agent that runs it has a record under another key."""

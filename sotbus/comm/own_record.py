@@ -6,6 +6,7 @@ import os
 
 from sotbus.comm.registry import entry_of, text_of
 from sotbus.comm.session import record as records
+from sotbus.comm.session.conversation import named_in, uuid4_of, uuid_of
 from sotbus.comm.session.record import Record, Records
 from sotbus.comm.session.session import same_process
 from sotbus.comm.state_mail import state_of
@@ -109,6 +110,7 @@ def describe_process(client: Caller, record: Record) -> None:
     if session.harness and record.process != (pid, start):
         record.activity, record.tick, record.running = "", 0, {}
     record.harness, record.pid, record.start = session.harness, pid, int(start or 0)
+    record.native = session.conversation
     record.pidns, record.boot = session.pidns, client.box.boot_id or ""
     record.shared = bool(client.bus_name or (pid and not session.process[0]))
 
@@ -116,13 +118,13 @@ def describe_process(client: Caller, record: Record) -> None:
 def conversation_of(client: Caller) -> str:
     """The harness's ID of the session's conversation, ``""`` where it names none."""
     session = client.session
-    return client.environ.get("CLAUDE_CODE_SESSION_ID", "") if session.harness == "claude" else session.conversation
+    return session.conversation or ("" if session.shared[0] else named_in(session.harness, client.environ))
 
 
 def harness_instance(client: Caller) -> str:
-    """The ID that the harness gave this conversation, where that is a UUID; else ``""``."""
-    digits = conversation_of(client).replace("-", "").lower()
-    return _uuid(digits) if len(digits) == 32 and not digits.strip("0123456789abcdef") else ""
+    """The ID that belongs to this conversation; ``""`` where the harness names none."""
+    conversation = conversation_of(client)
+    return conversation and uuid_of(client.session.harness, conversation)
 
 
 def is_current(client: Caller, record: Record) -> bool:
@@ -168,10 +170,4 @@ def choose_id(client: Caller, agents: dict[str, Any]) -> str:
             return named
     elif registered := record.instance if record else _old_note(client, "id"):
         return registered
-    digits = os.urandom(16).hex()
-    return _uuid(f"{digits[:12]}4{digits[13:16]}{'89ab'[int(digits[16], 16) % 4]}{digits[17:]}")
-
-
-def _uuid(digits: str) -> str:
-    """A UUID's text from its 32 digits. The module ``uuid`` takes longer to load than a join holds the registry."""
-    return "-".join((digits[:8], digits[8:12], digits[12:16], digits[16:20], digits[20:]))
+    return uuid4_of(os.urandom(16).hex())

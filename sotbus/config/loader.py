@@ -12,6 +12,7 @@ from sotbus.comm.settings import INBOX_LOCK_WAIT_S, INBOX_READ_WAIT_S, LOCK_WAIT
 from sotbus.config import key
 from sotbus.config.key import Key, setting
 from sotbus.errors import ConfigError
+from sotbus.machine.harnesses import BUNDLED
 from sotbus.wire.message import MAX_TEXT_BYTES
 
 TYPE_CHECKING = False
@@ -20,8 +21,8 @@ if TYPE_CHECKING:
 
     from sotbus.config.table import Lines, Problem
 
-DEFAULT_PLUGINS = ("filesystem", "nfs", "claude", "codex")
-"""Folders on this box's own disk, and on an NFS v4 mount; the sessions of two coding agents."""
+DEFAULT_PLUGINS = ("filesystem", "nfs", *BUNDLED)
+"""Folders on this box's own disk, and on an NFS v4 mount; the sessions of the supported coding agents."""
 
 OPTION, VARIABLE, HOST_FILE, COMMON_FILE = "--config", "$SOTBUS_CONFIG", "file of this host", "common file"
 """How a file is found, in this order."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
@@ -20,12 +21,14 @@ from sotbus.doctor.check import NotChecked
 from sotbus.errors import RegistryUnreadable, SotbusError
 from sotbus.machine.box import Box
 from sotbus.machine.mounts import Mount
+from sotbus.plugin import harnesses
 
 if TYPE_CHECKING:
     from sotbus.comm.lock.protocol import LockManager
     from sotbus.config.loader import Config
     from sotbus.config.peers import Peer
     from sotbus.doctor.checks.node_view import NodeView
+    from sotbus.plugin.installer import Installer
 
 PROBE_FILES = ".sotbus-probe-"
 """How the names of the proofs' own files in ``inbox/`` begin; they are nobody's mail."""
@@ -126,6 +129,13 @@ class Place:
         if self.config_problem is not None:
             raise NotChecked("the config, which may name a topology and the node's socket, cannot be used (see config)")
         return configuration.load(self.config_path)
+
+    @cached_property
+    def installers(self) -> Mapping[str, Installer]:
+        """Those of the bundled harnesses, and of the config's if it can be used."""
+        with suppress(NotChecked, SotbusError):  # the checks of the config and of the plugins report it
+            harnesses.configure(self.config.plugins, "", self.box.declared_host, lambda _: None)
+        return harnesses.installers(self.environ)
 
     @cached_property
     def node(self) -> NodeView:

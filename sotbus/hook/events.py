@@ -8,61 +8,38 @@ import time
 from sotbus.comm.autostart import ensure_node
 from sotbus.comm.client import Client
 from sotbus.comm.folder import Folder
-from sotbus.comm.session.conversation import VARIABLES
 from sotbus.comm.session.project import Project
 from sotbus.comm.session.record import IDLE, WORKING
-from sotbus.config import loader as configuration
 from sotbus.errors import NotJoined, SotbusError
 from sotbus.hook import report
 from sotbus.hook.presence import Presence
 from sotbus.hook.tick import note_event
 from sotbus.plugin.assembly import assemble
-from sotbus.plugin.harnesses import harness_named
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from sotbus.config.loader import Config
     from sotbus.hook.call import HookCall
     from sotbus.hook.log import HookLog
     from sotbus.machine.box import Box
 
-BOUNDS_S = {
-    "start": 20.0,
-    "prompt": 3.0,
-    "tool": 3.0,
-    "subagent-tool": 3.0,
-    "blocked": 3.0,
-    "turn-end": 15.0,
-    "turn-abort": 2.5,
-    "subagent-start": 5.0,
-    "subagent-end": 10.0,
-    "end": 2.5,
-}
-"""Each event, and how long its hook may take, in seconds. A harness waits for it meanwhile."""
 
-DIALOGS = ("", "permission_prompt", "elicitation_dialog")
-"""Notifications of Claude Code for which the session waits; others only say that it is idle."""
-
-
-def handle(event: str, call: HookCall, box: Box, log: HookLog) -> str:
+def handle(event: str, call: HookCall, box: Box, config: Config, log: HookLog) -> str:
     """Do what an event asks for; returns what the harness is to read on standard output.
 
-    :param event: one of :data:`BOUNDS_S`.
+    :param event: one of :data:`sotbus.plugin.base_harness.BOUNDS_S`.
     *Errors*: SotbusError, OSError.
     """
     if event == "tool" and not Presence(call.environ, call.key, time.time).is_due():
         return ""
-    if event == "blocked" and call.text("notification_type") not in DIALOGS:
-        return ""
-    path = configuration.find(call.environ, box.declared_host)
-    config = configuration.load(path, configuration.cache_folder(call.environ))
     folder = Folder.of(call.environ, config.comm_home, config.trust_owner)
     folder.check_owner()
     log.folder = folder  # not before: nothing is written into another user's folder
     if event != "start" and not os.path.isdir(folder.root):
         return ""  # nobody has joined here
-    note_event(folder, call.harness, event)
+    note_event(folder, call.harness.name, event)
     client = assemble(box, call.environ, config, log, Client)
     if call.folder and not os.path.isdir(call.folder):  # a worktree that the agent has removed
         client.project = Project(os.path.realpath(call.folder), os.path.basename(call.folder))
@@ -77,10 +54,10 @@ def handle(event: str, call: HookCall, box: Box, log: HookLog) -> str:
         if event not in ("start", "turn-end"):  # these two can still do their job
             raise
         log(str(error))
-    if event in ("turn-end", "turn-abort") and call.harness in VARIABLES:  # elsewhere the watcher does it
+    if event in ("turn-end", "turn-abort"):  # the session can be woken from now on
         ensure_node(client, 0)
     text = _text(event, call, client, log)
-    return harness_named(call.harness).answer(event, text) if text else ""
+    return call.harness.answer(event, text) if text else ""
 
 
 def _is_orphan() -> bool:
@@ -105,14 +82,14 @@ def _text(event: str, call: HookCall, client: Client, note: Callable[[str], None
         presence.rest(client)
     elif event == "blocked":
         presence.block(client)
-    elif event == "prompt" and call.harness in VARIABLES:
+    elif event == "prompt" and call.harness.ends_every_turn:
         presence.work(client)
     elif event in ("prompt", "tool"):
         presence.stamp(client)  # it closes the gate first, so mail that arrives after the check reopens it
     if event == "tool" and not call.text("agent_id"):
         from sotbus.hook.notice import notice
 
-        return notice(client, lambda: harness_named(call.harness).words)
+        return notice(client, call.harness.words)
     return ""
 
 
@@ -123,7 +100,7 @@ def _end_turn(call: HookCall, client: Client, presence: Presence, note: Callable
     reason = ""
     try:
         if call.is_interactive:
-            reason = TurnEnd(client, call.key, note).reason(lambda: harness_named(call.harness).words)
+            reason = TurnEnd(client, call.key, note).reason(call.harness.words)
         if not reason:
             presence.rest(client)
     finally:

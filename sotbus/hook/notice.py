@@ -8,12 +8,10 @@ from sotbus.comm.own_mail import own_mailboxes
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from sotbus.comm.client import Client
 
 
-def notice(client: Client, words: Callable[[], str]) -> str:
+def notice(client: Client, words: str) -> str:
     """The notice for a new batch, else ``""``. *Errors*: SotbusError, OSError.
 
     :param words: says how this agent reads its mail.
@@ -25,4 +23,4 @@ def notice(client: Client, words: Callable[[], str]) -> str:
         record.told = line_counts(boxes, several)
     if not is_new:
         return ""
-    return f"Mail is waiting for @{boxes[0].key} on sotbus. Unless your current step cannot wait, {words()}."
+    return f"Mail is waiting for @{boxes[0].key} on sotbus. Unless your current step cannot wait, {words}."

@@ -35,7 +35,7 @@ def gate_path(environ: Mapping[str, str], key: str) -> str:
 class Presence:
     """What the hooks of one session remember of its entry, in a file whose time of change is when a stamp is due.
 
-    So a shell can see without another process that nothing is due (:data:`sotbus.hook.plugin_folder.GATE`).
+    So a shell can see without another process that nothing is due (:meth:`sotbus.api.Installer.tool_gate`).
 
     :param key: as of :class:`sotbus.hook.turn_end.TurnEnd`.
     :param clock: seconds since the epoch.

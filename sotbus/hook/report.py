@@ -135,7 +135,7 @@ def _subagents_of(record: Record) -> tuple[dict[str, str], ...]:
 
 def _note_subagents(event: str, call: HookCall, record: Record) -> None:
     agent_id, name, tool = call.text("agent_id"), call.text("agent_type"), call.text("tool_use_id")
-    tasks = call.given.get("background_tasks")
+    listed = call.fields.get("running_agents")
     if agent_id and event == "subagent-end":
         record.finished[agent_id] = record.running.pop(agent_id, name)
     elif agent_id and event in ("subagent-start", "subagent-tool", "prompt"):
@@ -143,8 +143,7 @@ def _note_subagents(event: str, call: HookCall, record: Record) -> None:
         record.finished.pop(agent_id, None)
         if tool:
             record.tools[tool] = agent_id
-    elif event == "turn-end" and isinstance(tasks, list):  # Claude Code lists everything that is still running
-        listed = [task.get("id") for task in tasks if isinstance(task, dict)]
+    elif event == "turn-end" and isinstance(listed, list):
         for ended in [one for one in record.running if one not in listed]:
             record.finished[ended] = record.running.pop(ended)
     record.finished = dict(list(record.finished.items())[-REMEMBERED:])

@@ -33,7 +33,7 @@ class TurnEnd:
         self._key = key
         self._note = note
 
-    def reason(self, words: Callable[[], str]) -> str:
+    def reason(self, words: str) -> str:
         """Why the turn must go on, in words for the agent; ``""`` where it may end.
 
         A session without a row is never held; where the registry cannot be read, its mail counts all the same. What
@@ -81,7 +81,7 @@ class TurnEnd:
         except (SotbusError, OSError):
             return
 
-    def _unread(self, boxes: Mailboxes, words: Callable[[], str]) -> str:
+    def _unread(self, boxes: Mailboxes, words: str) -> str:
         """The reason by what the mailboxes hold."""
         faults: list[str] = []
         name = boxes[0].key
@@ -97,7 +97,7 @@ class TurnEnd:
         totals = [f"{total} {box}" if at else str(total) for at, (box, total) in counts]
         fault = self._new_fault(name, " ".join(faults))
         if waits and tick.write("\n".join(totals)):
-            return " ".join([*faults, f"New sot-comm mail for @{name} — {words()}, act on it, then end the turn."])
+            return " ".join([*faults, f"New sot-comm mail for @{name} — {words}, act on it, then end the turn."])
         return fault
 
     def _new_fault(self, name: str, fault: str) -> str:

@@ -1,6 +1,6 @@
 """``sotbus hook wait``: waits in the background until this box's node wakes the session.
 
-Claude Code starts it with ``asyncRewake``: a status of 2 begins a turn in an idle session, with what it has printed.
+The agent runs it, and at exit status 2 begins a turn with what it has printed on standard error.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from sotbus.comm.client import Client
     from sotbus.hook.call import HookCall
 
-LINE = "[sot-comm] you have mail: run comm-poll.sh"
-"""What the session reads (sot-comm v1, Waking)."""
+LINE = "[sot-comm] you have mail: "
+"""The start of what the session reads (sot-comm v1, Waking)."""
 
 WOKEN = 2
 """The exit status that wakes the session."""
@@ -44,15 +44,16 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
 
     :param note: takes each new reason why it cannot wait at the node.
 
-    *Errors*: GateRefused.
+    *Errors*: GateRefused, OSError.
     """
     harnesses = ancestry(os.getpid()).layers()
     if not harnesses:
         note("no agent's program has started this, so that nobody would be woken")
         return 0
+    call.restart()
     is_recorded, noted, stamp_at = False, "", 0.0
     while is_alive(harnesses[0].pid, harnesses[0].start):
-        if is_recorded and own_record.load(client).watcher not in (0, os.getpid()):
+        if is_recorded and ((record := own_record.load(client)).ended or record.watcher not in (0, os.getpid())):
             return 0
         try:
             is_recorded = is_recorded or _take_over(call, client)
@@ -67,7 +68,7 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
             if not isinstance(error, NeedsNode) and not error.outcome_unknown and is_recorded:
                 noted = _note_once(note, noted, error)
         if why == "woken":
-            sys.stderr.write(f"{LINE}\n")
+            sys.stderr.write(f"{LINE}{call.harness.wake_words}\n")
             return WOKEN
         if why == "replaced":
             if own_record.load(client).watcher != os.getpid():

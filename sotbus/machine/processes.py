@@ -6,34 +6,16 @@ import errno
 import os
 
 from sotbus.machine import IS_MACOS
+from sotbus.machine.harnesses import harness_of, is_interpreter
 
 if IS_MACOS:
     from sotbus.machine import macos
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-HARNESSES = ("claude", "codex", "opencode", "hermes", "pi", "antigravity")
-"""Base names of agent harnesses."""
-
-INTERPRETERS = ("node", "python", "bun")
-"""Programs that run a harness written for them; counted once with a native child of theirs."""
-
-INLINE_CODE = ("-c", "-e", "--eval", "-p", "--print")
-"""Options after which an interpreter runs text and no script."""
 
 STAT_BYTES = 4096
 """More than a process's stat line can have: 52 numbers and a name of 64 bytes (proc_pid_stat(5))."""
 
 DEAD_STATES = ("Z", "X")
 """A zombie runs nothing any more (proc_pid_stat(5), field 3)."""
-
-VALUE_OPTIONS = ("-r", "--require", "--import", "--loader", "--experimental-loader", "-C", "--conditions", "-W", "-X")
-"""Options of node and python that take the next word."""
-
-SUBCOMMANDS = ("run", "x")
-"""Words of bun before the script."""
 
 MAX_ANCESTORS = 64
 """A longer chain is refused as unreadable."""
@@ -143,40 +125,6 @@ def is_alive(pid: object, start: object, proc: str = "/proc") -> bool:
     return fields is not None and len(fields) > 19 and fields[19] == str(start) and fields[0] not in DEAD_STATES
 
 
-def harness_name(argv: Sequence[str]) -> str:
-    """The harness a command line is, itself or through an interpreter, or ""."""
-    if not argv:
-        return ""
-    name = os.path.basename(argv[0]).lower()
-    if name in HARNESSES:
-        return name
-    if name.rstrip("0123456789.") not in INTERPRETERS:
-        return ""
-    words = iter(argv[1:])
-    for word in words:
-        if word in INLINE_CODE:
-            return ""
-        if word in VALUE_OPTIONS:
-            next(words, "")
-        elif not word.startswith("-") and word not in SUBCOMMANDS:
-            return _script_harness(word)
-    return ""
-
-
-def _script_harness(script: str) -> str:
-    """The harness a script belongs to: by its own name, or by the package folder it lies in."""
-    name = os.path.basename(script).lower()
-    for ending in (".js", ".mjs", ".cjs", ".py", ".ts"):
-        name = name.removesuffix(ending)
-    if name in HARNESSES:
-        return name
-    parts = script.lower().split("/")
-    for package, harness in (("claude-code", "claude"), ("codex", "codex"), ("opencode-ai", "opencode")):
-        if package in parts and "node_modules" in parts:
-            return harness
-    return ""
-
-
 def read_process(pid: int, proc: str = "/proc") -> Process | None:
     """A process now, or None where it is gone. :raises OSError: it exists and cannot be read."""
     fields = stat_fields(pid, proc)
@@ -186,8 +134,8 @@ def read_process(pid: int, proc: str = "/proc") -> Process | None:
         argv = arguments_of(pid, proc, 4096)
     except (FileNotFoundError, ProcessLookupError):
         return None
-    name = harness_name(argv)
-    wrapper = bool(name) and os.path.basename(argv[0]).lower() not in HARNESSES
+    name = harness_of(argv)
+    wrapper = bool(name) and is_interpreter(argv)
     return Process(pid, int(fields[1]), int(fields[3]), fields[19], name, int(fields[4]), wrapper=wrapper)
 
 

@@ -9,6 +9,7 @@ from sotbus.comm.folder import Folder
 from sotbus.comm.settings import Settings
 from sotbus.comm.topology import Topology
 from sotbus.config import loader as configuration
+from sotbus.plugin import harnesses
 from sotbus.plugin.lock_managers import resolve
 
 TYPE_CHECKING = False
@@ -40,6 +41,7 @@ def assemble(
         box.machine_id = config.machine_id
     cache = configuration.cache_folder(environ)
     box.lock_managers = resolve(config.plugins, lambda error: notify(str(error)), cache, box.declared_host)
+    harnesses.configure(config.plugins, cache, box.declared_host, lambda error: notify(str(error)))
     settings = Settings.of(
         environ,
         max_text_bytes=config.max_text_bytes,

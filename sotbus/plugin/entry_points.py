@@ -9,6 +9,8 @@ from __future__ import annotations
 import os
 import sys
 
+from sotbus.machine.harnesses import BUNDLED
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -19,7 +21,7 @@ GROUP = "sotbus"
 LOCK_GROUP = "sotbus.lock_managers"
 """The group of the plugins with the hook ``sotbus_lock_manager``, under the same names."""
 
-WITHOUT = frozenset(["claude", "codex", "tmux", "zmq"])
+WITHOUT = frozenset([*BUNDLED, "tmux", "zmq"])
 """The bundled plugins without a lock manager; naming them costs a command nothing."""
 
 
@@ -81,9 +83,8 @@ def cached_entry_points(wanted: Collection[str], folder: str, host: str) -> list
     """
     from sotbus.config.document_cache import DocumentCache
 
-    environment = int.from_bytes(os.fsencode(f"{host} {sys.prefix}")) % 0xFFFF_FFFF_FFFF_FFC5  # a prime
-    cache = DocumentCache(folder, f"entry-points-{environment:x}")
-    distributions = _distributions()
+    cache = DocumentCache(folder, cache_name("entry-points", host))
+    distributions = installed_versions()
     key = ascii(distributions).encode()
     try:
         kept = cache.read(key) or {}
@@ -100,7 +101,13 @@ def cached_entry_points(wanted: Collection[str], folder: str, host: str) -> list
     return points
 
 
-def _distributions() -> list[tuple[str, int]]:
+def cache_name(content: str, host: str) -> str:
+    """The name of a cache file for this host and Python environment."""
+    environment = int.from_bytes(os.fsencode(f"{host} {sys.prefix}")) % 0xFFFF_FFFF_FFFF_FFC5  # a prime
+    return f"{content}-{environment:x}"
+
+
+def installed_versions() -> list[tuple[str, int]]:
     """The metadata folders and archives on ``sys.path``, each with the modification time of its path entry."""
     found = []
     for entry in sys.path:

@@ -7,12 +7,14 @@ error is reported, so that one broken plugin never takes a send or a node down.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
-from typing import Any, Generic, TypeVar
+from types import UnionType
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from sotbus.comm.lock.flock import LockTimeoutError
 from sotbus.errors import PluginError, SotbusError
+from sotbus.plugin.base_harness import BaseHarness
 from sotbus.plugin.protocols import (
     BoxFacts,
     Delivery,
@@ -31,6 +33,9 @@ from sotbus.plugin.protocols import (
     member,
 )
 from sotbus.text import bounded
+
+if TYPE_CHECKING:
+    from sotbus.plugin.installer import Installer
 
 Inner = TypeVar("Inner")
 Answer = TypeVar("Answer")
@@ -206,57 +211,91 @@ class GuardedWaker(_Guard[Waker]):
             return bool(await self.inner.check(recipient)) if hasattr(self.inner, "check") else None
 
 
-class GuardedHarness(_Guard[Harness]):
-    """A plugin's :class:`Harness`. What raises is answered no, none or empty, and what has another type too."""
+class GuardedHarness(_Guard[Harness], BaseHarness):
+    """A plugin's :class:`Harness`, with every optional member. A member that raises, or has the wrong type, is empty.
+
+    The data members are read once.
+    """
+
+    def __init__(
+        self, plugin: str, inner: Harness, report: Callable[[PluginError], object] = lambda _error: None
+    ) -> None:
+        super().__init__(plugin, inner, report)
+        self._typed_attributes(str, "name", "daemon_argument", "words", "usage")
+        self._typed_attributes(bool, "parkable", "one_process_each", "ends_every_turn")
+        self._typed_attributes(_texts, "programs", "packages", "variables", "identity_variables", "settings_variables")
+        self._typed_attributes(dict, "events")
+
+    def _typed_attributes(self, convert: Callable[..., object], *names: str) -> None:
+        for name in names:
+            setattr(self, name, self._ask(name, lambda: convert(self._optional(name)), convert()))  # noqa: B023
 
     def _optional(self, name: str) -> Any:
-        return member(self.inner, Harness, name)
+        """The plugin's member; else the default of the protocol, which released plugins rely on, or the base class."""
+        if name in ("name", "parkable", "runs_in"):
+            return getattr(self.inner, name)
+        if name in vars(Harness):
+            return member(self.inner, Harness, name)
+        default = vars(BaseHarness)[name]
+        return getattr(self.inner, name, default.__get__(self) if hasattr(default, "__get__") else default)
+
+    def _call(self, name: str, kind: type | UnionType, otherwise: Any, *arguments: object, **named: object) -> Any:
+        found = self._ask(name, lambda: self._optional(name)(*arguments, **named), otherwise)
+        return found if isinstance(found, kind) else otherwise
 
     @property
-    def name(self) -> str:
-        return self._ask("name", lambda: str(self.inner.name), "")
+    def wake_words(self) -> str:
+        return self._ask("wake_words", lambda: str(self._optional("wake_words")), self.words)
 
     @property
-    def parkable(self) -> bool:
-        return self._ask("parkable", lambda: bool(self.inner.parkable), False)
-
-    @property
-    def one_process_each(self) -> bool:
-        return self._ask("one_process_each", lambda: bool(self._optional("one_process_each")), False)
-
-    @property
-    def events(self) -> Mapping[str, str]:
-        return self._ask("events", lambda: dict(self._optional("events")), {})
-
-    @property
-    def words(self) -> str:
-        return self._ask("words", lambda: str(self._optional("words")), "")
-
-    @property
-    def usage(self) -> str:
-        return self._ask("usage", lambda: str(getattr(self.inner, "usage", "")), "")
+    def has_own_test(self) -> bool:
+        return not isinstance(self.inner, BaseHarness) or self.inner.has_own_test
 
     def is_busy(self, transcript: str) -> bool | None:
-        busy: object = self._ask("is_busy", lambda: getattr(self.inner, "is_busy", lambda _: None)(transcript), None)
-        return busy if isinstance(busy, bool) else None
+        busy: bool | None = self._call("is_busy", bool, None, transcript)
+        return busy
 
     def runs_in(self, argv: Sequence[str]) -> bool:
-        return self._ask("runs_in", lambda: bool(self.inner.runs_in(argv)), False)
+        return bool(self._call("runs_in", object, False, argv))
 
     def prompt(self, screen: Screen) -> Prompt | None:
-        found: object = self._ask("prompt", lambda: self._optional("prompt")(screen), None)
-        return found if isinstance(found, Prompt) else None
+        found: Prompt | None = self._call("prompt", Prompt, None, screen)
+        return found
 
     def is_free_prompt(self, screen: Screen) -> bool:
-        return self._ask("is_free_prompt", lambda: bool(self._optional("is_free_prompt")(screen)), False)
+        return bool(self._call("is_free_prompt", object, False, screen))
 
     def conversation(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> str | None:
-        named: object = self._ask("conversation", lambda: self._optional("conversation")(environ, hook_input), None)
-        return named if isinstance(named, str) and named else None
+        return str(self._call("conversation", str, "", environ, hook_input)) or None
+
+    def read_input(
+        self, event: str, environ: Mapping[str, str], hook_input: Mapping[str, object]
+    ) -> Mapping[str, object] | None:
+        found: Mapping[str, object] | None = self._call("read_input", Mapping, None, event, environ, hook_input)
+        return found
+
+    def is_interactive(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> bool:
+        return bool(self._call("is_interactive", object, False, environ, hook_input))
 
     def sessions(self, environ: Mapping[str, str]) -> Sequence[HarnessSession]:
         found: tuple[object, ...] = self._ask("sessions", lambda: tuple(self._optional("sessions")(environ)), ())
         return [one for one in found if isinstance(one, HarnessSession)]
 
     def answer(self, event: str, text: str) -> str:
-        return self._ask("answer", lambda: str(self._optional("answer")(event, text)), "")
+        return str(self._call("answer", str, "", event, text))
+
+    def mcp_caller(self, meta: Mapping[str, str]) -> Mapping[str, str]:
+        return {name: one for name, one in self._call("mcp_caller", Mapping, {}, meta).items() if isinstance(one, str)}
+
+    def spawn_arguments(self, given: Sequence[str], *, has_task: bool, has_node: bool) -> Sequence[str]:
+        return _texts(self._call("spawn_arguments", list | tuple, given, given, has_task=has_task, has_node=has_node))
+
+    def installer(self, environ: Mapping[str, str]) -> Installer | None:
+        from sotbus.plugin.installer import Installer
+
+        found: Installer | None = self._call("installer", Installer, None, environ)
+        return found
+
+
+def _texts(several: Iterable[object] = ()) -> tuple[str, ...]:
+    return (several,) if isinstance(several, str) else tuple(map(str, several))

@@ -1,29 +1,124 @@
-"""A harness by its name, without pluggy where its plugin is in the tree: a hook must not keep an agent waiting."""
+"""Fill the table of harnesses from the plugins, through a cache: a hook or a send must not keep an agent waiting."""
 
 from __future__ import annotations
 
 import os
+import sys
+
+from sotbus.machine import harnesses as table
+from sotbus.machine.harnesses import BUNDLED, Kind
+from sotbus.plugin.entry_points import cache_name, installed_versions
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping, Sequence
+    from typing import Any
 
-    from sotbus.plugin.protocols import Harness
+    from sotbus.config.loader import Config
+    from sotbus.errors import SotbusError
+    from sotbus.plugin.base_harness import BaseHarness
+    from sotbus.plugin.installer import Installer
 
-IN_TREE = {"claude": "sotbus_claude", "codex": "sotbus_codex"}
-"""The harnesses of in-tree plugins, and the packages that have them."""
+WITHOUT = ("filesystem", "nfs", "tmux", "zmq")
+"""The bundled plugins without a harness."""
 
 
-def harness_named(name: str, environ: Mapping[str, str] = os.environ) -> Harness:
-    """The harness with this base name: an in-tree one, else one of a plugin that the config names.
+def configure(plugins: Sequence[str], cache_folder: str, host: str, report: Callable[[SotbusError], object]) -> None:
+    """Make the bundled harnesses, and those of these plugins, known in this process. Never raises.
+
+    The plugins are imported only if the cache is outdated: the config, a distribution or a harness's file has changed.
+
+    :param cache_folder: ``""`` to use no cache.
+    :param report: receives the error of a plugin that fails later, when its harness is asked something.
+    """
+    from sotbus.config.document_cache import DocumentCache
+
+    others = [name for name in plugins if name not in BUNDLED and name not in WITHOUT]
+    cache = DocumentCache(cache_folder, cache_name("harnesses", host))
+    key = ascii((table.__file__, others, installed_versions() if others else None)).encode()
+    try:
+        kept = cache.read(key) if cache_folder else None
+        if kept is not None and all(_version(path) == version for path, version in kept["sources"].items()):
+            _use(kept, report)
+            return
+    except (KeyError, TypeError, AttributeError):
+        pass
+    found, is_complete = _collect(others)
+    _use(found, report)
+    if is_complete and cache_folder:
+        cache.write(key, found, lambda _: False)
+
+
+def _use(document: Mapping[str, Any], report: Callable[[SotbusError], object]) -> None:
+    def kind(plugin: str, row: Mapping[str, Any]) -> Kind:
+        return Kind(row, lambda: _load(plugin, report) or unknown(row["name"]))
+
+    table.bundled(document["bundled"])
+    table.register([kind(plugin, row) for plugin, row in document["others"].items()])
+
+
+def _collect(others: Sequence[str]) -> tuple[dict[str, Any], bool]:
+    """Ask the plugins. Return the cache's document, and whether all of them could be loaded."""
+    errors: list[SotbusError] = []
+    bundled = [kind.harness for kind in table.bundled()]
+    added = {name: harness for name in others if (harness := _load(name, errors.append)) is not None}
+    classes = [one for harness in (*bundled, *(one.inner for one in added.values())) for one in type(harness).__mro__]
+    modules = {table.__name__, *(one.__module__ for one in classes), *_plugin_modules(others)}
+    files = [getattr(sys.modules.get(name), "__file__", None) for name in sorted(modules)]
+    document = {
+        "sources": {path: _version(path) for path in files if path},
+        "bundled": list(map(table.row_of, bundled)),
+        "others": {name: table.row_of(harness) for name, harness in added.items()},
+    }
+    return document, not errors
+
+
+def _plugin_modules(names: Sequence[str]) -> set[str]:
+    """The modules with these plugins' hooks: one that is edited in place may gain a harness."""
+    from sotbus.plugin.entry_points import entry_points
+
+    return {point.module for point in entry_points() if point.name in names} if names else set()
+
+
+def _load(plugin: str, report: Callable[[SotbusError], object]) -> Any:
+    """A third-party plugin's guarded harness; None if it has none or fails."""
+    from sotbus.errors import PluginError
+    from sotbus.plugin.manager import Plugins
+
+    try:
+        return next((harness for _, harness in Plugins.load([plugin], report).harnesses()), None)
+    except PluginError as error:
+        report(error)
+        return None
+
+
+def _version(path: str) -> str:
+    try:
+        found = os.stat(path)
+    except OSError:
+        return ""
+    return f"{found.st_mtime_ns} {found.st_size}"
+
+
+def unknown(name: str) -> BaseHarness:
+    """A stand-in for a harness whose plugin is missing or broken."""
+    from sotbus.plugin.base_harness import BaseHarness
+
+    harness = BaseHarness()
+    harness.name = name
+    return harness
+
+
+def harness_named(name: str, environ: Mapping[str, str] = os.environ) -> BaseHarness:
+    """The harness with this name: a bundled one, or that of a plugin in the config.
 
     *Errors*: :class:`PluginError` where no loaded plugin has it, or one cannot be loaded; :class:`ConfigError`.
     """
-    if name in IN_TREE:
-        made: Harness = __import__(f"{IN_TREE[name]}.harness", fromlist=["make"]).make()
+    if (kind := table.named(name)) is not None:
+        made: BaseHarness = kind.harness
         return made
     from sotbus.config import loader
-    from sotbus.errors import PluginError, SotbusError
+    from sotbus.errors import PluginError
     from sotbus.machine.box import Box
     from sotbus.plugin.manager import Plugins
     from sotbus.text import quoted
@@ -39,3 +134,14 @@ def harness_named(name: str, environ: Mapping[str, str] = os.environ) -> Harness
         f"no loaded plugin has a harness {quoted(name)}",
         hint=f"add the plugin that has it to the list plugins in {config.path or 'the config'}",
     )
+
+
+def installers(environ: Mapping[str, str]) -> dict[str, Installer]:
+    """The installer of each known harness that has one, by the harness's name."""
+    found = {kind.name: kind.harness.installer(environ) for kind in table.known()}
+    return {name: installer for name, installer in found.items() if installer is not None}
+
+
+def is_configured(name: str, config: Config) -> bool:
+    """Whether the node loads a harness's plugin. Only a bundled harness is known without its plugin in the config."""
+    return name in config.plugins or table.named(name) not in table.bundled()

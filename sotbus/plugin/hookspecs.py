@@ -71,4 +71,4 @@ def sotbus_wake(box: BoxFacts) -> Waker | None:
 
 @hookspec
 def sotbus_harness() -> Harness | None:
-    """One kind of session, or None. Called at the start of a node, and by hooks of a harness not in the tree."""
+    """One kind of session, or None. Called at the start of a node, and by commands, which cache the result."""

@@ -17,12 +17,12 @@ from sotbus.config.schema import PLUGIN
 from sotbus.config.table import Problem, Reader
 from sotbus.config.typed_table import typed_table
 from sotbus.errors import ConfigError, PluginError, SotbusError
-from sotbus.machine import file_systems
+from sotbus.machine import file_systems, harnesses
 from sotbus.machine.mounts import Mount
 from sotbus.plugin import hookspecs
 from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, EntryPoint, described, entry_points, offers
 from sotbus.plugin.guards import GuardedDelivery, GuardedHarness, GuardedLockManager, GuardedTransport, GuardedWaker
-from sotbus.plugin.protocols import Addresses, BoxFacts, Delivery, Harness, LockManager, Waker
+from sotbus.plugin.protocols import Addresses, BoxFacts, Delivery, LockManager, Waker
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -246,7 +246,7 @@ class Plugins:
         found = self._each("sotbus_wake", lambda name: {"box": self.facts_of(box, name)})
         return [(one.name, GuardedWaker(one.described, made, self._report)) for one, made in found]
 
-    def harnesses(self) -> list[tuple[str, Harness]]:
+    def harnesses(self) -> list[tuple[str, GuardedHarness]]:
         """Every plugin's kind of session, by plugin name, in the config's order."""
         found = self._each("sotbus_harness", lambda _: {})
         return [(one.name, GuardedHarness(one.described, made, self._report)) for one, made in found]
@@ -290,6 +290,8 @@ class Plugins:
 def _only(name: str, group: str, installed: list[EntryPoint]) -> EntryPoint:
     """A plugin's one entry point in a group. *Errors*: PluginError where nobody offers it, or two distributions do."""
     found = offers(name, group, installed)
+    if name in harnesses.BUNDLED:  # a third party may have supported that agent first
+        found = [point for point in found if point.distribution != hookspecs.PROJECT] or found
     if not found:
         known = sorted({point.name for point in installed})
         raise PluginError(

@@ -299,9 +299,8 @@ class Waker(Protocol):
 class Harness(Protocol):
     """One kind of session: a program that people run agents in.
 
-    Only ``name``, ``parkable`` and ``runs_in`` are required. Besides the members below it may have
-    ``is_busy(transcript) -> bool | None``, which reads from the file that its hooks name in ``transcript_path``
-    whether a turn is running, and ``usage``, which replaces the greeting's sentences about the mail commands.
+    Only ``name``, ``parkable`` and ``runs_in`` are required. Besides the members below it may have those of
+    :class:`sotbus.api.BaseHarness`, which is the simplest way to write one.
     """
 
     @classmethod

@@ -11,9 +11,6 @@ from dataclasses import dataclass, field
 
 from sotbus.address import Instance
 
-PARKABLE = frozenset({"antigravity", "claude", "codex"})
-"""Harnesses whose closed conversations can be resumed, so that mail for them waits."""
-
 
 @dataclass(frozen=True)
 class Session:
@@ -75,6 +72,7 @@ class Directory:
     :param labels: the same sessions by label.
     :param services: by name in lower case.
     :param children: by parent.
+    :param parkable: the harnesses whose closed conversations can be resumed, so that mail for them waits.
     :param is_live: whether a session's process runs now; asked when a session is chosen, never remembered.
     """
 
@@ -85,4 +83,4 @@ class Directory:
     services: Mapping[str, Service] = field(default_factory=dict)
     handles: Mapping[str, Handle] = field(default_factory=dict)
     children: Mapping[Instance, Sequence[Child]] = field(default_factory=dict)
-    parkable: frozenset[str] = PARKABLE
+    parkable: frozenset[str] = frozenset()

@@ -7,59 +7,62 @@ import shlex
 import shutil
 from collections.abc import Sequence
 from functools import partial
-from importlib.util import find_spec
 
 from sotbus.config import documents
-from sotbus.hook.program import CODEX_REVIEW, PROGRAMS, Program, reviewed_hooks
+from sotbus.errors import SotbusError
 from sotbus.machine import installation
-from sotbus.setup.agent_plugin import AgentPlugin
-from sotbus.setup.permissions import RULES
+from sotbus.plugin.harnesses import installers
+from sotbus.plugin.installer import Installer, Rules
 from sotbus.setup.plan import Plan
 from sotbus.setup.record import Record
 
 
-def find_programs(plan: Plan) -> list[Program]:
-    """The agents on the PATH that support plugins."""
-    found = [program for program in PROGRAMS.values() if program.is_there()]
+def find_agents(plan: Plan) -> list[Installer]:
+    """The installers of the agents that are on this machine and can be connected."""
+    known, usable = installers(os.environ).values(), []
+    found = [installer for installer in known if installer.is_there()]
     if not found:
-        plan.notes.append(f"No agent ({', '.join(PROGRAMS)}) is on the PATH. Install one, then run setup again.")
-    usable = [program for program in found if program.takes_plugins()]
-    plan.notes += [
-        f"{program.title} was skipped, because '{program.name} plugin' fails. Upgrade it, then run setup again."
-        for program in found
-        if program not in usable
-    ]
+        programs = ", ".join(installer.program for installer in known)
+        plan.notes.append(f"No agent ({programs}) is on the PATH. Install one, then run setup again.")
+    for installer in found:
+        try:
+            obstacle = installer.obstacle()
+        except SotbusError as error:
+            obstacle = str(error)
+        if obstacle:
+            plan.notes.append(f"{installer.title} was skipped, because {obstacle}. Upgrade it, then run setup again.")
+        else:
+            usable.append(installer)
     return usable
 
 
-def install(plan: Plan, record: Record, programs: Sequence[Program]) -> None:
+def install(plan: Plan, record: Record, agents: Sequence[Installer]) -> None:
     """*Errors*: ConfigError for a settings file that cannot be edited."""
     _link_command(plan, record)
-    has_tools = find_spec("mcp") is not None
-    if programs and not has_tools:
+    if agents and not agents[0].mcp_command:
         hint = installation.install_hint("mcp")
-        plan.notes.append(f"Codex needs the MCP tools to read mail. Install them, then run setup again: {hint}")
-    for program in programs:
-        name, plugin = program.name, AgentPlugin(program, os.environ)
-        parts = "hooks, skill and MCP tools" if has_tools else "hooks and skill"
-        plan.add(name, f"install the {parts} as a plugin, from {plugin.folder}", partial(_install, plan, plugin))
-        path = os.path.join(program.home(os.environ), RULES[name].file)
-        apply = partial(_set_rules, record, name, path)
+        plan.notes.append(f"The MCP tools are not installed. Install them, then run setup again: {hint}")
+    for installer in agents:
+        name, rules = installer.name, installer.rules()
+        for_plan = installer.describe() or ["install the hooks"]
+        plan.add(name, for_plan[0], partial(_install, plan, installer), for_plan[1:])
+        if rules is None:
+            continue
+        apply = partial(_set_rules, record, name, rules)
         if record.permissions:
-            _add_rules(name, path, dry_run=True)
-            plan.add(name, f"allow without a dialog, in {path}:", apply, RULES[name].summary)
+            _add_rules(rules, dry_run=True)
+            plan.add(name, f"allow without a dialog, in {rules.path}:", apply, rules.summary)
         elif name in record.rules:
             plan.add(name, "remove the permission rules that setup added", apply)
 
 
 def remove(plan: Plan, record: Record) -> None:
-    for name, program in PROGRAMS.items():
-        if name in record.rules:
-            plan.add(name, "remove the permission rules that setup added", partial(_remove_rules, record, name))
-        plugin = AgentPlugin(program, os.environ)
-        if os.path.isdir(plugin.folder):
-            plan.add(name, f"uninstall the plugin, and delete {plugin.folder}", partial(_uninstall, plugin))
-            plan.notes.append(f"Restart any running {program.title} session to unload the plugin.")
+    for name, installer in installers(os.environ).items():
+        if name in record.rules and (rules := installer.rules()):
+            plan.add(name, "remove the permission rules that setup added", partial(_remove_rules, record, name, rules))
+        if installer.is_installed():
+            plan.add(name, f"uninstall the plugin, and delete {installer.folder}", partial(_uninstall, installer))
+            plan.notes.append(f"Restart any running {installer.title} session to unload the plugin.")
 
     def unlink() -> str:
         os.unlink(_link_path())
@@ -69,38 +72,38 @@ def remove(plan: Plan, record: Record) -> None:
         plan.add("command", f"delete the link {_link_path()}", unlink)
 
 
-def _install(plan: Plan, plugin: AgentPlugin) -> str:
-    changed = plugin.install()
+def _install(plan: Plan, installer: Installer) -> str:
+    changed = installer.install()
     if changed:
-        plan.notes.append(f"Restart any running {plugin.program.title} session to load the plugin.")
-    if plugin.program.name == "codex" and (changed or not reviewed_hooks(os.environ)):
-        plan.notes.append(CODEX_REVIEW)
+        plan.notes.append(f"Restart any running {installer.title} session to load the plugin.")
+    plan.notes += installer.notes(changed=changed)
     return "plugin installed" if changed else "plugin up to date"
 
 
-def _uninstall(plugin: AgentPlugin) -> str:
-    plugin.remove()
+def _uninstall(installer: Installer) -> str:
+    installer.remove()
     return "plugin removed"
 
 
-def _add_rules(name: str, path: str, *, dry_run: bool = False) -> list[str]:
-    rules = RULES[name]
-    return documents.edit(path, lambda file: [rule for rule in rules.names if rules.add(file, rule)], dry_run=dry_run)
+def _add_rules(rules: Rules, *, dry_run: bool = False) -> list[str]:
+    return documents.edit(
+        rules.path, lambda file: [one for one in rules.names if rules.add(file, one)], dry_run=dry_run
+    )
 
 
-def _set_rules(record: Record, name: str, path: str) -> str:
+def _set_rules(record: Record, name: str, rules: Rules) -> str:
     if not record.permissions:  # also where the user has declined them after seeing the plan
-        return _remove_rules(record, name) if name in record.rules else "no permission rules added"
+        return _remove_rules(record, name, rules) if name in record.rules else "no permission rules added"
     files = record.rules.setdefault(name, {})
-    files[path] = sorted({*files.get(path, ()), *_add_rules(name, path, dry_run=True)})
+    files[rules.path] = sorted({*files.get(rules.path, ()), *_add_rules(rules, dry_run=True)})
     record.save()
-    return "permission rules added" if _add_rules(name, path) else "permission rules up to date"
+    return "permission rules added" if _add_rules(rules) else "permission rules up to date"
 
 
-def _remove_rules(record: Record, name: str) -> str:
+def _remove_rules(record: Record, name: str, rules: Rules) -> str:
     def change(added: Sequence[str], settings: object) -> None:
         for rule in added:
-            RULES[name].remove(settings, rule)
+            rules.remove(settings, rule)
 
     for path, added in record.rules[name].items():
         documents.edit(path, partial(change, added))

@@ -10,11 +10,11 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from sotbus.machine import installation
+from sotbus.machine import harnesses, installation
 from sotbus.plugin.entry_points import entry_points
 
 INHERITED = (
-    *("HOME", "USER", "LOGNAME", "LANG", "LC_ALL", "PYTHONPATH", "CLAUDE_CONFIG_DIR", "CODEX_HOME"),
+    *("HOME", "USER", "LOGNAME", "LANG", "LC_ALL", "PYTHONPATH"),
     *("XDG_CONFIG_HOME", "XDG_CACHE_HOME", "XDG_DATA_HOME", "XDG_STATE_HOME", "XDG_RUNTIME_DIR"),
     *("SOT_SELF_HOST", "SOT_COMM_TEST_HOST", "SOT_RELAY_ENDPOINT"),
 )
@@ -27,7 +27,8 @@ FINGERPRINT = "SOTBUS_FINGERPRINT"
 def describe(environ: Mapping[str, str], config: str, comm_home: str, state: str) -> dict[str, Any]:
     """How to start the node, as :mod:`sotbus.comm.autostart` reads it. *Errors*: OSError."""
     folders = f"{environ.get('PATH', '')}:{os.defpath}".split(":")
-    own = {name: environ[name] for name in INHERITED if environ.get(name)} | {
+    names = (*INHERITED, *(name for kind in harnesses.known() for name in kind.harness.settings_variables))
+    own = {name: environ[name] for name in names if environ.get(name)} | {
         "PATH": ":".join(dict.fromkeys(filter(os.path.isabs, folders))),
         "SOTBUS_CONFIG": os.path.abspath(config),
         "SOT_COMM_HOME": comm_home,

@@ -20,6 +20,7 @@ from sotbus.machine import HAS_NODE, NO_NODE, file_systems
 from sotbus.machine.mounts import mount_of
 from sotbus.node.setup import DATABASE
 from sotbus.node.store.database import check_folder, make_folder, network_mount
+from sotbus.plugin.harnesses import is_configured
 from sotbus.setup import launch, systemd
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import Plan
@@ -50,7 +51,7 @@ def install(plan: Plan, node: NodeControl, harnesses: Sequence[str], state: str 
         keys["autostart"] = not unit
     if state := _new_state(plan, node, environ, state):
         keys["state"] = state
-    plugins = [name for name in harnesses if name not in node.config.plugins]
+    plugins = [name for name in harnesses if not is_configured(name, node.config)]
     if keys or plugins:
         details = [f"node.{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in keys.items()]
         details += [f'add "{name}" to plugins' for name in plugins]

@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
-from sotbus.api import harness_name
+from sotbus.api import BaseHarness
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from sotbus.api import Harness, HarnessSession, Prompt, Screen
+    from sotbus.api import HarnessSession, Installer, Prompt, Screen
 
 VARIABLE = "CLAUDE_CODE_SESSION_ID"
 """Names the conversation to all that the process starts; what runs on after a ``/clear`` has the old one."""
 
 INPUT_KEY = "session_id"
 """Names the conversation in a hook's input."""
+
+DIALOGS = ("", "permission_prompt", "elicitation_dialog")
+"""The notifications for which the session waits; others only say that it is idle."""
+
+TOOL_USE = "claudecode/toolUseId"
+"""Names a tool use in an MCP call. The hook before the call says which subagent makes it."""
+
+TASK = "You were started by 'sotbus spawn' with a task. Read it with 'sotbus poll', then carry it out."
 
 GLYPH = "❯\xa0"
 
@@ -28,12 +36,21 @@ MAIN = "  ● main"
 """The line of the agents' panel that is marked while the box is the session's own."""
 
 
-class Claude:
+class Claude(BaseHarness):
     """See :class:`sotbus.api.Harness`."""
 
     name = "claude"
     parkable = True
-    one_process_each = True
+    programs = ("claude",)
+    packages = ("claude-code",)
+    variables = (VARIABLE,)
+    identity_variables = (
+        *("AI_AGENT", "CLAUDECODE", "CLAUDE_PID", "CLAUDE_PROJECT_DIR"),
+        *("CLAUDE_CODE_CHILD_NOTES_DIR", "CLAUDE_CODE_CHILD_SESSION", "CLAUDE_CODE_ENTRYPOINT"),
+        *("CLAUDE_CODE_LAUNCHED_BY_SESSION_IDS", "CLAUDE_CODE_SESSION_ATTENDED"),
+        *("CLAUDE_CODE_MESSAGING_SOCKET", "CLAUDE_CODE_MESSAGING_TOKEN"),
+    )
+    settings_variables = ("CLAUDE_CONFIG_DIR",)
     events: Mapping[str, str] = {
         "SessionStart": "start",
         "UserPromptSubmit": "prompt",
@@ -48,16 +65,41 @@ class Claude:
         "SessionEnd": "end",
     }
     words = "run comm-poll.sh now"
+    wake_words = "run comm-poll.sh"
 
-    def runs_in(self, argv: Sequence[str]) -> bool:
-        return harness_name(argv) == self.name
+    def read_input(
+        self, event: str, environ: Mapping[str, str], hook_input: Mapping[str, object]
+    ) -> Mapping[str, object] | None:
+        if event == "blocked" and (hook_input.get("notification_type") or "") not in DIALOGS:
+            return None
+        tasks = hook_input.get("background_tasks")  # everything that is still running
+        running = [task.get("id") for task in tasks if isinstance(task, dict)] if isinstance(tasks, list) else None
+        folder = environ.get("CLAUDE_PROJECT_DIR") or hook_input.get("cwd")  # the latter follows the agent's cd
+        return {**hook_input, "cwd": folder, "running_agents": running}
+
+    def is_interactive(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> bool:
+        """False for ``claude -p`` and the Agent SDK."""
+        is_sdk = environ.get("CLAUDE_CODE_ENTRYPOINT", "").startswith("sdk-")
+        return environ.get("CLAUDE_CODE_SESSION_ATTENDED") != "0" and not is_sdk
+
+    def mcp_caller(self, meta: Mapping[str, str]) -> Mapping[str, str]:
+        return {"tool_use_id": meta[TOOL_USE]} if TOOL_USE in meta else {}
+
+    def spawn_arguments(self, given: Sequence[str], *, has_task: bool, has_node: bool) -> Sequence[str]:
+        """A node wakes it for its task; without a node it needs a prompt.
+
+        Claude Code uses only its first prompt, so one that follows the caller's options takes precedence over ours.
+        """
+        has_prompt = "--" in given or (given and not given[0].startswith("-"))
+        return [*given, "--", TASK] if has_task and not has_node and not has_prompt else list(given)
+
+    def installer(self, environ: Mapping[str, str]) -> Installer:
+        from sotbus_claude.installer import ClaudeInstaller
+
+        return ClaudeInstaller(self, "Claude Code", environ, "settings.json")
 
     def prompt(self, screen: Screen) -> Prompt | None:
         return prompt_of(screen)
-
-    def is_free_prompt(self, screen: Screen) -> bool:
-        found = self.prompt(screen)
-        return found is not None and not found.text
 
     def conversation(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> str | None:
         """What the hook's input says, else the process's own file, else the variable.
@@ -88,7 +130,7 @@ class Claude:
         return json.dumps(output, ensure_ascii=False, separators=(",", ":")).encode("utf-8", "replace").decode()
 
 
-def make() -> Harness:
+def make() -> Claude:
     """The harness."""
     return Claude()
 

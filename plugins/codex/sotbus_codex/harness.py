@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from sotbus.api import harness_name
+import os
+
+from sotbus.api import BaseHarness
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from sotbus.api import Harness, HarnessSession, Prompt, Screen
+    from sotbus.api import Installer
 
 VARIABLES = ("CODEX_SESSION_ID", "CODEX_THREAD_ID")
 """Name the conversation to a tool call, the preferred one first. Hooks have neither."""
@@ -16,13 +18,25 @@ VARIABLES = ("CODEX_SESSION_ID", "CODEX_THREAD_ID")
 INPUT_KEY = "session_id"
 """Names the conversation in a hook's input."""
 
+MODES = {"exec": False, "e": False, "review": False, "resume": True, "fork": True, "--": True}
+"""Whether Codex is interactive, by the first of these words in its command line."""
 
-class Codex:
+NAMING = ("-C", "--cd", "--add-dir", "-p", "--profile")
+"""Options whose value the user chooses, and could look like a subcommand."""
+
+
+class Codex(BaseHarness):
     """See :class:`sotbus.api.Harness`."""
 
     name = "codex"
     parkable = True
     one_process_each = False
+    programs = packages = ("codex",)
+    variables = VARIABLES
+    daemon_argument = "app-server"
+    ends_every_turn = True
+    identity_variables = ("CODEX_TOOL_CALL_ID",)
+    settings_variables = ("CODEX_HOME",)
     events: Mapping[str, str] = {
         "SessionStart": "start",
         "UserPromptSubmit": "prompt",
@@ -52,15 +66,38 @@ class Codex:
         event = last_turn_event(transcript)
         return event == STARTED if event else None
 
-    def runs_in(self, argv: Sequence[str]) -> bool:
-        return harness_name(argv) == self.name
+    def is_interactive(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> bool:
+        """False for ``codex exec`` and ``codex review``."""
+        from sotbus.api import ancestry, arguments_of
 
-    def prompt(self, screen: Screen) -> Prompt | None:
-        """Never: Codex is woken through its daemon, not by keystrokes."""
-        return None
+        try:
+            words = arguments_of(ancestry(os.getpid()).layers()[0].pid)
+        except (IndexError, OSError):
+            return True
+        return next(
+            (MODES[word] for at, word in enumerate(words) if word in MODES and words[at - 1] not in NAMING), True
+        )
 
-    def is_free_prompt(self, screen: Screen) -> bool:
-        return False
+    def mcp_caller(self, meta: Mapping[str, str]) -> Mapping[str, str]:
+        """A subagent has a thread of its own in its parent's session."""
+        thread = meta.get("threadId", "")
+        session = meta.get("sessionId") or thread
+        said = {
+            "session_id": session,
+            "agent_id": "" if thread == session else thread,
+            "tool_use_id": meta.get("callId"),
+        }
+        return {name: value for name, value in said.items() if value}
+
+    def spawn_arguments(self, given: Sequence[str], *, has_task: bool, has_node: bool) -> Sequence[str]:
+        from sotbus_codex.spawn import arguments
+
+        return arguments(given, has_task=has_task)
+
+    def installer(self, environ: Mapping[str, str]) -> Installer:
+        from sotbus_codex.installer import CodexInstaller
+
+        return CodexInstaller(self, "Codex", environ, "hooks.json")
 
     def conversation(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> str | None:
         """What the hook's input says; for a tool call, its variables.
@@ -71,10 +108,6 @@ class Codex:
             named = hook_input.get(INPUT_KEY)
             return named if isinstance(named, str) and named else None
         return next((named for variable in VARIABLES if (named := environ.get(variable))), None)
-
-    def sessions(self, environ: Mapping[str, str]) -> Sequence[HarnessSession]:
-        """None: its files are transcripts, which do not show whether a conversation is open."""
-        return ()
 
     def answer(self, event: str, text: str) -> str:
         """As Claude Code's. Codex refuses an output with a key that its schema lacks."""
@@ -87,6 +120,6 @@ class Codex:
         return json.dumps(output, ensure_ascii=False, separators=(",", ":")).encode("utf-8", "replace").decode()
 
 
-def make() -> Harness:
+def make() -> Codex:
     """The harness."""
     return Codex()

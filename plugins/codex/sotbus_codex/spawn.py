@@ -2,9 +2,6 @@
 
 from collections.abc import Sequence
 
-IDENTITY_VARIABLES = ("CODEX_SESSION_ID", "CODEX_THREAD_ID", "CODEX_TOOL_CALL_ID")
-"""What Codex tells its commands about their session. A spawned session must not inherit these."""
-
 PROMPT = "You were started by 'sotbus spawn' with a task. Read it with the sotbus tool 'inbox', then carry it out."
 
 WAIT_FOR_TOOLS = "--config=mcp_optional_startup_grace_ms=60000"
@@ -17,7 +14,7 @@ VALUE_OPTIONS = {
 """Options that take the next argument as their value."""
 
 
-def arguments(given: Sequence[str], *, has_task: bool, has_node: bool) -> list[str]:  # noqa: ARG001
+def arguments(given: Sequence[str], *, has_task: bool) -> list[str]:
     """The arguments to start Codex with.
 
     The shared daemon gives every conversation the environment of the terminal that started it, so a spawned session

@@ -8,24 +8,12 @@ from __future__ import annotations
 
 from sotbus.comm.session.self_file import row_leaf
 from sotbus.errors import GateRefused
-from sotbus.machine import IS_MACOS
+from sotbus.machine import IS_MACOS, harnesses
 from sotbus.machine.processes import arguments_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
-
-VARIABLES = {"codex": ("CODEX_SESSION_ID", "CODEX_THREAD_ID")}
-"""Each harness whose process runs several conversations, and the variables that name one, the preferred first.
-
-The thread of a Codex subagent has an ID of its own; its session is the conversation.
-"""
-
-NAMED_BY = {"claude": "CLAUDE_CODE_SESSION_ID", "codex": "CODEX_SESSION_ID"}
-"""Each harness that names the conversation to its hooks, and the variable that names it to all that it runs."""
-
-DAEMONS = {"codex": "app-server"}
-"""The argument with which a harness runs as the user's daemon, for the conversations of every terminal."""
 
 MAX_NAME_CHARACTERS = 64
 """A longer ID is replaced by its hash, since it becomes part of a file's name."""
@@ -41,7 +29,7 @@ def conversation_of(harness: str, environ: Mapping[str, str], below: Iterable[in
     :param environ: this process's.
     :param below: as of :func:`named_above`, without this process.
     """
-    return _plain(named_above(harness, below, proc) or _named_in(harness, environ))
+    return _plain(named_above(harness, below, proc) or named_in(harness, environ))
 
 
 def environ_of_daemon(harness: str, pid: int, proc: str = "/proc") -> dict[str, str]:
@@ -53,8 +41,8 @@ def environ_of_daemon(harness: str, pid: int, proc: str = "/proc") -> dict[str, 
         arguments = arguments_of(pid, proc)
     except OSError:
         return {}
-    daemon = DAEMONS.get(harness)
-    return environ_at_start(pid, proc) if daemon in arguments else {}
+    kind = harnesses.named(harness)
+    return environ_at_start(pid, proc) if kind is not None and kind.daemon_argument in arguments else {}
 
 
 def named_above(harness: str, below: Iterable[int], proc: str = "/proc") -> str:
@@ -66,7 +54,7 @@ def named_above(harness: str, below: Iterable[int], proc: str = "/proc") -> str:
     :param below: the processes between the harness and the call, the one that it started first.
     """
     for pid in below:
-        named = _named_in(harness, environ_at_start(pid, proc))
+        named = named_in(harness, environ_at_start(pid, proc))
         if named:
             return named
     return ""
@@ -87,8 +75,29 @@ def environ_at_start(pid: int, proc: str) -> dict[str, str]:
     return {name: value for name, _, value in pairs if name}
 
 
-def _named_in(harness: str, environ: Mapping[str, str]) -> str:
-    return next((environ[name] for name in VARIABLES.get(harness, ()) if environ.get(name)), "")
+def named_in(harness: str, environ: Mapping[str, str]) -> str:
+    """The conversation of a harness that an environment names, or ``""``."""
+    kind = harnesses.named(harness)
+    return kind.conversation(environ) if kind is not None else ""
+
+
+def uuid_of(harness: str, conversation: str) -> str:
+    """A conversation's ID on the bus: its own if that is a UUID, else one that is derived from it."""
+    digits = conversation.replace("-", "").lower()
+    if len(digits) == 32 and not digits.strip("0123456789abcdef"):
+        return _hyphenated(digits)
+    import hashlib
+
+    return uuid4_of(hashlib.sha256(ascii((harness, conversation.lower())).encode()).hexdigest())
+
+
+def uuid4_of(digits: str) -> str:
+    """A UUID from random hex digits. The module ``uuid`` takes longer to load than a join holds the registry."""
+    return _hyphenated(f"{digits[:12]}4{digits[13:16]}{'89ab'[int(digits[16], 16) % 4]}{digits[17:32]}")
+
+
+def _hyphenated(digits: str) -> str:
+    return "-".join((digits[:8], digits[8:12], digits[12:16], digits[16:20], digits[20:]))
 
 
 def _plain(named: str) -> str:
@@ -105,10 +114,11 @@ def _plain(named: str) -> str:
 
 def unnamed(harness: str, pid: int) -> GateRefused:
     """The refusal of a call whose conversation is not known."""
-    variable = VARIABLES[harness][0]
+    kind = harnesses.named(harness)
+    why = f": {kind.variables[0]} is not set" if kind is not None and kind.variables else ""
     return GateRefused(
         f"one {harness} process (pid {pid}) runs several conversations, and this call does not say which one it "
-        f"belongs to: {variable} is not set; nothing was written",
-        hint=f"update {harness} to a version that sets {variable}, or give this session a self file of its own: "
+        f"belongs to{why}; nothing was written",
+        hint=f"run 'sotbus setup' and restart {harness}, update it, or give this session a self file of its own: "
         "SOT_COMM_SELF_FILE=/a/private/path sotbus join",
     )

@@ -11,6 +11,7 @@ import os
 from sotbus.comm.session.self_file import NOPANE, row_leaf, row_of
 from sotbus.comm.session.session import Session
 from sotbus.errors import FolderError
+from sotbus.machine import harnesses
 from sotbus.machine.box import host_problem
 from sotbus.machine.processes import Ancestry, ancestry, is_alive, pid_namespace, start_ticks
 
@@ -22,15 +23,13 @@ if TYPE_CHECKING:
     from sotbus.machine.box import Box
     from sotbus.machine.processes import Process
 
-SHARING_HARNESSES = ("codex",)
-"""The harnesses of :mod:`sotbus.comm.session.conversation`, which is imported for these only."""
 
-
-def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str) -> Session:
+def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str, parent: str = "") -> Session:
     """This process's session, by the environment and its ancestors.
 
     :param root: the project root; it is part of the own file's name, so that a terminal that moves between two projects
         keeps the handle it has in each.
+    :param parent: the conversation to use instead of the one that the environment names, which is its subagent.
 
     *Errors*: :class:`FolderError` where the declared host cannot name a file; nothing was made.
     """
@@ -45,16 +44,17 @@ def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str
     layers = ancestors.layers()
     harness = layers[0] if layers else None
     process = shared = session_leader = (0, "")
-    conversation = ""
+    conversation, hidden = "", ""
     if harness is None:
-        conversation = "" if ancestors.complete else _conversation(SHARING_HARNESSES[0], environ)
+        if not ancestors.complete:
+            hidden, conversation = _hidden_harnesses(environ)
         if not conversation:
             session_leader = leader(ancestors, box.proc)
             process = session_leader if is_alive(*session_leader, box.proc) else _outermost(ancestors)
-    elif harness.harness in SHARING_HARNESSES:
+    elif harnesses.is_shared(harness.harness):
         between = [one.pid for one in ancestors.chain[: ancestors.chain.index(harness)]]
         shared = (harness.pid, harness.start)
-        conversation = _conversation(harness.harness, environ, between[::-1], box.proc)
+        conversation = parent or _conversation(harness.harness, environ, between[::-1], box.proc)
         if conversation and (pin or row):
             from sotbus.comm.session.conversation import environ_of_daemon
 
@@ -83,7 +83,7 @@ def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str
     if shared[0]:
         retired = f"{base}sotbus-{name}-{shared[0]}-{shared[1]}{ending}"
         return made(f"{base}sotbus-{name}-thread-{conversation}{ending}" if conversation else "", nopane, "", retired)
-    key = _key(environ, ancestors, session_leader, conversation, box.proc)
+    key = hidden or _key(environ, ancestors, session_leader, box.proc)
     return made(f"{base}sotbus-{key}{ending}" if key else nopane, nopane, "")
 
 
@@ -91,6 +91,22 @@ def _conversation(harness: str, environ: Mapping[str, str], below: Sequence[int]
     from sotbus.comm.session.conversation import conversation_of
 
     return conversation_of(harness, environ, below, proc)
+
+
+def _hidden_harnesses(environ: Mapping[str, str]) -> tuple[str, str]:
+    """The key of a session whose harness may be out of sight, and its conversation if that shares a process.
+
+    One ID in the environment may be inherited from an outer harness, but all of them together are the innermost one's.
+    """
+    parts, conversations = [], []
+    for kind in harnesses.known():
+        named = kind.conversation(environ) if kind.variables else ""
+        if named and kind.one_process_each:
+            parts.append(f"{kind.name}-{row_leaf(named)[:64]}")
+        elif named:
+            conversations.append(_conversation(kind.name, environ))
+            parts.append(f"{kind.name}-thread-{conversations[-1]}")
+    return "-".join(parts), next(iter(conversations), "")
 
 
 def leader(ancestors: Ancestry, proc: str = "/proc") -> tuple[int, str]:
@@ -119,21 +135,11 @@ def _outermost(ancestors: Ancestry) -> tuple[int, str]:
     return found
 
 
-def _key(
-    environ: Mapping[str, str], ancestors: Ancestry, process: tuple[int, str], conversation: str, proc: str
-) -> str:
-    """The part of the own self file's name that identifies a session outside a row; ``""`` where nothing does.
-
-    Where a harness may be out of sight, one ID in the environment may be inherited from an outer harness, but all of
-    them together are the innermost one's.
-    """
+def _key(environ: Mapping[str, str], ancestors: Ancestry, process: tuple[int, str], proc: str) -> str:
+    """The part of the own self file's name that identifies a session outside a row; ``""`` where nothing does."""
     layers = ancestors.layers()
     if layers:
         return f"{layers[0].harness}-{layers[0].pid}-{layers[0].start}"
-    inherited = environ.get("CLAUDE_CODE_SESSION_ID")
-    if not ancestors.complete and (inherited or conversation):
-        parts = ["claude-" + row_leaf(inherited)[:64]] if inherited else []
-        return "-".join([*parts, f"{SHARING_HARNESSES[0]}-thread-{conversation}"] if conversation else parts)
     server = _tmux_server(environ, ancestors)
     if server is not None:
         return f"tmux-{server.pid}-{server.start}-{environ['TMUX_PANE'][1:]}"

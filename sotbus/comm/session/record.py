@@ -32,6 +32,9 @@ class Record:
     def __init__(self) -> None:
         self.harness = ""
         self.conversation = ""
+        """The harness's ID of the conversation, in lower case."""
+        self.native = ""
+        """The same as the harness writes it, where its process runs several conversations."""
         self.pid = 0
         self.start = 0
         self.pidns = ""

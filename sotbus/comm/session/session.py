@@ -77,6 +77,8 @@ class Session:
         self.conversation = conversation
         self.shared = shared
         self.retired = retired
+        self.subagent = ""
+        """The ID of the subagent that calls, where the harness gives it a conversation ID of its own."""
         self._agent_key = ""
         if harness and not self.guarded:
             self._agent_key = "-".join(filter(None, (harness, *map(str, self.running_in), conversation)))

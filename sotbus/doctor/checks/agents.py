@@ -12,9 +12,8 @@ from sotbus.comm.session.record import Record, Records
 from sotbus.comm.settings import Settings
 from sotbus.comm.state_mail import FOLDERS, state_of
 from sotbus.doctor.check import Check, NotChecked, fault, ok, some
-from sotbus.hook.plugin_folder import folder_of
 from sotbus.machine import HAS_NODE
-from sotbus.plugin.harnesses import IN_TREE, harness_named
+from sotbus.plugin.harnesses import harness_named, is_configured
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -94,11 +93,11 @@ def _of_row(place: Place, row: WakeCheck) -> Iterator[Problem]:
     name, harness = _name(row.handle, row.id), row.harness
     if row.problem:
         yield f"{name}: {row.problem}", row.hint or "see: sotbus node"
-    elif row.waker or (row.busy and harness in place.config.plugins):
+    elif row.waker or (row.busy and is_configured(harness, place.config)):
         return  # a busy session starts its watcher when its turn ends
-    elif harness not in IN_TREE:
+    elif harness not in place.installers:
         return  # it has no hooks to install; the summary says that it must poll
-    elif harness not in place.config.plugins:
+    elif not is_configured(harness, place.config):
         yield f"nothing wakes {name}: the plugin {harness} is not in the config", "run: sotbus setup"
     elif not place.config.wake_hook:
         yield f"nothing wakes {name}: wake.hook is off", f"remove 'hook = false' from the config, then {RESTART}"
@@ -110,8 +109,8 @@ def _of_row(place: Place, row: WakeCheck) -> Iterator[Problem]:
 def _not_joined(place: Place, recorded: set[int]) -> Iterator[Problem]:
     """The sessions that a harness with installed hooks shows, and sotbus has never heard of."""
     listed = [(entry_of(place.agents, handle) or {}).get("pid") for handle in place.agents]
-    for name in IN_TREE:
-        for one in harness_named(name).sessions(place.environ) if os.path.isdir(folder_of(name, place.environ)) else ():
+    for name, installer in place.installers.items():
+        for one in harness_named(name).sessions(place.environ) if installer.is_installed() else ():
             environ = environ_at_start(one.pid, place.box.proc)
             if one.pid in recorded or one.pid in listed or environ.get("SOT_COMM_HOOKS") == "off":
                 continue

@@ -7,23 +7,21 @@ import shlex
 
 from sotbus.comm.registry import entry_of, text_of
 from sotbus.comm.session import self_file
-from sotbus.comm.session.key import SHARING_HARNESSES
 from sotbus.comm.session.self_file import NOPANE
 from sotbus.doctor.check import Check, counted, fault, ok, some
 from sotbus.doctor.place import Place
 from sotbus.errors import FolderError
-from sotbus.machine.processes import HARNESSES, is_alive
+from sotbus.machine.harnesses import is_shared
+from sotbus.machine.processes import is_alive
 
-OF_A_PROCESS = re.compile(
-    rf"__sotbus-(?:(?:leader|{'|'.join(HARNESSES)})-(\d+)-(\d+)|tmux-(\d+)-(\d+)-\d+)-[0-9a-f]{{8}}\.txt$"
-)
+OF_A_PROCESS = re.compile(r"__sotbus-(?!sid-|ns-)(?:tmux-(\d+)-(\d+)-\d+|[a-z][a-z_-]*-(\d+)-(\d+))-[0-9a-f]{8}\.txt$")
 """The self files that sotbus names after a process: its pid and start tick, or its tmux server's."""
 
-OF_A_CONVERSATION = re.compile(rf"__sotbus-.*(?:{'|'.join(SHARING_HARNESSES)})-thread-.+-[0-9a-f]{{8}}\.txt$")
+OF_A_CONVERSATION = re.compile(r"__sotbus-.+-thread-.+-[0-9a-f]{8}\.txt$")
 """The self files of conversations, which may go on after their process has ended."""
 
 
-SHARED = re.compile(rf"__sotbus-({'|'.join(SHARING_HARNESSES)})-(\d+)-(\d+)-[0-9a-f]{{8}}\.txt$")
+SHARED = re.compile(r"__sotbus-(.+)-(\d+)-(\d+)-[0-9a-f]{8}\.txt$")
 """The self files that earlier releases gave to all conversations of one harness process."""
 
 
@@ -78,7 +76,9 @@ def shared_sessions(place: Place) -> Check:
     shared: dict[str, str] = {}
     for name in sorted({*_names(place), *slots.values()}):
         match = SHARED.search(name)
-        if match is None or not _is_of_this_box(place, name) or not is_alive(int(match[2]), match[3], place.box.proc):
+        if match is None or not is_shared(match[1]):
+            continue
+        if not _is_of_this_box(place, name) or not is_alive(int(match[2]), match[3], place.box.proc):
             continue
         handles = {handle for handle, slot in slots.items() if slot == name} | _named_by(place, name)
         shared[name] = f"{name} ({', '.join(f'@{handle}' for handle in sorted(handles)) or 'no handle'})"

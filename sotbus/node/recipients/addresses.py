@@ -13,6 +13,7 @@ import trio
 from sotbus.comm.settings import Settings
 from sotbus.comm.state_mail import FOLDERS, StateMail, announce_state, state_of
 from sotbus.errors import SotbusError
+from sotbus.machine.harnesses import Kind, register, row_of
 from sotbus.machine.process_id import Processes
 from sotbus.node.filing.folder_writer import FolderWriter
 from sotbus.node.filing.group_commit import Target
@@ -82,6 +83,7 @@ class Addresses:
         self.services = Services(processes, store, time.time, os.path.dirname(setup.store))
         self.children = Children(self.instances, store, time.time)
         harnesses = [harness for _, harness in setup.plugins.harnesses()]
+        register(Kind(row_of(one), lambda one=one: one) for one in harnesses)  # type: ignore[misc]
         self._activity = Activity(harnesses, setup.environ, setup.box.proc)
         self.recipients = Recipients(
             setup.user,
@@ -91,7 +93,7 @@ class Addresses:
             self.children,
             lambda: [session for harness in harnesses for session in harness.sessions(setup.environ)],
         )
-        self._callers = Callers(processes, self.instances, self.services)
+        self._callers = Callers(processes, self.instances, self.services, self.children)
         self._limit = UnreadLimit(config.max_unread, config.max_unread_bytes)
         self._receipts_s = config.receipts_days * DAY_S
         self._mutes = Mutes(store, time.time)

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.address import AtHandle
-from sotbus.comm.session.conversation import VARIABLES
 from sotbus.errors import BadRequest, MountHung, SotbusError
+from sotbus.machine.harnesses import is_shared
 from sotbus.node.messages.crossings import Crossing
 from sotbus.node.messages.ids import ULID
 from sotbus.node.messages.messages import Messages, unknown
@@ -90,8 +90,8 @@ class AgentService:
         def work() -> Known:
             family = self._auth.family(caller)
             process, harness = self._auth.subject(family, request.pid, request.start)
-            harness = harness if harness in VARIABLES else request.harness or harness
-            shared = harness in VARIABLES
+            harness = harness if is_shared(harness) else request.harness or harness
+            shared = is_shared(harness)
             conversation = request.conversation
             if shared:
                 conversation = self._auth.callers.conversation(family, process, harness)

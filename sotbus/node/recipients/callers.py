@@ -18,8 +18,10 @@ from sotbus.machine.processes import Ancestry, Process, ancestry, pid_namespace,
 
 if TYPE_CHECKING:
     from sotbus.machine.process_id import Processes, ProcessId
+    from sotbus.node.recipients.children import Children
     from sotbus.node.recipients.instances import Instances, Known
     from sotbus.node.recipients.services import Services
+    from sotbus.resolve.directory import Child
 
 
 class Unattested(SotbusError):
@@ -97,10 +99,11 @@ def family_of(pid: int, processes: Processes, said: str = "") -> Family:
 class Callers:
     """Tells whose calls those are."""
 
-    def __init__(self, processes: Processes, instances: Instances, services: Services) -> None:
+    def __init__(self, processes: Processes, instances: Instances, services: Services, children: Children) -> None:
         self.processes = processes
         self._instances = instances
         self._services = services
+        self._children = children
 
     def owner(self, family: Family) -> Known | str:
         """The session that owns a call, or the name of the service.
@@ -125,7 +128,19 @@ class Callers:
         raise Unattested("no process above it is registered")
 
     def conversation(self, family: Family, process: ProcessId, harness: str) -> str:
-        """The conversation that a harness's process has named for a call, as valid Unicode; ``""`` where it has not.
+        """The conversation that a call belongs to; for a subagent with an ID of its own, its parent's."""
+        named = self._named(family, process, harness)
+        parents = (one for one in self._instances.run_by(process) if self._children.find(one.instance, named))
+        return next((one.conversation for one in parents), named)
+
+    def subagent(self, family: Family, owner: Known) -> Child | None:
+        """The subagent of a call's owner that the harness has named in place of the conversation."""
+        if not (owner.shared and owner.harness and owner.process and owner.instance in self._children):
+            return None
+        return self._children.find(owner.instance, self._named(family, owner.process, owner.harness))
+
+    def _named(self, family: Family, process: ProcessId, harness: str) -> str:
+        """The ID that a harness's process has named for a call, as valid Unicode; ``""`` where it has not.
 
         A server that the harness runs for all its conversations is told of each call's by the harness alone, so its own
         word counts.

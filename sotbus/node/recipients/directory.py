@@ -10,7 +10,8 @@ from sotbus.comm.registry import entry_of, text_of
 from sotbus.comm.session.session import process_of
 from sotbus.errors import BadRequest
 from sotbus.label import clean
-from sotbus.resolve.directory import PARKABLE, Directory, Handle
+from sotbus.machine import harnesses
+from sotbus.resolve.directory import Directory, Handle
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT, Destination, resolve
 from sotbus.resolve.nodes import KnownNode
 from sotbus.wire.results import Listed
@@ -70,7 +71,7 @@ class Handles(Mapping[str, Handle]):
             return Handle(name, live=False, dead=dead)
         if self._is_live(name, entry):
             return Handle(name, live=True)
-        parkable = text_of(entry, "harness") in PARKABLE and self._is_known(text_of(entry, "instance"))
+        parkable = text_of(entry, "harness") in harnesses.parkable() and self._is_known(text_of(entry, "instance"))
         return Handle(name, live=False, parked=parkable)
 
     def __iter__(self) -> Iterator[str]:
@@ -115,6 +116,7 @@ class Recipients:
         self.services = services
         self.children = children
         self.shown = shown
+        self._parkable = harnesses.parkable()
 
     def __repr__(self) -> str:
         return f"<Recipients of {self.node}: {self.instances!r}, {self.services!r}>"
@@ -130,6 +132,7 @@ class Recipients:
             self.services,
             Handles(agents, is_live, instances.knows, self._dead),
             self.children,
+            self._parkable,
         )
 
     def _dead(self, entry: Mapping[str, Any]) -> Instance | None:

@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from sotbus.address import UUID, Instance
+from sotbus.comm.session.conversation import uuid_of
 from sotbus.label import clean
 from sotbus.machine.process_id import ProcessId
 from sotbus.resolve.directory import Session
@@ -259,6 +260,8 @@ class Instances:
             return new.conversation.lower()
         if new.conversation:
             found = self._natives.get((new.harness, new.conversation))
+            if new.shared and not found:  # the ID that its hooks use without a node
+                found = uuid_of(new.harness, new.conversation)
         else:
             same = (one for one in self.run_by(new.process) if (one.harness, one.shared) == (new.harness, False))
             found = next((one.instance.uuid for one in same), None)

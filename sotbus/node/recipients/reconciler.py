@@ -146,11 +146,12 @@ class Reconciler:
         if instance is None or not record.pid or record.pidns != self._processes.pidns:
             return
         is_other_name = record.shared or not UUID.fullmatch(record.conversation)
+        native = record.native or record.conversation
         described = Known(
             instance,
             record.harness,
             clean(record.label),
-            native=record.conversation if is_other_name and record.conversation != instance.uuid else "",
+            native=native if is_other_name and record.conversation != instance.uuid else "",
             handle=record.handle,
             cwd=record.root_for(""),
             process=process,

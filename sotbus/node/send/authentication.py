@@ -74,6 +74,8 @@ class Authenticator:
                 raise Refused(f"this session {several} {quoted(child)}; nothing was sent", "op_denied", hint=hint)
             return sender.child(named[0], SAID)
         user = self._children.user_of(parent, tool) if parent is not None and tool else None
+        if user is None and not isinstance(owner, str) and owner.shared:
+            user = self.callers.subagent(self.family(caller), owner)
         return sender.child(user, TOOL) if user is not None else sender
 
     def session(self, caller: Caller) -> Known:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     from sotbus.comm.session.record import Record
     from sotbus.node.recipients.instances import Known
-    from sotbus.plugin.protocols import Harness
+    from sotbus.plugin.base_harness import BaseHarness
 
 STOP_S = 60.0
 """How long the registry's ``stop_at`` mark keeps wakes away."""
@@ -34,7 +34,7 @@ class Activity:
 
     def __init__(
         self,
-        harnesses: Sequence[Harness],
+        harnesses: Sequence[BaseHarness],
         environ: Mapping[str, str],
         proc: str = "/proc",
         clock: Callable[[], float] = time.time,
@@ -73,7 +73,6 @@ class Activity:
                 is_named = one.conversation.lower() in (session.instance.uuid, session.native.lower())
                 if one.pid == pid and (is_named or harness.one_process_each):
                     return one.busy
-            if record is not None and record.transcript and hasattr(harness, "is_busy"):
-                busy: bool | None = harness.is_busy(record.transcript)
-                return busy
+            if record is not None and record.transcript:
+                return harness.is_busy(record.transcript)
         return None

@@ -1,6 +1,6 @@
 """Wakes a session by its own watcher: ``sotbus hook wait``, which ends with status 2 once it is told to.
 
-Claude Code starts it as a hook that wakes the session by that status, so no keystroke is needed.
+The agent runs it in the background and starts a turn at that status, so no keystroke is needed.
 """
 
 from __future__ import annotations

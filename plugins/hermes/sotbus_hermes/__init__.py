@@ -1,0 +1,1 @@
+"""The ``hermes`` plugin: sessions of hermes. This module imports nothing, so that hooks start fast."""

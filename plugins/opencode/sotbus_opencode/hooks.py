@@ -1,0 +1,11 @@
+"""The hooks of the ``opencode`` plugin."""
+
+from __future__ import annotations
+
+from sotbus.api import Harness, hookimpl
+from sotbus_opencode import harness
+
+
+@hookimpl
+def sotbus_harness() -> Harness:
+    return harness.make()

@@ -1,0 +1,169 @@
+"""Which agent harness a command line is, according to the harness plugins. The core itself knows none by name.
+
+A process has one table of them. The bundled ones are in it even if the config omits their plugins, so that sessions
+keep their identity. :mod:`sotbus.plugin.harnesses` fills the table from a cache, so most commands import no plugin.
+"""
+
+from __future__ import annotations
+
+import os
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from typing import Any
+
+BUNDLED = ("claude", "codex", "pi", "opencode", "hermes", "antigravity")
+"""The bundled harness plugins. Each has its harness in ``sotbus_NAME.harness``."""
+
+INTERPRETERS = ("node", "python", "bun")
+"""Programs that run a harness written for them."""
+
+INLINE_CODE = ("-c", "-e", "--eval", "-p", "--print")
+"""Options after which an interpreter runs text and no script."""
+
+VALUE_OPTIONS = ("-r", "--require", "--import", "--loader", "--experimental-loader", "-C", "--conditions", "-W", "-X")
+"""Options of node and python that take the next word."""
+
+SUBCOMMANDS = ("run", "x")
+"""Words of bun before the script."""
+
+
+class Kind:
+    """A row of the table: what identifies a harness's sessions, as plain data.
+
+    :param row: from :func:`row_of`.
+    :param load: returns the plugin's harness object. It is called only for a question that the row cannot answer.
+    """
+
+    def __init__(self, row: Mapping[str, Any], load: Callable[[], Any]) -> None:
+        self.name: str = row["name"]
+        self.programs: Sequence[str] = row["programs"]
+        self.packages: Sequence[str] = row["packages"]
+        self.variables: Sequence[str] = row["variables"]
+        self.one_process_each: bool = row["one_process_each"]
+        self.parkable: bool = row["parkable"]
+        self.daemon_argument: str = row["daemon_argument"]
+        self._has_own_test: bool = row["has_own_test"]
+        self._load = load
+        self._harness: Any = None
+
+    def __repr__(self) -> str:
+        return f"<Kind {self.name}>"
+
+    @property
+    def harness(self) -> Any:
+        if self._harness is None:
+            self._harness = self._load()
+        return self._harness
+
+    @property
+    def variable(self) -> str:
+        """The variable in which a hook or an MCP call names its conversation."""
+        return self.variables[0] if self.variables else f"SOTBUS_CONVERSATION_{self.name.upper()}"
+
+    def runs_in(self, argv: Sequence[str]) -> bool:
+        if self.programs and not runs_program(argv, self.programs, self.packages):
+            return False
+        return bool(self.harness.runs_in(argv) if self._has_own_test else self.programs)
+
+    def conversation(self, environ: Mapping[str, str]) -> str:
+        """The conversation that an environment names, or ``""``."""
+        if self.variables:
+            return next((environ[name] for name in self.variables if environ.get(name)), "")
+        return environ.get(self.variable) or self.harness.conversation(environ, {}) or ""
+
+
+def row_of(harness: Any) -> dict[str, Any]:
+    """What the table keeps of a harness, fit for JSON."""
+    lists = {name: list(getattr(harness, name)) for name in ("programs", "packages", "variables")}
+    values = ("name", "one_process_each", "parkable", "daemon_argument", "has_own_test")
+    return lists | {name: getattr(harness, name) for name in values}
+
+
+def load_bundled(name: str) -> Any:
+    return __import__(f"sotbus_{name}.harness", fromlist=["make"]).make()
+
+
+_bundled: list[Kind] = []
+_added: dict[str, Kind] = {}
+
+
+def bundled(rows: Sequence[Mapping[str, Any]] = ()) -> list[Kind]:
+    """The bundled harnesses. :param rows: their cached rows, which save importing them."""
+    if not _bundled:
+        rows = rows or [row_of(load_bundled(name)) for name in BUNDLED]
+        _bundled[:] = [Kind(row, lambda name=row["name"]: load_bundled(name)) for row in rows]  # type: ignore[misc]
+    return _bundled
+
+
+def register(kinds: Iterable[Kind]) -> None:
+    """Add the harnesses of configured plugins. One with the name of a bundled harness takes its place."""
+    global _added
+    _added = {**_added, **{kind.name: kind for kind in kinds}}  # another thread may be iterating
+
+
+def known() -> list[Kind]:
+    return list(({kind.name: kind for kind in bundled()} | _added).values()) if _added else bundled()
+
+
+def named(name: str) -> Kind | None:
+    return _added.get(name) or next((kind for kind in bundled() if kind.name == name), None)
+
+
+def is_shared(name: str) -> bool:
+    """Whether one process of a harness runs several conversations."""
+    kind = named(name)
+    return kind is not None and not kind.one_process_each
+
+
+def shared_variables() -> list[str]:
+    """The variables that name a conversation of such a harness."""
+    return [name for kind in known() if not kind.one_process_each for name in kind.variables or [kind.variable]]
+
+
+def parkable() -> frozenset[str]:
+    """The harnesses whose closed conversations can be resumed, so that mail for them waits."""
+    return frozenset(kind.name for kind in known() if kind.parkable)
+
+
+def harness_of(argv: Sequence[str]) -> str:
+    """The harness that a command line runs, or ``""``."""
+    return next((kind.name for kind in known() if kind.runs_in(argv)), "")
+
+
+def harness_name(argv: Sequence[str]) -> str:
+    """The harness that lists a command line's program among its ``programs``, or ``""``. It calls no plugin."""
+    kinds = (*bundled(), *_added.values())
+    return next((kind.name for kind in kinds if runs_program(argv, kind.programs, kind.packages)), "")
+
+
+def runs_program(argv: Sequence[str], programs: Sequence[str], packages: Sequence[str] = ()) -> bool:
+    """Whether a command line runs one of these programs, directly or as the script of an interpreter.
+
+    :param programs: base names in lower case; for a script, without its extension.
+    :param packages: npm packages, all of whose scripts count.
+    """
+    if argv and os.path.basename(argv[0]).lower() in programs:
+        return True
+    *folders, name = _script_of(argv).lower().split("/")
+    for ending in (".js", ".mjs", ".cjs", ".py", ".ts"):
+        name = name.removesuffix(ending)
+    return name in programs or ("node_modules" in folders and any(package in folders for package in packages))
+
+
+def is_interpreter(argv: Sequence[str]) -> bool:
+    return bool(argv) and os.path.basename(argv[0]).lower().rstrip("0123456789.") in INTERPRETERS
+
+
+def _script_of(argv: Sequence[str]) -> str:
+    """The script or module that an interpreter runs; ``""`` for any other command line."""
+    words = iter(argv[1:] if is_interpreter(argv) else ())
+    for word in words:
+        if word in INLINE_CODE:
+            return ""
+        if word in VALUE_OPTIONS:
+            next(words, "")
+        elif not word.startswith("-") and word not in SUBCOMMANDS:
+            return word
+    return ""

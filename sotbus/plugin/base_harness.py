@@ -1,0 +1,128 @@
+"""The base class of harnesses. It imports nothing slow, because every hook loads it."""
+
+from __future__ import annotations
+
+from sotbus.machine.harnesses import runs_program
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from sotbus.plugin.installer import Installer
+    from sotbus.plugin.protocols import HarnessSession, Prompt, Screen
+
+BOUNDS_S = {
+    "start": 20.0,
+    "prompt": 3.0,
+    "tool": 3.0,
+    "subagent-tool": 3.0,
+    "blocked": 3.0,
+    "turn-end": 15.0,
+    "turn-abort": 2.5,
+    "subagent-start": 5.0,
+    "subagent-end": 10.0,
+    "end": 2.5,
+}
+"""Each hook event, and the seconds after which its hook gives up."""
+
+CALLER_FIELDS = ("session_id", "agent_id", "tool_use_id")
+
+
+class BaseHarness:
+    """A :class:`Harness` with a default for every optional member (docs/plugins.md, "Harness").
+
+    A subclass needs ``name`` and ``programs``. The defaults suit an extension that calls ``sotbus hook`` with sotbus's
+    own event and field names.
+    """
+
+    name = ""
+
+    programs: Sequence[str] = ()
+    """The base names of its programs, in lower case; for a script, without the extension."""
+
+    packages: Sequence[str] = ()
+    """Its npm packages. Any script in one of them counts as its program."""
+
+    variables: Sequence[str] = ()
+    """The variables that name the conversation to a tool call, in order of preference."""
+
+    parkable = False
+    one_process_each = True
+
+    daemon_argument = ""
+    """The argument with which it runs as one daemon for all terminals, whose environment belongs to none of them."""
+
+    ends_every_turn = False
+    """Whether a hook reports the end of every turn, even an interrupted one. If so, a prompt shows as ``working``."""
+
+    events: Mapping[str, str] = {event: event for event in BOUNDS_S}
+    words = "run sotbus poll"
+
+    usage = ""
+    """Replaces the greeting's sentences about the mail commands."""
+
+    identity_variables: Sequence[str] = ()
+    """Besides ``variables``, what it tells its commands about their session. A spawned session inherits neither."""
+
+    settings_variables: Sequence[str] = ()
+    """The variables that move its files. ``sotbus setup`` passes them on to the node."""
+
+    @property
+    def wake_words(self) -> str:
+        """``words``, for the line that wakes its agent."""
+        return self.words
+
+    @property
+    def has_own_test(self) -> bool:
+        """Whether :meth:`runs_in` is overridden, so that ``programs`` alone cannot decide."""
+        return type(self).runs_in is not BaseHarness.runs_in
+
+    def runs_in(self, argv: Sequence[str]) -> bool:
+        return runs_program(argv, self.programs, self.packages)
+
+    def conversation(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> str | None:
+        named = (hook_input.get("session_id"), *map(environ.get, self.variables))
+        return next((one for one in named if one and isinstance(one, str)), None)
+
+    def read_input(
+        self, event: str, environ: Mapping[str, str], hook_input: Mapping[str, object]
+    ) -> Mapping[str, object] | None:
+        """A hook's input under sotbus's field names; None to ignore this call."""
+        return hook_input
+
+    def is_interactive(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> bool:
+        """False for a run that ends by itself. It is never woken, and its turns are never prolonged."""
+        return hook_input.get("interactive") is not False
+
+    def answer(self, event: str, text: str) -> str:
+        if not text or event not in ("start", "tool", "turn-end"):
+            return ""
+        import json
+
+        return json.dumps({"text": text})
+
+    def mcp_caller(self, meta: Mapping[str, str]) -> Mapping[str, str]:
+        """Who makes an MCP call, from its ``_meta``: any of ``session_id``, ``agent_id`` and ``tool_use_id``."""
+        return {name: meta[name] for name in CALLER_FIELDS if name in meta}
+
+    def is_busy(self, transcript: str) -> bool | None:
+        """Whether the transcript that its hooks name shows a running turn; None if it does not say."""
+        return None
+
+    def sessions(self, environ: Mapping[str, str]) -> Sequence[HarnessSession]:
+        return ()
+
+    def prompt(self, screen: Screen) -> Prompt | None:
+        return None
+
+    def is_free_prompt(self, screen: Screen) -> bool:
+        found = self.prompt(screen)
+        return found is not None and not found.text
+
+    def spawn_arguments(self, given: Sequence[str], *, has_task: bool, has_node: bool) -> Sequence[str]:
+        """The arguments with which ``sotbus spawn`` starts it, in place of the user's."""
+        return given
+
+    def installer(self, environ: Mapping[str, str]) -> Installer | None:
+        """How ``sotbus setup`` connects it; None if there is nothing to install."""
+        return None
