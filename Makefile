@@ -30,7 +30,7 @@ faults: $(VENV)/.dev      ## SIGKILL between each pair of system calls; prints p
 lab: $(VENV)/.dev         ## many boxes in a guest kernel
 	$(PYTEST) -m "lab and not slow" -q -n 2 --dist loadfile tests/lab tests/netns tests/faults
 
-harness: $(VENV)/.dev     ## the hooks in the real Claude Code and Codex, installed by npm; PROGRAMS=DIR: those in DIR/node_modules
+harness: $(VENV)/.dev     ## the real agents, installed by npm and pip; PROGRAMS=DIR keeps them in DIR
 	@PROGRAMS="$(PROGRAMS)" PYTHONPATH=tests $(BIN)/python -m harness
 
 bench: $(VENV)/.dev       ## speed, as ratios in one run

@@ -1,11 +1,11 @@
-"""``make harness``: test sotbus with the real Claude Code and Codex, and a stand-in model.
+"""``make harness``: test sotbus with the real agents and a stand-in model.
 
 Each scenario in ``scenarios/`` gets its own sandbox and home folder, and starts from ``sotbus setup --yes``.
 
 ``PROGRAMS=FOLDER``
-    Use the agents in ``FOLDER/node_modules`` instead of installing them with npm.
+    Keep the agents in this folder, and install only those that are missing.
 ``ONLY=NAME,NAME``
-    Run only these scenarios, or files of scenarios.
+    Run only these scenarios, files of scenarios, or agents.
 ``LOGS=FOLDER``
     Write each scenario's transcript there instead of printing those that fail.
 """
@@ -18,12 +18,11 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from harness.programs import install
 from harness.sandbox import sandboxed
 from harness.scenario import load_scenarios
 
 ROOT = Path(__file__).parents[2]
-PACKAGES = ("@anthropic-ai/claude-code", "@openai/codex", "@modelcontextprotocol/inspector@0.15")
-"""This version of the MCP inspector runs on Node.js 20."""
 
 
 def select(only):
@@ -61,8 +60,7 @@ def main():
     started = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="agents-") as download, ThreadPoolExecutor() as pool:
         programs = Path(os.environ.get("PROGRAMS") or download).resolve()
-        if not os.environ.get("PROGRAMS"):
-            subprocess.run(["npm", "install", "--no-fund", "--no-audit", "--prefix", download, *PACKAGES], check=True)
+        install(programs, {kind.NAME for one in scenarios for kind in one.extended})
         running = {one.name: pool.submit(run, one, programs) for one in scenarios if one.background}
         failed = [one.name for one in scenarios if not one.background and not run(one, programs)]
         failed += [name for name, future in running.items() if not future.result()]

@@ -25,12 +25,17 @@ class Conversation:
         self.box, self.tools = box, tools
         self.id = self.request = None
 
+    @property
+    def thread(self):
+        """What tells its model requests from others."""
+        return self.id
+
     def respond(self, step):
         print(f"model -> {self.id}: {step}")
         self.request.response.set_result(step)
 
     def next_request(self, what="the next model request"):
-        self.request = self.box.model.take(lambda request: request.thread == self.id, f"{what} of {self.id}")
+        self.request = self.box.model.take(lambda request: request.thread == self.thread, f"{what} of {self.id}")
         return self.request
 
     def adopt(self, prompt=""):
@@ -76,6 +81,7 @@ class Agent(Conversation):
 
     def expect_joined(self):
         self.handle = wait_until(lambda: self.box.handle_of(self.id), f"{self.id} joins")
+        self.box.claimed[self.id] = self
 
     def expect_idle(self):
         wait_until(self.is_idle, f"{self.id} is idle")
@@ -114,7 +120,7 @@ class Agent(Conversation):
             for dialog, key in (("enter to stay in auto mode", "Enter"), ("❯ No", "Down"), ("❯ Yes", "Enter")):
                 if self.terminal.count(dialog):
                     self.terminal.answer(dialog, key)
-            return any(request.thread == self.id for request in self.box.model.pending)
+            return any(request.thread == self.thread for request in self.box.model.pending)
 
         self.respond(step)
         wait_until(finished, f"the result of {step}")
@@ -161,7 +167,7 @@ class Agent(Conversation):
 
 
 class Claude(Agent):
-    NAME = "claude"
+    NAME = PROGRAM = "claude"
     TOOLS = "mcp__plugin_sotbus_sotbus"
 
     def _state(self, **wanted):
@@ -205,7 +211,7 @@ class Claude(Agent):
 
 
 class Codex(Agent):
-    NAME = "codex"
+    NAME = PROGRAM = "codex"
     TOOLS = "mcp__sotbus"
 
     def expect_ready(self):

@@ -1,4 +1,4 @@
-"""The parts of Anthropic's messages API and OpenAI's responses API that Claude Code and Codex need.
+"""The parts of Anthropic's messages API and of OpenAI's responses and chat completions APIs that the agents need.
 
 A response is one *step*: a string is text and ends the turn; ``{"run": COMMAND}`` calls the shell tool;
 ``{"tool": NAME, "given": {...}}`` calls another tool; ``{"child": PROMPT}`` starts a subagent; ``{"wait": true}`` waits
@@ -6,7 +6,8 @@ for Codex's subagents.
 """
 
 import json
-from itertools import count
+import re
+from itertools import count, takewhile
 
 SUBAGENT_TOOLS = "multi_agent_v1"
 USAGE = {"input_tokens": 10, "output_tokens": 10}
@@ -105,4 +106,34 @@ class OpenAI:
         return step["tool"], step["given"]
 
 
-APIS = {"/v1/messages": Anthropic, "/v1/responses": OpenAI}
+class Chat:
+    """A chat completions request, with the same methods. Its steps are text or ``{"tool": ...}``."""
+
+    def __init__(self, body, headers):
+        self.body = body
+
+    def thread(self):
+        """The requests name no conversation, so the unique word of its first prompt stands for it."""
+        opening = takewhile(lambda entry: entry[0] != "assistant", self.history())
+        prompts = " ".join(text for role, text in opening if role == "user")
+        words = re.findall(r"(?:prompt|subtask)-[0-9a-f]{8}", prompts)
+        return words[0] if words else "unprompted"
+
+    def history(self):
+        for message in self.body["messages"]:
+            yield message["role"], text_of(message.get("content") or "")
+
+    def events(self, step):
+        number = next(NUMBERS)
+        if isinstance(step, str):
+            delta, reason = {"content": step}, "stop"
+        else:
+            function = {"name": step["tool"], "arguments": json.dumps(step["given"])}
+            call = {"index": 0, "id": f"call_{number}", "type": "function", "function": function}
+            delta, reason = {"tool_calls": [call]}, "tool_calls"
+        chunk = {"id": f"chat_{number}", "object": "chat.completion.chunk", "created": 0, "model": self.body["model"]}
+        yield chunk | {"choices": [{"index": 0, "delta": {"role": "assistant", **delta}, "finish_reason": None}]}
+        yield chunk | {"choices": [{"index": 0, "delta": {}, "finish_reason": reason}]}
+
+
+APIS = {"/v1/messages": Anthropic, "/v1/responses": OpenAI, "/v1/chat/completions": Chat}

@@ -7,10 +7,13 @@ import shlex
 import signal
 import subprocess
 import sys
+import sysconfig
+import venv
 from contextlib import contextmanager
 from pathlib import Path
 
 from harness.agents import unique
+from harness.programs import bin_folders
 from harness.terminal import BOUND_S, Terminal, wait_until
 
 
@@ -18,6 +21,8 @@ class Box:
     def __init__(self, home, model):
         self.home, self.model = home, model
         self.terminals = []
+        self.claimed = {}
+        """The agents that have joined, by ID."""
         self.hooks_reviewed = False
         self.node_name = None
         self.state = home.path / ".local/state/sotbus"
@@ -25,14 +30,39 @@ class Box:
         self.environ = home.environ(os.environ) | {"PATH": path}
         self.person = {"SOT_COMM_SELF_FILE": str(home.path / "person")}
 
-    def set_up(self):
+    def set_up(self, extended=(), own_command=False):
         assert os.geteuid() != 0
         self.home.make()
+        for kind in extended:
+            kind.prepare(self.home)
+            first, *rest = self.environ["PATH"].split(os.pathsep)
+            path = (first, *map(str, bin_folders(self.home.programs.parent, kind.NAME)), *rest)
+            self.environ |= {**kind.ENVIRON, "PATH": os.pathsep.join(path)}
+        if own_command:
+            self._install_own_command()
         # Codex runs commands in a login shell.
         (self.home.path / ".profile").write_text(f"PATH={shlex.quote(self.environ['PATH'])}\n")
         self.run("sotbus", "setup", "--yes")
         self.node_name = self.json("node")["node"]
         self.sotbus("join", "--name", "person")
+
+    def _install_own_command(self):
+        """A virtual environment whose packages are the developer's, so that setup installs its script's path."""
+        folder, script = self.home.path / "venv", Path(sys.executable).with_name("sotbus")
+        venv.create(folder, symlinks=True)
+        (packages,) = folder.glob("lib/*/site-packages")
+        (packages / "outer.pth").write_text(f"import site; site.addsitedir({sysconfig.get_path('purelib')!r})\n")
+        self._command = folder / "bin/sotbus"
+        self._command.write_text(f"#!{folder}/bin/python\n" + script.read_text().partition("\n")[2])
+        self._command.chmod(0o755)
+        self.environ["PATH"] = f"{folder}/bin{os.pathsep}{self.environ['PATH']}"
+
+    def replace_command(self, script):
+        """Replace the ``sotbus`` that the hooks run by a shell script; None deletes it."""
+        self._command.unlink(missing_ok=True)
+        if script:
+            self._command.write_text(f"#!/bin/sh\n{script}\n")
+            self._command.chmod(0o755)
 
     def run(self, *command, status=0, environ=None):
         """Run a command in the project folder and check its exit status, unless `status` is None."""
@@ -88,7 +118,7 @@ class Box:
 
     def launch(self, kind, *arguments, **options):
         """Start an agent and wait for its prompt."""
-        agent = kind(self, self.terminal(kind.NAME, *arguments, **options))
+        agent = kind(self, self.terminal(kind.PROGRAM, *arguments, **options))
         agent.expect_ready()
         return agent
 

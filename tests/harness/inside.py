@@ -17,7 +17,7 @@ def main(name, programs):
         box = Box(Home(SCRATCH / "me", model.url, Path(programs)), model)
         box.environ |= scenario.environ
         try:
-            box.set_up()
+            box.set_up(scenario.extended, scenario.own_command)
             scenario.function(box, *scenario.arguments)
             assert not model.pending, "an agent started an unexpected turn"
         except Exception:

@@ -11,7 +11,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from itertools import takewhile
 from threading import Thread
 
-from harness.apis import APIS
+from harness.apis import APIS, Chat
 from harness.terminal import wait_until
 
 MARK = "steps ["
@@ -39,10 +39,11 @@ class Request:
     """An open request, with the input that is new since the model's last response."""
 
     def __init__(self, thread, history, tools):
-        self._tools = [tool.get("name", "") for tool in tools]
+        self._tools = [tool.get("function", tool).get("name", "") for tool in tools]
         # Claude Code defers MCP tools: it lists their names in a message, one per line.
         self._tools += [line for _, text in history for line in text.splitlines() if line.startswith("mcp__")]
         self.thread = thread
+        self.everything = "\n".join([json.dumps(tools), *(text for _, text in history)])
         self.response = Future()
         self._new = list(takewhile(lambda entry: entry[0] != "assistant", reversed(history)))[::-1]
 
@@ -95,6 +96,9 @@ class Handler(BaseHTTPRequestHandler):
         step = self.server.step_for(call)
         if step is ERROR:
             self._send(400, "application/json", json.dumps(ERROR))
+        elif api is Chat:
+            chunks = [*map(json.dumps, call.events(step)), "[DONE]"]
+            self._send(200, "text/event-stream", "".join(f"data: {chunk}\n\n" for chunk in chunks))
         else:
             events = (f"event: {event['type']}\ndata: {json.dumps(event)}\n\n" for event in call.events(step))
             self._send(200, "text/event-stream", "".join(events))

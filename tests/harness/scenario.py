@@ -16,26 +16,36 @@ class Scenario:
     arguments: tuple
     background: bool
     environ: dict
+    needs: tuple
+    own_command: bool
+
+    @property
+    def extended(self):
+        """The agents that it needs besides Claude Code and Codex."""
+        return [kind for kind in (*self.arguments, *self.needs) if hasattr(kind, "prepare")]
 
     @property
     def selectors(self):
         """The words in ``ONLY`` that select this scenario."""
-        return {self.name, self.function.__name__, self.function.__module__.rpartition(".")[2]}
+        module = self.function.__module__.rpartition(".")[2]
+        return {self.name, self.function.__name__, module, *(kind.NAME for kind in self.arguments)}
 
 
-def scenario(*kinds, background=False, environ=None):
+def scenario(*kinds, background=False, environ=None, needs=(), own_command=False):
     """Register a scenario.
 
     :param kinds: agent classes; the function runs once with each, as ``NAME_claude`` or ``NAME_codex``.
     :param background: it mostly waits, so run it alongside the others.
     :param environ: variables that the user exports before ``sotbus setup``.
+    :param needs: further agent classes to install.
+    :param own_command: install hooks that run a ``sotbus`` which the scenario can replace.
     """
 
     def register(function):
         variants = {f"{function.__name__}_{kind.NAME}": (kind,) for kind in kinds} or {function.__name__: ()}
         for name, arguments in variants.items():
             assert name not in _SCENARIOS
-            _SCENARIOS[name] = Scenario(name, function, arguments, background, environ or {})
+            _SCENARIOS[name] = Scenario(name, function, arguments, background, environ or {}, needs, own_command)
         return function
 
     return register

@@ -1,0 +1,7 @@
+"""Drive Pi."""
+
+from harness.drivers.extended import Extended
+
+
+class Pi(Extended):
+    NAME = PROGRAM = "pi"

@@ -1,0 +1,225 @@
+"""One list of scenarios for Pi, opencode and hermes."""
+
+import os
+import signal
+import time
+
+from harness.agents import Claude, Codex, unique
+from harness.drivers.hermes import Hermes
+from harness.drivers.opencode import Opencode1, Opencode2
+from harness.drivers.pi import Pi
+from harness.model import steps
+from harness.scenario import scenario
+from harness.scenarios.mail import MESSAGE_ID, NOTICE
+from harness.terminal import wait_until
+
+KINDS = (Pi, Opencode1, Opencode2, Hermes)
+
+QUIET_S = 5
+"""How long a scenario watches for a turn that must not start: more than two passes of the node's wake loop."""
+
+
+def expect_gone(box, agent):
+    wait_until(lambda: not box.recipient(agent.id).get("live"), f"{agent.id} ends")
+    assert "gone" in box.run("sotbus", "send", "--json", agent.id, "late", status=1, environ=box.person).stdout
+
+
+def expect_no_turn(box):
+    time.sleep(QUIET_S)
+    assert not box.model.pending
+
+
+@scenario(*KINDS)
+def wake(box, kind):
+    agent = box.start(kind)
+    agent.check_wake()
+    agent.check_wake(agent.id)
+    box.sotbus("node", "restart")
+    agent.check_wake(f"@{agent.handle}")
+    box.sotbus("doctor")
+    agent.quit()
+    expect_gone(box, agent)
+    wait_until(lambda: not box.live_handles(), "it releases its handle")
+
+
+@scenario(*KINDS)
+def greeting(box, kind):
+    agent = kind(box, box.terminal(kind.PROGRAM))
+    agent.expect_prompt()
+    agent.begin_turn()
+    agent.expect_joined()
+    agent.run("true")
+    assert f"Your address is {agent.address}" in agent.request.everything
+
+
+@scenario(*KINDS)
+def ask_and_reply(box, kind):
+    """One asks with the MCP tool, and the other replies with the command."""
+    asker, other = box.start(kind), box.start(kind)
+    question, answer = unique("question"), unique("answer")
+    asker.begin_turn()
+    asker.expect_tools()
+    other.expect_idle()
+    asker.respond(asker.tool_step("ask", {"to": other.address, "text": question}))
+    other.expect_wake(0)
+    mail = other.read_mail()
+    assert question in mail
+    assert asker.id in mail
+    other.run(f"sotbus reply {MESSAGE_ID.search(mail)[0]} {answer}")
+    other.end_turn()
+    assert answer in asker.next_request().text("tool")
+
+
+@scenario(*KINDS)
+def new_conversation(box, kind):
+    agent = box.start(kind)
+    agent.take_turn()
+    old = agent.id
+    private = box.json("send", "--quiet", old, "for the old conversation")
+    assert private["outcome"] == "delivered"
+    agent.new_conversation()
+    assert agent.id != old
+    assert "for the old conversation" not in agent.check_wake(agent.id)
+    agent.begin_turn()
+    assert "for the old conversation" not in agent.tool("inbox")
+    agent.tool("send", to="person", text="by tool")
+    agent.run("sotbus send person 'by command'")
+    assert box.sotbus("poll").count(f"{agent.id}@") == 2
+
+
+@scenario(*KINDS)
+def two_terminals(box, kind):
+    first, second = box.start(kind), box.start(kind)
+    assert first.handle != second.handle
+    for agent, other in ((second, first), (first, second)):
+        box.sotbus("send", "--quiet", other.address, f"only for {other.id}")
+        assert f"only for {other.id}" not in agent.check_wake()
+        agent.begin_turn()
+        assert f"only for {other.id}" not in agent.tool("inbox")
+        agent.tool("send", to="person", text="by tool")
+        agent.run("sotbus send person 'by command'")
+        agent.end_turn()
+        assert box.sotbus("poll").count(f"[{agent.handle} · {agent.id}@") == 2
+    first.quit()
+    expect_gone(box, first)
+    second.check_wake()
+
+
+@scenario(*KINDS)
+def crash(box, kind):
+    crashed = box.start(kind)
+    crashed.kill()
+    expect_gone(box, crashed)
+    agent = box.start(kind)
+    box.run("sotbus", "join", "--name", "bystander")
+    assert agent.id != crashed.id
+    agent.check_wake()
+    agent.check_wake(f"@{agent.handle}")
+
+
+@scenario(*KINDS)
+def draft(box, kind):
+    agent = box.start(kind)
+    text = agent.type_draft()
+    agent.check_wake()
+    assert text not in agent.request.everything
+    agent.terminal.press("Enter")
+    agent.adopt(text)
+
+
+@scenario(*KINDS)
+def mail_during_turn(box, kind):
+    """It does not interrupt the turn. The agent is told after a tool call, and again if it ends the turn unread."""
+    agent = box.start(kind)
+    agent.begin_turn()
+    text = box.send(agent.address)
+    expect_no_turn(box)
+
+    def told():
+        assert "still-here" in agent.run("echo still-here; sleep 0.5")
+        return NOTICE.search(agent.request.text())
+
+    wait_until(told, "the notice")
+    agent.respond("done")
+    assert NOTICE.search(agent.next_request().text())
+    assert text in agent.read_mail()
+    agent.end_turn()
+    expect_no_turn(box)
+    assert box.wakes() == 0
+
+
+@scenario(*KINDS)
+def interrupted_turn(box, kind):
+    agent = box.start(kind)
+    agent.begin_turn()
+    agent.interrupt()
+    agent.check_wake()
+
+
+@scenario(*KINDS)
+def batch_run(box, kind):
+    """It can send, and ends although it has unread mail."""
+    script = (
+        'sotbus send person hello; sotbus send "$(sotbus whoami --json | grep -o \'[0-9a-f-]\\{36\\}@[^"]*\')" unread'
+    )
+    assert "finished" in box.run(*kind.batch_command(steps(kind.shell_step(script), "finished"))).stdout
+    assert "hello" in box.sotbus("poll")
+    wait_until(lambda: not box.live_handles(), "it releases its handle")
+    with box.node_down():
+        assert "finished" in box.run(*kind.batch_command(steps("finished"))).stdout
+
+
+FAULTS = {"missing": None, "failing": "echo broken >&2; exit 2", "hanging": "exec sleep 600"}
+
+
+@scenario(*KINDS, own_command=True)
+def broken_sotbus(box, kind):
+    for fault, script in FAULTS.items():
+        print(f"sotbus is {fault}")
+        box.replace_command(script)
+        agent = kind(box, box.terminal(kind.PROGRAM))
+        agent.expect_prompt()
+        for _ in range(2):
+            agent.begin_turn()
+            assert "works" in agent.run("echo works")
+            agent.end_turn()
+        agent.quit()
+        assert "finished" in box.run(*kind.batch_command(steps(kind.shell_step("true"), "finished"))).stdout
+
+
+@scenario(*KINDS)
+def stopped_node(box, kind):
+    agent = box.start(kind)
+    node = box.json("node")["pid"]
+    os.kill(node, signal.SIGSTOP)
+    agent.take_turn()
+    os.kill(node, signal.SIGCONT)
+    agent.check_wake()
+
+
+@scenario(*KINDS)
+def removal(box, kind):
+    box.run("sotbus", "setup", "--remove", "--yes")
+    agent = kind(box, box.terminal(kind.PROGRAM))
+    agent.expect_prompt()
+    agent.begin_turn()
+    assert "sotbus" not in agent.request.everything.replace(str(box.home.programs), "")
+
+
+def relay(box, opencode):
+    """One message travels through every agent and back. Each is woken, reads it, and passes it on."""
+    agents = [box.start(kind) for kind in (Claude, Codex, Pi, opencode, Hermes)]
+    text = unique("baton")
+    agents[0].begin_turn()
+    for sender, receiver in zip(agents, [*agents[1:], agents[0]], strict=True):
+        receiver.expect_idle()
+        before = box.wakes()
+        sender.tool("send", to=receiver.address, text=text)
+        sender.end_turn()
+        receiver.expect_wake(before)
+        mail = receiver.read_mail()
+        assert text in mail
+        assert sender.id in mail
+
+
+scenario(Opencode1, Opencode2, needs=(Pi, Hermes))(relay)
