@@ -8,18 +8,36 @@ const PATIENCE_MS = 1500;
 const KILL_MS = 25_000;
 /** The pause before a watcher that failed is started again. */
 const RETRY_MS = 30_000;
+/** How often a postponed wake asks whether the agent is ready. */
+const READY_MS = 200;
 const WOKEN = 2;
 
 let unresponsive = false;
+const running = new Set();
+
+function killHooks() {
+  for (const child of running) child.kill("SIGKILL");
+}
+
+/** Kill a hook when the agent exits. The listener goes with the last hook, because agents reload their extensions. */
+function supervise(child) {
+  if (!running.size) process.on("exit", killHooks);
+  running.add(child);
+  const forget = () => running.delete(child) && !running.size && process.off("exit", killHooks);
+  child.on("exit", forget).on("error", forget);
+}
 
 /** Run `sotbus hook EVENT`. `done` never rejects, and nothing here keeps the agent from exiting. */
 function runHook(event, input, env) {
   let child;
+  let giveUp;
   const done = new Promise((resolve) => {
     const output = { stdout: "", stderr: "" };
+    giveUp = () => resolve({ status: null, ...output });
     try {
       child = spawn(COMMAND[0], [...COMMAND.slice(1), "hook", event, "--harness", HARNESS], { env, cwd: "/" });
-      child.on("error", () => resolve({ status: null, ...output }));
+      supervise(child);
+      child.on("error", giveUp);
       child.on("close", (status) => resolve({ status, ...output }));
       for (const name of Object.keys(output)) {
         child[name].setEncoding("utf8").on("data", (text) => (output[name] = (output[name] + text).slice(-65536)));
@@ -27,10 +45,14 @@ function runHook(event, input, env) {
       child.stdin.on("error", () => {}).end(JSON.stringify(input));
       for (const handle of [child, child.stdin, child.stdout, child.stderr]) handle.unref?.();
     } catch {
-      resolve({ status: null, ...output });
+      giveUp();
     }
   });
-  return { done, kill: () => child?.kill("SIGKILL") };
+  const kill = () => {
+    child?.kill("SIGKILL");
+    later(PATIENCE_MS, giveUp); // the child of a wrapper script may keep the pipes open
+  };
+  return { done, kill };
 }
 
 function later(ms, action) {
@@ -62,13 +84,16 @@ class Conversation {
   #checking = false;
   busy = false;
   ended = false;
+  /** Whether the last hook ran and exited with status 0. */
+  works = false;
 
   /**
    * `wake(text)` starts a turn, and is called only between turns; if it throws, the conversation counts as idle.
-   * A conversation that is not `interactive` is never woken. `env` is the environment of the hooks.
+   * A wake is postponed while `isReady()` is false. A conversation that is not `interactive` is never woken.
+   * `env` is the environment of the hooks.
    */
-  constructor({ id, cwd, wake, interactive = true, env = process.env }) {
-    Object.assign(this, { id, cwd, wake, interactive, env });
+  constructor({ id, cwd, wake, isReady = () => true, interactive = true, env = process.env }) {
+    Object.assign(this, { id, cwd, wake, isReady, interactive, env });
   }
 
   /** Join. The greeting goes to `takeText`. */
@@ -94,6 +119,15 @@ class Conversation {
     this.#checking = false;
   }
 
+  /** A dialog waits for the user. */
+  block() {
+    return this.report("blocked");
+  }
+
+  async unblock() {
+    this.#keep(await this.report(this.busy ? "tool" : "turn-abort"));
+  }
+
   /** Unless the turn was `aborted`, unread mail starts another one. */
   async endTurn({ aborted = false } = {}) {
     this.busy = false;
@@ -107,9 +141,15 @@ class Conversation {
   /** Leave. With `{ reason: "clear" }` the process goes on with another conversation, and keeps its handle. */
   end(fields) {
     const done = this.report("end", fields);
+    this.detach();
+    return done;
+  }
+
+  /** Stop without leaving, so that a reloaded extension can take over. Resolves once no hook runs. */
+  detach() {
     this.ended = true;
     this.#stopWatching();
-    return done;
+    return this.#queue;
   }
 
   /** What the agent has not been shown yet, or "". */
@@ -122,12 +162,14 @@ class Conversation {
     if (this.ended) return Promise.resolve("");
     const input = this.#input(fields);
     return (this.#queue = this.#queue.then(async () => {
+      if (this.ended && event !== "end") return ""; // a backlog must not delay the end
       const hook = runHook(event, input, this.env);
       const timer = later(KILL_MS, hook.kill);
       const began = Date.now();
       const { status, stdout } = await hook.done;
       clearTimeout(timer);
-      if (status === 0 && Date.now() - began < PATIENCE_MS) unresponsive = false;
+      this.works = status === 0;
+      if (this.works && Date.now() - began < PATIENCE_MS) unresponsive = false;
       try {
         const { text } = JSON.parse(stdout);
         return status === 0 && typeof text === "string" ? text : "";
@@ -155,10 +197,12 @@ class Conversation {
     }
   }
 
-  async #wake(text) {
+  async #wake(text, turns = this.#turns) {
     if (this.ended || !this.interactive) return;
+    if (this.busy || turns !== this.#turns) return this.#keep(text);
     try {
-      await this.wake(text);
+      if (!this.isReady()) later(READY_MS, () => this.#wake(text, turns));
+      else await this.wake(text);
     } catch {
       if (!this.busy) this.endTurn({ aborted: true });
     }

@@ -30,6 +30,12 @@ class Box:
         self.environ = home.environ(os.environ) | {"PATH": path}
         self.person = {"SOT_COMM_SELF_FILE": str(home.path / "person")}
 
+    def hide_default_agents(self):
+        """Take Claude Code and Codex off the PATH."""
+        folders = self.environ["PATH"].split(os.pathsep)
+        folders.remove(str(self.home.programs / ".bin"))
+        self.environ["PATH"] = os.pathsep.join(folders)
+
     def set_up(self, extended=(), own_command=False):
         assert os.geteuid() != 0
         self.home.make()

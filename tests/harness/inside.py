@@ -16,6 +16,8 @@ def main(name, programs):
     with serve_model() as model:
         box = Box(Home(SCRATCH / "me", model.url, Path(programs)), model)
         box.environ |= scenario.environ
+        if scenario.is_extended_only:
+            box.hide_default_agents()
         try:
             box.set_up(scenario.extended, scenario.own_command)
             scenario.function(box, *scenario.arguments)

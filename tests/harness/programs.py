@@ -6,7 +6,7 @@ import sys
 
 NPM = {
     ".": ("@anthropic-ai/claude-code", "@openai/codex", "@modelcontextprotocol/inspector@0.15"),
-    "pi": ("@earendil-works/pi-coding-agent",),
+    "pi": ("@earendil-works/pi-coding-agent@latest",),  # without the tag, npm picks a release that suits its Node.js
     "opencode1": ("opencode-ai",),
     "opencode2": ("@opencode/cli",),
 }

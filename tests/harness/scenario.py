@@ -25,6 +25,11 @@ class Scenario:
         return [kind for kind in (*self.arguments, *self.needs) if hasattr(kind, "prepare")]
 
     @property
+    def is_extended_only(self):
+        """Whether it names neither Claude Code nor Codex, but another agent. Setup then finds only that one."""
+        return 0 < len(self.extended) == len(self.arguments) + len(self.needs)
+
+    @property
     def selectors(self):
         """The words in ``ONLY`` that select this scenario."""
         module = self.function.__module__.rpartition(".")[2]
@@ -37,7 +42,7 @@ def scenario(*kinds, background=False, environ=None, needs=(), own_command=False
     :param kinds: agent classes; the function runs once with each, as ``NAME_claude`` or ``NAME_codex``.
     :param background: it mostly waits, so run it alongside the others.
     :param environ: variables that the user exports before ``sotbus setup``.
-    :param needs: further agent classes to install.
+    :param needs: further agent classes that it starts.
     :param own_command: install hooks that run a ``sotbus`` which the scenario can replace.
     """
 

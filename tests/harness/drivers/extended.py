@@ -61,14 +61,15 @@ class Extended(Agent):
         self.thread = self.request.thread
 
     def expect_joined(self):
-        """Take the live session that no other driver has."""
+        """Unless the driver knows its ID already, take the live session that no other driver has."""
 
         def new():
             listed = map(json.loads, self.box.sotbus("recipients", "--json").splitlines())
             ids = (one["address"].partition("@")[0] for one in listed if one["kind"] == "instance")
             return next((one for one in ids if one not in self.box.claimed and self.box.handle_of(one)), None)
 
-        self.id = wait_until(new, f"{self.NAME} joins")
+        if self.id is None or self.id in self.box.claimed:
+            self.id = wait_until(new, f"{self.NAME} joins")
         super().expect_joined()
 
     def expect_wake(self, wakes_before):

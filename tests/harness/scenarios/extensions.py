@@ -222,4 +222,4 @@ def relay(box, opencode):
         assert sender.id in mail
 
 
-scenario(Opencode1, Opencode2, needs=(Pi, Hermes))(relay)
+scenario(Opencode1, Opencode2, needs=(Claude, Codex, Pi, Hermes))(relay)
