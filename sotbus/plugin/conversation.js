@@ -6,13 +6,14 @@ import { homedir } from "node:os";
 const PATIENCE_MS = 1500;
 /** A hook gives up after 20 s by itself; one that still runs after this long is killed. */
 const KILL_MS = 25_000;
-/** The pause before a watcher that failed is started again. */
+/** The pause before the next watcher, after one that failed or a wake that started no turn. */
 const RETRY_MS = 30_000;
 /** How often a postponed wake asks whether the agent is ready. */
 const READY_MS = 200;
 const WOKEN = 2;
 
-let unresponsive = false;
+/** Global, because agents load an extension more than once. */
+const health = (globalThis[Symbol.for("sotbus.health")] ??= { unresponsive: false });
 const running = new Set();
 
 function killHooks() {
@@ -63,10 +64,10 @@ function later(ms, action) {
 
 /** Wait for a report, but only briefly. */
 async function briefly(promise) {
-  if (unresponsive) return;
+  if (health.unresponsive) return;
   let timer;
-  const timeout = new Promise((resolve) => (timer = setTimeout(() => resolve((unresponsive = true)), PATIENCE_MS)));
-  await Promise.race([promise, timeout]);
+  const timeout = new Promise((resolve) => (timer = setTimeout(resolve, PATIENCE_MS)));
+  await Promise.race([promise, timeout.then(() => (health.unresponsive = true))]);
   clearTimeout(timer);
 }
 
@@ -77,7 +78,7 @@ async function briefly(promise) {
  * rejects; pass it to `briefly` where the agent has to wait. While the conversation is idle a watcher waits for mail.
  */
 class Conversation {
-  #queue = Promise.resolve();
+  #queue;
   #texts = [];
   #watcher = null;
   #turns = 0;
@@ -90,9 +91,10 @@ class Conversation {
   /**
    * `wake(text)` starts a turn, and is called only between turns; if it throws, the conversation counts as idle.
    * A wake is postponed while `isReady()` is false. A conversation that is not `interactive` is never woken.
-   * `env` is the environment of the hooks.
+   * `env` is the environment of the hooks. No event is reported before the promise `after` has resolved.
    */
-  constructor({ id, cwd, wake, isReady = () => true, interactive = true, env = process.env }) {
+  constructor({ id, cwd, wake, isReady = () => true, interactive = true, env = process.env, after }) {
+    this.#queue = Promise.resolve(after);
     Object.assign(this, { id, cwd, wake, isReady, interactive, env });
   }
 
@@ -169,7 +171,7 @@ class Conversation {
       const { status, stdout } = await hook.done;
       clearTimeout(timer);
       this.works = status === 0;
-      if (this.works && Date.now() - began < PATIENCE_MS) unresponsive = false;
+      if (this.works && Date.now() - began < PATIENCE_MS) health.unresponsive = false;
       try {
         const { text } = JSON.parse(stdout);
         return status === 0 && typeof text === "string" ? text : "";
@@ -200,11 +202,13 @@ class Conversation {
   async #wake(text, turns = this.#turns) {
     if (this.ended || !this.interactive) return;
     if (this.busy || turns !== this.#turns) return this.#keep(text);
+    const restUnlessStarted = () => turns === this.#turns && !this.busy && this.endTurn({ aborted: true });
     try {
-      if (!this.isReady()) later(READY_MS, () => this.#wake(text, turns));
-      else await this.wake(text);
+      if (!this.isReady()) return later(READY_MS, () => this.#wake(text, turns));
+      await this.wake(text);
+      later(RETRY_MS, restUnlessStarted);
     } catch {
-      if (!this.busy) this.endTurn({ aborted: true });
+      restUnlessStarted();
     }
   }
 

@@ -6,9 +6,11 @@ from sotbus.api import BaseHarness
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
 
     from sotbus.api import Installer
+
+TASK = "You were started by 'sotbus spawn' with a task. Read it with 'sotbus poll', then carry it out."
 
 
 class Pi(BaseHarness):
@@ -17,10 +19,21 @@ class Pi(BaseHarness):
     name = "pi"
     programs = ("pi", "pi-rpc")
     packages = ("pi-coding-agent",)
-    variables = ("PI_SESSION_ID",)
+    variables = ("SOTBUS_PI_SESSION", "PI_SESSION_ID")
+    """The extension names the main session in the first. Pi's own may name a session that an extension has created."""
+
+    subagent_variable = "PI_SESSION_ID"
     identity_variables = ("AI_AGENT", "PI_CODING_AGENT", "PI_SESSION_FILE")
     settings_variables = ("PI_CODING_AGENT_DIR",)
     ends_every_turn = True
+
+    def spawn_arguments(self, given: Sequence[str], *, has_task: bool, has_node: bool) -> Sequence[str]:
+        """A node wakes it for its task; otherwise it needs a prompt, which Pi runs after those of the caller."""
+        options = given[: given.index("--")] if "--" in given else given
+        is_woken = has_node and {"-p", "--print"}.isdisjoint(options)
+        if not has_task or is_woken:
+            return given
+        return [*given, TASK] if "--" in given else [*given, "--", TASK]
 
     def installer(self, environ: Mapping[str, str]) -> Installer:
         from sotbus_pi.installer import PiInstaller
