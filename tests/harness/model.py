@@ -18,6 +18,9 @@ MARK = "steps ["
 ERROR = {"type": "error", "error": {"type": "invalid_request_error", "message": "simulated API error"}}
 """The step that fails a request."""
 
+OVERLOADED = {"type": "error", "error": {"type": "overloaded_error", "message": "overloaded"}}
+"""The step that fails a request in a way that agents retry."""
+
 
 def steps(*script):
     """Return a prompt to which the model responds with these steps, and then with ``ok``."""
@@ -94,8 +97,8 @@ class Handler(BaseHTTPRequestHandler):
             return
         call = api(json.loads(body), self.headers)
         step = self.server.step_for(call)
-        if step is ERROR:
-            self._send(400, "application/json", json.dumps(ERROR))
+        if step is ERROR or step is OVERLOADED:
+            self._send(400 if step is ERROR else 503, "application/json", json.dumps(step))
         elif api is Chat:
             chunks = [*map(json.dumps, call.events(step)), "[DONE]"]
             self._send(200, "text/event-stream", "".join(f"data: {chunk}\n\n" for chunk in chunks))

@@ -1,25 +1,13 @@
 """Drive Pi."""
 
 import json
+from pathlib import Path
 
+from harness.agents import unique
 from harness.drivers.extended import Extended
 from harness.terminal import wait_until
 
-PROBE = """
-import { writeFileSync } from "node:fs";
-
-export default function (pi) {
-  let timer;
-  pi.on("session_start", (event, ctx) => {
-    if (ctx.mode !== "tui") return;
-    const id = ctx.sessionManager.getSessionId();
-    const note = () => writeFileSync(`${process.env.HOME}/pi-${process.pid}`, JSON.stringify({ id, idle: ctx.isIdle() }));
-    timer = setInterval(note, 50);
-  });
-  pi.on("session_shutdown", () => clearInterval(timer));
-}
-"""
-"""An extension that publishes what Pi itself knows about the session."""
+PROBE = Path(__file__).with_name("pi_probe.js")
 
 
 class Pi(Extended):
@@ -32,7 +20,7 @@ class Pi(Extended):
     def prepare(cls, home):
         folder = home.path / ".pi/agent"
         (folder / "extensions").mkdir(parents=True)
-        (folder / "extensions/probe.js").write_text(PROBE)
+        (folder / "extensions/probe.js").write_text(PROBE.read_text())
         provider = {"baseUrl": f"{home.model_url}/v1", "api": "openai-completions", "apiKey": "none"}
         models = {"providers": {"loopback": provider | {"models": [{"id": "made-up"}]}}}
         (folder / "models.json").write_text(json.dumps(models))
@@ -63,3 +51,17 @@ class Pi(Extended):
 
     def is_idle(self):
         return self.state().get("idle")
+
+    def reload(self):
+        before = wait_until(self.state, "Pi's state")["loaded"]
+        self.terminal.enter("/reload")
+        wait_until(lambda: self.state().get("loaded", before) > before, "Pi reloads its extensions")
+        self.terminal.expect("Reloaded")
+
+    def start_subagent(self, *, bare=False):
+        """Start a session inside the process, without extensions if `bare`. Return it in its first turn."""
+        prompt, child = unique("subtask"), Pi(self.box)
+        self.respond({"tool": "subagent", "given": {"prompt": prompt, "bare": bare}})
+        child.adopt(prompt)
+        child.id = child.run("printenv PI_SESSION_ID").strip()
+        return child
