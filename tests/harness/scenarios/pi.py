@@ -3,10 +3,10 @@
 import json
 import re
 import subprocess
+from functools import partial
 from pathlib import Path
 
 import psutil
-
 from harness.agents import WAKE_LINE, unique
 from harness.drivers.pi import Pi
 from harness.model import OVERLOADED, steps
@@ -229,6 +229,25 @@ def quiet_screen(box, kind):
     expect_no_turn(box)
     for one in (agent, broken):
         assert not re.search("MCP|Extension .* error", one.terminal.screen())
+
+
+@scenario(Pi, own_command=True)
+def no_process_remains(box, kind):
+    def children(agent, word):
+        found = psutil.Process(agent.terminal.pid()).children(recursive=True)
+        return found if any(word in one.cmdline() for one in found) else None
+
+    for end, script, word in ((kind.quit, None, "mcp"), (kind.kill, None, "mcp"), (kind.quit, "exec sleep 600", "600")):
+        if script:
+            box.replace_command(script)
+        agent = box.launch(kind)
+        if not script:
+            agent.expect_joined()
+            agent.check_wake()
+            wait_until(partial(watchers, agent), "a watcher")
+        ours = wait_until(partial(children, agent, word), f"a process with {word!r}")
+        end(agent)
+        assert not psutil.wait_procs(ours, timeout=10)[1]
 
 
 @scenario(Pi)
