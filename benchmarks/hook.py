@@ -12,7 +12,6 @@ from pathlib import Path
 from benchmarks.harness import at_most, ms, paired, ratio
 from benchmarks.place import client
 from sotbus.comm.session import membership
-from sotbus.hook.plugin_folder import hooks_of
 from sotbus.plugin.harnesses import harness_named
 from sotbus.wire import message
 
@@ -53,7 +52,7 @@ def cold(base: Path) -> bool:
 def load(base: Path) -> bool:
     """A thousand tool uses of Claude Code a minute: the processor time that their hooks add to the shells."""
     membership.join(client(base, "alpha"))
-    events = hooks_of(harness_named("claude"), has_background=True)["hooks"]["PostToolUse"]
+    events = harness_named("claude").installer({}).hooks()["PostToolUse"]
     command = events[0]["hooks"][0]["command"]
     environ, given = _environ(base), json.dumps({"session_id": SESSION}).encode()
 

@@ -44,6 +44,12 @@ def usual_umask() -> Iterator[None]:
     os.umask(before)
 
 
+@pytest.fixture(autouse=True)
+def bundled_harnesses_only(monkeypatch):
+    """The table of harnesses belongs to the process, and must not carry one test's plugins into the next."""
+    monkeypatch.setattr("sotbus.machine.harnesses._added", {})
+
+
 @pytest.fixture
 def world(tmp_path: Path) -> World:
     """A comm folder of its own, on a machine whose mounts are told."""

@@ -954,7 +954,7 @@ def _completion(parser: Parser) -> None:
 
 @command(FOR_PROGRAMS, "hook", "handle an event of a coding agent")
 def _hook(parser: Parser) -> None:
-    from sotbus.plugin.base_harness import BOUNDS_S
+    from sotbus.plugin.hook_events import BOUNDS_S
 
     parser.describe(
         "Called by the hooks that 'sotbus hooks install' sets up. Reads the hook's JSON on standard input, and prints "

@@ -16,7 +16,7 @@ from sotbus.hook.deadline import end_after
 from sotbus.hook.events import handle
 from sotbus.hook.log import HookLog
 from sotbus.plugin import harnesses
-from sotbus.plugin.base_harness import BOUNDS_S
+from sotbus.plugin.hook_events import BOUNDS_S
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

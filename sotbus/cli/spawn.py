@@ -54,8 +54,7 @@ def _start(client: Client, spawn: Spawn, program: str, command: list[str], folde
     """Run the command in a new terminal. *Errors*: SotbusError, OSError; the program is not running then."""
     agent = harnesses.named(harnesses.harness_of(command[:1]))
     if agent:
-        arguments = agent.harness.spawn_arguments(command[1:], has_task=has_task, has_node=_has_node(client))
-        command = [command[0], *arguments]
+        command = list(agent.harness.spawn_command(command, has_task=has_task, has_node=_has_node(client)))
     identity = set(IDENTITY_VARIABLES)
     for kind in harnesses.known():
         identity |= {kind.variable, *kind.variables, *kind.harness.identity_variables}

@@ -57,15 +57,18 @@ class DocumentCache:
 
         :param is_secret: whether a key's value is a secret.
         """
-        import json
-
         try:
+            above = os.path.dirname(self._folder)
+            if os.stat(above).st_uid != os.geteuid():
+                return  # root with a user's HOME would make files there that the user cannot replace
+            if not os.access(self._folder if os.path.isdir(self._folder) else above, os.W_OK):
+                return
+            import json
+
             kept = {"digest": _digest(data), "document": document}
             text = json.dumps(kept, allow_nan=False).encode()
             if _has_secret(document, is_secret) or message.parse(text) != kept:
                 return
-            if os.stat(os.path.dirname(self._folder)).st_uid != os.geteuid():
-                return  # root with a user's HOME would make files there that the user cannot replace
             make_folder(self._folder)
             replace_file(self._path, text)
         except (OSError, TypeError, ValueError, RecursionError):

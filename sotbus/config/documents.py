@@ -29,7 +29,7 @@ def edit(path: str, change: Callable[[Any], T], *, dry_run: bool = False) -> T:
     """
     try:
         old = read(path)
-        new, result = (_edit_json if path.endswith(".json") else edit_toml)(old, change)
+        new, result = (_edit_json if path.endswith((".json", ".jsonc")) else edit_toml)(old, change)
         if new != old and not dry_run:
             write(path, new)
     except OSError as error:

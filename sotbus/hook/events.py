@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 def handle(event: str, call: HookCall, box: Box, config: Config, log: HookLog) -> str:
     """Do what an event asks for; returns what the harness is to read on standard output.
 
-    :param event: one of :data:`sotbus.plugin.base_harness.BOUNDS_S`.
+    :param event: one of :data:`sotbus.plugin.hook_events.HOOK_EVENTS`.
     *Errors*: SotbusError, OSError.
     """
     if event == "tool" and not Presence(call.environ, call.key, time.time).is_due():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from sotbus.machine.harnesses import runs_program
+from sotbus.plugin.hook_events import HOOK_EVENTS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -10,20 +11,6 @@ if TYPE_CHECKING:
 
     from sotbus.plugin.installer import Installer
     from sotbus.plugin.protocols import HarnessSession, Prompt, Screen
-
-BOUNDS_S = {
-    "start": 20.0,
-    "prompt": 3.0,
-    "tool": 3.0,
-    "subagent-tool": 3.0,
-    "blocked": 3.0,
-    "turn-end": 15.0,
-    "turn-abort": 2.5,
-    "subagent-start": 5.0,
-    "subagent-end": 10.0,
-    "end": 2.5,
-}
-"""Each hook event, and the seconds after which its hook gives up."""
 
 CALLER_FIELDS = ("session_id", "agent_id", "tool_use_id")
 
@@ -52,10 +39,13 @@ class BaseHarness:
     daemon_argument = ""
     """The argument with which it runs as one daemon for all terminals, whose environment belongs to none of them."""
 
+    server_argument = ""
+    """The argument with which its terminal starts a private server. The two processes count as one agent."""
+
     ends_every_turn = False
     """Whether a hook reports the end of every turn, even an interrupted one. If so, a prompt shows as ``working``."""
 
-    events: Mapping[str, str] = {event: event for event in BOUNDS_S}
+    events: Mapping[str, str] = {event: event for event in HOOK_EVENTS}
     words = "run sotbus poll"
 
     usage = ""
@@ -122,6 +112,10 @@ class BaseHarness:
     def spawn_arguments(self, given: Sequence[str], *, has_task: bool, has_node: bool) -> Sequence[str]:
         """The arguments with which ``sotbus spawn`` starts it, in place of the user's."""
         return given
+
+    def spawn_command(self, command: Sequence[str], *, has_task: bool, has_node: bool) -> Sequence[str]:
+        """The whole command line; override this instead if the arguments depend on the program's version."""
+        return [command[0], *self.spawn_arguments(command[1:], has_task=has_task, has_node=has_node)]
 
     def installer(self, environ: Mapping[str, str]) -> Installer | None:
         """How ``sotbus setup`` connects it; None if there is nothing to install."""

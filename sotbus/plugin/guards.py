@@ -10,7 +10,7 @@ import dataclasses
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from types import UnionType
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from sotbus.comm.lock.flock import LockTimeoutError
 from sotbus.errors import PluginError, SotbusError
@@ -211,24 +211,34 @@ class GuardedWaker(_Guard[Waker]):
             return bool(await self.inner.check(recipient)) if hasattr(self.inner, "check") else None
 
 
+def _texts(several: Iterable[object] = ()) -> tuple[str, ...]:
+    return (several,) if isinstance(several, str) else tuple(map(str, several))
+
+
+class _Attribute:
+    """A data member of a guarded harness. :param convert: gives it its type; without an argument, the empty value."""
+
+    def __init__(self, convert: Callable[..., object]) -> None:
+        self._convert = convert
+
+    def __set_name__(self, _: type, name: str) -> None:
+        self._name = name
+
+    def __get__(self, guard: GuardedHarness, _: type) -> Any:
+        return guard._ask(self._name, lambda: self._convert(guard._optional(self._name)), self._convert())
+
+
+def _attribute(convert: Callable[..., object]) -> Any:
+    return _Attribute(convert)
+
+
 class GuardedHarness(_Guard[Harness], BaseHarness):
-    """A plugin's :class:`Harness`, with every optional member. A member that raises, or has the wrong type, is empty.
+    """A plugin's :class:`Harness`, with every optional member. One that raises, or has the wrong type, is empty."""
 
-    The data members are read once.
-    """
-
-    def __init__(
-        self, plugin: str, inner: Harness, report: Callable[[PluginError], object] = lambda _error: None
-    ) -> None:
-        super().__init__(plugin, inner, report)
-        self._typed_attributes(str, "name", "daemon_argument", "words", "usage")
-        self._typed_attributes(bool, "parkable", "one_process_each", "ends_every_turn")
-        self._typed_attributes(_texts, "programs", "packages", "variables", "identity_variables", "settings_variables")
-        self._typed_attributes(dict, "events")
-
-    def _typed_attributes(self, convert: Callable[..., object], *names: str) -> None:
-        for name in names:
-            setattr(self, name, self._ask(name, lambda: convert(self._optional(name)), convert()))  # noqa: B023
+    name, words, wake_words, usage, daemon_argument, server_argument = map(_attribute, [str] * 6)
+    parkable, one_process_each, ends_every_turn = map(_attribute, [bool] * 3)
+    programs, packages, variables, identity_variables, settings_variables = map(_attribute, [_texts] * 5)
+    events = _attribute(dict)
 
     def _optional(self, name: str) -> Any:
         """The plugin's member; else the default of the protocol, which released plugins rely on, or the base class."""
@@ -242,10 +252,6 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
     def _call(self, name: str, kind: type | UnionType, otherwise: Any, *arguments: object, **named: object) -> Any:
         found = self._ask(name, lambda: self._optional(name)(*arguments, **named), otherwise)
         return found if isinstance(found, kind) else otherwise
-
-    @property
-    def wake_words(self) -> str:
-        return self._ask("wake_words", lambda: str(self._optional("wake_words")), self.words)
 
     @property
     def has_own_test(self) -> bool:
@@ -290,12 +296,20 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
     def spawn_arguments(self, given: Sequence[str], *, has_task: bool, has_node: bool) -> Sequence[str]:
         return _texts(self._call("spawn_arguments", list | tuple, given, given, has_task=has_task, has_node=has_node))
 
+    def spawn_command(self, command: Sequence[str], *, has_task: bool, has_node: bool) -> Sequence[str]:
+        return _texts(self._call("spawn_command", list | tuple, command, command, has_task=has_task, has_node=has_node))
+
     def installer(self, environ: Mapping[str, str]) -> Installer | None:
         from sotbus.plugin.installer import Installer
 
-        found: Installer | None = self._call("installer", Installer, None, environ)
-        return found
+        found = self._call("installer", Installer, None, environ)
+        return found and cast(Installer, GuardedInstaller(self.plugin, found))
 
 
-def _texts(several: Iterable[object] = ()) -> tuple[str, ...]:
-    return (several,) if isinstance(several, str) else tuple(map(str, several))
+class GuardedInstaller(_Guard["Installer"]):
+    """A plugin's :class:`Installer`."""
+
+    def __getattr__(self, name: str) -> Any:
+        with self._naming(name):
+            found = getattr(self.inner, name)
+        return self._naming(name, OSError)(found) if callable(found) else found  # type: ignore[operator]

@@ -5,9 +5,10 @@ from __future__ import annotations
 import os
 import sys
 
+from sotbus.machine import file_systems
 from sotbus.machine import harnesses as table
-from sotbus.machine.harnesses import BUNDLED, Kind
-from sotbus.plugin.entry_points import cache_name, installed_versions
+from sotbus.machine.harnesses import Kind
+from sotbus.plugin.entry_points import WITHOUT, cache_name, installed_versions
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -18,9 +19,6 @@ if TYPE_CHECKING:
     from sotbus.errors import SotbusError
     from sotbus.plugin.base_harness import BaseHarness
     from sotbus.plugin.installer import Installer
-
-WITHOUT = ("filesystem", "nfs", "tmux", "zmq")
-"""The bundled plugins without a harness."""
 
 
 def configure(plugins: Sequence[str], cache_folder: str, host: str, report: Callable[[SotbusError], object]) -> None:
@@ -33,7 +31,7 @@ def configure(plugins: Sequence[str], cache_folder: str, host: str, report: Call
     """
     from sotbus.config.document_cache import DocumentCache
 
-    others = [name for name in plugins if name not in BUNDLED and name not in WITHOUT]
+    others = [name for name in plugins if name not in WITHOUT and name not in file_systems.BUNDLED]
     cache = DocumentCache(cache_folder, cache_name("harnesses", host))
     key = ascii((table.__file__, others, installed_versions() if others else None)).encode()
     try:
@@ -104,7 +102,11 @@ def unknown(name: str) -> BaseHarness:
     """A stand-in for a harness whose plugin is missing or broken."""
     from sotbus.plugin.base_harness import BaseHarness
 
-    harness = BaseHarness()
+    class Unknown(BaseHarness):
+        def answer(self, event: str, text: str) -> str:  # noqa: ARG002
+            return ""  # its format is not known
+
+    harness = Unknown()
     harness.name = name
     return harness
 

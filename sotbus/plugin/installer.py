@@ -19,7 +19,7 @@ from sotbus.config import documents
 from sotbus.errors import SotbusError
 from sotbus.machine import IS_MACOS, installation
 from sotbus.package import __version__
-from sotbus.plugin.base_harness import BOUNDS_S
+from sotbus.plugin.hook_events import BOUNDS_S
 
 T = TypeVar("T")
 

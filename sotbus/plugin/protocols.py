@@ -16,6 +16,7 @@ from typing import Any, Protocol, runtime_checkable
 from sotbus.comm.lock.protocol import LockManager as LockManager
 from sotbus.comm.topology import NO_TOPOLOGY, Topology
 from sotbus.errors import SotbusError
+from sotbus.plugin.hook_events import HOOK_EVENTS as HOOK_EVENTS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -138,25 +139,6 @@ class Prompt:
 
     text: str
     columns: int
-
-
-HOOK_EVENTS = (
-    "start",
-    "prompt",
-    "tool",
-    "subagent-tool",
-    "blocked",
-    "turn-end",
-    "turn-abort",
-    "subagent-start",
-    "subagent-end",
-    "end",
-)
-"""What a harness reports of a session, by our names.
-
-``tool`` comes after a tool use, ``subagent-tool`` before one, ``blocked`` when the session waits for a person, and
-``turn-abort`` when an interrupt or an error ends a turn.
-"""
 
 
 @dataclass(frozen=True)

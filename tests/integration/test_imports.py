@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,7 @@ from support.world import ENTRY, World
 import sotbus
 
 PACKAGE = Path(sotbus.__file__).parent
-IN_TREE = ("plugins/filesystem", "plugins/nfs")
+IN_TREE = sorted((PACKAGE.parent / "plugins").iterdir())
 
 SLOW = {
     "argparse", "asyncio", "collections", "contextlib", "dataclasses", "datetime", "difflib", "enum", "functools",
@@ -33,7 +34,8 @@ def test_a_cold_send_imports_nothing_that_it_does_not_need(world: World, setting
     world.sotbus("a", "join", env=named)
     world.sotbus("b", "join", env=named)
     env = world.environ({"SOT_COMM_SELF_FILE": str(world.home / "self" / "pin-a.txt"), **named})
-    done = subprocess.run(
+    send = partial(
+        subprocess.run,
         [sys.executable, "-S", "-X", "importtime", str(ENTRY), "send", "@b-vm", "x"],
         cwd=world.project("a"),
         env=env | {"PYTHONPATH": os.pathsep.join(str(PACKAGE.parent / path) for path in (".", *IN_TREE))},
@@ -41,7 +43,10 @@ def test_a_cold_send_imports_nothing_that_it_does_not_need(world: World, setting
         text=True,
         check=True,
     )
+    send()  # fills the caches of this interpreter
+    done = send()
     assert done.stdout == "  filed -> @b-vm\n"
     loaded = {line.rsplit("|", 1)[1].strip() for line in done.stderr.splitlines() if line.startswith("import time:")}
     assert "sotbus.comm.sending" in loaded
     assert loaded & SLOW == set()
+    assert not [name for name in loaded if name.endswith(".harness")]

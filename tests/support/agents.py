@@ -97,8 +97,11 @@ class Agent:
 
     def leave(self, ended: Path, errors: Path, *words: str, **env: str) -> None:
         """Start a ``sotbus`` command and do not wait for it. Its status is in a file once it has ended."""
-        own = [sys.executable, str(ENTRY), *words]
-        self._ask({"words": own, "env": env, "cwd": str(self.folder), "ended": str(ended), "errors": str(errors)})
+        self.leave_command(ended, errors, *OWN, *words, **env)
+
+    def leave_command(self, ended: Path, errors: Path, *words: str, **env: str) -> None:
+        """The same for any command."""
+        self._ask({"words": words, "env": env, "cwd": str(self.folder), "ended": str(ended), "errors": str(errors)})
 
     def join(self, name: str, **env: str) -> str:
         """Join as a handle; returns the session's ID."""

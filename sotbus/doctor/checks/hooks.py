@@ -25,12 +25,12 @@ def hooks(place: Place) -> Check:
         if not installer.is_there():
             text = f"the hooks of {installer.title} are installed, and there is no command '{installer.program}'"
             return fault(text, f"run: sotbus hooks remove {name}")
-        if not is_configured(name, place.config):
-            return fault(f'"{name}" is missing from plugins in {place.config_path}, and the node needs it', SETUP)
         try:
             installer.check()
         except SotbusError as error:
             return fault(str(error), error.hint or SETUP)
+        if not is_configured(name, place.config):
+            return fault(f'"{name}" is missing from plugins in {place.config_path}, and the node needs it', SETUP)
         last = last_event(place.named_folder, name) if place.named_folder else ""
         told.append(f"{installer.title}: {last or 'no event yet'}")
     return ok("; ".join(told))

@@ -102,3 +102,12 @@ def lost_database(box):
     assert text in second.read_mail()
     second.run("sotbus send person hello")
     assert f"{first.id}~2@" in box.sotbus("poll")
+
+
+@scenario(Claude, Codex, own_command=True)
+def damaged_installation(box, kind):
+    for script in (None, "echo 'ModuleNotFoundError: sotbus' >&2; exit 1"):
+        box.replace_command(script)
+        agent = box.launch(kind, *(["--no-daemon"] if kind is Codex else []))
+        agent.take_turn()
+        agent.quit()

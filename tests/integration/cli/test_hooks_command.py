@@ -15,7 +15,7 @@ from support import fork_server
 from support.agent_program import install_program
 from support.world import ENTRY, World
 
-from sotbus.hook.plugin_folder import GATE
+from sotbus.api import Installer
 from sotbus.hook.presence import Presence
 
 
@@ -100,7 +100,7 @@ def test_an_old_program_is_told_by_what_to_paste(home: Home) -> None:
     done = home.run("install", home.harness, "--yes", NO_PLUGINS="1")
     assert done.returncode == 1
     assert f"hook turn-end --harness {home.harness}" in done.stdout
-    assert "Put this into ~/" in done.stderr
+    assert "has no plugins. Put this into /" in done.stderr
 
 
 def test_what_the_program_says_is_passed_on(home: Home) -> None:
@@ -120,7 +120,7 @@ def test_the_shell_alone_sees_that_no_stamp_is_due(tmp_path: Path) -> None:
     environ = {"XDG_CACHE_HOME": str(tmp_path), "SESSION": "abc"}
 
     def runs() -> bool:
-        command = GATE % "SESSION" + "echo runs"
+        command = Installer.tool_gate("SESSION") + "echo runs"
         return subprocess.run(["sh", "-c", command], env=environ, capture_output=True, check=False).stdout == b"runs\n"
 
     presence = Presence(environ, "abc", time.time)

@@ -13,10 +13,11 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from sotbus_codex.spawn import WAIT_FOR_TOOLS
 from support.tools import require_tool
 from support.world import ENTRY, World, entries, files, until
 
-from sotbus.cli.spawn import AGENTS
+from sotbus.api import harness_named
 from sotbus.comm import reading
 from sotbus.comm.sending import Outbox
 from sotbus.comm.session import membership
@@ -216,10 +217,12 @@ def test_withdrawing_a_task_keeps_other_mail_unread(world, earlier):
     ],
 )
 def test_an_agent_gets_a_prompt_only_if_its_task_needs_one(agent, given, has_node, expected):
-    plugin = AGENTS[agent]
-    words = plugin.arguments(given.split(), has_task=True, has_node=has_node)
-    assert " ".join(words).replace(plugin.PROMPT, "PROMPT").replace(AGENTS["codex"].WAIT_FOR_TOOLS, "WAIT") == expected
-    assert plugin.PROMPT not in plugin.arguments(given.split(), has_task=False, has_node=has_node)
+    arguments = harness_named(agent).spawn_arguments
+    words = arguments(given.split(), has_task=True, has_node=has_node)
+    assert (
+        " ".join("PROMPT" if "with a task" in one else one for one in words).replace(WAIT_FOR_TOOLS, "WAIT") == expected
+    )
+    assert "with a task" not in " ".join(arguments(given.split(), has_task=False, has_node=has_node))
 
 
 @pytest.mark.parametrize(

@@ -79,7 +79,7 @@ def test_without_a_file_each_setting_has_its_default() -> None:
     made = config.load(None)
     assert (made.path, made.plugins, made.plugin_tables, made.lines) == (
         None,
-        ("filesystem", "nfs", "claude", "codex"),
+        ("filesystem", "nfs", "claude", "codex", "pi", "opencode", "hermes", "antigravity"),
         {},
         {},
     )
@@ -690,7 +690,7 @@ def test_show_says_default_and_machine_for_the_rest(world: World) -> None:
     assert machine == {"box.machine_id": ID, "box.host": "vm"}
     defaults = {name: row["value"] for name, row in rows.items() if row["source"] == "default"}
     assert {name: value for name, value in defaults.items() if value is not None} == {
-        "plugins": ["filesystem", "nfs", "claude", "codex"],
+        "plugins": ["filesystem", "nfs", "claude", "codex", "pi", "opencode", "hermes", "antigravity"],
         "comm.home": f"{world.base}/.sot-comm",
         "comm.lock_wait_s": 10,
         "comm.inbox_lock_wait_s": 2,

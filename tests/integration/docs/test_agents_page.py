@@ -36,7 +36,7 @@ def test_the_script_runs(world: World, tmp_path: Path) -> None:
 
 @pytest.mark.spec("S110", "S111", "S112", "S113")
 def test_the_skill_has_the_conventions() -> None:
-    skill = resources.files("sotbus.hook").joinpath("SKILL.md").read_text("utf-8")
+    skill = resources.files("sotbus.plugin").joinpath("SKILL.md").read_text("utf-8")
     for words in (
         "State your goal, or the problem that you have.",
         "do not dictate the other session's implementation",

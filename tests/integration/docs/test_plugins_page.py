@@ -21,7 +21,6 @@ from sotbus.api import (
     BoxFacts,
     Destination,
     Harness,
-    HarnessSession,
     LinkDelivery,
     LockManager,
     Mount,
@@ -31,7 +30,6 @@ from sotbus.api import (
 )
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.machine import file_systems
-from sotbus.machine.processes import start_ticks
 from sotbus.plugin import hookspecs
 from sotbus.plugin import protocols as contracts
 from sotbus.plugin.manager import Plugins
@@ -124,6 +122,12 @@ def test_a_page_that_says_otherwise_is_found_out(text: str, instead: str, proble
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_every_protocol_is_documented_with_its_members(protocol: str) -> None:
     assert listed(sections(PAGE)[protocol]) == members(protocol)
+
+
+def test_every_further_member_of_the_base_harness_is_documented() -> None:
+    documented = {line.partition("(")[0] for line in listed((ROOT / "docs/harnesses.md").read_text())}
+    further = {name for name in vars(api.BaseHarness) if not name.startswith("_")} - vars(Harness).keys()
+    assert documented == further - {"has_own_test", "spawn_arguments"}
 
 
 def test_every_name_of_the_api_is_on_the_page() -> None:
@@ -241,17 +245,13 @@ class TestTheExampleOfAHarness(HarnessContract):
 
     @pytest.fixture
     def examples(self, tmp_path: Path) -> HarnessExamples:
-        pid, start = os.getpid(), str(start_ticks(os.getpid()))
-        files = tmp_path / ".tide" / "live"
-        files.mkdir(parents=True)
-        for name, text in ((str(pid), f"c7\n{start}\ndesign"), ("1", "c8\n7\nended"), ("2", ""), ("x", "a\nb\nc")):
-            (files / name).write_text(text)
         return HarnessExamples(
             commands=[["tide"], ["/opt/bin/tide", "--low"]],
             other_commands=[["tides"], ["vim", "tide"]],
-            free=[Screen(["", "tide> "], 1, 6, 80)],
-            not_free=[Screen(["tide> half a line"], 0, 17, 80), Screen(["thinking"], 0, 0, 80)],
-            calls=[HarnessCall({"TIDE_CHAT": "c7"}, {}, "c7"), HarnessCall({"TIDE_CHAT": "c7"}, {"chat": "c8"}, "c8")],
-            environ={"HOME": str(tmp_path)},
-            live=[HarnessSession("c7", pid, start, "design")],
+            free=[],
+            not_free=[Screen(["tide> "], 0, 6, 80)],
+            calls=[
+                HarnessCall({"TIDE_CHAT": "c7"}, {}, "c7"),
+                HarnessCall({"TIDE_CHAT": "c7"}, {"session_id": "c8"}, "c8"),
+            ],
         )

@@ -664,7 +664,7 @@ def test_what_the_plugins_judge_raises_is_the_fault_of_the_plugins(seeded: World
 
 def test_the_configs_plugins_are_judged_by_loading_them() -> None:
     config = Config()
-    assert loadable(config) == "can be loaded: filesystem, nfs, claude, codex"
+    assert loadable(config) == "can be loaded: filesystem, nfs, claude, codex, pi and 3 more"
     config.plugin_tables = {"nfs": {"x": 1}}
     with pytest.raises(ConfigError, match=r"\[plugin.nfs\] belongs to a plugin that has no settings"):
         loadable(config)

@@ -19,11 +19,14 @@ from sotbus.comm.attention import asks
 from sotbus.comm.cursor import Cursor
 from sotbus.comm.session.membership import join
 from sotbus.comm.snapshot import snapshot_of
+from sotbus.config.loader import Config
 from sotbus.errors import FolderError
 from sotbus.hook.call import HookCall
-from sotbus.hook.events import BOUNDS_S, handle
+from sotbus.hook.events import handle
 from sotbus.hook.log import HookLog
 from sotbus.hook.presence import KEPT_S, Presence
+from sotbus.plugin.harnesses import harness_named, unknown
+from sotbus.plugin.hook_events import BOUNDS_S
 from sotbus.wire import message
 
 U = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
@@ -160,7 +163,7 @@ def test_nothing_is_written_into_the_folder_of_another_user(tmp_path: Path, monk
     monkeypatch.setattr(os, "geteuid", lambda: other)
     log = HookLog("turn-end")
     with pytest.raises(FolderError) as refused:
-        handle("turn-end", HookCall("claude", {}, os.environ), World(tmp_path, home).box(), log)
+        handle("turn-end", call_of("claude", {}, os.environ), World(tmp_path, home).box(), Config(), log)
     log(str(refused.value))
     assert list(home.iterdir()) == []
 
@@ -390,8 +393,8 @@ def test_what_goes_wrong_is_logged(session: Session) -> None:
 def test_a_hook_ends_with_0_where_its_file_system_hangs(session: Session) -> None:
     """The file system is one that this hook stops at: a pipe that nobody writes to, in place of a read of it."""
     code = (
-        "import os, sotbus.hook.events as events, sotbus.cli.hook as hook\n"
-        "events.BOUNDS_S['turn-end'] = 0.1\n"
+        "import os, sotbus.cli.hook as hook\n"
+        "hook.BOUNDS_S['turn-end'] = 0.1\n"
         "hook.handle = lambda *_: os.read(os.pipe()[0], 1)\n"
         f"exec(open({str(ENTRY)!r}).read())"
     )
@@ -408,9 +411,13 @@ def test_a_hook_ends_with_0_where_its_file_system_hangs(session: Session) -> Non
     assert b"no end within 0.1s" in done.stderr
 
 
+def call_of(name, given, environ):
+    return HookCall(unknown(name) if name == "other" else harness_named(name), "start", given, environ)
+
+
 def test_the_input_names_the_conversation_and_the_folder() -> None:
-    call = HookCall("claude", {"session_id": V, "cwd": "/elsewhere"}, {"CLAUDE_CODE_SESSION_ID": U})
+    call = call_of("claude", {"session_id": V, "cwd": "/elsewhere"}, {"CLAUDE_CODE_SESSION_ID": U})
     assert (call.environ["CLAUDE_CODE_SESSION_ID"], call.key, call.folder) == (V, V, "/elsewhere")
-    assert HookCall("codex", {"session_id": V}, {}).environ["CODEX_SESSION_ID"] == V
-    assert HookCall("other", {"transcript_path": "/t/a b.jsonl"}, {}).key == "a_b"
-    assert HookCall("other", {}, {}).key == str(os.getppid())
+    assert call_of("codex", {"session_id": V}, {}).environ["CODEX_SESSION_ID"] == V
+    assert call_of("other", {"transcript_path": "/t/a b.jsonl"}, {}).key == "a_b"
+    assert call_of("other", {}, {}).key == str(os.getppid())

@@ -22,12 +22,14 @@ from support.world import EXT4, MACHINE, World
 
 from sotbus.api import BoxFacts, FlockManager, hookimpl
 from sotbus.errors import BadRequest, PluginError, SotbusError
+from sotbus.machine.harnesses import BUNDLED
 from sotbus.machine.mounts import Mount, mount_of
 from sotbus.plugin.manager import Plugins
 
 LOADER = """
 import json, sys
 from sotbus.errors import SotbusError
+from sotbus.machine.harnesses import BUNDLED
 from sotbus.plugin.manager import Plugins
 
 answers = []
@@ -202,7 +204,8 @@ def test_a_plugin_that_is_not_installed_is_named_with_those_that_are(world: Worl
     done = site.plugins(world, ["filesystem", "spol"])
     assert done.returncode == 1
     assert done.stderr.splitlines() == [
-        "plugin 'spol' is not installed; there are: claude, codex, filesystem, nfs, spool, tmux, zmq",
+        "plugin 'spol' is not installed; there are: "
+        "antigravity, claude, codex, filesystem, hermes, nfs, opencode, pi, spool, tmux, zmq",
         "hint: install its distribution, or take it out of the config's plugins",
     ]
 
@@ -247,7 +250,7 @@ def test_all_adds_what_is_installed_and_not_named_without_importing_it(world: Wo
     assert (done.returncode, done.stderr) == (0, "")
     first, *others = [line.split() for line in done.stdout.splitlines()[1:]]
     assert first[0] == "filesystem"
-    assert sorted(row[0] for row in others) == sorted(["claude", "codex", "nfs", "spool", "tmux", "zmq", *BROKEN])
+    assert sorted(row[0] for row in others) == sorted([*BUNDLED, "nfs", "spool", "tmux", "zmq", *BROKEN])
     assert all(row[-2:] == ["not", "loaded"] for row in others)
     rows = json.loads(broken.plugins(world, ["filesystem"], "--all", "--json").stdout)
     assert [row["hooks"] for row in rows if not row["loaded"]] == [None] * len(others)

@@ -10,7 +10,7 @@ import pytest
 from sotbus_claude.harness import Claude
 from support.plugins.harness_plugins import OLD, Home, home, state
 
-from sotbus.plugin.harnesses import IN_TREE
+from sotbus.machine.harnesses import BUNDLED
 
 __all__ = ["home"]
 
@@ -22,7 +22,7 @@ def test_a_file_that_outlived_its_process_is_skipped(home: Home) -> None:
     assert Claude().sessions(home.environ) == []
 
 
-@pytest.mark.parametrize("name", IN_TREE)
+@pytest.mark.parametrize("name", BUNDLED)
 def test_a_hook_loads_no_slow_module_for_its_harness(name: str) -> None:
     program = (
         f"import sys; from sotbus.plugin.harnesses import harness_named as n; n({name!r}).words; print(*sys.modules)"

@@ -57,10 +57,10 @@ def test_setup_is_idempotent_and_remove_restores_the_settings_and_keeps_mail(hom
 def test_doctor_names_what_setup_repairs(home):
     home.run("setup", "--yes")
     nodes, plugin = home.nodes(), home.path / ".local/share/sotbus/plugins/claude/sotbus"
-    (plugin / "hooks/hooks.json").write_text("{}")
-    assert "outdated" in home.check("hooks")["text"]
     home.config.write_text('plugins = ["filesystem"]\n' + home.config.read_text())
     assert "missing from plugins" in home.check("hooks")["text"]
+    (plugin / "hooks/hooks.json").write_text("{}")
+    assert "outdated" in home.check("hooks")["text"]
     (plugin / "bin/comm-poll.sh").write_text("#!/bin/sh\nexec '/old place/sotbus' poll")
     assert "/old place/sotbus" in home.check("hooks")["text"]
     assert "restarted" in home.run("setup", "--yes")

@@ -6,7 +6,15 @@ import json
 import os
 from collections.abc import Mapping, Sequence
 
-from sotbus.api import HarnessSession, Prompt, Screen
+from sotbus.api import HarnessSession, Installer, Prompt, Screen
+
+
+class SkiffInstaller(Installer):
+    """skiff runs the commands in ``~/.skiff/hooks.json``. It starts a turn when the one for ``idle`` exits with 2."""
+
+    def files(self) -> Mapping[str, str]:
+        hooks = {own: self.hook_command(event) for own, event in {**Skiff.events, "idle": "wait"}.items()}
+        return {f"{self.home}/.skiff/hooks.json": json.dumps(hooks)}
 
 
 class Skiff:
@@ -29,6 +37,14 @@ class Skiff:
         chat = hook_input.get("chat")
         named = chat.get("id") if isinstance(chat, dict) else environ.get("SKIFF_CHAT")
         return named if isinstance(named, str) and named else None
+
+    def read_input(
+        self, event: str, environ: Mapping[str, str], hook_input: Mapping[str, object]
+    ) -> Mapping[str, object]:
+        return {"cwd": hook_input.get("workspace")}
+
+    def installer(self, environ: Mapping[str, str]) -> Installer:
+        return SkiffInstaller(self.name, "Skiff", environ)
 
     def sessions(self, environ: Mapping[str, str]) -> Sequence[HarnessSession]:
         return ()

@@ -25,7 +25,7 @@ from sotbus.comm.session.project import project_of
 from sotbus.comm.session.session import Session
 from sotbus.comm.settings import Settings
 from sotbus.errors import GateRefused, NotJoined, SlotTaken
-from sotbus.machine import processes
+from sotbus.machine import harnesses, processes
 from sotbus.machine.box import Box
 
 FIRST_NAMESPACE = "pid:[4026531836]"
@@ -125,6 +125,8 @@ def client_in(
         (["hermes"], "hermes"),
         (["pi"], "pi"),
         (["antigravity"], "antigravity"),
+        (["agy"], "antigravity"),
+        (["/x/bin/opencode.exe", "serve", "--service"], "opencode"),
         (["node", CLAUDE_CLI], "claude"),
         (["/usr/bin/node", "--no-warnings", "--max-old-space-size=4096", CLAUDE_CLI, "-p", "hello"], "claude"),
         (["node", CODEX_CLI], "codex"),
@@ -150,7 +152,7 @@ def client_in(
 def test_a_command_line_is_a_harness_by_its_own_name_or_by_the_script_an_interpreter_runs(
     argv: list[str], harness: str
 ) -> None:
-    assert processes.harness_name(argv) == harness
+    assert harnesses.harness_name(argv) == harnesses.harness_of(argv) == harness
 
 
 # --- stat, start ticks, life
@@ -356,11 +358,11 @@ def test_the_harness_is_recorded_and_lends_its_conversation_id_only_when_it_is_c
     environ = {"CLAUDE_CODE_SESSION_ID": SESSION_ID}
     proc.chain(["claude"])
     claude = membership.join(client_in(world, proc, environ)).handle
-    proc.chain(["claude"], ["bash"], ["opencode"])
+    proc.chain(["claude"], ["bash"], ["hermes"])
     inner = membership.join(client_in(world, proc, environ)).handle
     found = entries(world)
     assert (claude, inner) == ("proj-vm", "proj-vm-2")
-    assert [found[name]["harness"] for name in (claude, inner)] == ["claude", "opencode"]
+    assert [found[name]["harness"] for name in (claude, inner)] == ["claude", "hermes"]
     assert [found[name]["pid"] for name in (claude, inner)] == [1000, 1002]
     assert [found[name]["start"] for name in (claude, inner)] == [10000, 10020]
     assert found[claude]["instance"] == SESSION_ID
@@ -370,13 +372,13 @@ def test_the_harness_is_recorded_and_lends_its_conversation_id_only_when_it_is_c
 def test_a_session_keeps_its_instance_when_it_joins_again_and_a_new_session_gets_another(
     world: World, proc: Proc
 ) -> None:
-    proc.chain(["opencode"])
+    proc.chain(["hermes"])
     membership.join(client_in(world, proc))
     first = entries(world)["proj-vm"]["instance"]
     membership.join(client_in(world, proc))
     assert entries(world)["proj-vm"]["instance"] == first
     proc.end(1000)
-    proc.chain(["opencode"], first=1500)
+    proc.chain(["hermes"], first=1500)
     assert membership.join(client_in(world, proc)).handle == "proj-vm"
     assert entries(world)["proj-vm"]["instance"] != first
 

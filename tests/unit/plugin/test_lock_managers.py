@@ -31,7 +31,11 @@ ROOT = Path(sotbus.__file__).parents[1]
 IN_TREE = sorted((ROOT / "plugins").glob("*/sotbus_*"))
 CASES: list[dict[str, Any]] = json.loads((ROOT / "tests" / "vectors" / "lock_identity.json").read_text())["cases"]
 WAKERS = ("sotbus_claude", "sotbus_codex", "sotbus_tmux")
-LIBRARIES = {"sotbus_zmq": ("trio", "zmq"), **dict.fromkeys(WAKERS, ("trio",)), "sotbus_codex": ("trio", "wsproto")}
+LIBRARIES = {
+    "sotbus_zmq": ("trio", "zmq"),
+    **dict.fromkeys(WAKERS, ("trio",)),
+    "sotbus_codex": ("trio", "wsproto", "tomli", "tomlkit", "sotbus_claude"),
+}
 """What an in-tree plugin needs besides the standard library."""
 
 NAMES = [("filesystem", "nfs"), ("nfs", "filesystem"), ("filesystem",), ("nfs",)]

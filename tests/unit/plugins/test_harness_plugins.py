@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -17,13 +18,12 @@ from sotbus_codex.harness import VARIABLES as CODEX_VARIABLES
 from sotbus_codex.harness import Codex
 from support.plugins.harness_plugins import NEW, OLD, Home, home, state
 
+from sotbus import api
 from sotbus.api import Harness, HarnessSession, Screen
-from sotbus.comm.session import conversation, key
-from sotbus.machine.processes import HARNESSES, start_ticks
-from sotbus.plugin.entry_points import WITHOUT
-from sotbus.plugin.harnesses import IN_TREE, harness_named
+from sotbus.machine import harnesses
+from sotbus.machine.processes import start_ticks
+from sotbus.plugin.harnesses import harness_named
 from sotbus.plugin.manager import Plugins
-from sotbus.resolve.directory import PARKABLE
 from sotbus.testing import HarnessCall, HarnessContract, HarnessExamples
 
 __all__ = ["home"]
@@ -220,7 +220,7 @@ def test_a_hook_of_codex_never_believes_the_variables_of_whoever_started_the_dae
 # ---- both
 
 
-@pytest.mark.parametrize("name", IN_TREE)
+@pytest.mark.parametrize("name", ["claude", "codex"])
 def test_a_hook_prints_what_the_harness_reads_and_no_other_key(name: str) -> None:
     harness = harness_named(name)
     assert harness.answer("turn-end", "mail — @a") == '{"decision":"block","reason":"mail — @a"}'
@@ -229,25 +229,31 @@ def test_a_hook_prints_what_the_harness_reads_and_no_other_key(name: str) -> Non
     }
 
 
-@pytest.mark.parametrize("name", IN_TREE)
-def test_what_commands_know_of_a_harness_is_what_its_plugin_says(name: str) -> None:
-    harness = harness_named(name)
-    assert harness.name == name
-    assert name in HARNESSES
-    assert name in WITHOUT
-    assert (name in PARKABLE) is harness.parkable
-    assert (name in conversation.VARIABLES) is (name in key.SHARING_HARNESSES) is not harness.one_process_each
-    variables = conversation.VARIABLES.get(name, (conversation.NAMED_BY[name],))
-    assert variables[0] == conversation.NAMED_BY[name]
-    ids = {variable: variable for variable in variables}
-    for variable in variables:
-        assert harness.conversation(ids, {}) == variable
-        del ids[variable]
+@pytest.mark.parametrize(
+    ("command", "is_interactive"),
+    [
+        ("codex", True),
+        ("codex exec hello", False),
+        ("codex -m model e resume --last", False),
+        ("codex review --uncommitted", False),
+        ("codex --profile review", True),
+        ("codex resume review", True),
+        ("codex fork exec", True),
+        ("codex -- exec", True),
+    ],
+)
+def test_codexs_subcommand_decides_whether_it_is_interactive(monkeypatch, command, is_interactive):
+    monkeypatch.setattr(api, "ancestry", lambda _: SimpleNamespace(layers=lambda: [SimpleNamespace(pid=7)]))
+    monkeypatch.setattr(api, "arguments_of", lambda _: command.split())
+    assert Codex().is_interactive({}, {}) is is_interactive
 
 
-def test_the_facade_has_them_too() -> None:
-    plugins = Plugins.load(IN_TREE, lambda error: pytest.fail(str(error)))
-    assert [(name, type(harness.inner)) for name, harness in plugins.harnesses()] == [  # type: ignore[attr-defined]
-        ("claude", Claude),
-        ("codex", Codex),
-    ]
+def test_the_table_has_what_each_bundled_plugins_hook_returns() -> None:
+    plugins = Plugins.load(harnesses.BUNDLED, lambda error: pytest.fail(str(error)))
+    assert [name for name, _ in plugins.harnesses()] == [kind.name for kind in harnesses.bundled()]
+    for name, harness in plugins.harnesses():
+        assert harnesses.row_of(harness) == harnesses.row_of(harnesses.named(name).harness)
+
+
+def test_three_harnesses_park() -> None:
+    assert harnesses.parkable() == {"claude", "codex", "antigravity"}

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from sotbus.address import Instance, Name, Subagent, parse
 from sotbus.errors import SotbusError
+from sotbus.machine.harnesses import parkable
 from sotbus.resolve.directory import Child, Directory, Handle, Service, Session
 from sotbus.resolve.errors import Ambiguous
 from sotbus.resolve.local import Destination, resolve
@@ -44,6 +45,7 @@ def directory(
         {service.name.lower(): service for service in services},
         {handle.name: handle for handle in handles},
         by_parent,
+        parkable=parkable(),
     )
 
 

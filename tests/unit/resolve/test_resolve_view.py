@@ -6,6 +6,7 @@ from hypothesis import strategies as st
 
 from sotbus.address import Instance, Name, Subagent, parse
 from sotbus.errors import SotbusError
+from sotbus.machine.harnesses import parkable
 from sotbus.resolve.directory import Directory, Handle, Service, Session
 from sotbus.resolve.local import Destination, resolve
 from sotbus.resolve.nodes import KnownNode, select
@@ -152,7 +153,7 @@ sessions = st.builds(
 def test_a_view_of_one_node_agrees_with_the_local_resolver(wanted, running, services, handles):
     by_uuid = {uuid: [one for one in running if one.instance.uuid == uuid] for uuid in (U, V)}
     labels = {"guard": [one for one in running if one.label]}
-    directory = Directory(HERE, running.get, by_uuid, labels, services, handles)
+    directory = Directory(HERE, running.get, by_uuid, labels, services, handles, parkable=parkable())
     local = resolve(wanted, directory).outcome
     viewed = decide(wanted, HERE, [Answer(HERE, OWN_USER, claims_on(wanted, directory))]).outcome
     if isinstance(local, Destination):

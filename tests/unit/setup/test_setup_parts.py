@@ -7,12 +7,17 @@ from contextlib import suppress
 import pytest
 import tomli
 
+from sotbus.api import Installer, harness_named
 from sotbus.cli.commands import whole_tree
 from sotbus.config import documents
 from sotbus.errors import ConfigError
 from sotbus.machine import installation
 from sotbus.mcp.tools import TOOLS
-from sotbus.setup import launch, permissions, systemd
+from sotbus.setup import launch, systemd
+
+
+def rules_of(name):
+    return harness_named(name).installer({}).rules()
 
 
 def test_the_allowed_commands_have_only_reviewed_options():
@@ -20,9 +25,9 @@ def test_the_allowed_commands_have_only_reviewed_options():
     reviewed = "ack all as broadcast config expires for from grep help id json key n node quiet raw since thread wait"
     reviewed += " within"
     parsers = whole_tree()[1]
-    words = {word.lstrip("-") for name in permissions.COMMANDS for word in parsers[name]._option_string_actions}
+    words = {word.lstrip("-") for name in Installer.MAIL_COMMANDS for word in parsers[name]._option_string_actions}
     assert words - {"h"} == set(reviewed.split())
-    assert set(permissions.TOOLS) == {tool.operation.name for tool in TOOLS}
+    assert set(Installer.MAIL_TOOLS) == {tool.operation.name for tool in TOOLS}
 
 
 @pytest.mark.parametrize(
@@ -36,7 +41,7 @@ def test_the_allowed_commands_have_only_reviewed_options():
     ],
 )
 def test_codex_rules_are_added_and_removed(tmp_path, text):
-    path, rules = tmp_path / "config.toml", permissions.RULES["codex"]
+    path, rules = tmp_path / "config.toml", rules_of("codex")
     path.write_text(text)
     added = documents.edit(str(path), lambda file: [name for name in rules.names if rules.add(file, name)])
     assert path.read_text().count('"approve"') == len(rules.names) - text.count('"prompt"')
@@ -49,7 +54,7 @@ def test_unexpected_settings_are_left_alone(tmp_path, text):
     path = tmp_path / "settings.json"
     path.write_text(text)
     with pytest.raises(ConfigError):
-        documents.edit(str(path), lambda file: permissions.RULES["claude"].add(file, "rule"))
+        documents.edit(str(path), lambda file: rules_of("claude").add(file, "rule"))
     assert path.read_text() == text
 
 
@@ -101,5 +106,5 @@ def test_an_edit_never_moves_another_key(tmp_path):
     path = tmp_path / "config.toml"
     path.write_text('[plugins]\n"sotbus@sotbus".enabled = true\nother.enabled = true\n')
     with suppress(ConfigError):
-        documents.edit(str(path), lambda file: permissions.RULES["codex"].add(file, "send"))
+        documents.edit(str(path), lambda file: rules_of("codex").add(file, "send"))
     assert tomli.loads(path.read_text())["plugins"]["other"] == {"enabled": True}

@@ -1,0 +1,21 @@
+"""What a harness reports of a session, by our names.
+
+``tool`` comes after a tool use, ``subagent-tool`` before one, ``blocked`` when the session waits for a person, and
+``turn-abort`` when an interrupt or an error ends a turn.
+"""
+
+BOUNDS_S = {
+    "start": 20.0,
+    "prompt": 3.0,
+    "tool": 3.0,
+    "subagent-tool": 3.0,
+    "blocked": 3.0,
+    "turn-end": 15.0,
+    "turn-abort": 2.5,
+    "subagent-start": 5.0,
+    "subagent-end": 10.0,
+    "end": 2.5,
+}
+"""Each hook event, and the seconds after which its hook gives up."""
+
+HOOK_EVENTS = tuple(BOUNDS_S)

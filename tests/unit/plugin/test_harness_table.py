@@ -1,0 +1,134 @@
+"""The table of harnesses, its cache, and the base class of installers."""
+
+import ast
+import json
+import os
+import re
+
+import pytest
+from support.paths import ROOT
+
+from sotbus.api import BaseHarness, Installer, SotbusError
+from sotbus.comm.session.conversation import uuid_of
+from sotbus.errors import PluginError
+from sotbus.machine import harnesses as table
+from sotbus.plugin import harnesses
+from sotbus.plugin.guards import GuardedHarness
+
+
+@pytest.fixture
+def configure(tmp_path, monkeypatch):
+    """Configure as a new process would; return the plugins that this imported."""
+    load = table.load_bundled
+
+    def run(plugins=(), folder=tmp_path / "cache"):
+        loaded = []
+        monkeypatch.setattr(table, "_bundled", [])
+        monkeypatch.setattr(table, "load_bundled", lambda name: loaded.append(name) or load(name))
+        harnesses.configure(plugins, str(folder), "vm", pytest.fail)
+        assert table.harness_of(["/bin/agy"]) == "antigravity"
+        assert table.named("codex").conversation({"CODEX_THREAD_ID": "t"}) == "t"
+        return tuple(dict.fromkeys(loaded))
+
+    return run
+
+
+def test_a_config_without_the_bundled_plugins_recognises_them_from_the_cache(configure):
+    assert configure(["filesystem"]) == table.BUNDLED
+    assert configure(["filesystem"]) == ()
+
+
+@pytest.mark.parametrize(
+    "damage", [{"sources": None}, {"sources": {"/gone.py": "1 1"}}, {"bundled": [{}]}, {"others": 1}]
+)
+def test_a_damaged_or_outdated_cache_is_rebuilt(configure, tmp_path, damage):
+    configure()
+    (path,) = (tmp_path / "cache").iterdir()
+    kept = json.loads(path.read_text())
+    path.write_text(json.dumps({**kept, "document": kept["document"] | damage}))
+    assert configure() == table.BUNDLED
+    assert configure() == ()
+
+
+def test_a_missing_plugin_or_cache_folder_costs_only_time(configure, tmp_path):
+    for _ in range(2):
+        assert configure(["absent"]) == configure(folder=tmp_path / "no/cache") == table.BUNDLED
+
+
+def test_a_third_partys_harness_takes_the_place_of_a_bundled_one():
+    class Own(BaseHarness):
+        name, parkable = "pi", True
+
+        def runs_in(self, argv):
+            return table.harness_name(argv) == "pi"
+
+    own = Own()
+    table.register([table.Kind(table.row_of(own), lambda: own)])
+    assert table.harness_of(["pi"]) == "pi"
+    assert harnesses.harness_named("pi") is own
+    assert "pi" in table.parkable()
+
+
+def test_the_core_names_no_harness_in_its_code():
+    names = re.compile(r"^(claude|codex|pi|opencode|hermes|antigravity|agy)$|^(CLAUDE|CODEX|PI|OPENCODE|HERMES)_")
+    found = {
+        str(path.relative_to(ROOT))
+        for path in (ROOT / "sotbus").rglob("*.py")
+        for node in ast.walk(ast.parse(path.read_text()))
+        if isinstance(node, ast.Constant) and isinstance(node.value, str) and names.search(node.value)
+    }
+    assert found == {"sotbus/machine/harnesses.py", "sotbus/address.py"}  # the plugins' names; reserved words
+
+
+def test_a_conversation_keeps_its_uuid_and_any_other_id_gets_a_stable_one():
+    assert uuid_of("a", "3F2B8C1E9A4D4E7F8B210C5D6E7F8A90") == "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
+    assert uuid_of("a", "ses_X") == uuid_of("a", "ses_x") == "f191d2c8-0f58-4b6e-b237-8eca9eeaa5d1"
+    assert len({uuid_of("a", "ses_x"), uuid_of("b", "ses_x"), uuid_of("a", "\udc80")}) == 3
+
+
+def test_a_bug_in_an_installer_names_its_plugin(tmp_path):
+    class Broken(BaseHarness):
+        def installer(self, environ):
+            return Files(tmp_path, hook=None)
+
+    installer = GuardedHarness("plugin 'tide'", Broken()).installer({})
+    assert installer.title == "Tide"
+    with pytest.raises(PluginError, match="plugin 'tide': install raised AttributeError"):
+        installer.install()
+
+
+class Files(Installer):
+    def __init__(self, home, **files):
+        super().__init__("tide", "Tide", {"HOME": str(home)})
+        self._files = {f"{home}/.tide/sotbus/{name}": text for name, text in files.items()}
+
+    def files(self):
+        return self._files
+
+
+def test_an_installer_writes_updates_and_removes_its_files(tmp_path):
+    folder = tmp_path / ".tide/sotbus"
+    assert Files(tmp_path, old="1", run="#!/bin/sh\n").install()
+    assert os.access(folder / "run", os.X_OK)
+    newer = Files(tmp_path, run="#!/bin/sh\ntrue\n")
+    with pytest.raises(SotbusError, match="outdated"):
+        newer.check()
+    assert (newer.install(), newer.install()) == (True, False)
+    newer.check()
+    assert os.listdir(folder) == ["run"]
+    assert (Files(tmp_path).remove(), newer.remove()) == (True, False)
+    assert not folder.exists()
+
+
+def test_an_installer_keeps_a_file_of_the_users(tmp_path):
+    folder = tmp_path / ".tide/sotbus"
+    folder.mkdir(parents=True)
+    (folder / "hook").write_text("mine")
+    (folder / "hook.orig").write_text("older")
+    installer = Files(tmp_path, hook="ours")
+    installer.install()
+    installer.remove()
+    assert {path.name: path.read_text() for path in folder.iterdir()} == {
+        "hook.orig": "older",
+        "hook.orig.orig": "mine",
+    }
