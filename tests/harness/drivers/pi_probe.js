@@ -1,6 +1,11 @@
 // A Pi extension for the scenarios. It publishes Pi's own state, records its events, and adds dialogs and subagents.
 import { appendFileSync, writeFileSync } from "node:fs";
-import { createAgentSession, DefaultResourceLoader, getAgentDir, SessionManager } from "@earendil-works/pi-coding-agent";
+import {
+  createAgentSession,
+  DefaultResourceLoader,
+  getAgentDir,
+  SessionManager,
+} from "@earendil-works/pi-coding-agent";
 
 const EVENTS = [
   ...["session_start", "before_agent_start", "agent_start", "tool_execution_end", "agent_end", "agent_settled"],
@@ -29,7 +34,8 @@ export default function (pi) {
 
   for (const name of EVENTS) {
     pi.on(name, ({ type, reason, aborted, messages }, ctx) => {
-      const event = { type, reason, aborted, messages: messages?.map(({ role, stopReason }) => ({ role, stopReason })) };
+      messages &&= messages.map(({ role, stopReason }) => ({ role, stopReason }));
+      const event = { type, reason, aborted, messages };
       const line = { id: ctx.sessionManager.getSessionId(), mode: ctx.mode, idle: ctx.isIdle(), event };
       appendFileSync(`${process.env.HOME}/pi-events.jsonl`, `${JSON.stringify(line)}\n`);
     });

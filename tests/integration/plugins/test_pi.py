@@ -220,7 +220,7 @@ def test_install_update_and_remove(home, folder):
     def files():
         return {path for path in (home.path / folder).rglob("*") if path.is_file()}
 
-    home.run("hooks", "install", "--yes", "pi")
+    home.run("hooks", "install", "pi", "--yes")
     assert files() - own == {extension, home.path / folder / "skills/sotbus/SKILL.md"}
     assert not installer.install()
     installer.check()
@@ -235,12 +235,12 @@ def test_install_update_and_remove(home, folder):
 
 
 def test_an_old_pi_is_refused(home):
-    assert "older than 1.2" in home.run("hooks", "install", "--yes", "pi", status=1, PI_VERSION="0.74.2")
+    assert "older than 1.2" in home.run("hooks", "install", "pi", "--yes", status=1, PI_VERSION="0.74.2")
     assert not (home.path / ".pi").exists()
 
 
 def test_another_program_named_pi_is_ignored(home):
-    home.run("hooks", "install", "--yes", "pi", status=1, PI_VERSION="pi (CLN 1.3.6)")
+    home.run("hooks", "install", "pi", "--yes", status=1, PI_VERSION="pi (CLN 1.3.6)")
     assert not (home.path / ".pi").exists()
 
 
