@@ -12,6 +12,7 @@ from harness.drivers.pi import Pi
 from harness.model import OVERLOADED, steps
 from harness.scenario import scenario
 from harness.scenarios.extensions import expect_gone, expect_no_turn
+from harness.scenarios.mail import MESSAGE_ID
 from harness.scenarios.spawning import spawn
 from harness.terminal import BOUND_S, wait_until
 
@@ -163,7 +164,8 @@ def sessions_in_process(box, kind):
     assert text in mail
     assert private not in mail
     child.run("sotbus send person 'from the subagent'")
-    assert address in box.sotbus("poll")
+    child.run(f"sotbus reply {MESSAGE_ID.search(mail)[0]} answer")
+    assert box.sotbus("poll").count(address) == 2
     child.respond("done")
     agent.next_request()
 
