@@ -159,10 +159,11 @@ def interrupted_turn(box, kind):
 @scenario(*KINDS)
 def batch_run(box, kind):
     """It can send, and ends although it has unread mail."""
-    script = (
-        'sotbus send person hello; sotbus send "$(sotbus whoami --json | grep -o \'[0-9a-f-]\\{36\\}@[^"]*\')" unread'
-    )
+    own_id = r"""$(sotbus whoami --json | sed -n 's/.*"id": *"\([^"]*\)".*/\1/p')"""
+    sent = box.home.path / "sent"
+    script = f'(sotbus send person hello; sotbus send "{own_id}" unread) > {sent} 2>&1'
     assert "finished" in box.run(*kind.batch_command(steps(kind.shell_step(script), "finished"))).stdout
+    assert sent.read_text().count("delivered") == 2, sent.read_text()
     assert "hello" in box.sotbus("poll")
     wait_until(lambda: not box.live_handles(), "it releases its handle")
     with box.node_down():
