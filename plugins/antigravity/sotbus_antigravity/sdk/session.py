@@ -1,0 +1,154 @@
+"""One conversation of the SDK as a sotbus session: reports its events in order, and waits for mail while it is idle."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+from collections.abc import Coroutine, Sequence
+from typing import Any
+
+from sotbus_antigravity.sdk.runner import Runner
+
+PATIENCE_S = 1.5
+"""The longest that the agent ever waits for sotbus. After one timeout it does not wait until a hook is fast again."""
+
+KILL_S = 25.0
+"""A hook gives up after 20 s by itself; one that still runs after this long is killed."""
+
+RETRY_S = 30.0
+"""The pause before a watcher that failed is started again."""
+
+WOKEN = 2
+WAKE_PREFIX = "[sot-comm] "
+
+
+class Session:
+    """An async context manager that joins and parks. No method raises for a failure of sotbus."""
+
+    def __init__(self, runner: Runner, conversation: str, workspaces: Sequence[str], *, interactive: bool) -> None:
+        self._runner, self._id, self._interactive = runner, conversation, interactive
+        self._folders = [os.path.abspath(os.path.expanduser(one)) for one in workspaces or (os.curdir,)]
+        self._in_order = asyncio.Lock()
+        self._tasks: set[asyncio.Task[Any]] = set()
+        self._watcher: asyncio.Task[None] | None = None
+        self._wakes: asyncio.Queue[str] = asyncio.Queue()
+        self._texts: list[str] = []
+        self._subagents: set[str] = set()
+        self._is_slow = self._has_ended = False
+
+    async def __aenter__(self) -> Session:
+        await self._briefly(joining := self._spawn(self._start()))
+        self._rest(joining)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self._has_ended = True
+        await self._cancel_tasks()
+        try:
+            await self._briefly(self._spawn(self._report("end")))
+        finally:
+            await self._cancel_tasks()
+
+    def take_text(self) -> str:
+        """What the agent has not been shown yet, or ``""``."""
+        text = "\n".join(filter(None, self._texts))
+        self._texts.clear()
+        return text
+
+    async def next_wake(self) -> str:
+        """Wait until the idle agent should start a turn, and return the text to start it with."""
+        line = await self._wakes.get()
+        self.begin_turn()  # the SDK runs no hook when a trigger starts a turn
+        return "\n".join(filter(None, (line, self.take_text())))
+
+    def begin_turn(self) -> None:
+        self._stop_watching()
+        self._spawn(self._report("prompt"))
+
+    async def note_conversation(self, conversation: str) -> None:
+        """After a tool call, which is the first sign of a subagent that the SDK gives to hooks."""
+        if conversation in ("", self._id):
+            if self._watcher is not None:  # a trigger of the user's has started a turn
+                self.begin_turn()
+        elif conversation not in self._subagents:
+            self._subagents.add(conversation)
+            await self._briefly(self._spawn(self._report("subagent-start", conversationId=conversation)))
+
+    async def end_turn(self, *, aborted: bool) -> str:
+        """Why the turn must go on, or ``""``. A reason that comes too late starts another turn."""
+        self._stop_watching()
+        self._subagents.clear()
+        check = self._spawn(self._report("turn-abort" if aborted else "turn-end", fullyIdle=True))
+        await self._briefly(check)
+        if check.done() and not check.cancelled() and (reason := check.result()):
+            return reason
+        self._rest(check)
+        return ""
+
+    async def _start(self) -> str:
+        self._texts.append(await self._report("start"))
+        return ""
+
+    def _rest(self, last_report: asyncio.Task[str]) -> None:
+        self._stop_watching()
+        if self._interactive and not self._has_ended:
+            self._watcher = self._spawn(self._watch(last_report))
+
+    async def _watch(self, last_report: asyncio.Task[str]) -> None:
+        line = await asyncio.shield(last_report)
+        while not line:
+            status, _, errors = await self._runner.run("wait", self._input())
+            if status == 0:
+                return
+            lines = errors.splitlines() if status == WOKEN else ()  # a broken program may exit with 2 too
+            if not (line := next((one for one in lines if one.startswith(WAKE_PREFIX)), "")):
+                await asyncio.sleep(RETRY_S)
+        self._wakes.put_nowait(line)
+
+    def _stop_watching(self) -> None:
+        if self._watcher is not None:
+            self._watcher.cancel()
+            self._watcher = None
+
+    async def _report(self, event: str, **fields: object) -> str:
+        """Run a hook, and return its text for the agent."""
+        clock = asyncio.get_running_loop().time
+        try:
+            async with self._in_order, asyncio.timeout(KILL_S):
+                began = clock()
+                status, output, _ = await self._runner.run(event, self._input() | fields)
+        except TimeoutError:
+            return ""
+        if status == 0 and clock() - began < PATIENCE_S:
+            self._is_slow = False
+        return _text_of(output) if status == 0 else ""
+
+    def _input(self) -> dict[str, object]:
+        names = {"conversationId": self._id, "rootConversationId": self._id}
+        return {**names, "workspacePaths": self._folders, "interactive": self._interactive}
+
+    async def _briefly(self, task: asyncio.Task[str]) -> None:
+        if not self._is_slow:
+            await asyncio.wait([task], timeout=PATIENCE_S)
+            self._is_slow = not task.done()
+
+    def _spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    async def _cancel_tasks(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+
+def _text_of(output: str) -> str:
+    """The greeting or the reason in a hook's answer."""
+    try:
+        answer = json.loads(output)
+        return str(answer.get("reason") or answer["injectSteps"][0]["systemMessage"]["systemMessage"])
+    except (ValueError, LookupError, TypeError, AttributeError):
+        return ""
