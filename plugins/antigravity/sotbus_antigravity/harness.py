@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 
 VARIABLE = "ANTIGRAVITY_CONVERSATION_ID"
 
-PRINT_OPTIONS = {"p", "print", "prompt"}
-"""With these, ``agy`` answers one prompt and exits."""
+PRINT_OPTIONS = {"p", "print", "prompt", "input-format", "output-format"}
+"""With these, ``agy`` runs without its terminal interface, and ends by itself."""
 
 PROMPT_OPTIONS = {"i", "prompt-interactive"}
 

@@ -178,6 +178,7 @@ def sdk_aborted_turn(box):
         assert program.result("chat", agent.name).startswith("raised")
         expect_no_turn(box)
         agent.close()
+    program.finish()
     expect_no_process_left()
 
 

@@ -77,12 +77,13 @@ def new_agent(config: Any, session: Session | None) -> Any:
     """An ``Agent`` whose next prompt carries what the session has to tell it. No hook of the SDK can add text."""
     if session is None:
         return sdk.Agent(config)
+    take_text = session.take_text
 
     class Agent(sdk.Agent):  # type: ignore[misc, name-defined]
         async def chat(self, prompt: Any) -> Any:
             parts = list(prompt) if isinstance(prompt, list | tuple) else [prompt]
             is_valid = any(part.strip() if isinstance(part, str) else part for part in parts)
-            text = session.take_text() if is_valid else ""
+            text = take_text() if is_valid else ""
             return await super().chat([*parts, f"\n\n{text}"] if text else prompt)
 
     return Agent(config)

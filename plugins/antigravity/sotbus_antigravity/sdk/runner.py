@@ -70,9 +70,9 @@ class Runner:
         number = next(self._numbers)
         if not self._send({"number": number, "event": event, "input": hook_input}):
             return NOT_RUN
-        result = self._results[number] = asyncio.get_running_loop().create_future()
+        self._results[number] = asyncio.get_running_loop().create_future()
         try:
-            return await result
+            return await self._results[number]
         except asyncio.CancelledError:
             self._send({"number": number})
             raise

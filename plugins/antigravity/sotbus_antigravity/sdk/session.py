@@ -6,9 +6,11 @@ import asyncio
 import json
 import os
 from collections.abc import Coroutine, Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 from sotbus_antigravity.sdk.runner import Runner
+
+T = TypeVar("T")
 
 PATIENCE_S = 1.5
 """The longest that the agent ever waits for sotbus. After one timeout it does not wait until a hook is fast again."""
@@ -133,7 +135,7 @@ class Session:
             await asyncio.wait([task], timeout=PATIENCE_S)
             self._is_slow = not task.done()
 
-    def _spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+    def _spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
