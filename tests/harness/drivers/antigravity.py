@@ -68,10 +68,11 @@ class Program:
         return agent
 
     def finish(self):
-        """Let the program exit, and check that nothing else was printed."""
+        """Let the program exit, and check that it printed only its results and the SDK's warnings."""
         self.process.stdin.close()
         assert self.process.wait(BOUND_S) == 0
-        assert len(self.output.read_text().splitlines()) == len(self._taken), self.output.read_text()
+        lines = [line for line in self.output.read_text().splitlines() if "System step error" not in line]
+        assert len(lines) == len(self._taken), lines
 
 
 class SdkAgent(Conversation):

@@ -165,7 +165,7 @@ def sdk_subagent(box):
 
 @scenario(needs=[Program])
 def sdk_aborted_turn(box):
-    """Mail does not prolong a turn that has failed or was cancelled."""
+    """Mail does not prolong a turn that has failed or was cancelled, and an agent that cannot be woken is parked."""
     program = Program(box)
     for cancels in (False, True):
         agent = program.start()
@@ -173,10 +173,13 @@ def sdk_aborted_turn(box):
         box.send(agent.id)
         if cancels:
             program.tell("cancel", agent.name)
+            assert program.result("cancel", agent.name) is None
         else:
             agent.respond(ERROR)
         assert program.result("chat", agent.name).startswith("raised")
         expect_no_turn(box)
+        if not cancels:
+            expect_parked(box, agent)
         agent.close()
     program.finish()
     expect_no_process_left()

@@ -9,6 +9,7 @@ from __future__ import annotations
 import shutil
 import uuid
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from importlib import import_module, resources
 from typing import Any
 
@@ -55,8 +56,10 @@ def extend(config: Any, session: Session, launcher: str, mcp_command: Sequence[s
         return types.StopHookResult(decision=types.StopDecision.ALLOW_STOP)
 
     async def wake_for_mail(context: Any) -> None:
-        while True:
-            await context.send(await session.next_wake())
+        with suppress(Exception):  # the engine closes the connection for good after a failed or cancelled turn
+            while True:
+                await context.send(await session.next_wake())
+        await session.end()
 
     servers = list(config.mcp_servers)
     if mcp_command:

@@ -45,6 +45,12 @@ class Session:
         return self
 
     async def __aexit__(self, *_: object) -> None:
+        await self.end()
+
+    async def end(self) -> None:
+        """Park the conversation. Later calls do nothing."""
+        if self._has_ended:
+            return
         self._has_ended = True
         await self._cancel_tasks()
         try:
