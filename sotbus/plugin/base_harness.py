@@ -45,6 +45,9 @@ class BaseHarness:
     ends_every_turn = False
     """Whether a hook reports the end of every turn, even an interrupted one. If so, a prompt shows as ``working``."""
 
+    has_watcher = True
+    """False if its hooks cannot run ``hook wait``. ``sotbus doctor`` then accepts that an idle session must poll."""
+
     events: Mapping[str, str] = {event: event for event in HOOK_EVENTS}
     words = "run sotbus poll"
 

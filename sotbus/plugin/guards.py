@@ -236,7 +236,7 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
     """A plugin's :class:`Harness`, with every optional member. One that raises, or has the wrong type, is empty."""
 
     name, words, wake_words, usage, daemon_argument, server_argument = map(_attribute, [str] * 6)
-    parkable, one_process_each, ends_every_turn = map(_attribute, [bool] * 3)
+    parkable, one_process_each, ends_every_turn, has_watcher = map(_attribute, [bool] * 4)
     programs, packages, variables, identity_variables, settings_variables = map(_attribute, [_texts] * 5)
     events = _attribute(dict)
 
@@ -312,4 +312,4 @@ class GuardedInstaller(_Guard["Installer"]):
     def __getattr__(self, name: str) -> Any:
         with self._naming(name):
             found = getattr(self.inner, name)
-        return self._naming(name, OSError)(found) if callable(found) else found  # type: ignore[operator]
+        return self._naming(name, OSError)(found) if callable(found) else found

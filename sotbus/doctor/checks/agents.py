@@ -95,8 +95,8 @@ def _of_row(place: Place, row: WakeCheck) -> Iterator[Problem]:
         yield f"{name}: {row.problem}", row.hint or "see: sotbus node"
     elif row.waker or (row.busy and is_configured(harness, place.config)):
         return  # a busy session starts its watcher when its turn ends
-    elif harness not in place.installers:
-        return  # it has no hooks to install; the summary says that it must poll
+    elif harness not in place.installers or not harness_named(harness).has_watcher:
+        return  # no hook could wake it; the summary says that it must poll
     elif not is_configured(harness, place.config):
         yield f"nothing wakes {name}: the plugin {harness} is not in the config", "run: sotbus setup"
     elif not place.config.wake_hook:
