@@ -124,7 +124,7 @@ def client_in(
         (["opencode"], "opencode"),
         (["hermes"], "hermes"),
         (["pi"], "pi"),
-        (["antigravity"], "antigravity"),
+        (["antigravity"], ""),
         (["agy"], "antigravity"),
         (["/x/bin/opencode.exe", "serve", "--service"], "opencode"),
         (["node", CLAUDE_CLI], "claude"),
