@@ -31,6 +31,11 @@ def _not_joined(client: Client) -> NotJoined:
     return explain(client)
 
 
+def sending_child(client: Client, named: str | None) -> str | None:
+    """The subagent that a command sends as. For a conversation that shares its process, the node finds it."""
+    return named or (None if client.session.conversation else client.session.subagent or None)
+
+
 def open_client(*, new_config: bool = False, environ: Mapping[str, str] = os.environ) -> Client:
     """The client that a command works with: config, machine, folder and bounds, as the environment says.
 

@@ -7,7 +7,7 @@ import math
 from argparse import Namespace
 
 from sotbus.cli import messages, output
-from sotbus.cli.context import open_client
+from sotbus.cli.context import open_client, sending_child
 from sotbus.cli.send import Results, read_text, send_request
 from sotbus.cli.watchdog import watchdog
 from sotbus.client import waiting
@@ -22,6 +22,7 @@ from sotbus.wire.operations import AckRequest, MessageRequest
 def run_ask(given: Namespace) -> int:
     try:
         client = open_client()
+        given.child = sending_child(client, given.child)
         sent = send_request(client, given, given.targets[0], read_text(client, given))
     except (SotbusError, OSError) as error:
         return Results(given).fail(error)
@@ -43,7 +44,8 @@ def run_ask(given: Namespace) -> int:
 
 
 def run_ack(given: Namespace) -> int:
-    node_of(open_client()).call(AckRequest([given.id], " ".join(given.note), given.child or ""))
+    client = open_client()
+    node_of(client).call(AckRequest([given.id], " ".join(given.note), sending_child(client, given.child) or ""))
     return 0
 
 

@@ -10,7 +10,7 @@ import os
 import sys
 
 from sotbus.cli import output
-from sotbus.cli.context import open_client
+from sotbus.cli.context import open_client, sending_child
 from sotbus.cli.interrupts import interrupts
 from sotbus.cli.watchdog import EX_INTERRUPTED, watchdog
 from sotbus.comm.sending import Outbox, touch
@@ -44,6 +44,8 @@ def run_send(given: Namespace) -> int:
     """Verify the sender, file, report, and only then touch. Nothing after the results changes the exit status."""
     with Results(given) as results:
         client = open_client()
+        if given.subcommand == "reply" or not given.broadcast:
+            given.child = sending_child(client, given.child)
         if len(given.targets) > 1:
             _check_recipients(client, given)
         text = read_text(client, given)

@@ -15,6 +15,7 @@ from sotbus.comm.session.session import PROCESS_FIELDS, Session, process_text, s
 from sotbus.comm.topology import NO_TOPOLOGY
 from sotbus.errors import FolderError, NotJoined, RegistryUnreadable, SotbusError
 from sotbus.files import is_there
+from sotbus.machine import harnesses
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -90,6 +91,8 @@ class Client:
         if session.conversation and session.shared[0] and (parent := self._parent_of(session)):
             subagent, session = session.conversation, session_here(self.folder, self.box, self.environ, root, parent)
             session.subagent = subagent
+        elif kind := harnesses.named(session.harness):
+            session.subagent = kind.subagent(self.environ)
         if session.conversation and session.shared[0] and not session.guarded and self._is_fork(session):
             session.become_fork()
         elif session.guarded and session.harness and self._is_script(session):

@@ -41,6 +41,7 @@ class Kind:
         self.programs: Sequence[str] = row["programs"]
         self.packages: Sequence[str] = row["packages"]
         self.variables: Sequence[str] = row["variables"]
+        self.subagent_variable: str = row["subagent_variable"]
         self.one_process_each: bool = row["one_process_each"]
         self.parkable: bool = row["parkable"]
         self.daemon_argument: str = row["daemon_argument"]
@@ -73,12 +74,17 @@ class Kind:
             return next((environ[name] for name in self.variables if environ.get(name)), "")
         return environ.get(self.variable) or self.harness.conversation(environ, {}) or ""
 
+    def subagent(self, environ: Mapping[str, str]) -> str:
+        """The subagent that an environment names besides its conversation, or ``""``."""
+        named = environ.get(self.subagent_variable, "") if self.subagent_variable else ""
+        return named if named and named != self.conversation(environ) else ""
+
 
 def row_of(harness: Any) -> dict[str, Any]:
     """What the table keeps of a harness, fit for JSON."""
     lists = {name: list(getattr(harness, name)) for name in ("programs", "packages", "variables")}
     values = ("name", "one_process_each", "parkable", "daemon_argument", "has_own_test")
-    return lists | {name: getattr(harness, name) for name in values}
+    return lists | {name: getattr(harness, name) for name in (*values, "subagent_variable")}
 
 
 def load_bundled(name: str) -> Any:

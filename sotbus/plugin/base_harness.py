@@ -33,6 +33,9 @@ class BaseHarness:
     variables: Sequence[str] = ()
     """The variables that name the conversation to a tool call, in order of preference."""
 
+    subagent_variable = ""
+    """With ``one_process_each``: a variable that names the calling subagent when it differs from the conversation."""
+
     parkable = False
     one_process_each = True
 
