@@ -1,13 +1,41 @@
-"""How sotbus recognises hermes and its conversations."""
+"""How sotbus recognises hermes (as of 0.19.0). Its classic terminal runs one conversation at a time."""
 
 from __future__ import annotations
 
 from sotbus.api import BaseHarness
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from sotbus.api import Installer
+
 
 class Hermes(BaseHarness):
+    """See :class:`sotbus.api.Harness`.
+
+    It has no ``variables``: every tool shell restores the first one's ``HERMES_SESSION_ID``, so that is often wrong.
+    """
+
     name = "hermes"
-    programs = ("hermes",)
+    programs = (
+        *("hermes", "hermes-acp", "hermes_cli.main"),
+        *("acp_adapter", "acp_adapter.entry", "tui_gateway.entry", "tui_gateway.compute_host"),
+    )
+    ends_every_turn = True
+    identity_variables = ("HERMES_SESSION_ID",)
+    settings_variables = ("HERMES_HOME",)
+    words = "read it with the tool sotbus_inbox if you have that, else run sotbus poll"
+    usage = (
+        "The tool sotbus_send writes to an address (NAME@NODE), sotbus_ask also waits for the answer, sotbus_inbox "
+        "reads your mail, sotbus_reply answers a message by its ID, and sotbus_list shows addresses. Without these "
+        "tools, run the commands sotbus send, ask, poll, reply and recipients."
+    )
+
+    def installer(self, environ: Mapping[str, str]) -> Installer:
+        from sotbus_hermes.installer import HermesInstaller
+
+        return HermesInstaller(self.name, "hermes", environ)
 
 
 def make() -> Hermes:

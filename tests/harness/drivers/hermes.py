@@ -1,7 +1,79 @@
-"""Drive Hermes."""
+"""Drive hermes in its classic terminal."""
 
+import json
+
+from harness.agents import Conversation, unique
 from harness.drivers.extended import Extended
+from harness.terminal import wait_until
+
+BUSY = "Ctrl+C cancel"
+"""In the placeholder of the prompt during a turn."""
 
 
 class Hermes(Extended):
     NAME = PROGRAM = "hermes"
+    TOOLS = "sotbus_"
+    JOINS_AT_START = True
+
+    @classmethod
+    def prepare(cls, home, folder=".hermes"):
+        model = {"provider": "custom", "default": "made-up", "api_key": "made-up", "context_length": 200_000}
+        settings = {
+            "model": model | {"base_url": f"{home.model_url}/v1"},
+            "security": {"tirith_enabled": False, "allow_lazy_installs": False},
+            "model_catalog": {"enabled": False},
+            "approvals": {"mode": "manual", "destructive_slash_confirm": False},
+            "memory": {"nudge_interval": 0},  # these two start reviews
+            "skills": {"creation_nudge_interval": 0},
+        }
+        (home.path / folder).mkdir(parents=True, exist_ok=True)
+        (home.path / folder / "config.yaml").write_text(json.dumps(settings))
+
+    @classmethod
+    def batch_command(cls, prompt):
+        return "hermes", "chat", "-Q", "-q", prompt
+
+    @classmethod
+    def shell_step(cls, command):
+        return {"tool": "terminal", "given": {"command": command}}
+
+    @classmethod
+    def tool_step(cls, name, arguments):
+        return {"tool": f"sotbus_{name}", "given": arguments}
+
+    def expect_prompt(self):
+        self.terminal.expect("❯")
+
+    def is_idle(self):
+        prompts = [line for line in self.terminal.screen().splitlines() if "❯" in line]
+        return bool(prompts) and prompts[-1].startswith("❯")
+
+    def begin_turn(self):
+        super().begin_turn()
+        self.terminal.expect(BUSY)
+
+    def interrupt(self):
+        self.terminal.press("C-c")
+        self.expect_idle()
+
+    def switch(self, command):
+        """Change the conversation with a command that keeps the process."""
+        old = self.id
+        self.terminal.enter(command)
+        wait_until(lambda: not self.box.recipient(old).get("live"), f"{old} ends")
+        del self.box.claimed[old]
+        self.expect_joined()
+
+    def subagent(self):
+        prompt, child = unique("subtask"), Delegate(self.box, self.tools)
+        self.call({"tool": "delegate_task", "given": {"goal": prompt}})
+        child.adopt(prompt)
+        return child
+
+
+class Delegate(Conversation):
+    def run(self, command):
+        return self.call(Hermes.shell_step(command))
+
+    def tool(self, name, **arguments):
+        return self.call(Hermes.tool_step(name, arguments))

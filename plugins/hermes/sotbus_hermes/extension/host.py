@@ -1,0 +1,106 @@
+"""What the plugin needs to know about hermes beyond its plugin interface (as of 0.19.0)."""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+import sys
+import threading
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+SERVER_COMMANDS = {"gateway", "acp", "dashboard", "serve", "cron"}
+SERVER_SCRIPTS = {"hermes-acp", "acp_adapter", "gateway", "tui_gateway"}
+
+LINEAGE = """
+WITH RECURSIVE lineage(id, depth) AS (
+    VALUES (?, 0)
+    UNION ALL
+    SELECT parent.id, depth + 1 FROM lineage
+    JOIN sessions child ON child.id = lineage.id
+    JOIN sessions parent ON parent.id = child.parent_session_id
+    WHERE parent.end_reason = 'compression' AND NOT instr(coalesce(child.model_config, ''), '"_branched_from"')
+        AND depth < 1000
+)
+SELECT id FROM lineage ORDER BY depth DESC LIMIT 1
+"""
+
+
+class Terminal:
+    """hermes's classic terminal. No hook reports its start, ``/resume``, ``/branch``, or a turn that fails."""
+
+    def __init__(self, cli: Any) -> None:
+        self._cli = cli
+
+    @classmethod
+    def of(cls, ctx: Any) -> Terminal | None:
+        """The terminal, once it runs. Other kinds of process never have one."""
+        cli = getattr(getattr(ctx, "_manager", None), "_cli_ref", None)
+        return (
+            cls(cli) if all(hasattr(cli, name) for name in ("session_id", "_agent_running", "_pending_input")) else None
+        )
+
+    @property
+    def session_id(self) -> str:
+        return str(self._cli.session_id)
+
+    @property
+    def compressions(self) -> int:
+        compressor = getattr(getattr(self._cli, "agent", None), "context_compressor", None)
+        return getattr(compressor, "compression_count", 0)
+
+    @property
+    def is_idle(self) -> bool:
+        return self._cli._pending_input.empty() and not self._cli._agent_running
+
+    def submit(self, text: str) -> None:
+        """Queue a prompt. Unlike ``ctx.inject_message``, this cannot interrupt a turn that has just started."""
+        self._cli._pending_input.put(text)
+
+
+def is_server(argv: Sequence[str]) -> bool:
+    """Whether this process is known to run many conversations. One that is missed offers tools that refuse."""
+    operands = (word for before, word in pairwise(argv) if not word.startswith("-") and not before.startswith("-"))
+    return bool(SERVER_SCRIPTS & set(Path(argv[0]).parts[-2:])) or next(operands, "") in SERVER_COMMANDS
+
+
+def is_one_shot(argv: Sequence[str]) -> bool:
+    return any(word.startswith(("-z", "--oneshot")) for word in argv[1:])
+
+
+def is_batch(argv: Sequence[str]) -> bool:
+    """Whether this process answers one prompt and exits."""
+    is_query = "chat" in argv and any(word.startswith(("-q", "-Qq", "--query", "--image")) for word in argv)
+    return is_query or is_one_shot(argv)
+
+
+def is_review() -> bool:
+    """Whether this thread runs hermes's own review of a conversation, which borrows the conversation's ID."""
+    return threading.current_thread().name == "bg-review"
+
+
+def is_interrupted() -> bool:
+    """Whether the user has interrupted the tool call that this thread runs."""
+    module = sys.modules.get("tools.interrupt")
+    return bool(module and module.is_interrupted())
+
+
+def project_folder() -> str:
+    """Where the tools run; with ``--worktree`` that is not the process's folder."""
+    folder = os.environ.get("TERMINAL_CWD", "")
+    with suppress(OSError):
+        return os.path.abspath(folder if os.path.isdir(folder) else os.curdir)
+    return ""
+
+
+def conversation_of(session_id: str, database: Path) -> str:
+    """The ID that a conversation had at first. Compression can continue it under a new one."""
+    with (
+        suppress(sqlite3.Error),
+        closing(sqlite3.connect(f"{database.as_uri()}?mode=ro", uri=True, timeout=0.5)) as connection,
+    ):
+        return str(connection.execute(LINEAGE, (session_id,)).fetchone()[0])
+    return session_id
