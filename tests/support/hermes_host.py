@@ -1,0 +1,59 @@
+"""A stand-in for hermes. It loads the installed plugin, and calls one of its own functions for each line of input."""
+
+import importlib.util
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+from queue import Queue
+from types import SimpleNamespace
+
+hooks, tools = {}, {}
+ctx = SimpleNamespace(
+    register_hook=hooks.__setitem__,
+    register_tool=lambda name, handler, **_: tools.update({name: handler}),
+    _manager=SimpleNamespace(_cli_ref=None),
+)
+prompts = Queue()
+
+
+def load(folder):
+    spec = importlib.util.spec_from_file_location("sotbus_plugin", Path(folder, "__init__.py"))
+    module = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    module.register(ctx)
+    return sorted(tools)
+
+
+def replay(events):
+    """Return what the hooks answered."""
+    answers = []
+    for event in events:
+        if "terminal" in event:
+            cli = ctx._manager._cli_ref or SimpleNamespace(_pending_input=prompts)
+            vars(cli).update(event["terminal"])
+            ctx._manager._cli_ref = cli
+        elif event["hook"] in hooks:
+            answers.append(hooks[event["hook"]](**event["arguments"]))
+    return [answer for answer in answers if answer]
+
+
+def queued():
+    return list(prompts.queue)
+
+
+def tool(name, arguments, task_id):
+    return tools[name](arguments, task_id=task_id)
+
+
+def run(*words):
+    done = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+    return done.stdout + done.stderr
+
+
+if __name__ == "__main__":
+    for line in sys.stdin:
+        name, *values = json.loads(line)
+        print(json.dumps(globals()[name](*values)), flush=True)
+    os._exit(0)  # as hermes --oneshot does
