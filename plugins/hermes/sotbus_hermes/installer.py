@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -16,8 +17,7 @@ from sotbus.api import Installer, SotbusError
 from sotbus_hermes.extension.mcp_client import McpError, request
 
 NAME = "sotbus"
-LIST_S = 30.0
-"""How long the MCP server may take to list its tools."""
+OLDEST = (0, 19)
 
 MANIFEST = """\
 name: sotbus
@@ -44,7 +44,14 @@ class HermesInstaller(Installer):
         return {str(profile / path): text for profile in self.profiles for path, text in texts.items()}
 
     def describe(self) -> Sequence[str]:
-        return [f"write plugins/{NAME} and skills/{NAME} in {one}, and enable the plugin" for one in self.profiles]
+        lines = [f"write plugins/{NAME} and skills/{NAME} in {profile}" for profile in self.profiles]
+        return [*lines, f"run: hermes plugins enable {NAME} (hermes rewrites config.yaml without your comments)"]
+
+    def obstacle(self) -> str:
+        found = re.search(r"Hermes Agent v(\d+)\.(\d+)", self.version())
+        if found is None:  # a JavaScript engine has the same name
+            return f"'{self.program} --version' does not name Hermes Agent"
+        return "" if tuple(map(int, found.groups())) >= OLDEST else f"it is older than {OLDEST[0]}.{OLDEST[1]}"
 
     def install(self) -> bool:
         for profile in set(self._installed_profiles()) - set(self.profiles):
@@ -80,7 +87,7 @@ class HermesInstaller(Installer):
         if not self.mcp_command:
             return []
         try:
-            tools = request(self.mcp_command, "tools/list", {}, timeout_s=LIST_S)["tools"]
+            tools = request(self.mcp_command, "tools/list", {})["tools"]
         except McpError as error:
             raise SotbusError(f"cannot list the MCP tools: {error}") from error
         return [{key: tool[key] for key in ("name", "description", "inputSchema")} for tool in tools]
@@ -104,9 +111,11 @@ class HermesInstaller(Installer):
         return _lists(settings, "enabled") and not _lists(settings, "disabled")
 
     def _plugin_settings(self, profile: Path) -> dict[str, Any]:
-        printed = self._hermes(profile, "config", "get", "plugins", "--json", check=False).stdout
+        done = self._hermes(profile, "config", "get", "plugins", "--json", check=False)
+        if "Failed to parse" in done.stderr:  # enabling the plugin would replace the file with defaults
+            raise SotbusError(f"hermes cannot parse {profile}/config.yaml", hint="correct it, then try again")
         with suppress(ValueError):
-            if isinstance(settings := json.loads(printed), dict):
+            if isinstance(settings := json.loads(done.stdout), dict):
                 return settings
         return {}
 

@@ -1,6 +1,7 @@
 """Drive hermes in its classic terminal."""
 
 import json
+import re
 
 from harness.agents import Conversation, unique
 from harness.drivers.extended import Extended
@@ -46,7 +47,7 @@ class Hermes(Extended):
 
     def is_idle(self):
         prompts = [line for line in self.terminal.screen().splitlines() if "❯" in line]
-        return bool(prompts) and prompts[-1].startswith("❯")
+        return bool(prompts) and re.match(r"(\w+ )?❯", prompts[-1])  # after the name of a profile
 
     def begin_turn(self):
         super().begin_turn()
@@ -62,6 +63,7 @@ class Hermes(Extended):
         self.terminal.enter(command)
         wait_until(lambda: not self.box.recipient(old).get("live"), f"{old} ends")
         del self.box.claimed[old]
+        self.id = None
         self.expect_joined()
 
     def subagent(self):

@@ -12,6 +12,7 @@ from harness.agents import Conversation, unique
 from harness.drivers import hermes_recorder
 from harness.drivers.hermes import Delegate, Hermes
 from harness.model import steps
+from harness.sandbox import SCRATCH
 from harness.scenario import scenario
 from harness.scenarios.extensions import expect_gone, expect_no_turn
 from harness.scenarios.spawning import spawn_worker
@@ -158,11 +159,21 @@ def delegates(box, kind):
 
 
 @scenario(Hermes)
+def interrupted_ask(box, kind):
+    agent = box.start(kind)
+    agent.begin_turn()
+    agent.respond(kind.tool_step("ask", {"to": "person", "text": "question", "wait": "10m"}))
+    wait_until(lambda: "question" in box.sotbus("poll"), "the question")
+    agent.interrupt()
+    agent.check_wake()
+
+
+@scenario(Hermes)
 def one_shot(box, kind):
     script = steps(kind.tool_step("send", {"to": "person", "text": "hello"}), "finished")
     assert "finished" in box.run("hermes", "-z", script).stdout
     assert "hello" in box.sotbus("poll")
-    assert not box.live_handles()
+    wait_until(lambda: not box.live_handles(), "it releases its handle")
 
 
 @scenario(Hermes)
@@ -174,8 +185,9 @@ def many_conversations(box, kind):
     agent.terminal.enter(prompt)
     agent.adopt(prompt)
     assert not agent.request.offers(kind.TOOLS)
-    for command in ("join", "poll", f"send person@{box.node_name} hello"):
+    for command in ("join", "register", "poll"):
         assert "runs several conversations" in agent.run(f"sotbus {command}")
+    assert "belongs to no session" in agent.run(f"sotbus send person@{box.node_name} hello")
     assert not box.live_handles()
 
 
@@ -196,24 +208,35 @@ def spawned(box, kind):
         assert task in agent.read_mail()
 
 
-@scenario(Hermes)
+@scenario(Hermes, environ={"HERMES_HOME": f"{SCRATCH}/me/moved", "SOT_COMM_HOME": f"{SCRATCH}/me/mail"})
 def profiles(box, kind):
-    """A profile's session finds mail in a place that only its environment names, and removal leaves no trace."""
-    kind.prepare(box.home, ".hermes/profiles/work")
+    """Each profile of a moved hermes is connected and finds the moved mail, and removal leaves no trace."""
+    for folder in ("moved", "moved/profiles/work"):
+        kind.prepare(box.home, folder)
     box.run("hermes", "profile", "use", "work")
     box.run("sotbus", "setup", "--yes")
     for profile in ("work", "default"):
-        box.start(kind, "-p", profile).check_wake()
-    elsewhere = {"SOT_COMM_HOME": str(box.home.path / "elsewhere")}
-    box.run("sotbus", "join", "--name", "other", environ=box.person | elsewhere)
-    script = steps(kind.tool_step("send", {"to": "@other", "text": "hello"}), "finished")
-    box.run(*kind.batch_command(script), environ=elsewhere)
-    assert "hello" in box.run("sotbus", "poll", environ=box.person | elsewhere).stdout
+        agent = box.start(kind, "-p", profile)
+        text = box.send(agent.address)
+        agent.expect_wake(0)
+        assert text in agent.tool("inbox")
+        agent.end_turn()
+        agent.quit()
     box.run("sotbus", "hooks", "remove", "hermes")
-    assert not list(box.home.path.glob(".hermes/**/sotbus"))
-    for config in box.home.path.glob(".hermes/**/config.yaml"):
-        assert "sotbus" not in config.read_text()
-        assert box.home.model_url in config.read_text()
+    assert not list(box.home.path.glob("moved/**/sotbus"))
+    for folder in ("moved", "moved/profiles/work"):
+        settings = (box.home.path / folder / "config.yaml").read_text()
+        assert "sotbus" not in settings
+        assert box.home.model_url in settings
+
+
+@scenario(Hermes)
+def invalid_settings(box, kind):
+    """Setup does not make hermes replace a config.yaml that it cannot parse."""
+    path, text = box.home.path / ".hermes/config.yaml", "model: [unclosed\n"
+    path.write_text(text)
+    assert "cannot parse" in box.run("sotbus", "hooks", "install", "hermes", "--yes", status=1).stderr
+    assert path.read_text() == text
 
 
 @scenario(Hermes)

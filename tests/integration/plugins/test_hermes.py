@@ -30,6 +30,9 @@ ID = uuid_of("hermes", SESSION)
 PROGRAM = f"""\
 #!{sys.executable} -S
 import json, os, sys
+if sys.argv[1] == "--version":
+    print(os.environ["VERSION"])
+    sys.exit()
 path, words = os.environ["HERMES_HOME"] + "/config.yaml", sys.argv[3:]
 config = json.load(open(path)) if os.path.exists(path) else {{}}
 plugins = config.setdefault("plugins", {{}})
@@ -177,8 +180,10 @@ def test_mail_waits_for_the_end_of_the_turn(nodes, person, start):
     assert prompt.startswith("New sot-comm mail")
 
 
-def test_a_delegate_has_an_address_and_a_stranger_is_refused(nodes, person, start):
+def test_a_delegate_has_an_address_and_a_stranger_is_refused(nodes, person, start, monkeypatch):
     require_module("mcp", "sotbus[mcp]")
+    for name, value in nodes.environ().items():  # for the server that lists the tools
+        monkeypatch.setenv(name, value)
     hermes = start(has_mcp=True)
     hermes.replay("start", "prompt", "delegation and turn end")
     (started,) = (one for one in RECORDED["delegation and turn end"] if one.get("hook") == "subagent_start")
@@ -186,6 +191,8 @@ def test_a_delegate_has_an_address_and_a_stranger_is_refused(nodes, person, star
     until(lambda: f"{ID}/{child}" in person.run("recipients", "--json")[1])
     assert "queued" in send(person, f"{ID}/{child}")
     assert "hello" in hermes.call("tool", "sotbus_inbox", {}, child)
+    hermes.call("tool", "sotbus_send", {"to": "person", "text": "hello"}, child)
+    assert f"{ID}/{child}@" in person.run("poll")[1]
     hermes.replay("new")
     until(lambda: entry(nodes).get("instance", ID) != ID)
     for task_id in (child, "bg_120000_abcdef"):
@@ -199,7 +206,9 @@ def test_a_batch_run_is_not_woken(nodes, person, start):
     hermes.call("replay", [event for event in RECORDED["prompt"] if "hook" in event])
     expect(nodes, instance=ID, state="working")
     send(person, ID)
-    hermes.call("replay", [event for event in RECORDED["delegation and turn end"] + RECORDED["quit"] if "hook" in event])
+    hermes.call(
+        "replay", [event for event in RECORDED["delegation and turn end"] + RECORDED["quit"] if "hook" in event]
+    )
     until(lambda: not hermes.children())
     assert hermes.call("queued") == []
     hermes.exit()
@@ -296,6 +305,20 @@ def test_a_disabled_plugin_is_a_fault_and_removal_needs_no_hermes(tmp_path, inst
     installer.program = "no-such-hermes"
     assert installer.remove()
     assert not list((tmp_path / ".hermes").rglob("sotbus"))
+
+
+@pytest.mark.parametrize(
+    ("version", "obstacle"),
+    [
+        ("Hermes Agent v0.19.0 (2026.7.20)", ""),
+        ("Hermes Agent v1.2.0", ""),
+        ("Hermes Agent v0.9.0", "it is older than 0.19"),
+        ("LLVM (http://llvm.org/):", "'hermes --version' does not name Hermes Agent"),
+    ],
+)
+def test_an_old_or_unrelated_program_is_skipped(installer_for, monkeypatch, version, obstacle):
+    monkeypatch.setenv("VERSION", version)
+    assert installer_for().obstacle() == obstacle
 
 
 def test_mcp_settings_name_the_variables_that_locate_mail(installer_for):

@@ -6,7 +6,7 @@ import json
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
 from subprocess import PIPE, Popen, TimeoutExpired
 from threading import Event, Lock, Thread
 
@@ -68,6 +68,12 @@ class HookRunner:
         """Wait for a report, but only briefly."""
         if not self._is_unresponsive and not done.wait(PATIENCE_S):
             self._is_unresponsive = True
+
+    def discard(self) -> None:
+        """Drop the reports that have not started, so that the next one has time before hermes exits."""
+        with suppress(Empty):
+            while True:
+                self._reports.get_nowait()[-1].set()
 
     def close(self) -> None:
         """Kill the running hook, and start no other."""

@@ -13,6 +13,9 @@ from typing import IO, Any
 CLIENT = {"protocolVersion": "2025-06-18", "capabilities": {}, "clientInfo": {"name": "sotbus-hermes", "version": "1"}}
 
 POLL_S = 0.1
+START_S = 20.0
+"""How long the server may take to start. It bounds its requests itself, and ``ask`` may wait for long."""
+
 EXIT_S = 5.0
 """How long the server may take after its response, when it marks the mail as read."""
 
@@ -26,7 +29,6 @@ def request(
     method: str,
     params: Mapping[str, object],
     *,
-    timeout_s: float,
     cwd: str | None = None,
     is_cancelled: Callable[[], bool] = lambda: False,
 ) -> dict[str, Any]:
@@ -36,7 +38,7 @@ def request(
     except OSError as error:
         raise McpError(f"sotbus cannot be started: {error.strerror}") from error
     response: dict[str, Any] = {}
-    answered = Event()
+    started, answered = Event(), Event()
 
     def converse() -> None:
         assert server.stdin is not None
@@ -44,17 +46,20 @@ def request(
         with suppress(OSError, ValueError, TypeError), server.stdin, server.stdout:
             _write(server.stdin, id=1, method="initialize", params=CLIENT)
             _read(server.stdout)
+            started.set()
             _write(server.stdin, method="notifications/initialized")
             _write(server.stdin, id=2, method=method, params=params)
             response.update(_read(server.stdout))
         answered.set()
 
     Thread(target=converse, name="sotbus-mcp", daemon=True).start()
-    deadline = time.monotonic() + timeout_s
+    deadline = time.monotonic() + START_S
     try:
         while not answered.wait(POLL_S):
-            if is_cancelled() or time.monotonic() > deadline:
-                raise McpError("sotbus has not responded; the call may have taken effect")
+            if is_cancelled():
+                raise McpError("the call was interrupted, but may have taken effect")
+            if not started.is_set() and time.monotonic() > deadline:
+                raise McpError(f"sotbus did not start within {START_S:g}s; run 'sotbus doctor'")
         with suppress(TimeoutExpired):
             server.wait(EXIT_S)
     finally:

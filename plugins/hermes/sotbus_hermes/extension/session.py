@@ -215,5 +215,6 @@ class Session:
             conversation = None if self._is_closed else self._current
             self._is_closed = True
         if conversation is not None:
+            self._hooks.discard()
             self._hooks.briefly(conversation.end())
         self._hooks.close()

@@ -15,30 +15,32 @@ from . import host
 from .mcp_client import McpError, request
 from .session import REFUSAL, Session
 
-CALL_S = 90.0
-"""How long a call may take besides the ``wait`` that it asks for. It covers the default wait of ``ask``."""
-
 
 def register(ctx: Any, session: Session, command: Sequence[str], tools: Sequence[Mapping[str, Any]]) -> None:
     for tool in tools:
         name = f"sotbus_{tool['name']}"
         schema = {"name": name, "description": tool["description"], "parameters": tool["inputSchema"]}
-        handler = partial(_call, session, [*command, "mcp"], tool["name"])
+        handler = partial(_call, session, [*command, "mcp"], tool)
         ctx.register_tool(name=name, toolset="sotbus", schema=schema, handler=handler)
 
 
 def _call(
-    session: Session, command: Sequence[str], name: str, arguments: Mapping[str, Any], task_id: str = "", **_: object
+    session: Session,
+    command: Sequence[str],
+    tool: Mapping[str, Any],
+    arguments: Mapping[str, Any],
+    task_id: str = "",
+    **_: object,
 ) -> str:
     caller = session.caller(task_id)
     if caller is None:
         return json.dumps({"error": REFUSAL})
-    params = {"name": name, "arguments": arguments, "_meta": {"agent_id": caller.agent_id}}
-    wait = arguments.get("wait")
-    timeout_s = CALL_S + (max(wait, 0) if isinstance(wait, int | float) else 0)
+    if caller.agent_id and "as" in tool["inputSchema"].get("properties", ()):
+        arguments = {**arguments, "as": caller.agent_id}  # refused if the node does not know this delegate
+    params = {"name": tool["name"], "arguments": arguments, "_meta": {"agent_id": caller.agent_id}}
     cwd = caller.conversation.cwd if os.path.isdir(caller.conversation.cwd) else None
     try:
-        result = request(command, "tools/call", params, timeout_s=timeout_s, cwd=cwd, is_cancelled=host.is_interrupted)
+        result = request(command, "tools/call", params, cwd=cwd, is_cancelled=host.is_interrupted)
     except McpError as error:
         return json.dumps({"error": str(error)})
     text = "\n".join(part.get("text", "") for part in result.get("content", ()))
