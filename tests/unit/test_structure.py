@@ -23,9 +23,12 @@ def imports():
             if isinstance(node, ast.Import):
                 found[module] |= {alias.name for alias in node.names}
             elif isinstance(node, ast.ImportFrom):
-                assert not node.level, f"{module} has a relative import"
-                names = (f"{node.module}.{alias.name}" for alias in node.names)
-                found[module] |= {name if name in SOURCES else node.module for name in names}
+                source = node.module
+                if node.level:  # an agent loads its copy of an extension under another name
+                    assert path.parent.name == "extension", f"{module} has a relative import"
+                    source = ".".join(filter(None, (*path.parts[-3:-1], node.module)))
+                names = (f"{source}.{alias.name}" for alias in node.names)
+                found[module] |= {name if name in SOURCES else source for name in names}
     return found
 
 
