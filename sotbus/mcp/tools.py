@@ -58,11 +58,13 @@ class Call:
 
     def send(self) -> SendResult:
         """Send the text that was given. *Errors*: SotbusError."""
-        if not HAS_NODE and self.given.keys() == {"to", "text"} and self.given["to"].startswith("@"):
+        if not HAS_NODE and not self.wait_s and self.given.keys() == {"to", "text"} and self.given["to"].startswith("@"):
             outbox, to = Outbox(self.client), self.given["to"]
             outbox.send(to[1:], self.given["text"])
             touch(self.client, outbox.sender.handle)
             return SendResult(outcome="delivered", id="", to=Addressed(kind="handle", address=to, live=True))
+        if self.thread and not self.tool:  # with a tool use's ID, the node finds the subagent itself
+            self.given["child"] = self.child
         return self.node.call(SendRequest(self.given.pop("to", ""), tool=self.tool, **self.given))
 
 
@@ -81,7 +83,7 @@ class Tool:
 
 def _ask(call: Call) -> SendResult:
     call.wait_s = call.given.pop("wait", ASK_S)
-    return call.node.call(SendRequest(tool=call.tool, **call.given))
+    return call.send()
 
 
 def answered(call: Call, sent: dict[str, Any], line: str | None) -> dict[str, Any]:

@@ -35,8 +35,6 @@ def _call(
     caller = session.caller(task_id)
     if caller is None:
         return json.dumps({"error": REFUSAL})
-    if caller.agent_id and "as" in tool["inputSchema"].get("properties", ()):
-        arguments = {**arguments, "as": caller.agent_id}  # refused if the node does not know this delegate
     params = {"name": tool["name"], "arguments": arguments, "_meta": {"agent_id": caller.agent_id}}
     cwd = caller.conversation.cwd if os.path.isdir(caller.conversation.cwd) else None
     try:
