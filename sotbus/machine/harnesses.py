@@ -44,6 +44,7 @@ class Kind:
         self.one_process_each: bool = row["one_process_each"]
         self.parkable: bool = row["parkable"]
         self.daemon_argument: str = row["daemon_argument"]
+        self.server_argument: str = row.get("server_argument", "")
         self._has_own_test: bool = row["has_own_test"]
         self._load = load
         self._harness: Any = None
@@ -77,7 +78,7 @@ class Kind:
 def row_of(harness: Any) -> dict[str, Any]:
     """What the table keeps of a harness, fit for JSON."""
     lists = {name: list(getattr(harness, name)) for name in ("programs", "packages", "variables")}
-    values = ("name", "one_process_each", "parkable", "daemon_argument", "has_own_test")
+    values = ("name", "one_process_each", "parkable", "daemon_argument", "server_argument", "has_own_test")
     return lists | {name: getattr(harness, name) for name in values}
 
 
@@ -115,6 +116,12 @@ def is_shared(name: str) -> bool:
     """Whether one process of a harness runs several conversations."""
     kind = named(name)
     return kind is not None and not kind.one_process_each
+
+
+def is_server(name: str, argv: Sequence[str]) -> bool:
+    """Whether a command line of a harness runs the private server of one of its terminals."""
+    kind = named(name)
+    return kind is not None and bool(kind.server_argument) and kind.server_argument in argv[1:]
 
 
 def shared_variables() -> list[str]:

@@ -6,7 +6,7 @@ import errno
 import os
 
 from sotbus.machine import IS_MACOS
-from sotbus.machine.harnesses import harness_of, is_interpreter
+from sotbus.machine.harnesses import harness_of, is_interpreter, is_server
 
 if IS_MACOS:
     from sotbus.machine import macos
@@ -29,13 +29,22 @@ class Process:
 
     ``session`` is the pid of its session's leader, 0 where that is outside of this pid namespace. ``terminal`` is the
     device number of its controlling terminal, 0 without one. ``wrapper``: an interpreter runs the harness, which may
-    run a native child of its own.
+    run a native child of its own. ``server``: it is the private server of the harness's terminal that started it.
     """
 
-    __slots__ = ("harness", "parent", "pid", "session", "start", "terminal", "wrapper")
+    __slots__ = ("harness", "parent", "pid", "server", "session", "start", "terminal", "wrapper")
 
     def __init__(
-        self, pid: int, parent: int, session: int, start: str, harness: str, terminal: int, *, wrapper: bool
+        self,
+        pid: int,
+        parent: int,
+        session: int,
+        start: str,
+        harness: str,
+        terminal: int,
+        *,
+        wrapper: bool,
+        server: bool = False,
     ) -> None:
         self.pid = pid
         self.parent = parent
@@ -44,6 +53,7 @@ class Process:
         self.harness = harness
         self.terminal = terminal
         self.wrapper = wrapper
+        self.server = server
 
 
 def stat_fields(pid: int | str, proc: str = "/proc") -> list[str] | None:
@@ -135,8 +145,8 @@ def read_process(pid: int, proc: str = "/proc") -> Process | None:
     except (FileNotFoundError, ProcessLookupError):
         return None
     name = harness_of(argv)
-    wrapper = bool(name) and is_interpreter(argv)
-    return Process(pid, int(fields[1]), int(fields[3]), fields[19], name, int(fields[4]), wrapper=wrapper)
+    wrapper, server = bool(name) and is_interpreter(argv), bool(name) and is_server(name, argv)
+    return Process(pid, int(fields[1]), int(fields[3]), fields[19], name, int(fields[4]), wrapper=wrapper, server=server)
 
 
 class Ancestry:
@@ -158,11 +168,14 @@ class Ancestry:
         self.terminal = terminal
 
     def layers(self) -> list[Process]:
-        """Harnesses, nearest first. A native child and the wrapper that runs it, of one name, are one: the child."""
+        """Harnesses, nearest first. A native child and the wrapper that runs it, of one name, are one: the child.
+
+        So are a private server and the terminal that started it.
+        """
         found: list[Process] = []
         previous: Process | None = None
         for process in self.chain:
-            wraps = process.wrapper and previous is not None and not previous.wrapper
+            wraps = previous is not None and (previous.server or (process.wrapper and not previous.wrapper))
             if process.harness and not (wraps and previous is not None and previous.harness == process.harness):
                 found.append(process)
             previous = process

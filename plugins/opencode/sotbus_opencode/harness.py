@@ -4,6 +4,15 @@ from __future__ import annotations
 
 from sotbus.api import BaseHarness
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from sotbus.api import Installer
+
+META_KEY = "ai.opencode/sessionID"
+"""Names the session in an MCP call. Version 2 sets it; for version 1, ``version1.js`` does."""
+
 
 class Opencode(BaseHarness):
     name = "opencode"
@@ -12,6 +21,23 @@ class Opencode(BaseHarness):
     variables = ("OPENCODE_SESSION_ID",)
     one_process_each = False
     daemon_argument = "--service"
+    server_argument = "--stdio"
+    ends_every_turn = True
+    settings_variables = ("OPENCODE_CONFIG_DIR",)
+
+    def mcp_caller(self, meta: Mapping[str, str]) -> Mapping[str, str]:
+        """Only opencode's own key counts: in version 2 the model could supply any other one as an argument."""
+        return {"session_id": meta[META_KEY]} if meta.get(META_KEY) else {}
+
+    def spawn_command(self, command: Sequence[str], *, has_task: bool, has_node: bool) -> Sequence[str]:
+        from sotbus_opencode import spawn
+
+        return spawn.command_line(command, has_task=has_task)
+
+    def installer(self, environ: Mapping[str, str]) -> Installer:
+        from sotbus_opencode.installer import OpencodeInstaller
+
+        return OpencodeInstaller(self.name, "opencode", environ)
 
 
 def make() -> Opencode:

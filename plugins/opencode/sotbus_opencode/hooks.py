@@ -7,5 +7,12 @@ from sotbus_opencode import harness
 
 
 @hookimpl
+def sotbus_settings() -> type:
+    from sotbus_opencode.settings import Settings
+
+    return Settings
+
+
+@hookimpl
 def sotbus_harness() -> Harness:
     return harness.make()

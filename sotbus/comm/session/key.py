@@ -23,6 +23,9 @@ if TYPE_CHECKING:
     from sotbus.machine.box import Box
     from sotbus.machine.processes import Process
 
+SHARED_PID = "SOTBUS_SHARED_PID"
+"""Set by an extension to its process's pid, where only some processes of a harness run several conversations."""
+
 
 def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str, parent: str = "") -> Session:
     """This process's session, by the environment and its ancestors.
@@ -51,7 +54,7 @@ def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str
         if not conversation:
             session_leader = leader(ancestors, box.proc)
             process = session_leader if is_alive(*session_leader, box.proc) else _outermost(ancestors)
-    elif harnesses.is_shared(harness.harness):
+    elif harnesses.is_shared(harness.harness) or environ.get(SHARED_PID) == str(harness.pid):
         between = [one.pid for one in ancestors.chain[: ancestors.chain.index(harness)]]
         shared = (harness.pid, harness.start)
         conversation = parent or _conversation(harness.harness, environ, between[::-1], box.proc)

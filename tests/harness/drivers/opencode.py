@@ -1,11 +1,102 @@
 """Drive opencode."""
 
+import json
+import re
+
+from harness.agents import unique
 from harness.drivers.extended import Extended
+from harness.terminal import wait_until
+
+BUSY = re.compile(r"esc (again to )?interrupt")
 
 
-class Opencode1(Extended):
-    NAME, PROGRAM = "opencode1", "opencode"
+class Opencode(Extended):
+    PROGRAM = "opencode"
+    QUIT = "/exit"
+    SHELL = None
+    ENVIRON = {  # noqa: RUF012
+        **{f"OPENCODE_DISABLE_{name}": "1" for name in ("AUTOUPDATE", "MODELS_FETCH", "DEFAULT_PLUGINS", "LSP_DOWNLOAD")},
+        "npm_config_offline": "true",
+    }
+
+    @classmethod
+    def prepare(cls, home):
+        provider = {
+            "npm": "@ai-sdk/openai-compatible",
+            "options": {"baseURL": f"{home.model_url}/v1", "apiKey": "made-up"},
+            "models": {"stand-in": {}, "other": {}},
+        }
+        settings = {
+            "provider": {"loopback": provider},
+            "enabled_providers": ["loopback"],
+            "model": "loopback/stand-in",
+            "small_model": "loopback/stand-in",
+            "autoupdate": False,
+            "share": "disabled",
+        }
+        folder = home.path / ".config/opencode"
+        folder.mkdir(parents=True)
+        (folder / "opencode.json").write_text(json.dumps(settings))
+
+    @classmethod
+    def batch_command(cls, prompt):
+        """The prompt goes to standard input, because opencode escapes the quotes in an argument."""
+        return "sh", "-c", 'printf %s "$1" | opencode run', "sh", prompt
+
+    @classmethod
+    def shell_step(cls, command):
+        return {"tool": cls.SHELL, "given": {"command": command}}
+
+    def expect_prompt(self):
+        self.terminal.expect("stand-in")
+
+    def is_idle(self):
+        return not BUSY.search(self.terminal.screen())
+
+    def adopt(self, prompt=""):
+        super().adopt(prompt)
+        if self.terminal:
+            wait_until(lambda: not self.is_idle(), "the screen shows the turn")
+
+    def interrupt(self):
+        self.terminal.press("Escape")
+        self.terminal.expect("again to interrupt")
+        super().interrupt()
+
+    def subagent(self):
+        """Start a subagent and return it, in its first turn. This turn waits for it."""
+        prompt, child = unique("subtask"), type(self)(self.box)
+        self.respond(self.subagent_step(prompt))
+        child.adopt(prompt)
+        return child
+
+    def native_id(self):
+        """opencode's own ID of the conversation or subagent, which must be in a turn."""
+        return re.search(r"ses_\w+", self.run("printenv OPENCODE_SESSION_ID"))[0]
 
 
-class Opencode2(Extended):
-    NAME, PROGRAM = "opencode2", "opencode"
+class Opencode1(Opencode):
+    NAME = "opencode1"
+    SHELL = "bash"
+    TOOLS = "sotbus_"
+
+    def tool_step(self, name, arguments):
+        return {"tool": f"sotbus_{name}", "given": arguments}
+
+    def subagent_step(self, prompt):
+        return {"tool": "task", "given": {"description": "A part", "prompt": prompt, "subagent_type": "general"}}
+
+
+class Opencode2(Opencode):
+    NAME = "opencode2"
+    SHELL = "shell"
+
+    def tool_step(self, name, arguments):
+        return {"tool": "execute", "given": {"code": f"return await tools.sotbus.{name}({json.dumps(arguments)})"}}
+
+    def subagent_step(self, prompt):
+        return {"tool": "subagent", "given": {"description": "A part", "prompt": prompt, "agent": "general"}}
+
+    def expect_tools(self):
+        """The tools are functions in the scripts of the tool ``execute``."""
+        wait_until(lambda: "person" in self.call(self.tool_step("list", {})), "the MCP server starts", interval_s=0.5)

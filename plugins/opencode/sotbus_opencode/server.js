@@ -1,0 +1,1 @@
+export default { id: "sotbus", server: server1, setup: server2 };

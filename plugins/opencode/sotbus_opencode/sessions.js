@@ -1,0 +1,275 @@
+// What both versions share: which of opencode's sessions are on the bus, and when they may be woken.
+
+import { execFile } from "node:child_process";
+
+const SESSION_VARIABLE = "OPENCODE_SESSION_ID";
+/** The variables that give a terminal a fixed identity. */
+const PINS = ["SOT_COMM_SELF_FILE", "SOT_WORKSPACE_ID"];
+/** A prompt whose turn has not begun after this long was rejected, or asked for no reply. */
+const BEGIN_MS = 15_000;
+const QUERY_MS = 10_000;
+
+/** The latest leaves of this process. It outlives a reload of the plugin, whose joins must not overtake them. */
+const LEAVES = Symbol.for("sotbus.opencode.leaves");
+
+const queries = new Set();
+
+/** The output of a sotbus command, or undefined if it fails. */
+function query(...words) {
+  return new Promise((resolve) => {
+    const options = { cwd: "/", timeout: QUERY_MS, killSignal: "SIGKILL" };
+    const child = execFile(COMMAND[0], [...COMMAND.slice(1), ...words], options, (error, output) => {
+      queries.delete(child);
+      resolve(error ? undefined : output);
+    });
+    queries.add(child);
+  }).catch(() => {});
+}
+
+async function wakesClosed() {
+  try {
+    const { settings } = JSON.parse(await query("config", "show", "--json"));
+    return settings.some(({ setting, value }) => setting === "plugin.opencode.wake_closed" && value === true);
+  } catch {
+    return false;
+  }
+}
+
+/** The settings of the MCP server; undefined while sotbus is broken, because opencode would wait for its server. */
+async function mcpServer() {
+  if (!MCP_COMMAND || (await query("--version")) === undefined) return;
+  // A nested opencode has the ID of the outer conversation, which would take precedence over each call's own.
+  return { type: "local", command: MCP_COMMAND, environment: { [SESSION_VARIABLE]: "" } };
+}
+
+/** Wrap a callback for opencode, which fails the turn if one throws. */
+function guarded(callback) {
+  return async (...values) => {
+    try {
+      await callback(...values);
+    } catch {}
+  };
+}
+
+/**
+ * A top-level session. It is on the bus while a terminal shows it, or while it or one of its subagents works.
+ * With `wake_closed` it stays after a terminal has shown it. It can join again, under the same ID.
+ */
+class Root {
+  #conversation = null;
+  #viewers = 0;
+  #wasShown = false;
+  #running = false;
+  #subagents = new Set();
+  #timer;
+  greeting = "";
+  /** Resolves once the bus knows this session. */
+  ready = Promise.resolve();
+
+  constructor(id, host) {
+    Object.assign(this, { id, host, root: this });
+  }
+
+  /** A prompt was accepted. No wake may start a turn from now on. */
+  prompted() {
+    if (this.#running) return;
+    this.#beginTurn();
+    this.#timer = later(BEGIN_MS, () => this.#endTurn(true));
+  }
+
+  started() {
+    this.#running = true;
+    this.#beginTurn();
+  }
+
+  stopped(aborted) {
+    if (this.#running) this.#endTurn(aborted);
+  }
+
+  /** After a tool call; returns a notice of new mail, or "". */
+  afterTool() {
+    this.#conversation?.afterTool();
+    return this.#conversation?.takeText() ?? "";
+  }
+
+  blocked() {
+    this.#conversation?.block();
+  }
+
+  unblocked() {
+    this.#conversation?.unblock();
+  }
+
+  /** A terminal shows it, until the returned function is called. */
+  show() {
+    this.#viewers++;
+    this.#wasShown = true;
+    const joined = this.#conversation;
+    this.#join().interactive = true;
+    if (joined && !joined.busy && this.#viewers === 1) joined.endTurn(); // makes up for a wake that was withheld
+    return () => {
+      this.#viewers--;
+      return this.#review();
+    };
+  }
+
+  beginSubagent(fields) {
+    this.#subagents.add(fields.agent_id);
+    return this.#join().report("subagent-start", fields);
+  }
+
+  endSubagent(fields) {
+    this.#subagents.delete(fields.agent_id);
+    this.#conversation?.report("subagent-end", fields);
+    this.#review();
+  }
+
+  leave() {
+    clearTimeout(this.#timer);
+    const left = this.#conversation?.end();
+    globalThis[LEAVES] = Promise.all([globalThis[LEAVES], left]).then(() => {});
+    this.#conversation = null;
+    this.#wasShown = false;
+  }
+
+  #join() {
+    if (this.#conversation) return this.#conversation;
+    const { cwd, env } = this.host;
+    const conversation = new Conversation({
+      id: this.id,
+      cwd,
+      env: { ...env, [SESSION_VARIABLE]: this.id },
+      interactive: this.#wasShown,
+      wake: (text) => this.#wake(text),
+      after: globalThis[LEAVES],
+    });
+    this.ready = conversation.start().then(() => (this.greeting = conversation.takeText()));
+    return (this.#conversation = conversation);
+  }
+
+  #beginTurn() {
+    clearTimeout(this.#timer);
+    const conversation = this.#join();
+    if (!conversation.busy) conversation.beginTurn();
+  }
+
+  #endTurn(aborted) {
+    this.#running = false;
+    const conversation = this.#conversation;
+    if (!conversation) return;
+    conversation.takeText(); // the end of the turn checks for mail again
+    if (this.#wasShown || this.#subagents.size) conversation.endTurn({ aborted });
+    else conversation.busy = false;
+    this.#review();
+  }
+
+  /** Whether mail may start a turn. A pin is one identity, which the conversation on the screen needs. */
+  async #mayWake() {
+    if (this.#viewers) return true;
+    const isKept = this.#wasShown && !PINS.some((name) => this.host.env[name]) && (await wakesClosed());
+    return isKept || this.#viewers > 0;
+  }
+
+  async #review() {
+    const isUnused = () => this.#conversation && !this.#conversation.busy && !this.#subagents.size && !this.#viewers;
+    if (isUnused() && !(await this.#mayWake()) && isUnused()) this.leave();
+  }
+
+  async #wake(text) {
+    const conversation = this.#conversation;
+    if (!(await this.#mayWake())) return this.#review();
+    if (conversation.ended || conversation.busy) return;
+    this.prompted();
+    await this.host.prompt(this.id, text).catch(() => {}); // the timer of `prompted` ends a turn that never begins
+  }
+}
+
+/** A session that another one started. It has no ID of its own on the bus, but an address below its root's. */
+class Subagent {
+  #running = false;
+  greeting = "";
+  ready = Promise.resolve();
+
+  constructor(id, type, root) {
+    this.fields = { agent_id: id, agent_type: type };
+    this.root = root;
+  }
+
+  prompted() {
+    this.started();
+  }
+
+  started() {
+    if (!this.#running) this.ready = this.root.beginSubagent(this.fields);
+    this.#running = true;
+  }
+
+  stopped() {
+    if (this.#running) this.root.endSubagent(this.fields);
+    this.#running = false;
+  }
+
+  afterTool() {
+    return "";
+  }
+
+  leave() {
+    this.stopped();
+  }
+}
+
+/**
+ * The sessions of one project folder.
+ *
+ * `host` has `cwd`, `env`, `lookUp(id)`, which resolves to opencode's record of a session, and `prompt(id, text)`.
+ */
+class Sessions {
+  #sessions = new Map();
+  #closed = false;
+
+  constructor(host) {
+    this.host = host;
+  }
+
+  /** A session, looked up at its first use: a subagent's prompt can precede the event that names its parent. */
+  open(id) {
+    if (this.#closed) return Promise.reject(new Error("the plugin was unloaded"));
+    if (!this.#sessions.has(id)) {
+      const session = this.host.lookUp(id).then(async ({ parentID, agent, time }) => {
+        const parent = parentID && (await this.open(parentID));
+        const made = parent ? new Subagent(id, agent, parent.root) : new Root(id, this.host);
+        if (time?.busy > (time?.idle ?? 0)) made.started(); // version 2 reloads plugins in the middle of a turn
+        return made;
+      });
+      this.#sessions.set(id, session);
+      session.catch(() => this.#sessions.delete(id));
+    }
+    return this.#sessions.get(id);
+  }
+
+  /** A session that was opened here, or undefined. */
+  find(id) {
+    return this.#sessions.get(id);
+  }
+
+  /** A session has moved to another folder, whose instance of the plugin takes over. */
+  async forget(id) {
+    const session = await this.find(id);
+    this.#sessions.delete(id);
+    session?.leave();
+  }
+
+  /** Accept a prompt. Waiting for the join lets the first model request have the greeting, and its tools an ID. */
+  async prompted(id) {
+    const session = await this.open(id);
+    session.prompted();
+    await briefly(session.ready);
+  }
+
+  async close() {
+    this.#closed = true;
+    for (const child of queries) child.kill("SIGKILL");
+    await Promise.allSettled([...this.#sessions.values()].map(async (session) => (await session).root.leave()));
+    await briefly(globalThis[LEAVES]);
+  }
+}

@@ -1,0 +1,110 @@
+// opencode 2: one service for all terminals, which sets the plugin up once for each project folder.
+
+/** The service has the environment of whichever terminal came first. These must not apply to the others. */
+const IDENTITY = [...PINS, "SOT_COMM_NAME", "SOT_COMM_EXPERTISE"];
+const IS_SERVICE = process.argv.includes("--service");
+
+const TURN_ENDS = {
+  "session.execution.succeeded": { aborted: false },
+  "session.execution.failed": { aborted: true },
+  "session.execution.interrupted": { aborted: true },
+};
+
+function dropIdentity(env) {
+  if (IS_SERVICE) for (const name of IDENTITY) delete env[name];
+  return env;
+}
+
+/** Resolves when a terminal's call is aborted or has expired. */
+function lease(signal) {
+  return new Promise((resolve) => {
+    if (signal.aborted) return resolve();
+    signal.addEventListener("abort", resolve, { once: true });
+    later(LEASE_MS, resolve);
+  });
+}
+
+async function server2(ctx) {
+  if (IS_OFF || !ctx.session?.hook) return; // version 1 calls this too, with a smaller context
+  const lookUp = (sessionID) => ctx.session.get({ sessionID });
+  const sessions = new Sessions({
+    cwd: ctx.location.directory,
+    env: dropIdentity({ ...process.env }),
+    lookUp,
+    prompt: (sessionID, text) => ctx.session.prompt({ sessionID, text, delivery: "queue" }),
+  });
+
+  /** Events of all folders arrive here, so they never open a session. Hooks and calls come only for this folder. */
+  const onEvent = guarded(async ({ type, data }) => {
+    const session = await sessions.find(data.sessionID ?? data.form?.sessionID);
+    if (!session) return;
+    if (type === "session.execution.started") session.started();
+    else if (type in TURN_ENDS) session.stopped(TURN_ENDS[type].aborted);
+    else if (type === "session.deleted") session.leave();
+    else if (type === "session.moved") sessions.forget(data.sessionID);
+    else if (type === "permission.asked" || type === "form.created") session.root.blocked();
+    else if (/^(permission\.replied|form\.(replied|cancelled))$/.test(type)) session.root.unblocked();
+  });
+  const unloaded = new AbortController();
+  guarded(async () => {
+    for await (const event of ctx.event.subscribe({ signal: unloaded.signal })) onEvent(event);
+  })();
+
+  await ctx.rpc.register(RPC, {
+    async show({ id }, { signal }) {
+      const { root } = await sessions.open(id);
+      const hide = root.show();
+      await lease(signal);
+      hide();
+      return null;
+    },
+  });
+
+  await ctx.session.hook(
+    "prompt",
+    guarded(({ sessionID }) => sessions.prompted(sessionID)),
+  );
+  await ctx.session.hook(
+    "context",
+    guarded(async ({ sessionID, system }) => {
+      const session = await sessions.open(sessionID);
+      if (session.greeting) system.push({ type: "text", text: session.greeting });
+    }),
+  );
+  await ctx.shell.hook(
+    "create.before",
+    guarded(({ env }) => dropIdentity(env)),
+  );
+
+  // The results of the calls that a script makes go to the script, and not to the model.
+  const scripts = new Set();
+  await ctx.tool.hook(
+    "execute.before",
+    guarded(({ tool, sessionID }) => tool === "execute" && scripts.add(sessionID)),
+  );
+  await ctx.tool.hook(
+    "execute.after",
+    guarded(async ({ tool, sessionID, result }) => {
+      if (tool === "execute") scripts.delete(sessionID);
+      if (!result || scripts.has(sessionID)) return;
+      const text = (await sessions.find(sessionID))?.afterTool();
+      if (!text) return;
+      const { content = JSON.stringify(result.output) ?? "" } = result;
+      result.content = typeof content === "string" ? `${content}\n\n${text}` : [...content, { type: "text", text }];
+    }),
+  );
+
+  const addServer = guarded(async () => {
+    const server = await mcpServer();
+    if (!server || unloaded.signal.aborted) return;
+    await ctx.mcp.transform((servers) => {
+      if (!servers.get("sotbus")) servers.set("sotbus", server);
+    });
+  });
+  await briefly(addServer());
+
+  return guarded(() => {
+    unloaded.abort();
+    return sessions.close();
+  });
+}
