@@ -15,7 +15,7 @@ from sotbus.api import Installer, SotbusError
 OLDEST = (1, 18, 29)
 """The first version that loads a plugin whose default export is an object."""
 
-SERVER_PARTS = ("sessions.js", "version1.js", "version2.js", "server.js")
+SERVER_PARTS = ("commands.js", "sessions.js", "version1.js", "version2.js", "server.js")
 
 TERMINAL_PLUGIN = "./plugins/sotbus/tui.js"
 """Version 2 finds this file by itself. Version 1 loads it only if one of ``TERMINAL_SETTINGS`` lists it."""
@@ -73,8 +73,7 @@ class OpencodeInstaller(Installer):
             raise SotbusError("opencode 1 does not load sotbus's terminal plugin, so mail cannot wake it", hint=hint)
 
     def notes(self, *, changed: bool) -> Sequence[str]:
-        notes = ["Restart the opencode terminals that are open."] if changed else []
-        return notes if self._is_listed() else [*notes, f"For opencode 1 to be woken, {self._manual_step()}."]
+        return [] if self._is_listed() else [f"For opencode 1 to be woken, {self._manual_step()}."]
 
     def mcp_settings(self, command: Sequence[str]) -> str:
         server = {"type": "local", "command": list(command), "environment": {"OPENCODE_SESSION_ID": ""}}

@@ -1,46 +1,12 @@
 // What both versions share: which of opencode's sessions are on the bus, and when they may be woken.
 
-import { execFile } from "node:child_process";
-
-const SESSION_VARIABLE = "OPENCODE_SESSION_ID";
 /** The variables that give a terminal a fixed identity. */
 const PINS = ["SOT_COMM_SELF_FILE", "SOT_WORKSPACE_ID"];
 /** A prompt whose turn has not begun after this long was rejected, or asked for no reply. */
 const BEGIN_MS = 15_000;
-const QUERY_MS = 10_000;
 
 /** The latest leaves of this process. It outlives a reload of the plugin, whose joins must not overtake them. */
 const LEAVES = Symbol.for("sotbus.opencode.leaves");
-
-const queries = new Set();
-
-/** The output of a sotbus command, or undefined if it fails. */
-function query(...words) {
-  return new Promise((resolve) => {
-    const options = { cwd: "/", timeout: QUERY_MS, killSignal: "SIGKILL" };
-    const child = execFile(COMMAND[0], [...COMMAND.slice(1), ...words], options, (error, output) => {
-      queries.delete(child);
-      resolve(error ? undefined : output);
-    });
-    queries.add(child);
-  }).catch(() => {});
-}
-
-async function wakesClosed() {
-  try {
-    const { settings } = JSON.parse(await query("config", "show", "--json"));
-    return settings.some(({ setting, value }) => setting === "plugin.opencode.wake_closed" && value === true);
-  } catch {
-    return false;
-  }
-}
-
-/** The settings of the MCP server; undefined while sotbus is broken, because opencode would wait for its server. */
-async function mcpServer() {
-  if (!MCP_COMMAND || (await query("--version")) === undefined) return;
-  // A nested opencode has the ID of the outer conversation, which would take precedence over each call's own.
-  return { type: "local", command: MCP_COMMAND, environment: { [SESSION_VARIABLE]: "" } };
-}
 
 /** Wrap a callback for opencode, which fails the turn if one throws. */
 function guarded(callback) {
@@ -166,7 +132,8 @@ class Root {
   /** Whether mail may start a turn. A pin is one identity, which the conversation on the screen needs. */
   async #mayWake() {
     if (this.#viewers) return true;
-    const isKept = this.#wasShown && !PINS.some((name) => this.host.env[name]) && (await wakesClosed());
+    const { env, commands } = this.host;
+    const isKept = this.#wasShown && !PINS.some((name) => env[name]) && (await commands.wakesClosed());
     return isKept || this.#viewers > 0;
   }
 
@@ -221,7 +188,7 @@ class Subagent {
 /**
  * The sessions of one project folder.
  *
- * `host` has `cwd`, `env`, `lookUp(id)`, which resolves to opencode's record of a session, and `prompt(id, text)`.
+ * `host` has `cwd`, `env`, `commands`, `prompt(id, text)`, and `lookUp(id)` for opencode's record of a session.
  */
 class Sessions {
   #sessions = new Map();
@@ -268,7 +235,7 @@ class Sessions {
 
   async close() {
     this.#closed = true;
-    for (const child of queries) child.kill("SIGKILL");
+    this.host.commands.kill();
     await Promise.allSettled([...this.#sessions.values()].map(async (session) => (await session).root.leave()));
     await briefly(globalThis[LEAVES]);
   }

@@ -3,9 +3,11 @@
 async function server1({ client, directory }) {
   if (IS_OFF) return {};
   const lookUp = async (id) => (await client.session.get({ path: { id }, throwOnError: true })).data;
+  const commands = new Commands();
   const sessions = new Sessions({
     cwd: directory,
     env: process.env,
+    commands,
     lookUp,
     async prompt(id, text) {
       const { agent, model } = await lookUp(id); // without them, the turn would switch to the default agent
@@ -50,12 +52,10 @@ async function server1({ client, directory }) {
 
   return {
     config: guarded(async (config) => {
-      const own = config.mcp?.sotbus;
-      if (own?.type === "local") own.environment = { ...own.environment, [SESSION_VARIABLE]: "" };
-      if (own) return;
+      if (config.mcp?.sotbus) return withoutSession(config.mcp.sotbus);
       let isLate = false;
       const add = guarded(async () => {
-        const server = await mcpServer();
+        const server = await commands.mcpServer();
         if (server && isLate) await client.mcp.add({ body: { name: "sotbus", config: server } });
         else if (server) config.mcp = { ...config.mcp, sotbus: server };
       });

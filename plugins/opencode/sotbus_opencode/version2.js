@@ -27,17 +27,23 @@ function lease(signal) {
 async function server2(ctx) {
   if (IS_OFF || !ctx.session?.hook) return; // version 1 calls this too, with a smaller context
   const lookUp = (sessionID) => ctx.session.get({ sessionID });
+  const commands = new Commands();
   const sessions = new Sessions({
     cwd: ctx.location.directory,
     env: dropIdentity({ ...process.env }),
+    commands,
     lookUp,
     prompt: (sessionID, text) => ctx.session.prompt({ sessionID, text, delivery: "queue" }),
   });
+
+  /** The sessions that run a script. The results of its tool calls go to the script, and not to the model. */
+  const scripts = new Set();
 
   /** Events of all folders arrive here, so they never open a session. Hooks and calls come only for this folder. */
   const onEvent = guarded(async ({ type, data }) => {
     const session = await sessions.find(data.sessionID ?? data.form?.sessionID);
     if (!session) return;
+    if (type in TURN_ENDS) scripts.delete(data.sessionID);
     if (type === "session.execution.started") session.started();
     else if (type in TURN_ENDS) session.stopped(TURN_ENDS[type].aborted);
     else if (type === "session.deleted") session.leave();
@@ -76,8 +82,6 @@ async function server2(ctx) {
     guarded(({ env }) => dropIdentity(env)),
   );
 
-  // The results of the calls that a script makes go to the script, and not to the model.
-  const scripts = new Set();
   await ctx.tool.hook(
     "execute.before",
     guarded(({ tool, sessionID }) => tool === "execute" && scripts.add(sessionID)),
@@ -95,10 +99,11 @@ async function server2(ctx) {
   );
 
   const addServer = guarded(async () => {
-    const server = await mcpServer();
+    const server = await commands.mcpServer();
     if (!server || unloaded.signal.aborted) return;
     await ctx.mcp.transform((servers) => {
-      if (!servers.get("sotbus")) servers.set("sotbus", server);
+      if (servers.get("sotbus")) servers.update("sotbus", withoutSession);
+      else servers.set("sotbus", server);
     });
   });
   await briefly(addServer());

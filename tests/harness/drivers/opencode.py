@@ -15,7 +15,10 @@ class Opencode(Extended):
     QUIT = "/exit"
     SHELL = None
     ENVIRON = {  # noqa: RUF012
-        **{f"OPENCODE_DISABLE_{name}": "1" for name in ("AUTOUPDATE", "MODELS_FETCH", "DEFAULT_PLUGINS", "LSP_DOWNLOAD")},
+        **{
+            f"OPENCODE_DISABLE_{name}": "1"
+            for name in ("AUTOUPDATE", "MODELS_FETCH", "DEFAULT_PLUGINS", "LSP_DOWNLOAD")
+        },
         "npm_config_offline": "true",
     }
 
@@ -37,6 +40,10 @@ class Opencode(Extended):
         folder = home.path / ".config/opencode"
         folder.mkdir(parents=True)
         (folder / "opencode.json").write_text(json.dumps(settings))
+        # Version 1 loads no plugin until it has installed this package. Offline it would try again at every start.
+        (folder / "node_modules").mkdir()
+        lock = {"packages": {"": {"dependencies": {"@opencode-ai/plugin": "*"}}}}
+        (folder / "package-lock.json").write_text(json.dumps(lock))
 
     @classmethod
     def batch_command(cls, prompt):
@@ -62,6 +69,12 @@ class Opencode(Extended):
         self.terminal.press("Escape")
         self.terminal.expect("again to interrupt")
         super().interrupt()
+
+    def choose_agent(self, name):
+        self.terminal.enter("/agents")
+        self.terminal.expect("Select agent")
+        self.terminal.type(name)
+        self.terminal.answer("Select agent", "Enter")
 
     def subagent(self):
         """Start a subagent and return it, in its first turn. This turn waits for it."""

@@ -1,0 +1,372 @@
+"""The opencode plugin: its installer, and its JavaScript in a fake opencode that replays recorded events."""
+
+import json
+import os
+import re
+from pathlib import Path
+
+import pytest
+from sotbus_opencode import harness as opencode
+from sotbus_opencode.spawn import PROMPT
+
+from sotbus.api import Screen, SotbusError
+from sotbus.comm.session.conversation import uuid_of
+from sotbus.machine.processes import Ancestry, Process
+from sotbus.testing import HarnessCall, HarnessContract, HarnessExamples
+from support import extensions
+from support.node_world import nodes  # noqa: F401
+from support.world import until
+
+FAKE_OPENCODE = """
+import { readFileSync } from "node:fs";
+
+const load = async (path) => (await import(`data:text/javascript;base64,${readFileSync(path, "base64")}`)).default;
+const directory = process.cwd();
+const sessions = {}, prompts = [], hooks = {}, config = {};
+let shown, rpc, emit, stops;
+
+async function version1(server, terminal) {
+  const session = {
+    get: async ({ path }) => ({ data: sessions[path.id] }),
+    promptAsync: async ({ path, body }) => prompts.push({ id: path.id, text: body.parts[0].text, ...body }),
+  };
+  Object.assign(hooks, await server.server({ client: { session }, directory }));
+  await hooks.config?.(config);
+  emit = (event) => hooks.event?.({ event });
+  stops = [hooks.dispose];
+  const route = { get current() { return shown ? { name: "session", params: { sessionID: shown } } : {}; } };
+  await terminal.tui({ route, lifecycle: { onDispose: (stop) => stops.unshift(stop) } });
+}
+
+async function version2(server, terminal) {
+  const domain = (prefix) => ({ hook: async (name, callback) => (hooks[`${prefix}.${name}`] = callback) });
+  const events = new ReadableStream({ start: (controller) => (emit = (event) => controller.enqueue(event)) });
+  const stop = await server.setup({
+    location: { directory },
+    event: { subscribe: () => events },
+    rpc: { register: async (_, methods) => (rpc = methods) },
+    mcp: { transform: async (edit) => edit({ get() {}, set: (name, value) => (config.mcp = { [name]: value }) }) },
+    shell: domain("shell"),
+    tool: domain("tool"),
+    session: {
+      ...domain("session"),
+      get: async ({ sessionID }) => sessions[sessionID],
+      prompt: async ({ sessionID, text }) => prompts.push({ id: sessionID, text }),
+    },
+  });
+  const ctx = {
+    client: { rpc: () => rpc },
+    data: { session: { get: (id) => sessions[id], root: (id) => id } },
+    ui: { router: { current: () => (shown ? { type: "session", sessionID: shown } : {}) } },
+  };
+  stops = [terminal.setup(ctx), stop];
+}
+
+Object.assign(handlers, {
+  async start(version, plugins) {
+    const parts = [await load(`${plugins}/sotbus.js`), await load(`${plugins}/sotbus/tui.js`)];
+    await (version === 1 ? version1 : version2)(...parts);
+    return config;
+  },
+  async replay(entries) {
+    for (const { session, event, hook, values } of entries) {
+      if (session) sessions[session.id] = session;
+      else await (event ? emit(event) : hooks[hook]?.(...values));
+    }
+    return entries;
+  },
+  show: (id) => void (shown = id),
+  prompts: () => prompts.splice(0),
+  async stop() {
+    for (const stop of stops) await stop?.();
+  },
+});
+"""
+
+
+class FakeOpencode:
+    """`parts` are the recorded stages of a turn. Its conversation is `native` to opencode, and `id` on the bus."""
+
+    def __init__(self, host, world, path):
+        self.host, self.world = host, world
+        self.version = int(path.stem.partition("-")[2][0])
+        self._text = path.read_text().replace("/home/me/project", str(world.project("project")))
+        self.parts = json.loads(self._text)
+        self.native, self.child = (self._session_in(part) for part in ("prompt", "subagent"))
+        self.id = uuid_of("opencode", self.native)
+
+    def _session_in(self, part):
+        return next(entry["session"]["id"] for entry in self.parts[part] if "session" in entry)
+
+    def start(self):
+        return self.host.call("start", self.version, str(self.world.config / "opencode/plugins"))
+
+    def replay(self, part, native=None):
+        """Return the entries as the plugin has left them, as text. :param native: replay it for another session."""
+        entries = json.loads(self._text.replace(self.native, native or self.native))[part]
+        return json.dumps(self.host.call("replay", entries))
+
+    def begin(self):
+        """Start, and begin a turn in a conversation that the terminal shows."""
+        self.start()
+        self.host.call("replay", [entry for entry in self.parts["prompt"] if "session" in entry])
+        self.host.call("show", self.native)
+        until(self.live)
+        self.replay("prompt")
+
+    def sotbus(self, native, *words):
+        return self.host.sotbus(*words, OPENCODE_SESSION_ID=native)
+
+    def send(self, target, text):
+        done = self.world.sotbus("person", "send", target, text)
+        assert done.returncode == 0, done.stderr
+
+    def live(self):
+        return {entry["instance"] for entry in self.world.registry()["agents"].values() if "conversation" in entry}
+
+    def record(self):
+        (path,) = self.world.home.glob(f"state/sessions/vm/current/*{self.native}.json")
+        return json.loads(path.read_text())
+
+    def next_prompt(self):
+        (prompt,) = until(lambda: self.host.call("prompts"))
+        assert prompt["id"] == self.native
+        return prompt
+
+
+@pytest.fixture(params=extensions.recordings("opencode"), ids=lambda path: path.stem)
+def agent(request, nodes):  # noqa: F811
+    nodes.serve()
+    assert nodes.sotbus("person", "join", "--name", "person").returncode == 0
+    extensions.install(opencode.make(), nodes)
+    environ = nodes.environ({"OPENCODE_SESSION_ID": "ses_outer"})
+    with extensions.host(nodes.project("project") / "opencode.mjs", FAKE_OPENCODE, environ) as host:
+        yield FakeOpencode(host, nodes, request.param)
+
+
+def set_wake_closed(world, value):
+    path = world.config / "sotbus/vm.toml"
+    path.parent.mkdir(exist_ok=True)
+    path.write_text(f"[plugin.opencode]\nwake_closed = {json.dumps(value)}\n")
+
+
+def test_a_shown_conversation_is_held_woken_and_ended(agent):
+    agent.begin()
+    assert agent.live() == {agent.id}
+    until(lambda: "Your address is" in agent.replay("shell"))
+    agent.send(agent.id, "during the turn")
+    until(lambda: "Mail is waiting" in agent.replay("shell"))
+    assert not agent.host.call("prompts")
+    agent.replay("end")
+    assert "New sot-comm mail" in agent.next_prompt()["text"]
+
+    agent.replay("prompt")
+    assert "during the turn" in agent.sotbus(agent.native, "poll")
+    agent.replay("end")
+    until(lambda: agent.record()["activity"] == "idle")
+    agent.send(agent.id, "while idle")
+    wake = agent.next_prompt()
+    assert wake["text"].startswith("[sot-comm] you have mail")
+    if agent.version == 1:
+        assert (wake["agent"], wake["model"]) == ("build", {"providerID": "loopback", "modelID": "stand-in"})
+
+    agent.host.call("stop")
+    until(lambda: not agent.live())
+    agent.host.exit()
+
+
+def test_a_conversation_that_no_terminal_shows_has_its_own_id_and_leaves_after_its_turn(agent):
+    agent.begin()
+    agent.replay("prompt", "ses_batch")
+    batch = uuid_of("opencode", "ses_batch")
+    until(lambda: agent.live() == {agent.id, batch})
+    agent.send(agent.id, "private")
+    assert "private" not in agent.sotbus("ses_batch", "poll")
+    agent.send(batch, "unread")
+    agent.replay("end", "ses_batch")
+    until(lambda: agent.live() == {agent.id})
+    assert not agent.host.call("prompts")
+    assert "does not say which one" in agent.host.sotbus("poll", status=1, OPENCODE_SESSION_ID="")
+
+
+def test_wake_closed_is_read_when_it_matters(agent):
+    agent.begin()
+    agent.replay("end")
+    set_wake_closed(agent.world, True)
+    agent.host.call("show", None)
+    agent.send(agent.id, "wakes it")
+    agent.next_prompt()
+    agent.replay("prompt")
+    set_wake_closed(agent.world, False)
+    agent.send(agent.id, "does not wake it")
+    agent.replay("end")
+    until(lambda: not agent.live())
+    assert not agent.host.call("prompts")
+    agent.host.call("show", agent.native)
+    until(lambda: agent.live() == {agent.id})
+
+
+def test_a_subagent_sends_and_reads_under_its_own_address(agent):
+    agent.begin()
+    agent.replay("subagent")
+    address = f"{agent.id}/{agent.child}"
+    until(lambda: address in agent.world.command("recipients", "--json").stdout)
+    agent.sotbus(agent.child, "send", "person", "from below")
+    assert f"{address}@" in agent.world.sotbus("person", "poll").stdout
+    agent.send(agent.id, "for the parent")
+    agent.send(address, "for the child")
+    assert re.findall(r"for the \w+", agent.sotbus(agent.child, "poll")) == ["for the child"]
+    agent.replay("subagent_end")
+    until(lambda: agent.record()["finished"] == {agent.child: "general"})
+    assert agent.live() == {agent.id}
+
+
+@pytest.mark.parametrize("agent", extensions.recordings("opencode")[:1], indirect=True, ids=["1"])
+def test_version_1_names_the_conversation_in_every_call(agent):
+    agent.start()
+    for entry in agent.parts["mcp"]:
+        if entry.get("hook") == "tool.execute.before":
+            entry["values"][1]["args"]["_meta"] = {opencode.META_KEY: "ses_forged"}
+    assert "ses_forged" not in json.dumps(agent.host.call("replay", agent.parts["mcp"]))
+    assert json.dumps({opencode.META_KEY: agent.native}) in agent.replay("mcp")
+    assert json.dumps({"OPENCODE_SESSION_ID": agent.native}) in agent.replay("shell")
+
+
+def test_the_mcp_server_inherits_no_conversation(agent):
+    config = agent.start()
+    assert config["mcp"]["sotbus"]["environment"] == {"OPENCODE_SESSION_ID": ""}
+
+
+def test_only_opencodes_own_key_names_an_mcp_caller():
+    caller = opencode.make().mcp_caller
+    assert caller({opencode.META_KEY: "ses_a", "session_id": "ses_b", "agent_id": "ses_c"}) == {"session_id": "ses_a"}
+    assert caller({"session_id": "ses_b"}) == {}
+
+
+@pytest.mark.parametrize(("server", "layers"), [(True, [3]), (False, [3, 2])])
+def test_a_private_server_and_its_terminal_are_one_agent(server, layers):
+    chain = [Process(pid, pid - 1, 0, "1", "opencode", 0, wrapper=False, server=server and pid == 3) for pid in (3, 2)]
+    assert [one.pid for one in Ancestry(chain, readable=True, complete=True).layers()] == layers
+
+
+@pytest.fixture
+def program(tmp_path, monkeypatch):
+    """A function that puts an ``opencode`` of some version on the PATH."""
+    monkeypatch.setenv("PATH", str(tmp_path))
+
+    def write(version):
+        (tmp_path / "opencode").write_text(f"#!/bin/sh\necho {version}\n")
+        (tmp_path / "opencode").chmod(0o755)
+
+    write("1.19.5")
+    return write
+
+
+@pytest.mark.parametrize(
+    ("version", "given", "has_task", "expected"),
+    [
+        ("1.19.5", [], False, []),
+        ("1.19.5", ["-m", "a/b"], True, ["-m", "a/b", "--prompt", PROMPT]),
+        ("opencode v2.2.5", [], True, ["--standalone", "--prompt", PROMPT]),
+        ("opencode v2.2.5", ["--prompt=hi", "--standalone"], True, ["--prompt=hi", "--standalone"]),
+        ("opencode v2.2.5", ["run", "--", "hi"], True, ["run", "--standalone", "--", "hi"]),
+    ],
+)
+def test_spawn_arguments(program, version, given, has_task, expected):
+    program(version)
+    found = opencode.make().spawn_command(["opencode", *given], has_task=has_task, has_node=True)
+    assert found == ["opencode", *expected]
+
+
+@pytest.fixture
+def installer(tmp_path, program):
+    made = opencode.make().installer({"HOME": str(tmp_path / """it's "my" home""")})
+    os.makedirs(made.settings)
+    return made
+
+
+def contents(installer):
+    return {path: path.read_text() for path in Path(installer.home).rglob("*") if path.is_file()}
+
+
+COMMENTED = '// mine\n{"theme": "dark"}\n'
+
+
+@pytest.mark.parametrize(
+    ("existing", "listed_in"),
+    [
+        ({"opencode.jsonc": COMMENTED}, "tui.jsonc"),
+        ({"tui.jsonc": '{\n  "plugin": [\n    "mine"\n  ]\n}\n'}, "tui.jsonc"),
+        ({"tui.jsonc": COMMENTED}, "tui.json"),
+    ],
+)
+def test_installing_is_idempotent_and_removal_restores_the_users_files(installer, existing, listed_in):
+    for name, text in existing.items():
+        Path(installer.settings, name).write_text(text)
+    before = contents(installer)
+    assert installer.install()
+    assert "./plugins/sotbus/tui.js" in json.loads(Path(installer.settings, listed_in).read_text())["plugin"]
+    installer.check()
+    assert not installer.install()
+    assert installer.remove()
+    assert contents(installer) == before
+    assert not list(Path(installer.settings).rglob("sotbus*"))
+
+
+def test_settings_with_comments_are_left_to_the_user(installer, program):
+    for name in ("tui.json", "tui.jsonc"):
+        Path(installer.settings, name).write_text(COMMENTED)
+    installer.install()
+    assert Path(installer.settings, "tui.jsonc").read_text() == COMMENTED
+    assert "tui.jsonc" in installer.notes(changed=True)[0]
+    with pytest.raises(SotbusError, match="cannot wake"):
+        installer.check()
+    program("opencode v2.2.5")
+    installer.check()
+
+
+def test_another_installation_is_updated(installer):
+    installer.install()
+    installer.command = ["""/it's "here"/sotbus"""]
+    with pytest.raises(SotbusError, match="outdated"):
+        installer.check()
+    assert installer.install()
+    assert json.dumps(installer.command) in Path(installer.settings, "plugins/sotbus.js").read_text()
+
+
+@pytest.mark.parametrize(("variable", "below"), [("XDG_CONFIG_HOME", "opencode"), ("OPENCODE_CONFIG_DIR", "")])
+def test_the_installation_follows_the_config_folder(installer, variable, below):
+    installer.install()
+    moved = opencode.make().installer({**installer.environ, variable: f"{installer.home}/moved"})
+    assert moved.install()
+    assert Path(installer.home, "moved", below, "plugins/sotbus.js").exists()
+    assert not [path for path in Path(installer.settings).rglob("*") if path.is_file()]
+
+
+def test_an_old_version_is_an_obstacle(installer, program):
+    assert not installer.obstacle()
+    program("1.18.28")
+    assert "1.18.29" in installer.obstacle()
+
+
+class TestContract(HarnessContract):
+    @pytest.fixture
+    def harness(self):
+        return opencode.make()
+
+    @pytest.fixture
+    def examples(self):
+        return HarnessExamples(
+            commands=[
+                ["opencode"],
+                ["opencode2", "run"],
+                ["/lib/@opencode/cli/bin/opencode.exe", "serve", "--service"],
+            ],
+            other_commands=[["vim", "opencode"], ["opencode-helper"]],
+            free=[],
+            not_free=[Screen(["Ask anything"], 0, 0, 80)],
+            calls=[
+                HarnessCall({"OPENCODE_SESSION_ID": "ses_a"}, {}, "ses_a"),
+                HarnessCall({"OPENCODE_SESSION_ID": "ses_outer"}, {"session_id": "ses_a"}, "ses_a"),
+            ],
+        )
