@@ -146,7 +146,9 @@ def read_process(pid: int, proc: str = "/proc") -> Process | None:
         return None
     name = harness_of(argv)
     wrapper, server = bool(name) and is_interpreter(argv), bool(name) and is_server(name, argv)
-    return Process(pid, int(fields[1]), int(fields[3]), fields[19], name, int(fields[4]), wrapper=wrapper, server=server)
+    return Process(
+        pid, int(fields[1]), int(fields[3]), fields[19], name, int(fields[4]), wrapper=wrapper, server=server
+    )
 
 
 class Ancestry:

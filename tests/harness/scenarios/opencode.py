@@ -144,7 +144,7 @@ def agent_and_model(box, kind):
     agent.expect_joined()
     agent.check_wake()
     assert "You are careful." in agent.request.everything
-    assert "loopback/other" in agent.request.everything
+    wait_until(lambda: agent.terminal.count("Careful · other") == 3, "both answers and the prompt show the model")
 
 
 @scenario(*KINDS)
@@ -239,6 +239,16 @@ def slow_sotbus(box, kind):
     agent = box.start(kind)
     agent.begin_turn()
     assert "delivered" in agent.tool("send", to="person", text="by tool")
+
+
+@scenario(*KINDS, own_command=True)
+def hanging_hooks(box, kind):
+    """They end with the process that started them."""
+    box.replace_command("exec sleep 601")
+    agent = box.launch(kind, *(["--standalone"] if kind is Opencode2 else []))
+    box.run("pgrep", "-fx", "sleep 601")
+    agent.quit()
+    wait_until(lambda: box.run("pgrep", "-fx", "sleep 601", status=None).returncode, "the hooks end", 10, 1)
 
 
 @scenario(Opencode2)

@@ -8,14 +8,14 @@ from pathlib import Path
 import pytest
 from sotbus_opencode import harness as opencode
 from sotbus_opencode.spawn import PROMPT
+from support import extensions
+from support.node_world import nodes  # noqa: F401
+from support.world import until
 
 from sotbus.api import Screen, SotbusError
 from sotbus.comm.session.conversation import uuid_of
 from sotbus.machine.processes import Ancestry, Process
 from sotbus.testing import HarnessCall, HarnessContract, HarnessExamples
-from support import extensions
-from support.node_world import nodes  # noqa: F401
-from support.world import until
 
 FAKE_OPENCODE = """
 import { readFileSync } from "node:fs";
@@ -75,6 +75,7 @@ Object.assign(handlers, {
     }
     return entries;
   },
+  setenv: (variables) => void Object.assign(process.env, variables),
   show: (id) => void (shown = id),
   prompts: () => prompts.splice(0),
   async stop() {
@@ -235,6 +236,15 @@ def test_version_1_names_the_conversation_in_every_call(agent):
 def test_the_mcp_server_inherits_no_conversation(agent):
     config = agent.start()
     assert config["mcp"]["sotbus"]["environment"] == {"OPENCODE_SESSION_ID": ""}
+
+
+def test_the_hooks_can_be_turned_off(agent):
+    agent.host.call("setenv", {"SOT_COMM_HOOKS": "off"})
+    assert agent.start() == {}
+    agent.replay("prompt")
+    agent.host.call("stop")
+    agent.host.exit()
+    assert not agent.live()
 
 
 def test_only_opencodes_own_key_names_an_mcp_caller():
