@@ -41,10 +41,11 @@ class Kind:
         self.programs: Sequence[str] = row["programs"]
         self.packages: Sequence[str] = row["packages"]
         self.variables: Sequence[str] = row["variables"]
+        self.subagent_variable: str = row["subagent_variable"]
         self.one_process_each: bool = row["one_process_each"]
         self.parkable: bool = row["parkable"]
         self.daemon_argument: str = row["daemon_argument"]
-        self.server_argument: str = row.get("server_argument", "")
+        self.server_argument: str = row["server_argument"]
         self._has_own_test: bool = row["has_own_test"]
         self._load = load
         self._harness: Any = None
@@ -74,11 +75,17 @@ class Kind:
             return next((environ[name] for name in self.variables if environ.get(name)), "")
         return environ.get(self.variable) or self.harness.conversation(environ, {}) or ""
 
+    def subagent(self, environ: Mapping[str, str]) -> str:
+        """The subagent that an environment names besides its conversation, or ``""``."""
+        named = environ.get(self.subagent_variable, "") if self.subagent_variable else ""
+        return named if named and named != self.conversation(environ) else ""
+
 
 def row_of(harness: Any) -> dict[str, Any]:
     """What the table keeps of a harness, fit for JSON."""
     lists = {name: list(getattr(harness, name)) for name in ("programs", "packages", "variables")}
-    values = ("name", "one_process_each", "parkable", "daemon_argument", "server_argument", "has_own_test")
+    arguments = ("daemon_argument", "server_argument")
+    values = ("name", "one_process_each", "parkable", "subagent_variable", "has_own_test", *arguments)
     return lists | {name: getattr(harness, name) for name in values}
 
 
