@@ -8,6 +8,7 @@ import re
 import shutil
 from collections.abc import Callable, Mapping, Sequence
 from importlib import resources
+from pathlib import Path
 from typing import Any
 
 from sotbus.api import Installer, SotbusError
@@ -48,7 +49,9 @@ class OpencodeInstaller(Installer):
 
     def obstacle(self) -> str:
         found = re.search(r"(\d+)\.(\d+)\.(\d+)", self.version())
-        if found and (0, 0, 0) < tuple(map(int, found.groups())) < OLDEST:  # development builds are 0.0.0
+        if not found:
+            return f"'{self.program} --version' prints no version of opencode"
+        if (0, 0, 0) < tuple(map(int, found.groups())) < OLDEST:  # development builds are 0.0.0
             return f"version {found[0]} is too old; update it to {'.'.join(map(str, OLDEST))} or later"
         return ""
 
@@ -134,5 +137,14 @@ def _drop(settings: Any) -> bool:
 
 def _unlist(folder: str) -> None:
     for path in _settings_in(folder):
-        if _accepts(path, _drop) and Installer.edit(path, _drop) and not os.path.islink(path):
+        if not _accepts(path, _drop):
+            _cut(Path(path))
+        elif Installer.edit(path, _drop) and not os.path.islink(path):
             os.unlink(path)
+
+
+def _cut(path: Path) -> None:
+    """Remove the entry from a file with comments. opencode accepts the trailing comma that this may leave."""
+    entry = re.escape(f'"{TERMINAL_PLUGIN}"'.encode())
+    if f'"{TERMINAL_PLUGIN}"' in _text(str(path)):
+        path.write_bytes(re.sub(entry + rb"(\s*,)?", b"", path.read_bytes()))

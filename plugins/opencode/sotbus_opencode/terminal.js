@@ -21,7 +21,7 @@ function follow(read, changed) {
 }
 
 async function terminal1(api) {
-  if (IS_OFF || process.argv.includes("attach")) return;
+  if (IS_OFF) return;
   const channel = new BroadcastChannel(CHANNEL);
   let id;
   const post = () => channel.postMessage({ id });

@@ -1,9 +1,11 @@
 """What only opencode has: many conversations in a process, and a service that outlives their terminals."""
 
 import json
+import os
 import re
 import shlex
 import shutil
+import signal
 import sys
 from pathlib import Path
 
@@ -267,6 +269,20 @@ def updated_during_turn(box, kind):
     assert text in agent.read_mail()
     agent.end_turn()
     agent.check_wake()
+
+
+@scenario(Opencode2, background=True)
+def suspended_terminal(box, kind):
+    """Its connection stays open, but it stops renewing its call. The shell keeps tmux from continuing it."""
+    agent = kind(box, box.terminal("sh", "-c", "opencode; exit"))
+    agent.expect_ready()
+    agent.expect_joined()
+    pid = int(box.run("pgrep", "-P", str(agent.terminal.pid())).stdout)
+    os.kill(pid, signal.SIGSTOP)
+    expect_gone(box, agent)
+    os.kill(pid, signal.SIGCONT)
+    wait_until(lambda: box.handle_of(agent.id), "it joins again")
+    agent.check_wake(agent.id)
 
 
 @scenario(Opencode2, background=True)

@@ -335,6 +335,15 @@ def test_settings_with_comments_are_left_to_the_user(installer, program):
     installer.check()
 
 
+def test_removal_keeps_comments_that_were_added_since(installer):
+    installer.install()
+    path = Path(installer.settings, "tui.jsonc")
+    path.write_text('// mine\n{"plugin": ["./plugins/sotbus/tui.js", "other"]}')
+    assert not installer.install()
+    installer.remove()
+    assert path.read_text() == '// mine\n{"plugin": [ "other"]}'
+
+
 def test_another_installation_is_updated(installer):
     installer.install()
     installer.command = ["""/it's "here"/sotbus"""]
@@ -353,10 +362,12 @@ def test_the_installation_follows_the_config_folder(installer, variable, below):
     assert not [path for path in Path(installer.settings).rglob("*") if path.is_file()]
 
 
-def test_an_old_version_is_an_obstacle(installer, program):
+def test_an_old_version_or_another_program_is_an_obstacle(installer, program):
     assert not installer.obstacle()
     program("1.18.28")
     assert "1.18.29" in installer.obstacle()
+    program("something else")
+    assert "no version" in installer.obstacle()
 
 
 class TestContract(HarnessContract):
