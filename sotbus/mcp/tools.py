@@ -58,7 +58,12 @@ class Call:
 
     def send(self) -> SendResult:
         """Send the text that was given. *Errors*: SotbusError."""
-        if not HAS_NODE and not self.wait_s and self.given.keys() == {"to", "text"} and self.given["to"].startswith("@"):
+        if (
+            not HAS_NODE
+            and not self.wait_s
+            and self.given.keys() == {"to", "text"}
+            and self.given["to"].startswith("@")
+        ):
             outbox, to = Outbox(self.client), self.given["to"]
             outbox.send(to[1:], self.given["text"])
             touch(self.client, outbox.sender.handle)

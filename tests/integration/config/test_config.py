@@ -16,6 +16,7 @@ import tomli
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from sotbus_claude.settings import Settings as ClaudeSettings
+from sotbus_opencode.settings import Settings as OpencodeSettings
 from sotbus_zmq.settings import Settings as ZmqSettings
 from support.plugin_settings import settings_of
 from support.world import World, held
@@ -233,7 +234,7 @@ def test_the_reference_file_has_every_key_and_shows_the_defaults(file, examples)
     text = re.sub(r"^# ([a-z_]+ = .+|\[.+\])$", r"\1", (CONF / "reference.toml").read_text(), flags=re.MULTILINE)
     text = text if examples else re.sub(r".*# example\n", "", text)
     made, default = read(file, text.replace("plugins = [", 'plugins = ["zmq", ')), Config()
-    for name, kind in (("zmq", ZmqSettings), ("claude", ClaudeSettings)):
+    for name, kind in (("zmq", ZmqSettings), ("claude", ClaudeSettings), ("opencode", OpencodeSettings)):
         if examples:
             assert set(made.plugin_tables[name]) == {field.name for field in fields(kind)} - {"key_file"}
         else:
