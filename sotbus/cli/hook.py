@@ -32,7 +32,7 @@ def run_hook(given: Namespace) -> int:
     event, harness = given.event, given.harness
     log = HookLog(f"{event} --harness {harness}")
     if event != "wait" and event not in BOUNDS_S:
-        log(f"unknown event; expected one of {', '.join(BOUNDS_S)}")
+        log(f"unknown event; expected one of {', '.join(BOUNDS_S)}, wait")
         return 0
     try:
         done = end_after(BOUNDS_S.get(event, BOUNDS_S["start"]))

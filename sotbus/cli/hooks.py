@@ -13,6 +13,7 @@ from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.hook.tick import last_event
 from sotbus.plugin.harnesses import installers
 from sotbus.plugin.installer import Installer
+from sotbus.setup.agent_steps import changes
 from sotbus.text import quoted
 
 
@@ -64,7 +65,7 @@ def _install(installer: Installer, *, sure: bool) -> int:
         output.out(manual[1])
         return EX_FAILED
     output.out(f"For {title}:")
-    for line in (*installer.describe(), *(f"  {command}" for command in installer.commands())):
+    for line in (*changes(installer), *(f"  {command}" for command in installer.commands())):
         output.out(f"  {output.shown(line)}")
     output.flush()
     if not sure and output.prompt("Install it? [y/N] ", "hooks install") not in ("y", "yes"):
@@ -72,6 +73,7 @@ def _install(installer: Installer, *, sure: bool) -> int:
         return EX_FAILED
     changed = installer.install()
     output.out(f"Installed. Each session of {title} that starts from now on joins by itself.")
+    output.out("To have idle sessions woken, also run 'sotbus setup', which configures and starts the node.")
     for note in installer.notes(changed=changed):
         output.out(output.shown(note))
     return 0
@@ -104,5 +106,5 @@ def _facts(installer: Installer) -> Mapping[str, str]:
     try:
         facts["version"] = installer.version() or "unknown"
         return {**facts, **installer.status()}
-    except SotbusError as error:
+    except (SotbusError, OSError) as error:
         return {**facts, "hooks": str(error)}

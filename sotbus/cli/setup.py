@@ -16,6 +16,8 @@ from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import Plan
 from sotbus.setup.record import Record
 
+AGAIN = "fix that and run this command again; finished steps are kept"
+
 
 def run_setup(given: Namespace) -> int:
     if given.remove and (given.permissions, given.systemd, given.state) != (None, None, None):
@@ -43,19 +45,36 @@ def run_setup(given: Namespace) -> int:
     if not given.yes and not _confirm(record, has_rules=has_rules):
         output.out("Nothing was changed.")
         return EX_FAILED
-    for step in plan.steps:
-        try:
-            _line(step.topic, step.apply())
-        except SotbusError as error:
-            error.hint = error.hint or "fix that and run this command again; finished steps are kept"
-            raise
-    if given.remove:
+    failed = _apply(plan)
+    if not failed and given.remove:
         remove_quietly(record.path)
         remove_quietly(stop_marker(record.path))
-    output.out("\nRemoved." if given.remove else "\nDone. Check it at any time with 'sotbus doctor'.")
+    if not failed:
+        output.out("\nRemoved." if given.remove else "\nDone. Check it at any time with 'sotbus doctor'.")
     for note in plan.notes:
         output.out(f"- {output.shown(note)}")
+    if failed:
+        raise SotbusError(f"setup failed for {', '.join(failed)}", hint=AGAIN)
     return 0
+
+
+def _apply(plan: Plan) -> list[str]:
+    """Return the agents whose steps failed; one of them must not hold up the others. *Errors*: of any other step."""
+    failed: list[str] = []
+    for step in plan.steps:
+        if step.topic in failed:
+            continue
+        try:
+            _line(step.topic, step.apply())
+        except (SotbusError, OSError) as error:
+            if not step.is_isolated:
+                if isinstance(error, SotbusError):
+                    error.hint = error.hint or AGAIN
+                raise
+            failed.append(step.topic)
+            why = f"{error} ({error.hint})" if isinstance(error, SotbusError) and error.hint else str(error)
+            output.err(f"{step.topic:<8} FAILED: {output.shown(why)}")
+    return failed
 
 
 def _init() -> str:

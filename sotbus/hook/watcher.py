@@ -48,7 +48,7 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
     """
     harnesses = ancestry(os.getpid()).layers()
     if not harnesses:
-        note("no agent's program has started this, so that nobody would be woken")
+        note("no agent's program has started this, so nobody would be woken; see 'programs' in docs/harnesses.md")
         return 0
     call.restart()
     is_recorded, noted, stamp_at = False, "", 0.0

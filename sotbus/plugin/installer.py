@@ -7,7 +7,7 @@ import os
 import shlex
 import shutil
 import subprocess
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from importlib import resources
 from importlib.util import find_spec
@@ -123,30 +123,27 @@ class Installer:
         return None
 
     def install(self) -> bool:
-        """Install or update; return whether anything changed. A file of the user's is kept as ``NAME.orig``."""
+        """Install or update; return whether anything changed. A file of the user's is set aside until removal."""
         files, written = self.files(), self._written()
-        outside = sorted(path for path in files if not Path(path).is_relative_to(self.folder))
+        outside = {path: written.get(path, "") for path in files if not Path(path).is_relative_to(self.folder)}
         if self.is_installed() and self.has_files(files) and outside == written:
             return False
         os.makedirs(self.folder, 0o700, exist_ok=True)
-        for path in outside:
-            if path not in written and os.path.exists(path) and not self.has_files({path: files[path]}):
-                _keep_copy(path)
-        self._note_written(sorted({*written, *outside}))  # first, so that an interrupted installation can be removed
+        in_the_way = self.files_in_the_way()
+        for path, copy in in_the_way.items():
+            os.rename(path, copy)
+        self._note_written(written | outside | in_the_way)  # before writing, so that an interrupted run can be undone
         for path, text in files.items():
             documents.write(path, text)
             if text.startswith("#!"):
                 os.chmod(path, 0o755)
-        for path in set(written) - set(outside):
-            _delete(path)
-        self._note_written(outside)
+        self._withdraw_files(written.keys() - outside.keys())
         return True
 
     def remove(self) -> bool:
         """Undo :meth:`install`; return whether anything was installed. The agent's program may be gone."""
         was_installed = self.is_installed()
-        for path in self._written():
-            _delete(path)
+        self._withdraw_files(self._written())
         shutil.rmtree(self.folder, ignore_errors=True)
         return was_installed
 
@@ -157,7 +154,9 @@ class Installer:
 
     def status(self) -> Mapping[str, str]:
         """Rows for ``sotbus hooks status``."""
-        return {"hooks": "installed" if self.is_installed() else f"not installed: sotbus hooks install {self.name}"}
+        if not self.is_installed():
+            return {"hooks": f"not installed: sotbus hooks install {self.name}"}
+        return {"hooks": "installed" if self.has_files(self.files()) else "outdated or incomplete: sotbus setup"}
 
     def notes(self, *, changed: bool) -> Sequence[str]:
         """What the user still has to do after :meth:`install`, which returned ``changed``."""
@@ -175,6 +174,16 @@ class Installer:
 
     def is_installed(self) -> bool:
         return os.path.isdir(self.folder)
+
+    def files_in_the_way(self) -> dict[str, str]:
+        """The user's files that :meth:`install` would replace, each with the name that it keeps them under."""
+        written = self._written()
+        return {
+            path: _unused_name(path)
+            for path, text in self.files().items()
+            if path not in written and not Path(path).is_relative_to(self.folder)
+            if os.path.exists(path) and not self.has_files({path: text})
+        }
 
     def outdated(self) -> SotbusError:
         text = f"the plugin of {self.title} is outdated, or belongs to another installation of sotbus"
@@ -237,7 +246,7 @@ class Installer:
     @staticmethod
     def has_files(files: Mapping[str, str]) -> bool:
         """Whether these files exist with these texts."""
-        return all(os.path.isfile(path) and Path(path).read_bytes() == text.encode() for path, text in files.items())
+        return all(Path(path).is_file() and Path(path).read_bytes() == text.encode() for path, text in files.items())
 
     @staticmethod
     def edit(path: str, change: Callable[[Any], T], *, dry_run: bool = False) -> T:
@@ -258,28 +267,39 @@ class Installer:
         if first in settings and settings[first] == ({} if rest else value):
             del settings[first]
 
-    def _written(self) -> list[str]:
+    def _written(self) -> dict[str, str]:
+        """Each file outside of ``folder``, with the place of the user's file that it displaced, or ``""``."""
         try:
-            return [path for path in json.loads(documents.read(f"{self.folder}/{MANIFEST}")) if os.path.isabs(path)]
-        except (ValueError, TypeError):
-            return []
+            found = json.loads(documents.read(f"{self.folder}/{MANIFEST}"))
+            return {path: str(copy) for path, copy in found.items() if os.path.isabs(path)}
+        except (ValueError, AttributeError):
+            return {}
 
-    def _note_written(self, paths: Sequence[str]) -> None:
-        if paths:
-            documents.write(f"{self.folder}/{MANIFEST}", json.dumps(paths, indent=2) + "\n")
+    def _withdraw_files(self, paths: Iterable[str]) -> None:
+        """Each leaves the list at once: after a failure, a second run must not delete a file that was put back."""
+        written = self._written()
+        for path in paths:
+            _restore(path, written.pop(path))
+            self._note_written(written)
+
+    def _note_written(self, files: Mapping[str, str]) -> None:
+        if files:
+            documents.write(f"{self.folder}/{MANIFEST}", json.dumps(files, indent=2) + "\n")
         else:
             remove_quietly(f"{self.folder}/{MANIFEST}")
 
 
-def _keep_copy(path: str) -> None:
-    copy = f"{path}.orig"
-    while os.path.lexists(copy):
-        copy += ".orig"
-    os.rename(path, copy)
+def _unused_name(path: str) -> str:
+    while os.path.lexists(path):
+        path += ".orig"
+    return path
 
 
-def _delete(path: str) -> None:
-    """Delete a file, and its folder if that is named after sotbus and now empty."""
+def _restore(path: str, copy: str) -> None:
+    """Put the user's file back, or delete ours. A folder that is named after sotbus goes with its last file."""
+    if copy and os.path.lexists(copy):
+        os.replace(copy, path)
+        return
     Path(path).unlink(missing_ok=True)
     folder = Path(path).parent
     if folder.name == "sotbus" and folder.is_dir() and not any(folder.iterdir()):

@@ -44,24 +44,37 @@ def install(plan: Plan, record: Record, agents: Sequence[Installer]) -> None:
         plan.notes.append(f"The MCP tools are not installed. Install them, then run setup again: {hint}")
     for installer in agents:
         name, rules = installer.name, installer.rules()
-        for_plan = installer.describe() or ["install the hooks"]
-        plan.add(name, for_plan[0], partial(_install, plan, installer), for_plan[1:])
+        try:
+            for_plan = changes(installer)
+        except (SotbusError, OSError):  # the step fails too, and reports why
+            for_plan = ["install the hooks"]
+        plan.add_isolated(name, for_plan[0], partial(_install, plan, installer), for_plan[1:])
         if rules is None:
             continue
         apply = partial(_set_rules, record, name, rules)
         if record.permissions:
             _add_rules(rules, dry_run=True)
-            plan.add(name, f"allow without a dialog, in {rules.path}:", apply, rules.summary)
+            plan.add_isolated(name, f"allow without a dialog, in {rules.path}:", apply, rules.summary)
         elif name in record.rules:
-            plan.add(name, "remove the permission rules that setup added", apply)
+            plan.add_isolated(name, "remove the permission rules that setup added", apply)
+
+
+def changes(installer: Installer) -> list[str]:
+    """What an installation will do, as lines for the user to approve."""
+    kept = [f"keep your {path} as {copy}, until removal" for path, copy in installer.files_in_the_way().items()]
+    return [*(installer.describe() or ["install the hooks"]), *kept]
 
 
 def remove(plan: Plan, record: Record) -> None:
     for name, installer in installers(os.environ).items():
         if name in record.rules and (rules := installer.rules()):
-            plan.add(name, "remove the permission rules that setup added", partial(_remove_rules, record, name, rules))
+            plan.add_isolated(
+                name, "remove the permission rules that setup added", partial(_remove_rules, record, name, rules)
+            )
         if installer.is_installed():
-            plan.add(name, f"uninstall the plugin, and delete {installer.folder}", partial(_uninstall, installer))
+            plan.add_isolated(
+                name, f"uninstall the plugin, and delete {installer.folder}", partial(_uninstall, installer)
+            )
             plan.notes.append(f"Restart any running {installer.title} session to unload the plugin.")
 
     def unlink() -> str:

@@ -8,12 +8,15 @@ from dataclasses import dataclass, field
 
 @dataclass(frozen=True)
 class Step:
-    """:param apply: makes the change, and returns a few words on the result."""
+    """:param apply: makes the change, and returns a few words on the result.
+    :param is_isolated: if it fails, only the later steps of its topic are skipped.
+    """
 
     topic: str
     description: str
     apply: Callable[[], str]
     details: Sequence[str] = ()
+    is_isolated: bool = False
 
 
 @dataclass
@@ -25,3 +28,6 @@ class Plan:
 
     def add(self, topic: str, description: str, apply: Callable[[], str], details: Sequence[str] = ()) -> None:
         self.steps.append(Step(topic, description, apply, details))
+
+    def add_isolated(self, topic: str, description: str, apply: Callable[[], str], details: Sequence[str] = ()) -> None:
+        self.steps.append(Step(topic, description, apply, details, is_isolated=True))

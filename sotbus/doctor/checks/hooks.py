@@ -29,6 +29,8 @@ def hooks(place: Place) -> Check:
             installer.check()
         except SotbusError as error:
             return fault(str(error), error.hint or SETUP)
+        except OSError as error:
+            return fault(f"the plugin of {installer.title} cannot be read: {error}", "fix its permissions")
         if not is_configured(name, place.config):
             return fault(f'"{name}" is missing from plugins in {place.config_path}, and the node needs it', SETUP)
         last = last_event(place.named_folder, name) if place.named_folder else ""

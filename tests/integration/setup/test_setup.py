@@ -54,6 +54,22 @@ def test_setup_is_idempotent_and_remove_restores_the_settings_and_keeps_mail(hom
     assert home.run("setup", "--remove") == "Nothing to remove.\n"
 
 
+def test_an_agent_that_fails_does_not_hold_up_the_others(home):
+    for name in ("pi", "opencode"):
+        home.write(f"bin/{name}", "#!/bin/sh\necho 2.0.0\n").chmod(0o755)
+    obstacle = home.write(".pi/agent/extensions", "a file in place of the folder")
+    own = home.write(".config/opencode/plugins/sotbus.js", "mine")
+    printed = home.run("setup", "--yes", status=1)
+    assert "pi       FAILED" in printed
+    assert "opencode plugin installed" in printed
+    assert f"keep your {own} as" in printed
+    assert "incomplete" in home.run("hooks", "status", "pi")
+    obstacle.unlink()
+    assert "pi       plugin installed" in home.run("setup", "--yes")
+    home.run("setup", "--remove", "--yes")
+    assert own.read_text() == "mine"
+
+
 def test_doctor_names_what_setup_repairs(home):
     home.run("setup", "--yes")
     nodes, plugin = home.nodes(), home.path / ".local/share/sotbus/plugins/claude/sotbus"

@@ -120,6 +120,21 @@ def test_an_installer_writes_updates_and_removes_its_files(tmp_path):
     assert not folder.exists()
 
 
+def test_a_removal_that_is_repeated_after_a_failure_keeps_the_users_file(tmp_path):
+    folder = tmp_path / ".tide/sotbus"
+    folder.mkdir(parents=True)
+    (folder / "first").write_text("mine")
+    installer = Files(tmp_path, first="ours", second="ours")
+    installer.install()
+    (folder / "second").unlink()
+    (folder / "second").mkdir()
+    with pytest.raises(OSError, match="second"):
+        installer.remove()
+    (folder / "second").rmdir()
+    installer.remove()
+    assert {path.name: path.read_text() for path in folder.iterdir()} == {"first": "mine"}
+
+
 def test_an_installer_keeps_a_file_of_the_users(tmp_path):
     folder = tmp_path / ".tide/sotbus"
     folder.mkdir(parents=True)
@@ -127,8 +142,7 @@ def test_an_installer_keeps_a_file_of_the_users(tmp_path):
     (folder / "hook.orig").write_text("older")
     installer = Files(tmp_path, hook="ours")
     installer.install()
+    assert (folder / "hook.orig.orig").read_text() == "mine"
+    assert Files(tmp_path, hook="newer").install()
     installer.remove()
-    assert {path.name: path.read_text() for path in folder.iterdir()} == {
-        "hook.orig": "older",
-        "hook.orig.orig": "mine",
-    }
+    assert {path.name: path.read_text() for path in folder.iterdir()} == {"hook.orig": "older", "hook": "mine"}
