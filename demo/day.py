@@ -38,13 +38,13 @@ START_S = 30.0
 class Session:
     """A session of an agent: a process with its harness's name."""
 
-    def __init__(self, day: Day, harness: str, conversation: str = "", label: str = "") -> None:
+    def __init__(self, day: Day, harness: str, conversation: str = "", label: str = "", **environ: str) -> None:
         program = day.base / harness
         if not program.exists():
             program.symlink_to(sys.executable)
         self._process = subprocess.Popen(
             [str(program), "-c", "import sys; exec(open(sys.argv[1]).read())", str(day.script)],
-            env=day.environ | {"PYTHONPATH": os.pathsep.join(sys.path)},
+            env=day.environ | environ | {"PYTHONPATH": os.pathsep.join(sys.path)},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
@@ -153,7 +153,7 @@ def live_through(day: Day) -> None:
     known = address_of(day, "pilot")
     pi.end()
     day.row("and exits", known, "gone")
-    opencode = Session(day, "opencode", "ses-oc", "editor")
+    opencode = Session(day, "opencode", "ses-oc", "editor", OPENCODE_SESSION_ID="ses-oc")
     known = address_of(day, "editor")
     opencode.run("release", "--closed")
     day.row("a session of opencode was closed", known, "gone")
