@@ -90,13 +90,12 @@ class AgentService:
         def work() -> Known:
             family = self._auth.family(caller)
             process, harness = self._auth.subject(family, request.pid, request.start)
-            harness = harness if is_shared(harness) else request.harness or harness
-            shared = is_shared(harness)
-            conversation = request.conversation
-            if shared:
-                conversation = self._auth.callers.conversation(family, process, harness)
-                if not conversation or request.conversation not in ("", conversation):
-                    raise Unattested(f"{harness} has not named the conversation in the call's environment")
+            must_name = is_shared(harness)  # unlike a program that only gives such a harness's name
+            harness = harness if must_name else request.harness or harness
+            named = self._auth.callers.conversation(family, process, harness) if is_shared(harness) else ""
+            shared, conversation = bool(named), named or request.conversation
+            if (must_name or named) and not (named and request.conversation in ("", named)):
+                raise Unattested(f"{harness} has not named the conversation in the call's environment")
             shared = shared or (not harness and family.said == f"@{request.handle}")  # one of a program's buses
             new = Registration(
                 harness, conversation, process, request.label, request.handle, cwd=request.cwd, shared=shared

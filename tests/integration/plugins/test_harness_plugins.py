@@ -32,3 +32,10 @@ def test_a_hook_loads_no_slow_module_for_its_harness(name: str) -> None:
 
 
 PATHS = {"PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
+
+
+@pytest.mark.parametrize("name", BUNDLED)
+def test_another_program_may_register_under_the_name_of_a_harness(bench, name):
+    program = bench.agent("hermes")
+    assert program.run("register", "--harness", name, "--conversation", OLD)[0] == 0
+    assert program.run("send", OLD, "to itself")[0] == 0
