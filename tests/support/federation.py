@@ -67,7 +67,8 @@ class Site(NodeWorld):
 
     def agent(self, handle: str = "", *, label: str = "", conversation: str = "", harness: str = "claude") -> Member:
         """A live session, with a handle or without."""
-        made = Member(self, harness, f"project{len(self.agents)}")
+        program = "claude" if conversation else harness  # it registers under the harness's name
+        made = Member(self, program, f"project{len(self.agents)}")
         self.agents.append(made)
         if handle:
             made.id = made.join(handle)
