@@ -110,14 +110,13 @@ class McpServer:
     async def call_tool(self, context: ServerRequestContext[Any, Any], params: CallToolRequestParams) -> CallToolResult:
         """Use a tool. A failure is a result too, which says what to do."""
         given = dict(params.arguments or {})
-        added = given.pop("_meta", None)  # by an extension that can change a call's arguments, but not its _meta
-        meta = {**(added if isinstance(added, dict) else {}), **(params.meta or {})}
+        added = given.pop("_meta", None)
         try:
             tool = self._tools.get(params.name)
             if tool is None:
                 raise BadRequest(f"there is no tool {quoted(params.name)}; there are {', '.join(self._tools)}")
             given = tool.operation.payload(given)
-            run = partial(_run, tool, partial(_call_of, self._open_client, given, meta))
+            run = partial(_run, tool, partial(_call_of, self._open_client, given, params.meta or {}, added))
             async with self._reading if tool.has_mail and not tool.operation.begins else nullcontext():
                 with trio.move_on_after(WRITTEN_S):
                     await self._shown.wait()
@@ -204,13 +203,15 @@ def _run(tool: Tool, new_call: Callable[[], Call]) -> tuple[dict[str, Any], Call
     return tool.run(call), call
 
 
-def _call_of(open_client: OpenClient, given: dict[str, Any], meta: Mapping[str, object]) -> Call:
+def _call_of(open_client: OpenClient, given: dict[str, Any], meta: Mapping[str, object], added: object) -> Call:
     """A call with what the harness says about it.
 
     Only a harness that shares its process can name a conversation; any other session is found by its process.
+
+    :param added: the argument ``_meta``, which the model can write unless the harness's extension overwrites it.
     """
     client = open_client(os.environ)
-    kind, caller = _caller(client.session.harness, {name: one for name, one in meta.items() if isinstance(one, str)})
+    kind, caller = _caller(client.session.harness, meta, added)
     if kind is not None and not kind.one_process_each and caller.get("session_id"):
         inherited = dict.fromkeys(harnesses.shared_variables(), "")
         client = open_client(os.environ | inherited | {kind.variable: caller["session_id"]})
@@ -218,10 +219,11 @@ def _call_of(open_client: OpenClient, given: dict[str, Any], meta: Mapping[str, 
     return Call(client, dict(given), caller.get("tool_use_id", ""), child)
 
 
-def _caller(harness: str, meta: Mapping[str, str]) -> tuple[harnesses.Kind | None, Mapping[str, str]]:
+def _caller(harness: str, meta: Mapping[str, object], added: object) -> tuple[harnesses.Kind | None, Mapping[str, str]]:
     """What a harness reads in a call's ``_meta``. If none is in sight, the first that finds anything counts."""
-    for kind in harnesses.known():
-        if harness in ("", kind.name) and (caller := kind.harness.mcp_caller(meta)):
+    for kind in (kind for kind in harnesses.known() if harness in ("", kind.name)):
+        said = {**added, **meta} if harness and kind.harness.meta_argument and isinstance(added, dict) else meta
+        if caller := kind.harness.mcp_caller({name: one for name, one in said.items() if isinstance(one, str)}):
             return kind, caller
     return None, {}
 

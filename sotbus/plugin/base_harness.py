@@ -51,6 +51,9 @@ class BaseHarness:
     has_watcher = True
     """False if its hooks cannot run ``hook wait``. ``sotbus doctor`` then accepts that an idle session must poll."""
 
+    meta_argument = False
+    """Whether its extension passes an MCP call's ``_meta`` as an argument, overwriting whatever the model wrote."""
+
     events: Mapping[str, str] = {event: event for event in HOOK_EVENTS}
     words = "run sotbus poll"
 

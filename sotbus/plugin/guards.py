@@ -236,7 +236,7 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
     """A plugin's :class:`Harness`, with every optional member. One that raises, or has the wrong type, is empty."""
 
     name, words, wake_words, usage, daemon_argument, server_argument, subagent_variable = map(_attribute, [str] * 7)
-    parkable, one_process_each, ends_every_turn, has_watcher = map(_attribute, [bool] * 4)
+    parkable, one_process_each, ends_every_turn, has_watcher, meta_argument = map(_attribute, [bool] * 5)
     programs, packages, variables, identity_variables, settings_variables = map(_attribute, [_texts] * 5)
     events = _attribute(dict)
 

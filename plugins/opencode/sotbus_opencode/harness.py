@@ -23,6 +23,7 @@ class Opencode(BaseHarness):
     daemon_argument = "--service"
     server_argument = "--stdio"
     ends_every_turn = True
+    meta_argument = True
     settings_variables = ("OPENCODE_CONFIG_DIR",)
 
     def mcp_caller(self, meta: Mapping[str, str]) -> Mapping[str, str]:
