@@ -93,6 +93,15 @@ def load_bundled(name: str) -> Any:
     return __import__(f"sotbus_{name}.harness", fromlist=["make"]).make()
 
 
+def _bundled_kind(row: Mapping[str, Any]) -> Kind:
+    return Kind(row, lambda: load_bundled(row["name"]))
+
+
+def kind_of(harness: Any) -> Kind:
+    """The row of a harness that is loaded already."""
+    return Kind(row_of(harness), lambda: harness)
+
+
 _bundled: list[Kind] = []
 _added: dict[str, Kind] = {}
 
@@ -101,7 +110,7 @@ def bundled(rows: Sequence[Mapping[str, Any]] = ()) -> list[Kind]:
     """The bundled harnesses. :param rows: their cached rows, which save importing them."""
     if not _bundled:
         rows = rows or [row_of(load_bundled(name)) for name in BUNDLED]
-        _bundled[:] = [Kind(row, lambda name=row["name"]: load_bundled(name)) for row in rows]  # type: ignore[misc]
+        _bundled[:] = list(map(_bundled_kind, rows))
     return _bundled
 
 

@@ -13,7 +13,7 @@ import trio
 from sotbus.comm.settings import Settings
 from sotbus.comm.state_mail import FOLDERS, StateMail, announce_state, state_of
 from sotbus.errors import SotbusError
-from sotbus.machine.harnesses import Kind, register, row_of
+from sotbus.machine.harnesses import kind_of, register
 from sotbus.machine.process_id import Processes
 from sotbus.node.filing.folder_writer import FolderWriter
 from sotbus.node.filing.group_commit import Target
@@ -83,7 +83,7 @@ class Addresses:
         self.services = Services(processes, store, time.time, os.path.dirname(setup.store))
         self.children = Children(self.instances, store, time.time)
         harnesses = [harness for _, harness in setup.plugins.harnesses()]
-        register(Kind(row_of(one), lambda one=one: one) for one in harnesses)  # type: ignore[misc]
+        register(map(kind_of, harnesses))
         self._activity = Activity(harnesses, setup.environ, setup.box.proc)
         self.recipients = Recipients(
             setup.user,

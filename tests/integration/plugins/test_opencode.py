@@ -9,7 +9,6 @@ import pytest
 from sotbus_opencode import harness as opencode
 from sotbus_opencode.spawn import PROMPT
 from support import extensions
-from support.node_world import nodes  # noqa: F401
 from support.world import until
 
 from sotbus.api import Screen, SotbusError
@@ -136,7 +135,7 @@ class FakeOpencode:
 
 
 @pytest.fixture(params=extensions.recordings("opencode"), ids=lambda path: path.stem)
-def agent(request, nodes):  # noqa: F811
+def agent(request, nodes):
     nodes.serve()
     assert nodes.sotbus("person", "join", "--name", "person").returncode == 0
     extensions.install(opencode.make(), nodes)

@@ -63,7 +63,7 @@ def test_a_third_partys_harness_takes_the_place_of_a_bundled_one():
             return table.harness_name(argv) == "pi"
 
     own = Own()
-    table.register([table.Kind(table.row_of(own), lambda: own)])
+    table.register([table.kind_of(own)])
     assert table.harness_of(["pi"]) == "pi"
     assert harnesses.harness_named("pi") is own
     assert "pi" in table.parkable()
