@@ -1,5 +1,6 @@
-"""A test run is isolated from whoever starts it, and a forked program behaves like a cold one."""
+"""A test run is isolated from its caller and ends its processes, and a forked program behaves like a cold one."""
 
+import fcntl
 import os
 import subprocess
 import sys
@@ -7,6 +8,9 @@ import sys
 import pytest
 from support import fork_server
 from support.paths import TESTS
+from support.tmux import end_server
+from support.tools import require_tool
+from support.world import until
 
 INNER = """
 import os, signal, pytest
@@ -47,3 +51,17 @@ def test_a_forked_program_behaves_like_a_cold_one(tmp_path, end):
     words = [sys.executable, "-c", SELF_PORTRAIT + end, "an argument"]
     options = {"env": {"ONLY": "this"}, "cwd": tmp_path, "input": b"a line", "capture_output": True}
     assert vars(fork_server.run(words, **options)) == vars(subprocess.run(words, **options))
+
+
+def test_ending_a_tmux_server_ends_an_orphan_in_its_pane_that_ignores_sighup(tmp_path):
+    require_tool("tmux", "tmux")
+    require_tool("flock", "util-linux")
+    pane = "trap '' HUP; (flock lock sh -c 'touch held; sleep 600' &); sleep 600"
+    tmux = ["tmux", "-S", tmp_path / "tmux", "-f", "/dev/null"]
+    subprocess.run([*tmux, "new-session", "-d", "-c", tmp_path, "sh", "-c", pane], check=True)
+    try:
+        until((tmp_path / "held").exists)
+    finally:
+        end_server(tmp_path / "tmux")
+    with (tmp_path / "lock").open() as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)  # BlockingIOError while the orphan runs

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from support.tmux import end_server
 from support.tools import require_tool
 from support.world import until
 
@@ -67,7 +68,7 @@ def newcomer() -> Iterator[Newcomer]:
     with tempfile.TemporaryDirectory(prefix="new-", dir="/tmp") as home:  # a socket's path is short
         made = Newcomer(Path(home))
         yield made
-        subprocess.run(["tmux", "-S", str(made.home / "tmux"), "kill-server"], capture_output=True, check=False)
+        end_server(made.home / "tmux")
 
 
 def test_from_a_clone_to_two_sessions_that_wake_each_other(newcomer: Newcomer) -> None:

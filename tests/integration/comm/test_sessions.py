@@ -27,6 +27,7 @@ from typing import Any, Protocol
 
 import pytest
 from support.system import pidfd_open
+from support.tmux import end_server
 from support.tools import require_tool, skip_or_fail
 from support.world import ENTRY, Answer, World, entries, files
 
@@ -274,7 +275,7 @@ class Tmux:
 
     def close(self) -> None:
         if self._server is not None:
-            self.ask("kill-server")
+            end_server(self.ask("display-message", "-p", "#{socket_path}"))
             self._server.wait_ended()
         shutil.rmtree(self.scratch)
 

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 from sotbus_codex.spawn import WAIT_FOR_TOOLS
+from support.tmux import end_server
 from support.tools import require_tool
 from support.world import ENTRY, World, entries, files, until
 
@@ -57,7 +58,7 @@ def boss(world: World) -> Iterator[Spawner]:
     require_tool("tmux", "tmux")
     made = Spawner(world)
     yield made
-    subprocess.run(["tmux", "-S", made.socket, "kill-server"], capture_output=True, check=False)
+    end_server(made.socket)
 
 
 def test_a_session_has_its_handle_and_its_task_before_it_runs_and_is_ended_with_its_window(boss: Spawner) -> None:

@@ -19,6 +19,7 @@ from sotbus_tmux import waker as timing
 from sotbus_tmux.pane import Pane, plain
 from sotbus_tmux.waker import LINE, TmuxWaker
 from support.paths import SUPPORT
+from support.tmux import end_server
 from support.tools import require_tool
 from support.world import WAIT_S, until
 
@@ -79,7 +80,7 @@ def tmux(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Tmux]:
     monkeypatch.setattr(timing, "SHOWN_S", WAIT_S)
     made = Tmux(tmp_path)
     yield made
-    subprocess.run(["tmux", "-S", made.socket, "kill-server"], capture_output=True, check=False)
+    end_server(made.socket)
 
 
 @pytest.mark.spec("S99")

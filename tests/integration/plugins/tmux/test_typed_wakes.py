@@ -12,6 +12,7 @@ from collections.abc import Iterator
 import pytest
 from support.node_world import NodeWorld
 from support.paths import SUPPORT
+from support.tmux import end_server
 from support.tools import require_tool
 from support.world import ENTRY, until
 
@@ -93,7 +94,7 @@ class Panes:
         self._node = self._nodes.serve(env=self._config)
 
     def close(self) -> None:
-        subprocess.run(["tmux", "-S", self._socket, "kill-server"], capture_output=True, check=False)
+        end_server(self._socket)
 
 
 @pytest.fixture
