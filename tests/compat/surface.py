@@ -7,16 +7,17 @@ import subprocess
 
 from compat.machine import Session
 from support.http_client import HttpClient
+from support.world import until
 
 CONVERSATION = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 
 JSON_COMMANDS = [
-    "whoami", "list", "unread", "log", "poll", "status working tests", "node", "plugins", "doctor", "prune",
+    "whoami", "list", "unread", "log", "poll", "status working tests", "plugins", "doctor", "prune",
     "keys show", "config show", "config check", "config path",
 ]  # fmt: skip
 
 ADDRESS_COMMANDS = [
-    "whoami", "list", "log", "poll", "node", "inbox --for reviewer", "recipients", "resolve api-vm", "message {id}",
+    "whoami", "list", "log", "poll", "inbox --for reviewer", "recipients", "resolve api-vm", "message {id}",
     "thread {id}",
 ]  # fmt: skip
 
@@ -78,7 +79,7 @@ def json_fields(machine):
     session("keys", "new")
     session("keys", "trust", "bob.box", "0" * 39 + "1", "--address", "tcp://127.0.0.1:1")
     session("send", "--id", "once", "@terminal-vm", "by handle")
-    return output_fields(session, [f"{one} --json" for one in JSON_COMMANDS])
+    return node_fields(session, "rows") | output_fields(session, [f"{one} --json" for one in JSON_COMMANDS])
 
 
 def address_json_fields(machine):
@@ -91,7 +92,15 @@ def address_json_fields(machine):
     sender("send", f"{CONVERSATION}/reviewer", "for the subagent")
     [sent] = sender.json("send", CONVERSATION, "by ID")
     commands = [*(f"{one} --json" for one in ADDRESS_COMMANDS), "send --json nobody hello"]
-    return fields(sent, "send") | output_fields(agent, commands, id=sent["id"])
+    node = node_fields(agent, "rows", "not_woken")  # before the agent reads its mail
+    return node | fields(sent, "send") | output_fields(agent, commands, id=sent["id"])
+
+
+def node_fields(session, *filled):
+    """The fields of ``node --json``, once the node's background checks have put something in those named ``filled``."""
+    [status] = until(lambda: [one for one in session.json("node") if all(one[name] for name in filled)])
+    status["requests"].clear()  # its keys are data: the operations that the commands happened to use
+    return fields([status], "node --json")
 
 
 def output_fields(session, commands, **values):
@@ -101,8 +110,7 @@ def output_fields(session, commands, **values):
         _, out, errors = session.result()
         assert out, f"{command}: {errors}"
         found |= fields([json.loads(line) for line in out.splitlines()], command)
-    # The keys of this counter are data: the operations that the commands above happened to use.
-    return {field for field in found if not field.startswith("node --json[].requests.")}
+    return found
 
 
 def schema_facts(schema, path):
