@@ -26,10 +26,11 @@ WARM_UP = 60
 """Reconnects of each link until the hub has what it keeps."""
 
 MORE_MEMORY = 10 << 20
-"""What the hub may have more after the other sixty, in bytes: 2 KiB for each link that came and went, and what it needs
-to count twice as much unread mail, which it does to know whether it wakes the recipient.
-"""
+"""How many bytes the hub may grow by during the other sixty. It usually grows by a third of this."""
 
+READ_EVERY = 10
+"""Reconnects of each link between two polls. The hub parses unread mail to decide on a wake, so a backlog adds to its
+memory, by an amount that depends on timing."""
 
 LATE_FILES = 4
 """Files that the hub opens at their first use, which may be late, and keeps: the message index, a session's process."""
@@ -98,12 +99,17 @@ def test_an_hour_of_reconnects_and_two_hundred_clients_leave_nothing_behind(node
                 for end in ends:
                     nursery.start_soon(come_and_go, end, times)
 
+        def reconnect(start: int, stop: int) -> None:
+            for first in range(start, stop, READ_EVERY):
+                trio.run(all_links, range(first, first + READ_EVERY))
+                assert nodes.sotbus("a", "poll").returncode == 0
+
         clients(nodes)
         hub = Hub(nodes, node)
-        trio.run(all_links, range(WARM_UP))
+        reconnect(0, WARM_UP)
         hub.until_at_rest()
         before = hub.memory()
-        trio.run(all_links, range(WARM_UP, RECONNECTS))
+        reconnect(WARM_UP, RECONNECTS)
         clients(nodes)
         hub.until_at_rest()
         after = hub.memory()
