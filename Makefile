@@ -12,7 +12,7 @@ KILL_TESTS := tests/faults/test_kill.py $(wildcard tests/faults/test_kill_*.py)
 
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo test compat faults lab harness bench spec-map versions lint types clean
+.PHONY: demo test compat faults lab harness bench bench-tiny spec-map versions lint types clean
 
 demo: $(VENV)/.run        ## sessions ask, wake and reply, on one node and across two
 	@$(BIN)/python demo/demo.py
@@ -33,8 +33,11 @@ lab: $(VENV)/.dev         ## many boxes in a guest kernel
 harness: $(VENV)/.dev     ## the real agents, installed by npm and pip; PROGRAMS=DIR keeps them in DIR
 	@PROGRAMS="$(PROGRAMS)" PYTHONPATH=tests $(BIN)/python -m harness
 
-bench: $(VENV)/.dev       ## speed, as ratios in one run
+bench: $(VENV)/.bench     ## speed, as ratios in one run
 	$(BIN)/python -m benchmarks
+
+bench-tiny: $(VENV)/.bench  ## every benchmark at a tiny size, without judging times
+	$(BIN)/python -m benchmarks --tiny
 
 spec-map: $(VENV)/.dev    ## each statement of the spec, and the tests that show it
 	$(BIN)/python tests/spec/spec_map.py
@@ -62,6 +65,9 @@ $(VENV)/.run: pyproject.toml $(VENV)/bin/python
 
 $(VENV)/.dev: pyproject.toml $(VENV)/bin/python
 	@$(PIP) install -e '.[dev]' && $(BIN)/python -m compileall -q sotbus plugins && touch $@ $(VENV)/.run
+
+$(VENV)/.bench: $(VENV)/.dev
+	@$(PIP) install -e '.[bench]' && touch $@
 
 # pytest caches each rewritten test module. Without this step, every worker would rewrite the same ones at once.
 $(VENV)/.compiled: $(shell find tests/unit tests/integration tests/faults tests/lab -name 'test_*.py') | $(VENV)/.dev

@@ -1,60 +1,72 @@
-"""Run every benchmark in a temporary folder on the disk; exit 1 where a target is missed."""
+"""Run the benchmarks, each in a temporary folder on disk.
+
+A benchmark is a function in its module's ``BENCHMARKS``. It prints its figures, returns whether they meet their
+targets, and raises if the product gives a wrong result.
+"""
 
 from __future__ import annotations
 
+import argparse
 import compileall
+import importlib
 import os
+import pkgutil
 import sys
 import tempfile
+import time
+import traceback
 from collections.abc import Callable
 from pathlib import Path
 
+import benchmarks
 import sotbus
-from benchmarks import (
-    addresses,
-    bus,
-    federation,
-    hook,
-    http,
-    messages,
-    node,
-    plugins,
-    reading,
-    registry,
-    sending,
-    shared_home,
-    wakes,
-)
+from benchmarks import harness
 
-BENCHMARKS = (
-    *(sending.cold, sending.durable, reading.polls, reading.whole, registry.big, registry.joins),
-    *(bus.sends, bus.by_node, bus.shown, plugins.facade, shared_home.sends),
-    *(messages.follows, messages.receipts, messages.turns),
-    *(node.link, node.many, node.idle, addresses.resolution, addresses.sends, hook.cold, hook.load),
-    *(federation.sends, federation.lookups),
-    *(http.posts, http.streams, http.hostile, wakes.woken, wakes.idle),
-)
+Benchmark = Callable[[Path], bool]
 
 
-def name_of(benchmark: Callable[[Path], bool]) -> str:
-    return f"{benchmark.__module__}.{benchmark.__name__}".removeprefix("benchmarks.")
+def discover() -> dict[str, Benchmark]:
+    """Return every benchmark by its name, such as ``node.link``."""
+    found = {}
+    for module in pkgutil.iter_modules(benchmarks.__path__):
+        if not module.name.startswith("_"):
+            for one in getattr(importlib.import_module(f"benchmarks.{module.name}"), "BENCHMARKS", ()):
+                found[f"{module.name}.{one.__name__}"] = one
+    return found
 
 
-def main(wanted: list[str]) -> int:
-    """Run those whose names are given, as ``node.link`` or ``node``; all where none is."""
-    chosen = [one for one in BENCHMARKS if not wanted or {name_of(one), name_of(one).partition(".")[0]} & set(wanted)]
-    if not chosen:
-        names = ", ".join(map(name_of, BENCHMARKS))
-        print(f"there is no such benchmark; there are {names}", file=sys.stderr)
-        return 2
+def main(words: list[str]) -> int:
+    """Return 1 if a benchmark fails or, at full size, misses a target."""
+    parser = argparse.ArgumentParser("python -m benchmarks")
+    parser.add_argument("names", nargs="*", help="benchmarks (node.link) or modules (node); default: all")
+    parser.add_argument("--tiny", action="store_true", help="check that the benchmarks run; do not judge times")
+    options = parser.parse_args(words)
+    harness.TINY = options.tiny  # before discover(), since modules choose their sizes on import
+    known = discover()
+    if unknown := set(options.names) - set(known) - {name.partition(".")[0] for name in known}:
+        parser.error(f"unknown benchmark {', '.join(sorted(unknown))}; choose from {', '.join(known)}")
     compileall.compile_dir(os.path.dirname(sotbus.__file__), quiet=1)
-    missed = 0
-    for benchmark in chosen:
-        print(f"\n{name_of(benchmark)}")
-        with tempfile.TemporaryDirectory(prefix="sotbus-bench-") as base:
-            missed += not benchmark(Path(base))
-    print(f"\n{missed} target(s) missed" if missed else "\nall targets met")
-    return 1 if missed else 0
+    missed, failed = [], []
+    for name, benchmark in known.items():
+        if options.names and not {name, name.partition(".")[0]} & set(options.names):
+            continue
+        print(f"\n{name}", flush=True)
+        begun = time.monotonic()
+        try:
+            with tempfile.TemporaryDirectory(prefix="sotbus-bench-") as base:
+                if not benchmark(Path(base)) and not options.tiny:
+                    missed.append(name)
+        except Exception:
+            traceback.print_exc(file=sys.stdout)
+            failed.append(name)
+        print(f"  ({time.monotonic() - begun:.0f} s)", flush=True)
+    print()
+    for label, names in (("missed a target", missed), ("failed", failed)):
+        if names:
+            print(f"{label}: {', '.join(names)}")
+    if not missed and not failed:
+        print("all benchmarks ran" if options.tiny else "all targets met")
+    return 1 if missed or failed else 0
 
 
 if __name__ == "__main__":

@@ -79,3 +79,6 @@ def sends(base: Path) -> bool:
                 wall["send"].append(timed(lambda: ask(agents, "send", {"to": address, "text": TEXT})))
     print(f"comm.file: {ms(wall['file'])}; send to an instance: {ms(wall['send'])}")
     return at_most("send to an instance / comm.file", ratio(wall["send"], wall["file"]), SEND_TARGET)
+
+
+BENCHMARKS = (resolution, sends)

@@ -155,3 +155,6 @@ async def _waits(sender: Client, reader: Client, to: str) -> list[float]:
             await arrived.wait()
         nursery.cancel_scope.cancel()
     return [max(0.0, there - here) for here, there in zip(filed, seen, strict=True)]
+
+
+BENCHMARKS = (sends, by_node, shown)

@@ -137,3 +137,6 @@ def lookups(base: Path) -> bool:
     one, many = trio.run(main)
     print(f"1 peer: {ms(one)}; {PEERS} peers: {ms(many)}")
     return at_most(f"{PEERS} peers / 1 peer", ratio(many, one), LOOKUP_TARGET)
+
+
+BENCHMARKS = (sends, lookups)

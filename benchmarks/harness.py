@@ -2,17 +2,32 @@
 
 from __future__ import annotations
 
+import os
 import re
 import statistics
 import subprocess
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 END_S = 20.0
 """How long a process may take to end, on a busy machine."""
+
+QUIET_S = 0.15
+IDLE_SHARE = 0.03
+"""A process is idle when it has used less than this share of a core for QUIET_S."""
+
+TINY = False
+"""Set by ``--tiny`` before the benchmarks are imported."""
+
+T = TypeVar("T")
+
+
+def sized(full: T, tiny: T) -> T:
+    """Choose a count or a duration: the real one, or the smallest that still runs all of the benchmark's code."""
+    return tiny if TINY else full
 
 
 def timed(work: Callable[[], object]) -> float:
@@ -40,18 +55,60 @@ def ratio(first: Sequence[float], second: Sequence[float]) -> float:
     return statistics.median(first) / statistics.median(second)
 
 
-def at_most(name: str, value: float, most: float) -> bool:
-    """Print a ratio beside its target; answers whether it is met."""
-    met = value <= most
-    print(f"  {name}: {value:.2f} x (target: at most {most:g} x) {'met' if met else 'MISSED'}")
+def at_most(name: str, value: float, most: float, unit: str = "x") -> bool:
+    """Print a figure beside its upper limit, and return whether it is met."""
+    return _judged(f"{name}: {value:.2f} {unit} (target: at most {most:g} {unit})", value <= most)
+
+
+def at_least(name: str, value: float, least: float, unit: str = "x") -> bool:
+    """Print a figure beside its lower limit, and return whether it is met."""
+    return _judged(f"{name}: {value:.2f} {unit} (target: at least {least:g} {unit})", value >= least)
+
+
+def _judged(text: str, met: bool) -> bool:
+    print(f"  {text} {'not judged' if TINY else 'met' if met else 'MISSED'}")
     return met
 
 
-def at_least(name: str, value: float, least: float) -> bool:
-    """Print a ratio beside its target; answers whether it is met."""
-    met = value >= least
-    print(f"  {name}: {value:.2f} x (target: at least {least:g} x) {'met' if met else 'MISSED'}")
-    return met
+def skip(what: str, needs: str) -> None:
+    """Report a measurement whose tool is missing. Raises RuntimeError if SOTBUS_NO_SKIP is set, as in CI."""
+    if os.environ.get("SOTBUS_NO_SKIP"):
+        raise RuntimeError(f"{what} needs {needs}")
+    print(f"  skipped: {what}; it needs {needs}")
+
+
+def cpu_s(pid: int) -> float:
+    """Return the CPU time of all threads of a process, at the resolution of its CPU clock."""
+    return time.clock_gettime((~pid << 3) | 2)  # the clock ID that clock_getcpuclockid(3) returns on Linux
+
+
+def until_idle(*pids: int) -> None:
+    """Wait until these processes have finished their background work, so that it cannot slow a baseline."""
+    deadline = time.monotonic() + END_S
+    while time.monotonic() < deadline:
+        before = sum(map(cpu_s, pids))
+        time.sleep(QUIET_S)
+        if sum(map(cpu_s, pids)) - before < QUIET_S * IDLE_SHARE:
+            return
+    if not TINY:
+        raise RuntimeError(f"processes {pids} did not become idle within {END_S:g} s")
+
+
+def in_blocks(
+    sides: Mapping[str, Callable[[], object]], rounds: int, nodes: Sequence[int] = (), blocks: int = 10
+) -> dict[str, list[float]]:
+    """Time ``rounds`` calls of each side, in alternating blocks. The first call of a block is not counted.
+
+    A block starts when the processes ``nodes`` are idle, so no side pays for the background work of another.
+    """
+    blocks = min(blocks, sized(rounds, 1))
+    wall: dict[str, list[float]] = {name: [] for name in sides}
+    for _ in range(blocks):
+        for name, side in sides.items():
+            until_idle(*nodes)
+            side()
+            wall[name] += [timed(side) for _ in range(rounds // blocks)]
+    return wall
 
 
 def memory_mib(pid: int, field: str = "VmRSS") -> float:

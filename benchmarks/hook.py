@@ -76,3 +76,6 @@ def _environ(base: Path) -> dict[str, str]:
         "XDG_CACHE_HOME": str(base),
         "XDG_CONFIG_HOME": str(base),
     }
+
+
+BENCHMARKS = (cold, load)

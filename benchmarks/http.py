@@ -129,3 +129,6 @@ def hostile(base: Path) -> bool:
     clients = EACH * len(HOSTILE)
     print(f"comm.file alone: {ms(alone)}; beside {clients} hostile clients: {ms(beside)}, {memory:.0f} MiB more")
     return at_most("beside / alone", ratio(beside, alone), BESIDE_TARGET) and memory <= HOSTILE_MIB
+
+
+BENCHMARKS = (posts, streams, hostile)

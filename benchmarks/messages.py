@@ -110,3 +110,6 @@ def _id(number: int) -> str:
 
 def _own() -> dict[str, int]:
     return {"pid": os.getpid(), "start": int(start_ticks(os.getpid()) or 0)}
+
+
+BENCHMARKS = (follows, receipts, turns)

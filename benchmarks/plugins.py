@@ -82,3 +82,6 @@ def facade(base: Path) -> bool:
 def us(rounds: list[float], plugins: int = 1) -> str:
     """Median of a call in microseconds. :param rounds: seconds of so many calls each."""
     return f"{statistics.median(rounds) / CALLS / plugins * 1e6:.2f} µs"
+
+
+BENCHMARKS = (facade,)

@@ -87,3 +87,6 @@ def whole(base: Path) -> bool:
         met = at_most(f"{words[0]} / parsing", took / parsing, most) and met
         met = at_most(f"{words[0]}, memory / {MAX_MB} MB", peak_mb / MAX_MB, 1.0) and met
     return met
+
+
+BENCHMARKS = (polls, whole)

@@ -120,3 +120,6 @@ def while_held(base: Path) -> None:
 
 if __name__ == "__main__":
     while_held(Path(sys.argv[1]))
+
+
+BENCHMARKS = (big, joins)

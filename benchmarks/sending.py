@@ -80,3 +80,6 @@ def durable(base: Path) -> bool:
         f"the same with the sender verified again each time: {ms(wholes)}, {ratio(wholes, bares):.2f} x the bare loop"
     )
     return met
+
+
+BENCHMARKS = (cold, durable)

@@ -102,3 +102,6 @@ def idle(base: Path) -> bool:
     met = "met" if core <= CORE else "MISSED"
     print(f"{SESSIONS} idle sessions: {core:.2%} of a core (target: at most {CORE:.0%}) {met}")
     return core <= CORE
+
+
+BENCHMARKS = (woken, idle)
