@@ -5,12 +5,13 @@ from __future__ import annotations
 import os
 import statistics
 import time
+from functools import partial
 from itertools import count
 from pathlib import Path
 from uuid import UUID
 
-from benchmarks.harness import at_most, memory_mib, ms, ratio, timed
-from benchmarks.node_place import NodePlace, ask, exchange, filing
+from benchmarks.harness import at_most, in_blocks, memory_mib, ms, ratio, sized, timed
+from benchmarks.node_place import NodePlace, filing, must, sending
 from sotbus.address import Instance, Name
 from sotbus.comm.session import membership
 from sotbus.machine.box import Box
@@ -23,11 +24,11 @@ from sotbus.node.recipients.services import Services
 from sotbus.node.store.store import Store
 from sotbus.resolve.local import resolve
 
-KNOWN = 10_000
-REGISTERED = 1000
-RESOLVE_ROUNDS = 2000
+KNOWN = sized(10_000, 10)
+REGISTERED = sized(1000, 10)
+RESOLVE_ROUNDS = sized(2000, 3)
 RESOLVE_TARGET_US = 100.0
-SEND_ROUNDS = 400
+SEND_ROUNDS = sized(2000, 3)
 SEND_TARGET = 1.25
 TEXT = "x" * 200
 
@@ -58,25 +59,21 @@ def resolution(base: Path) -> bool:
     met = True
     for kind in ("ID", "label"):
         median_us = statistics.median(one_of(kind) for _ in range(RESOLVE_ROUNDS)) * 1e6
-        met = median_us <= RESOLVE_TARGET_US and met
-        print(f"  resolution by {kind}: median {median_us:.0f} us (target: at most {RESOLVE_TARGET_US:g} us)")
+        met = at_most(f"resolution by {kind}", median_us, RESOLVE_TARGET_US, "us") and met
     store.close()
     return met
 
 
 def sends(base: Path) -> bool:
-    """A send to an instance, beside ``comm.file`` at the same node, each on a connection that is kept."""
+    """A send to another session, beside ``comm.file`` at the same node, each on a connection that is kept."""
     place = NodePlace(base, "vm")
-    with place.running():
+    place.configure("vm")
+    with place.running() as pid, place.other_session() as address:
         reader = membership.join(place.client("reader")).handle
-        agents = place.connect_to(str(Path(place.socket).with_name("agent.sock")))
-        with agents, place.connect() as sock:
-            own = {"pid": os.getpid(), "start": int(start_ticks(os.getpid()) or 0)}
-            address = ask(agents, "register", {"harness": "claude", **own})["address"]
-            wall: dict[str, list[float]] = {"file": [], "send": []}
-            for _ in range(SEND_ROUNDS):
-                wall["file"].append(timed(lambda: exchange(sock, filing(reader, TEXT))))
-                wall["send"].append(timed(lambda: ask(agents, "send", {"to": address, "text": TEXT})))
+        place.register()
+        with place.connect_agent() as agents, place.connect() as sock:
+            sides = {"file": (sock, filing(reader, TEXT)), "send": (agents, sending(address, TEXT))}
+            wall = in_blocks({name: partial(must, *side) for name, side in sides.items()}, SEND_ROUNDS, [pid])
     print(f"comm.file: {ms(wall['file'])}; send to an instance: {ms(wall['send'])}")
     return at_most("send to an instance / comm.file", ratio(wall["send"], wall["file"]), SEND_TARGET)
 

@@ -74,12 +74,11 @@ def load(
 
 
 def of_node(data: bytes) -> bool:
-    """A node's answer to a ``comm.file``."""
+    """A node's response. Like the brokers' responses, it is not parsed."""
     if not data.endswith(b"\n"):
         return False
-    payload = json.loads(data)["payload"]
-    if payload.get("ok") is not True:
-        raise RuntimeError(f"the node answered {payload}")
+    if b'"payload":{"ok":true' not in data:
+        raise RuntimeError(f"the node answered {data!r}")
     return True
 
 

@@ -15,7 +15,8 @@ from tempfile import TemporaryDirectory
 
 import trio
 
-from benchmarks.harness import at_least, at_most, ms, ratio, timed
+from benchmarks.awaited import awaited_in_blocks
+from benchmarks.harness import at_least, at_most, ms, ratio, sized, until_idle
 from benchmarks.node_place import NodePlace
 from benchmarks.place import client
 from sotbus.bus.bus import open_bus_over
@@ -27,38 +28,33 @@ from sotbus.comm.sending import Outbox
 from sotbus.comm.session import membership
 from sotbus.runtime.mount_limits import DISK_S, Worker
 
-SENDS = 1000
-LINES = 200
+SENDS = sized(2000, 3)
+LINES = sized(200, 3)
 TEXT = "x" * 200
 SHOWN_WITHIN_S = 0.050
 
 MEMORY = "/dev/shm"
-SENDERS = (1, 8, 64)
+SENDERS = sized((1, 8, 64), (1, 8))
 KEPT_TARGET = 3.0
 LONE_TARGET = 2.5
 """For one sender, whose time goes mostly to the wakes of two processes and of the thread that writes."""
 
-SECONDS = 1.0
-ROUNDS = 5
+SECONDS = sized(1.0, 0.02)
+ROUNDS = sized(5, 1)
 
 
 def sends(base: Path) -> bool:
-    """A durable send through the Python API, time stamps included, alternately with the outbox alone."""
+    """A durable send through the Python API, time stamps included, beside the outbox alone."""
     membership.join(client(base, "alpha"))
     to = membership.join(client(base, "beta")).handle
     outbox = Outbox(client(base, "alpha"))
-    awaited: list[float] = []
-    plain: list[float] = []
 
-    async def both() -> None:
+    async def both() -> dict[str, list[float]]:
         async with open_bus_over(partial(client, base, "alpha")) as bus:
-            for _ in range(SENDS):
-                plain.append(timed(partial(outbox.send, to, TEXT)))
-                start = time.perf_counter()
-                await bus.send("@" + to, TEXT)
-                awaited.append(time.perf_counter() - start)
+            sides = {"awaited": partial(bus.send, f"@{to}", TEXT), "plain": partial(outbox.send, to, TEXT)}
+            return await awaited_in_blocks(sides, SENDS, [os.getpid()])  # the bus stamps in the background
 
-    trio.run(both)
+    awaited, plain = trio.run(both).values()
     print(f"await bus.send: {ms(awaited)}; Outbox.send: {ms(plain)}")
     return at_most("await bus.send / Outbox.send", ratio(awaited, plain), 2.5)
 
@@ -75,11 +71,11 @@ def by_node(base: Path) -> bool:
         node.configure("hub")
         program = partial(node.client, "program", own)
         membership.join(program())
-        with node.running():
-            return trio.run(_kept_beside_one_each, program, membership.join(node.client("reader")).handle)
+        with node.running() as pid:
+            return trio.run(_kept_beside_one_each, program, pid, membership.join(node.client("reader")).handle)
 
 
-async def _kept_beside_one_each(program: Callable[[], Client], to: str) -> bool:
+async def _kept_beside_one_each(program: Callable[[], Client], pid: int, to: str) -> bool:
     """Measure both alternately, and compare their medians."""
     worker = Worker(trio.CapacityLimiter(1), DISK_S, DISK_S)
     met = True
@@ -94,7 +90,7 @@ async def _kept_beside_one_each(program: Callable[[], Client], to: str) -> bool:
         kept = partial(bus.send, f"@{to}", TEXT)
         one_each = partial(worker.run, send)
         for senders in SENDERS:
-            rates = [(await _rate(kept, senders), await _rate(one_each, senders)) for _ in range(ROUNDS + 1)][1:]
+            rates = [[await _rate(side, senders, pid) for side in (kept, one_each)] for _ in range(ROUNDS + 1)][1:]
             ours, others = (statistics.median(each) for each in zip(*rates, strict=True))
             print(f"{senders} senders: {ours:.0f} messages/s; a connection each: {others:.0f} messages/s")
             target = LONE_TARGET if senders == 1 else KEPT_TARGET
@@ -102,14 +98,15 @@ async def _kept_beside_one_each(program: Callable[[], Client], to: str) -> bool:
     return met
 
 
-async def _rate(send: Callable[[], Awaitable[object]], senders: int) -> float:
+async def _rate(send: Callable[[], Awaitable[object]], senders: int, pid: int) -> float:
     """Messages a second, by so many tasks that each send the next one once the last one is filed."""
+    await trio.to_thread.run_sync(until_idle, pid)
     begun = trio.current_time()
     count = 0
 
     async def go_on() -> None:
         nonlocal count
-        while trio.current_time() < begun + SECONDS:
+        while not count or trio.current_time() < begun + SECONDS:
             await send()
             count += 1
 
@@ -125,11 +122,8 @@ def shown(base: Path) -> bool:
     reader = client(base, "delta")
     to = membership.join(reader).handle
     waits = trio.run(_waits, client(base, "gamma"), reader, to)
-    worst = max(waits)
-    met = worst <= SHOWN_WITHIN_S
     print(f"a line is shown after its filing: {ms(waits)}")
-    print(f"  worst: {worst * 1e3:.1f} ms (target: at most {SHOWN_WITHIN_S * 1e3:g} ms) {'met' if met else 'MISSED'}")
-    return met
+    return at_most("worst", max(waits) * 1e3, SHOWN_WITHIN_S * 1e3, "ms")
 
 
 async def _waits(sender: Client, reader: Client, to: str) -> list[float]:

@@ -3,48 +3,31 @@
 from __future__ import annotations
 
 import logging
-import os
-import random
 from contextlib import ExitStack
 from functools import partial
+from itertools import count
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
 
 import trio
 
-from benchmarks.harness import at_most, ms, ratio, timed
-from benchmarks.node_place import USER, NodePlace, ask, free_address
+from benchmarks.harness import at_most, in_blocks, ms, ratio, sized
+from benchmarks.node_place import USER, NodePlace, filing, free_address, must, sending
+from sotbus.client.connection import encode
 from sotbus.comm.session import membership
 from sotbus.config.key_file import KeyPair
 from sotbus.config.peers import Peer
-from sotbus.machine.processes import start_ticks
 from sotbus.wire import link_frames
 
-if TYPE_CHECKING:
-    import socket
-
 TEXT = "x" * 200
-SEND_ROUNDS = 600
+SEND_ROUNDS = sized(1000, 3)
 EXPLICIT_TARGET, CACHED_TARGET = 1.25, 1.1
 
-PEERS = 20
+PEERS = sized(20, 2)
 DELAY_S = 0.05
-LOOKUP_ROUNDS = 40
+LOOKUP_ROUNDS = sized(40, 2)
 LOOKUP_TARGET = 1.5
 
 TALK = 'allow = ["send", "reply", "list"]'
-
-
-def _session(place: NodePlace, stack: ExitStack) -> tuple[socket.socket, str]:
-    """A kept connection to ``agent.sock``, and the address of this process as a session of that node."""
-    sock = stack.enter_context(place.connect_to(str(Path(place.socket).with_name("agent.sock"))))
-    own = {"pid": os.getpid(), "start": int(start_ticks(os.getpid()) or 0)}
-    return sock, ask(sock, "register", {"harness": "claude", **own})["address"]
-
-
-def _must(sock: socket.socket, op: str, payload: dict[str, Any]) -> None:
-    response = ask(sock, op, payload)
-    assert response.get("ok"), response
 
 
 def sends(base: Path) -> bool:
@@ -55,25 +38,18 @@ def sends(base: Path) -> bool:
     hub.trust("linked", linked_key, "linked", more=TALK)
     linked.trust("hub", hub_key, "hub", address, more=TALK)
     with ExitStack() as stack:
-        stack.enter_context(hub.running())
-        stack.enter_context(linked.running(links=1))
-        plain = {"from": "bench", "to": membership.join(hub.client("reader")).handle, "text": TEXT}
-        (_, far), (agents, _), sock = (
-            _session(hub, stack),
-            _session(linked, stack),
-            stack.enter_context(linked.connect()),
-        )
-        wall: dict[str, list[float]] = {"file": [], "with ID": [], "explicit": [], "cached": []}
-        order = random.Random(0)  # a send may find the node still busy with the one before
-        for number in range(SEND_ROUNDS):
-            requests = {
-                "file": (sock, "comm.file", plain),
-                "with ID": (sock, "comm.file", plain | {"sotbus": {"id": f"bench-{number}"}}),
-                "explicit": (agents, "send", {"to": far, "text": TEXT}),
-                "cached": (agents, "send", {"to": far.partition("@")[0], "text": TEXT}),
-            }
-            for side in order.sample(sorted(requests), len(requests)):
-                wall[side].append(timed(partial(_must, *requests[side])))
+        pids = [stack.enter_context(hub.running()), stack.enter_context(linked.running(links=1))]
+        reader, numbers = membership.join(hub.client("reader")).handle, count()
+        far = hub.register()
+        linked.register()
+        agents, sock = stack.enter_context(linked.connect_agent()), stack.enter_context(linked.connect())
+        sides = {
+            "file": partial(must, sock, filing(reader, TEXT)),
+            "with ID": lambda: must(sock, filing(reader, TEXT, f"bench-{next(numbers)}")),
+            "explicit": partial(must, agents, sending(far, TEXT)),
+            "cached": partial(must, agents, sending(far.partition("@")[0], TEXT)),
+        }
+        wall = in_blocks(sides, SEND_ROUNDS, pids)
     print(f"comm.file: {ms(wall['file'])}; with a message ID: {ms(wall['with ID'])}")
     print(f"id@node: {ms(wall['explicit'])}; cached bare ID: {ms(wall['cached'])}")
     print(f"  id@node / comm.file with a message ID: {ratio(wall['explicit'], wall['with ID']):.2f} x")
@@ -115,16 +91,12 @@ def lookups(base: Path) -> bool:
             dials[peer].append(Peer(USER, place.host, key, "peer", address))
 
     def measure() -> list[list[float]]:
+        frame = encode(1, "resolve", {"to": "guard"})
         with ExitStack() as stack:
-            for place, own in places.items():
-                stack.enter_context(place.running(links=len(own)))
-            sockets = [_session(place, stack)[0] for place in places]
-            assert all("destination" in ask(sock, "resolve", {"to": "guard"})["resolution"] for sock in sockets)
-            rounds = [
-                [timed(partial(_must, sock, "resolve", {"to": "guard"})) for sock in sockets]
-                for _ in range(LOOKUP_ROUNDS)
-            ]
-        return [list(side) for side in zip(*rounds, strict=True)]
+            pids = [stack.enter_context(place.running(links=len(own))) for place, own in places.items()]
+            sides = {place.host: partial(must, stack.enter_context(place.connect_agent()), frame) for place in places}
+            assert all("destination" in side()["resolution"] for side in sides.values())
+            return list(in_blocks(sides, LOOKUP_ROUNDS, pids).values())
 
     async def main() -> list[list[float]]:
         async with trio.open_nursery() as nursery:

@@ -4,35 +4,35 @@ from __future__ import annotations
 
 import http.client
 import json
-import os
 import socket
 import time
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
-from benchmarks.harness import at_most, memory_mib, ms, ratio, timed
-from benchmarks.node_place import START_S, NodePlace, exchange, filing
+from benchmarks.harness import at_most, cpu_s, in_blocks, memory_mib, ms, ratio, sized, timed, until_idle
+from benchmarks.node_place import NO_QUOTAS, START_S, NodePlace, filing, must
 from sotbus.comm.sending import Outbox
 from sotbus.comm.session import membership
 
-SENDS = 500
+SENDS = sized(1000, 3)
 POST_TARGET = 5.0
 TEXT = "x" * 200
 
-STREAMS = 500
+STREAMS = sized(500, 5)
 STREAMS_MIB = 100.0
-STREAMS_CORE = 0.02
-IDLE_S = 30.0
+STREAMS_PERCENT = 2.0
+IDLE_S = sized(30.0, 0.1)
 
 
 def posts(base: Path) -> bool:
-    """``POST /v1/messages`` on a connection that is kept, alternately with a send from this process; both durable."""
+    """``POST /v1/messages`` on a connection that is kept, beside a send from this process; both durable."""
     place = _place(base)
     sender = place.client("sender")
     membership.join(sender)
     outbox, to = Outbox(sender), membership.join(place.client("reader")).handle
     body = json.dumps({"to": "guard", "text": TEXT})
-    with place.running():
+    with place.running() as pid:
         place.sotbus("service", "register", "guard", "--token")
         connection = http.client.HTTPConnection("localhost")
         connection.sock = _connected(place)
@@ -43,10 +43,9 @@ def posts(base: Path) -> bool:
             assert response.status == 202, response.read()
             response.read()
 
-        post()
-        times = [(timed(post), timed(lambda: outbox.send(to, TEXT))) for _ in range(SENDS)]
+        wall = in_blocks({"post": post, "send": partial(outbox.send, to, TEXT)}, SENDS, [pid])
         connection.close()
-    posted, sent = [one[0] for one in times], [one[1] for one in times]
+    posted, sent = wall["post"], wall["send"]
     print(f"POST: {ms(posted)}; Outbox.send: {ms(sent)}")
     return at_most("POST /v1/messages / Outbox.send", ratio(posted, sent), POST_TARGET)
 
@@ -62,22 +61,17 @@ def streams(base: Path) -> bool:
             sock = opened.enter_context(_connected(place))
             sock.sendall(request)
             assert b" 200 " in sock.recv(1 << 12)
-        time.sleep(1)  # the last ones settle
-        memory, begun = memory_mib(pid) - before, _cpu_s(pid)
+        until_idle(pid)
+        memory, begun = memory_mib(pid) - before, cpu_s(pid)
         time.sleep(IDLE_S)
-        core = (_cpu_s(pid) - begun) / IDLE_S
-    met = memory <= STREAMS_MIB and core <= STREAMS_CORE
-    print(
-        f"{STREAMS} event streams: {memory:.0f} MiB and {core:.2%} of a core "
-        f"(target: at most {STREAMS_MIB:g} MiB, {STREAMS_CORE:.0%}) {'met' if met else 'MISSED'}"
-    )
-    return met
+        percent = 100 * (cpu_s(pid) - begun) / IDLE_S
+    met = at_most(f"{STREAMS} event streams, memory", memory, STREAMS_MIB, "MiB")
+    return at_most(f"{STREAMS} event streams, time", percent, STREAMS_PERCENT, "% of a core") and met
 
 
 def _place(base: Path) -> NodePlace:
     place = NodePlace(base, "vm")
-    limits = "anonymous_per_min = 1000000\nsender_per_min = 1000000\n"
-    (place.config / "vm.toml").write_text(f"[http]\nsocket = true\n[limits]\n{limits}")
+    (place.config / "vm.toml").write_text(f"[http]\nsocket = true\n{NO_QUOTAS}")
     return place
 
 
@@ -88,12 +82,6 @@ def _connected(place: NodePlace) -> socket.socket:
     return sock
 
 
-def _cpu_s(pid: int) -> float:
-    """Seconds that a process has used (proc_pid_stat(5))."""
-    words = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(words[11]) + int(words[12])) / os.sysconf("SC_CLK_TCK")
-
-
 HOSTILE = {
     "half a header": b"GET /healthz HTTP/1.1\r\nHost: local",
     "half a body": b"POST /v1/messages HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
@@ -102,33 +90,40 @@ HOSTILE = {
     "nothing": b"",
     "responses that nobody reads": b"GET /v1/openapi.json HTTP/1.1\r\nHost: localhost\r\n\r\n" * 100,
 }
-EACH = 100
-FILINGS = 500
+EACH = sized(100, 1)
+FILINGS = sized(500, 3)
+ROUNDS = sized(3, 1)
 BESIDE_TARGET = 1.5
 HOSTILE_MIB = 100.0
 
 
 def hostile(base: Path) -> bool:
-    """What 500 clients that keep the node waiting cost others: ``comm.file`` before they come, and beside them."""
+    """What 500 clients that keep the node waiting cost others: ``comm.file`` before they come, and from then on."""
     place = _place(base)
-    to = membership.join(place.client("reader")).handle
-    with place.running() as pid, place.connect() as sock, ExitStack() as opened:
+    frame = filing(membership.join(place.client("reader")).handle, TEXT)
+    alone: list[float] = []
+    beside: list[float] = []
+    with place.running() as pid, place.connect() as sock:
 
         def file() -> list[float]:
-            return [timed(lambda: exchange(sock, filing(to, TEXT))) for _ in range(FILINGS)]
+            return [timed(partial(must, sock, frame)) for _ in range(FILINGS)]
 
         file()
-        alone, before = file(), memory_mib(pid)
-        for data in HOSTILE.values():
-            for _ in range(EACH):
-                client = opened.enter_context(_connected(place))
-                client.setblocking(False)
-                if data:
-                    client.send(data)
-        beside, memory = file(), memory_mib(pid) - before
-    clients = EACH * len(HOSTILE)
-    print(f"comm.file alone: {ms(alone)}; beside {clients} hostile clients: {ms(beside)}, {memory:.0f} MiB more")
-    return at_most("beside / alone", ratio(beside, alone), BESIDE_TARGET) and memory <= HOSTILE_MIB
+        before, most = memory_mib(pid), 0.0
+        for _ in range(ROUNDS):
+            until_idle(pid)
+            alone += file()
+            with ExitStack() as opened:
+                for data in [*HOSTILE.values()] * EACH:
+                    client = opened.enter_context(_connected(place))
+                    client.setblocking(False)
+                    if data:
+                        client.send(data)
+                beside += file()
+                most = max(most, memory_mib(pid))
+    print(f"comm.file alone: {ms(alone)}; beside {EACH * len(HOSTILE)} hostile clients: {ms(beside)}")
+    met = at_most("more memory", most - before, HOSTILE_MIB, "MiB")
+    return at_most("beside / alone", ratio(beside, alone), BESIDE_TARGET) and met
 
 
 BENCHMARKS = (posts, streams, hostile)

@@ -7,7 +7,6 @@ is filed once however often it is asked, costs the commit of its intent beside t
 from __future__ import annotations
 
 import statistics
-import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
@@ -17,8 +16,9 @@ from pathlib import Path
 import trio
 
 from benchmarks import brokers
-from benchmarks.harness import at_least, at_most, ms, ratio, timed
-from benchmarks.node_place import NodePlace, exchange, filing, free_address
+from benchmarks.awaited import awaited_in_blocks
+from benchmarks.harness import at_least, at_most, ms, ratio, sized, skip, until_idle
+from benchmarks.node_place import START_S, NodePlace, filing, free_address, must, sending
 from benchmarks.place import client
 from sotbus.comm.sending import Outbox
 from sotbus.comm.session import membership
@@ -29,16 +29,16 @@ from sotbus.testing import FakeInbound
 
 TEXT = "x" * 200
 
-LINK_ROUNDS = 400
-UNCOUNTED = 20
+LINK_ROUNDS = sized(1000, 3)
 LINK_TARGET = 4.0
-BOUND_S = 5.0
 
 CLIENTS = 64
-SECONDS = 2.0
-ROUNDS = 5
+SECONDS = sized(1.0, 0.02)
+ROUNDS = sized(5, 1)
 MANY_TARGET = 4.0
 LINES_PER_SYNC = 10.0
+JETSTREAM_TARGET = 2.5
+JETSTREAM, REDIS = "NATS JetStream", "Redis Streams"
 
 
 # ---- one filing over a link
@@ -69,97 +69,92 @@ def link(base: Path) -> bool:
     near = membership.join(client(base, "beta")).handle
     outbox = Outbox(sender)
 
-    async def measure(far: str) -> bool:
+    async def measure(far: str, pids: tuple[int, int]) -> dict[str, list[float]]:
         delivery = LinkDelivery(ZmqTransport(f"{user}.bench", own, [peer]))
         inbound, numbers = FakeInbound(), count()
-        wall: dict[str, list[float]] = {"send": [], "link": [], "with ID": [], "socket": []}
+
+        async def file(message_id: str | None) -> None:
+            await delivery.deliver(Filing("bench", far, "daemon", TEXT, False, message_id, hub.name), START_S)
+
         with linked.connect() as sock:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(delivery.serve, inbound)
-                with trio.fail_after(20):
+                with trio.fail_after(START_S):
                     while hub.name not in inbound.peers:
                         await trio.sleep(0.02)
-                for _ in range(LINK_ROUNDS):
-                    wall["send"].append(timed(lambda: outbox.send(near, TEXT)))
-                    for side, message_id in (("link", None), ("with ID", f"link-{next(numbers)}")):
-                        asked = Filing("bench", far, "daemon", TEXT, False, message_id, hub.name)
-                        begun = time.perf_counter()
-                        await delivery.deliver(asked, BOUND_S)
-                        wall[side].append(time.perf_counter() - begun)
-                    begun = time.perf_counter()
-                    answer = exchange(sock, filing(far, TEXT))
-                    wall["socket"].append(time.perf_counter() - begun)
-                    assert answer == {"ok": True}, answer
+                sides = {
+                    "send": partial(outbox.send, near, TEXT),
+                    "link": partial(file, None),
+                    "with ID": lambda: file(f"link-{next(numbers)}"),
+                    "socket": partial(must, sock, filing(far, TEXT)),
+                }
+                wall = await awaited_in_blocks(sides, LINK_ROUNDS, pids)
                 nursery.cancel_scope.cancel()
-        for each in wall.values():
-            del each[:UNCOUNTED]
-        print(f"Outbox.send: {ms(wall['send'])}; comm.file over the link: {ms(wall['link'])}")
-        for side, words in (("with ID", "with a message ID"), ("socket", "by the linked box's socket")):
-            print(f"  {words}: {ms(wall[side])}, {ratio(wall[side], wall['send']):.2f} x")
-        return at_most("over the link / durable send", ratio(wall["link"], wall["send"]), LINK_TARGET)
+        return wall
 
-    with hub.running(), linked.running(links=1):
-        far = membership.join(hub.client("reader")).handle
-        return trio.run(measure, far)
+    with hub.running() as hub_pid, linked.running(links=1) as linked_pid:
+        wall = trio.run(measure, membership.join(hub.client("reader")).handle, (hub_pid, linked_pid))
+    print(f"Outbox.send: {ms(wall['send'])}; comm.file over the link: {ms(wall['link'])}")
+    for side, words in (("with ID", "with a message ID"), ("socket", "by the linked box's socket")):
+        print(f"  {words}: {ms(wall[side])}, {ratio(wall[side], wall['send']):.2f} x")
+    return at_most("over the link / durable send", ratio(wall["link"], wall["send"]), LINK_TARGET)
 
 
 # ---- many clients of one mailbox
 
 
 def many(base: Path) -> bool:
-    """64 connections to the node's socket, each with one filing under way for the same mailbox; beside one and brokers.
+    """64 connections, each with one message under way for the same mailbox; beside one connection, and brokers.
 
-    All the clients are one thread of this process, and the brokers' are the same loop (:mod:`benchmarks.brokers`). A
-    filing has no message ID, as a broker's message has none; what IDs cost is stated beside.
+    All the clients are one thread of this process, and the brokers' are the same loop (:mod:`benchmarks.brokers`). The
+    target is for ``comm.file`` without a message ID, as a broker's message has none. The rates with IDs, and of a
+    session's ``send`` to an address, are stated beside it. The recipients are live, and read nothing.
     """
     node = NodePlace(base, "hub")
     node.configure("hub")
     text = TEXT.encode()
     numbers = count()
     with ExitStack() as stack:
-        stack.enter_context(node.running())
+        pid = stack.enter_context(node.running())
         to = membership.join(node.client("reader")).handle
+        plain, addressed = filing(to, TEXT), sending(stack.enter_context(node.other_session()), TEXT)
+        node.register()
         sockets = [stack.enter_context(node.connect()) for _ in range(CLIENTS)]
-
-        def plain(_: int, __: int) -> bytes:
-            return filing(to, TEXT)
-
-        def with_id(_: int, __: int) -> bytes:
-            return filing(to, TEXT, f"many-{next(numbers)}")
-
+        agents = [stack.enter_context(node.connect_agent()) for _ in range(CLIENTS)]
+        of_node = partial(brokers.load, answered=brokers.of_node, seconds=SECONDS)
         sides: dict[str, Callable[[], float]] = {
-            "one": partial(brokers.load, sockets[:1], plain, brokers.of_node, SECONDS),
-            "node": partial(brokers.load, sockets, plain, brokers.of_node, SECONDS),
-            "with IDs": partial(brokers.load, sockets, with_id, brokers.of_node, SECONDS),
+            "one": partial(of_node, sockets[:1], lambda *_: plain),
+            "with IDs": partial(of_node, sockets, lambda *_: filing(to, TEXT, f"many-{next(numbers)}")),
+            "addressed": partial(of_node, agents, lambda *_: addressed),
+            "node": partial(of_node, sockets, lambda *_: plain),
         }
-        program = brokers.nats_server()
-        if program is None:
-            print("  skipped: NATS JetStream; it needs nats-server 2.10 or later on the path")
+        if (program := brokers.nats_server()) is None:
+            skip(JETSTREAM, "nats-server 2.10 or later on the path")
         else:
             (base / "nats").mkdir()
             theirs = stack.enter_context(brokers.jetstream(program, base / "nats", CLIENTS))
-            sides["NATS JetStream"] = partial(
-                brokers.load, theirs, lambda own, _: brokers.jetstream_message(own, text), brokers.of_jetstream, SECONDS
+            published = [brokers.jetstream_message(own, text) for own in range(CLIENTS)]
+            sides[JETSTREAM] = partial(
+                brokers.load, theirs, lambda own, _: published[own], brokers.of_jetstream, SECONDS
             )
-        program = brokers.redis_server()
-        if program is None:
-            print("  skipped: Redis Streams; they need redis-server (Debian: redis-server) on the path")
+        if (program := brokers.redis_server()) is None:
+            skip(REDIS, "redis-server on the path")
         else:
             (base / "redis").mkdir()
             theirs = stack.enter_context(brokers.redis(program, base / "redis", CLIENTS))
-            sides["Redis Streams"] = partial(
-                brokers.load, theirs, lambda _, __: brokers.redis_message(text), brokers.of_redis, SECONDS
-            )
-        return _compared(node, sides)
+            added = brokers.redis_message(text)
+            sides[REDIS] = partial(brokers.load, theirs, lambda *_: added, brokers.of_redis, SECONDS)
+        return _compared(node, pid, sides)
 
 
-def _compared(node: NodePlace, sides: dict[str, Callable[[], float]]) -> bool:
-    """Measure the sides alternately, and compare their medians."""
+def _compared(node: NodePlace, pid: int, sides: dict[str, Callable[[], float]]) -> bool:
+    """Measure the sides alternately, each from an idle node, and compare their medians."""
     rates: dict[str, list[float]] = {name: [] for name in sides}
     counted = dict.fromkeys(("node", "with IDs"), (0, 0))
     for number in range(ROUNDS + 1):
         for name, side in sides.items():
             before = node.syncs()
+            until_idle(pid)
             rate = side()
             after = node.syncs()
             if number:  # the first is uncounted
@@ -169,18 +164,19 @@ def _compared(node: NodePlace, sides: dict[str, Callable[[], float]]) -> bool:
                 counted[name] = lines + after[0] - before[0], syncs + after[1] - before[1]
     middle = {name: statistics.median(each) for name, each in rates.items()}
     print(f"one client: {middle['one']:.0f} messages/s; {CLIENTS} clients: {middle['node']:.0f} messages/s")
-    print(f"  with message IDs: {middle['with IDs']:.0f} messages/s")
+    print(
+        f"  with message IDs: {middle['with IDs']:.0f} messages/s; to an address: {middle['addressed']:.0f} messages/s"
+    )
     met = at_least(f"{CLIENTS} clients / one", middle["node"] / middle["one"], MANY_TARGET)
     for name, words in (("node", "messages / sync"), ("with IDs", "with message IDs, messages / sync or commit")):
         lines, syncs = counted[name]
         met = at_least(words, lines / syncs, LINES_PER_SYNC) and met
-    for name in [name for name in sides if name not in ("one", *counted)]:
-        print(
-            f"{name}, {CLIENTS} clients: {middle[name]:.0f} messages/s; the node {middle['node'] / middle[name]:.2f} x"
-        )
-    theirs = middle.get("NATS JetStream")
-    if theirs is not None:
-        met = at_least("the node / NATS JetStream", middle["node"] / theirs, 1.0) and met
+    for name in (JETSTREAM, REDIS):
+        if theirs := middle.get(name):
+            ratios = f"the node {middle['node'] / theirs:.2f} x, to an address {middle['addressed'] / theirs:.2f} x"
+            print(f"{name}, {CLIENTS} clients: {theirs:.0f} messages/s; {ratios}")
+    if theirs := middle.get(JETSTREAM):
+        met = at_least(f"the node / {JETSTREAM}", middle["node"] / theirs, JETSTREAM_TARGET) and met
     return met
 
 

@@ -17,6 +17,7 @@ from benchmarks.brokers import LOOPBACK, free_port
 from benchmarks.harness import running
 from sotbus.client.connection import HELLO_ID, encode
 from sotbus.client.node import PROTOCOL
+from sotbus.machine.processes import start_ticks
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -26,6 +27,15 @@ if TYPE_CHECKING:
 SOTBUS = (sys.executable, "-P", "-m", "sotbus")
 START_S = 20.0
 """How long a node may take to start, or to come to a state that is waited for, on a busy machine."""
+
+NO_QUOTAS = """[limits]
+sender_per_min = 1000000
+anonymous_per_min = 1000000
+[mail]
+max_unread = 1000000
+max_bytes = 1073741824
+"""
+"""A benchmark sends more than the default quotas allow, and reads nothing. The node still checks each of them."""
 
 USER = pwd.getpwuid(os.geteuid()).pw_name
 
@@ -64,7 +74,7 @@ class NodePlace:
         lines = ['plugins = ["filesystem", "zmq"]', "[topology]", f'hub = "{hub}"']
         if listen is not None:
             lines += ["[plugin.zmq]", f'listen = "{listen}"']
-        lines += ["[limits]", "sender_per_min = 1000000"]
+        lines.append(NO_QUOTAS)
         (self.config / f"{self.host}.toml").write_text("\n".join(lines) + "\n")
         self.sotbus("keys", "new")
         return str(json.loads(self.sotbus("keys", "show", "--json"))["public_key"])
@@ -135,6 +145,23 @@ class NodePlace:
             raise
         return sock
 
+    def connect_agent(self) -> socket.socket:
+        """The same at ``agent.sock``."""
+        return self.connect_to(str(Path(self.socket).with_name("agent.sock")))
+
+    def register(self, pid: int | None = None) -> str:
+        """Register this process, or a child of it, as a session, and return its address."""
+        pid = pid or os.getpid()
+        own = {"pid": pid, "start": int(start_ticks(pid) or 0)}
+        with self.connect_agent() as sock:
+            return str(must(sock, encode(1, "register", {"harness": "claude", **own}))["address"])
+
+    @contextmanager
+    def other_session(self) -> Iterator[str]:
+        """The address of a live session that is not the sender: mail to oneself would wake nobody."""
+        with running(("sleep", "3600"), self.base / "session.log") as process:
+            yield self.register(process.pid)
+
     def status(self) -> dict[str, Any]:
         """What ``sotbus node`` shows."""
         with self.connect() as sock:
@@ -153,6 +180,19 @@ def filing(to: str, text: str, message_id: str | None = None) -> bytes:
     if message_id is not None:
         payload["sotbus"] = {"id": message_id}
     return encode(1, "comm.file", payload)
+
+
+def sending(to: str, text: str) -> bytes:
+    """A ``send`` of one message to an address."""
+    return encode(1, "send", {"to": to, "text": text})
+
+
+def must(sock: socket.socket, frame: bytes) -> dict[str, Any]:
+    """As :func:`exchange`. *Errors*: RuntimeError for a refusal."""
+    payload = exchange(sock, frame)
+    if payload.get("ok") is not True:
+        raise RuntimeError(f"the node refused: {payload}")
+    return payload
 
 
 def ask(sock: socket.socket, op: str, payload: dict[str, Any]) -> dict[str, Any]:
