@@ -94,6 +94,15 @@ def until_idle(*pids: int) -> None:
         raise RuntimeError(f"processes {pids} did not become idle within {END_S:g} s")
 
 
+def until(condition: Callable[[], object], what: str, wait_s: float = 60.0) -> None:
+    """Wait for a condition. Raises RuntimeError after ``wait_s`` seconds."""
+    deadline = time.monotonic() + wait_s
+    while not condition():
+        if time.monotonic() > deadline:
+            raise RuntimeError(f"waited {wait_s:g} s for {what}")
+        time.sleep(0.05)
+
+
 def in_blocks(
     sides: Mapping[str, Callable[[], object]], rounds: int, nodes: Sequence[int] = (), blocks: int = 10
 ) -> dict[str, list[float]]:

@@ -8,25 +8,23 @@ from typing import Any
 
 import trio
 
-from benchmarks.harness import cpu_s, memory_mib
+from benchmarks.crowd import crowd
+from benchmarks.harness import at_most, cpu_s, memory_mib, sized, until
 from benchmarks.node_place import NodePlace, free_address
-from benchmarks.place import add_copies
-from sotbus.comm.session import membership
 from sotbus.config.peers import Peer
 from sotbus.testing import FakeInbound
 
-HANDLES = 1000
-LINKS = 20
-SETTLE_S = 5.0
-IDLE_S = 30.0
-IDLE_TARGET_PERCENT = 1.0
+SESSIONS = sized(1000, 3)
+LINKS = sized(20, 2)
+SETTLE_S = sized(10.0, 0.0)
+IDLE_S = sized(60.0, 0.1)
+"""Long enough to include the tasks that run once a minute."""
 
 
 def node(base: Path) -> bool:
-    """A node with 20 links that are up and 1,000 handles in its registry, all of this box and live, and no mail.
+    """A node with 20 links that are up, 1,000 live sessions with a waiting watcher each, and no mail.
 
-    The peers are transports in this process. Their heartbeats are the usual ones, and the node looks after every
-    handle's process, as it does for sessions that it watches.
+    The peers are transports in this process, with the usual heartbeats.
     """
     from sotbus_zmq.transport import ZmqTransport
 
@@ -39,8 +37,6 @@ def node(base: Path) -> bool:
         node.trust(f"box{number}", own.public, "linked")
     user, _, host = node.name.rpartition(".")
     peer = Peer(user, host, key, "hub", address)
-    client_ = node.client("reader")
-    add_copies(node.comm / "registry.json", membership.join(client_).handle, HANDLES - 1)
 
     async def measure(pid: int) -> tuple[float, dict[str, Any]]:
         inbounds = [FakeInbound() for _ in keys]
@@ -58,17 +54,14 @@ def node(base: Path) -> bool:
             nursery.cancel_scope.cancel()
         return used, status
 
-    with node.running() as pid:
+    with node.running() as pid, crowd(node, SESSIONS, watchers=True):
+        until(lambda: len(node.status()["rows"]) == node.status()["watchers"] == SESSIONS, "the sessions")
         percent, status = trio.run(measure, pid)
         resident = memory_mib(pid)
-    links = sum(one["up"] for one in status["links"])
-    print(
-        f"{links} links up, {HANDLES} handles of which it keeps {len(status['rows'])} live; {resident:.0f} MiB resident"
-    )
-    met = percent < IDLE_TARGET_PERCENT and links == LINKS
-    shown = "met" if met else "MISSED"
-    print(f"  idle node: {percent:.2f} % of a core (target: under {IDLE_TARGET_PERCENT:g} %) {shown}")
-    return met
+    found = sum(one["up"] for one in status["links"]), len(status["rows"]), status["watchers"]
+    assert found == (LINKS, SESSIONS, SESSIONS), found
+    print(f"{LINKS} links, {SESSIONS} sessions: {resident:.0f} MiB resident")
+    return at_most("idle node", percent, 0.5, "% of a core")
 
 
 BENCHMARKS = (node,)

@@ -1,39 +1,26 @@
-"""Wakes: how long after a message's filing its idle recipient hears of it, and what sessions without mail cost."""
+"""Wakes: how soon an idle recipient hears of a message, and what unread mail costs other senders."""
 
 from __future__ import annotations
 
 import os
+import socket
 import subprocess
 import sys
 import time
+from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from uuid import UUID
 
-from benchmarks.harness import ms, timed
+from benchmarks.crowd import crowd
+from benchmarks.harness import at_most, in_blocks, ms, ratio, sized, until
 from benchmarks.node_place import SOTBUS, NodePlace, ask
-from sotbus.comm.client import Client
-from sotbus.comm.settings import Settings
-from sotbus.comm.state_mail import StateMail
-from sotbus.machine.box import Box
-from sotbus.machine.process_id import Processes
 from sotbus.machine.processes import start_ticks
-from sotbus.node.filing.unread_limit import UnreadLimit
-from sotbus.node.recipients.addresses import open_mailboxes
-from sotbus.node.recipients.children import Children
-from sotbus.node.recipients.hand_over import HandOver
-from sotbus.node.recipients.instances import Instances, Registration
-from sotbus.node.recipients.reconciler import Reconciler
-from sotbus.node.recipients.services import Services
-from sotbus.node.store.store import Store
-from sotbus.node.wake.loop import LOOK_S
-from sotbus.node.wake.mail import SessionMail
-from sotbus.resolve.local import INSTANCE
 
-ROUNDS = 30
+ROUNDS = sized(30, 1)
 WOKEN_MS = 100.0
-SESSIONS = 1000
-CORE = 0.01
-LOOKS = 20
+UNREAD = sized(5000, 5)
+SENDS = sized(4000, 5)
 
 
 def woken(base: Path) -> bool:
@@ -53,8 +40,7 @@ def woken(base: Path) -> bool:
             )
             assert watcher.stdout is not None
             address = watcher.stdout.readline().strip()
-            while not place.status()["watchers"]:
-                time.sleep(0.02)
+            until(lambda: place.status()["watchers"], "the watcher")
             with place.connect_to(str(Path(place.socket).with_name("agent.sock"))) as sock:
                 own = {"pid": os.getpid(), "start": int(start_ticks(os.getpid()) or 0)}
                 ask(sock, "register", {"harness": "pi", **own})
@@ -64,10 +50,8 @@ def woken(base: Path) -> bool:
             assert watcher.stdout.readline() == "2\n"
             times.append(time.perf_counter() - begun)
             watcher.wait()
-    median = sorted(times)[ROUNDS // 2] * 1e3
-    met = median <= WOKEN_MS
-    print(f"woken after the response: {ms(times)} (target: at most {WOKEN_MS:g} ms) {'met' if met else 'MISSED'}")
-    return met
+    print(f"woken after the response: {ms(times)}")
+    return at_most("median", sorted(times)[ROUNDS // 2] * 1e3, WOKEN_MS, "ms")
 
 
 WATCHED = """\
@@ -81,27 +65,31 @@ print(run("hook", "wait", "--harness", "claude").returncode, flush=True)
 """A harness with one session, and its watcher."""
 
 
-def idle(base: Path) -> bool:
-    """The part of a core that the look for new mail takes with many sessions that have none."""
-    state = base / "state"
-    state.mkdir(mode=0o700)
-    store, box = Store(str(state / "node.db")), Box.here(os.environ)
-    processes = Processes(box)
-    instances = Instances(processes, store, time.time)
-    own = processes.named(os.getpid(), int(start_ticks(os.getpid()) or 0))
-    for number in range(SESSIONS):
-        instances.register(Registration("claude", str(UUID(int=number)), own, shared=True))
-    client = Client(StateMail(str(state), INSTANCE), box, {}, Settings(), notify=print)
-    children = Children(instances, store, time.time)
-    targets = open_mailboxes(str(state), store, Settings(), UnreadLimit(1, 1))
-    reconciler = Reconciler(client, instances, children, HandOver(client, targets, children))
-    mail = SessionMail({INSTANCE: client}, Services(processes, store, time.time), reconciler)
-    looks = [timed(lambda: [mail.sizes(one) for one in instances]) for _ in range(LOOKS)]
-    core = sorted(looks)[LOOKS // 2] / LOOK_S
-    store.close()
-    met = "met" if core <= CORE else "MISSED"
-    print(f"{SESSIONS} idle sessions: {core:.2%} of a core (target: at most {CORE:.0%}) {met}")
-    return core <= CORE
+def backlog(base: Path) -> bool:
+    """Sends to one session while another has much mail and cannot be woken; and the same on a node without it."""
+    with ExitStack() as stack:
+        sides, nodes = {}, []
+        for name, unread in (("none", 0), ("unread", UNREAD)):
+            place = NodePlace(base, name)
+            place.configure(name)
+            nodes.append(stack.enter_context(place.running()))
+            busy, other = stack.enter_context(crowd(place, 2, watchers=False))
+            sock = stack.enter_context(place.connect_to(str(Path(place.socket).with_name("agent.sock"))))
+            ask(sock, "register", {"harness": "pi", "pid": os.getpid(), "start": int(start_ticks(os.getpid()) or 0)})
+            for _ in range(unread):
+                _send(sock, busy)
+            if unread:
+                until(lambda place=place: place.status()["not_woken"], "a refused wake, which the node keeps retrying")
+            sides[name] = partial(_send, sock, other)
+        wall = in_blocks(sides, SENDS, nodes, blocks=20)
+    print(f"a send beside no unread mail: {ms(wall['none'])}; beside {UNREAD} messages: {ms(wall['unread'])}")
+    print(f"  ratio of the means: {sum(wall['unread']) / sum(wall['none']):.2f} x")
+    return at_most("beside unread mail / beside none", ratio(wall["unread"], wall["none"]), 1.1)
 
 
-BENCHMARKS = (woken, idle)
+def _send(sock: socket.socket, to: str) -> None:
+    sent = ask(sock, "send", {"to": to, "text": "x" * 200})
+    assert sent.get("ok"), sent
+
+
+BENCHMARKS = (woken, backlog)

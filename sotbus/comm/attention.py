@@ -11,6 +11,9 @@ if TYPE_CHECKING:
     from sotbus.comm.own_mail import Mailbox
     from sotbus.comm.snapshot import Snapshot
 
+FOREVER = "~"
+"""Sorts after every time stamp."""
+
 
 def has_news(boxes: Sequence[Mailbox], several: Sequence[Snapshot], before: Mapping[str, int]) -> bool:
     """Whether these snapshots hold a new batch of such mail. *Errors*: SotbusError.
@@ -55,9 +58,15 @@ def asks(seen: Snapshot, handle: str, now_s: float, after: int = 0) -> bool:
 
 
 def _asks(line: bytes, handle: str, now_s: float) -> bool:
+    return asks_until(line, handle) > message.stamp(now_s)
+
+
+def asks_until(line: bytes, handle: str) -> str:
+    """The time stamp until which a line asks for attention: its expiry, ``FOREVER``, or ``""`` if it never does."""
     if not message.counts(line, handle):
-        return False
-    value = message.parse(line) or {}
-    more = value.get("sotbus")
-    is_quiet = isinstance(more, dict) and bool(more.get("quiet"))
-    return not is_quiet and not message.is_expired(value, message.stamp(now_s))
+        return ""
+    more = (message.parse(line) or {}).get("sotbus")
+    if not isinstance(more, dict):
+        return FOREVER
+    expires = more.get("exp")
+    return "" if more.get("quiet") else expires if isinstance(expires, str) and message.is_stamp(expires) else FOREVER

@@ -6,8 +6,8 @@ import errno
 import os
 import select
 import signal
+import threading
 from contextlib import suppress
-from functools import lru_cache, partial
 from typing import NamedTuple
 
 from sotbus.machine.processes import is_alive, pid_namespace, start_ticks
@@ -22,8 +22,8 @@ if TYPE_CHECKING:
         def getsockopt(self, level: int, option: int, /) -> int: ...
 
 
-PIDFDS = 64
-"""Descriptors of processes that are kept, the last ones used: to poll one takes a twentieth of a read of /proc."""
+PIDFD_SHARE = 8
+"""One in so many of the allowed descriptors may watch a process. Polling one takes a twentieth of a read of /proc."""
 
 SOL_SOCKET = 1
 SO_PEERPIDFD = 77
@@ -87,7 +87,12 @@ class Processes:
         self.proc = box.proc
         self.pidns = pid_namespace(os.getpid(), box.proc) or ""
         self.boot = box.boot_id or ""
-        self._pidfd = lru_cache(PIDFDS)(partial(_open, proc=box.proc))
+        self._most = os.sysconf("SC_OPEN_MAX") // PIDFD_SHARE
+        self._mutex = threading.Lock()
+        self._watched: dict[tuple[int, str], _Pidfd] = {}
+        self._by_fd: dict[int, tuple[int, str]] = {}
+        self._epoll: select.epoll | None = None
+        self._version = 0
 
     def __repr__(self) -> str:
         return f"<Processes of pid namespace {self.pidns or '?'}>"
@@ -98,14 +103,45 @@ class Processes:
 
     def runs(self, process: ProcessId) -> bool:
         """Whether it runs now; false for one that cannot be seen from here. Asks the kernel each time."""
-        if (process.pidns, process.boot) != (self.pidns, self.boot):
+        return (process.pidns, process.boot) == (self.pidns, self.boot) and self.is_alive(process.pid, process.start)
+
+    def is_alive(self, pid: object, start: object) -> bool:
+        """:func:`sotbus.machine.processes.is_alive`, faster for a process that was asked about before."""
+        if type(pid) is not int or pid <= 0:
             return False
+        key = pid, str(start)
         try:
-            # Held until it is polled: if two threads open it at once, the cache keeps only one descriptor.
-            opened = self._pidfd(process.pid, process.start)
+            opened = self._watched.get(key) or self._watch(key)
             return not has_ended(opened.fd)
-        except OSError:
-            return is_alive(process.pid, process.start, self.proc)
+        except (OSError, OverflowError):
+            runs = is_alive(pid, start, self.proc)
+            self._version += runs  # nothing will report its exit
+            return runs
+
+    def version(self) -> int:
+        """Return a number that changes whenever a process that was found running may have exited since.
+
+        Read it before asking about processes. If it is the same later, the answers still hold.
+        """
+        with self._mutex:
+            while self._epoll is not None and (events := self._epoll.poll(0)):
+                for fd, _ in events:
+                    self._epoll.unregister(fd)
+                    del self._watched[self._by_fd.pop(fd)]
+                self._version += 1
+            return self._version
+
+    def _watch(self, key: tuple[int, str]) -> _Pidfd:
+        """*Errors*: OSError, as for :func:`_open`, or if too many processes are watched."""
+        if len(self._watched) >= self._most:
+            raise OSError(errno.EMFILE, "too many processes are watched")
+        opened = _open(*key, self.proc)
+        with self._mutex:
+            if key not in self._watched:
+                self._epoll = self._epoll or select.epoll()
+                self._epoll.register(opened.fd, select.EPOLLIN)
+                self._watched[key], self._by_fd[opened.fd] = opened, key
+        return opened
 
 
 class CallingProcess:

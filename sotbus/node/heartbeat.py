@@ -56,6 +56,7 @@ class Heartbeat:
         self._log = log
         self._registry = RegistryFile(client)
         self._agents: dict[str, Any] = {}
+        self._found: tuple[object, frozenset[str]] | None = None
         self._stamped: frozenset[str] = frozenset()
         self._stamped_at = -STAMP_S
         self._stamped_clock_s = 0.0
@@ -138,12 +139,16 @@ class Heartbeat:
             raise FolderError(f"the comm folder {root} is gone: it was moved away, removed or unmounted")
         self._client.registry.lock.free_dead()
         if self._registry.changed():
+            self._found = None
             try:
                 self._agents = self._client.registry.agents()
             except SotbusError:
                 self._registry.forget()
                 raise
-        return self._rows.held(self._agents)
+        version = self._rows.version()
+        if self._found is None or self._found[0] != version:
+            self._found = version, self._rows.held(self._agents)
+        return self._found[1]
 
     def _stamp(self, held: frozenset[str]) -> None:
         now = message.stamp(self._client.clock())

@@ -135,8 +135,8 @@ class Node:
             self.agent_listening = AgentListening(setup, lock, self.log, self.listening)
             self.store = await steps.run(lambda: Store(setup.store))
             try:
-                self.rows = Rows(setup.box, self.store)
                 self.addresses = Addresses(setup, self.store)
+                self.rows = Rows(setup.box, self.store, self.addresses.instances.processes)
                 limiter = await limiter_of(root)
                 await Worker(limiter, START_END_S).run(lambda: self._begin(client))
                 await steps.run(lambda: self.addresses.load(client, self.log))

@@ -20,7 +20,7 @@ from sotbus.comm.folder import fresh_stat
 from sotbus.machine import file_systems
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
     from sotbus.comm.folder import Folder, fresh_stat
     from sotbus.machine.box import Box
@@ -122,38 +122,18 @@ class MailWatch:
         """Watch the folder; returns whether that is possible."""
         if self.closed:
             return False
-        calls = _inotify()
-        if calls is None:
-            return False
-        if self._fd < 0:
-            self._fd = calls.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
-        if self._fd < 0:
-            return False
-        mask = IN_MODIFY | IN_MOVED_TO | IN_CREATE | IN_MOVE_SELF | IN_ONLYDIR
-        wd = int(calls.inotify_add_watch(self._fd, os.fsencode(self._folder), mask))
-        if self._wd not in (-1, wd):
-            calls.inotify_rm_watch(self._fd, self._wd)
-        self._wd = wd
-        return wd >= 0
+        self._fd, self._wd = _watch_folder(self._fd, self._wd, self._folder)
+        return self._wd >= 0
 
     def _drain(self) -> bool:
         """Read all events; returns whether any can be about the inbox."""
         about = False
-        while True:
-            try:
-                data = os.read(self._fd, READ_BYTES)
-            except BlockingIOError:
-                return about
-            at = 0
-            while at < len(data):
-                wd, mask, _, length = _EVENT.unpack_from(data, at)
-                at += _EVENT.size
-                name = data[at : at + length].rstrip(b"\0")
-                at += length
-                if mask & IN_Q_OVERFLOW or (wd == self._wd and name == self._name):
-                    about = True
-                elif wd == self._wd and mask & (IN_IGNORED | IN_MOVE_SELF):  # another folder may have the name
-                    about, self._wd, self._next_check = True, -1, trio.current_time()
+        for wd, mask, name in _events(self._fd):
+            if mask & IN_Q_OVERFLOW or (wd == self._wd and name == self._name):
+                about = True
+            elif wd == self._wd and mask & (IN_IGNORED | IN_MOVE_SELF):  # another folder may have the name
+                about, self._wd, self._next_check = True, -1, trio.current_time()
+        return about
 
     def _signature(self) -> Signature:
         """What changes when the inbox grows."""
@@ -196,6 +176,61 @@ class Watches:
         """Close all of them."""
         for watch in self._several:
             watch.close()
+
+
+class FolderWatch:
+    """Reports which files of a folder were written, without waiting. For one worker thread at a time."""
+
+    def __init__(self, folder: str, box: Box) -> None:
+        self._folder = folder
+        self._box = box
+        self._fd = self._wd = -1
+        self._is_trusted = False
+
+    def __del__(self) -> None:
+        if self._fd >= 0:
+            os.close(self._fd)
+
+    def written(self) -> set[str] | None:
+        """Return the paths that were written or replaced since the last call; None if any file may have been."""
+        before = self._wd
+        self._fd, self._wd = _watch_folder(self._fd, before, self._folder)  # another folder may have the name by now
+        if self._wd < 0:
+            return None
+        events = set(_events(self._fd))
+        if self._wd != before:
+            self._is_trusted = file_systems.of_mount(self._box.mount_of(self._folder)).coherent
+        if self._wd != before or not self._is_trusted or any(mask & IN_Q_OVERFLOW for _, mask, _ in events):
+            return None
+        return {f"{self._folder}/{os.fsdecode(name)}" for _, _, name in events}
+
+
+def _watch_folder(fd: int, wd: int, folder: str) -> tuple[int, int]:
+    """Watch the folder that has this path now, instead of ``wd``. Returns the inotify descriptor and the watch.
+
+    Both are -1 until they exist, and the watch also after a failure.
+    """
+    calls = _inotify()
+    if calls is not None and fd < 0:
+        fd = calls.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
+    if calls is None or fd < 0:
+        return -1, -1
+    mask = IN_MODIFY | IN_MOVED_TO | IN_CREATE | IN_MOVE_SELF | IN_ONLYDIR
+    new = int(calls.inotify_add_watch(fd, os.fsencode(folder), mask))
+    if wd not in (-1, new):
+        calls.inotify_rm_watch(fd, wd)
+    return fd, new
+
+
+def _events(fd: int) -> Iterator[tuple[int, int, bytes]]:
+    """Read the queued events: the watch, the mask and the file name of each."""
+    with contextlib.suppress(BlockingIOError):
+        while True:
+            data, at = os.read(fd, READ_BYTES), 0
+            while at < len(data):
+                wd, mask, _, length = _EVENT.unpack_from(data, at)
+                at += _EVENT.size + length
+                yield wd, mask, data[at - length : at].rstrip(b"\0")
 
 
 @functools.cache

@@ -39,6 +39,7 @@ from sotbus.node.send.repeats import Repeats
 from sotbus.node.store.schema import LOST
 from sotbus.node.store.store import KEPT_S
 from sotbus.node.wake.activity import Activity
+from sotbus.node.wake.changes import Changes
 from sotbus.node.wake.command import CommandWaker
 from sotbus.node.wake.loop import LOOK_S, WakeLoop
 from sotbus.node.wake.mail import SessionMail
@@ -177,8 +178,9 @@ class Addresses:
             return (await router.snapshot(trio.current_time() + LOOK_AT_FOLDER_S)).folder.agents
 
         mail = SessionMail(self._receipts.index.clients, self.services, self._reconciler)
+        changes = Changes(self.instances, mail)
         return WakeLoop(
-            self.instances, mail, self._wakes, watchers, wakers, agents, self._activity, log, setup.box.proc
+            self.instances, mail, changes, self._wakes, watchers, wakers, agents, self._activity, log, setup.box.proc
         )
 
     async def reconcile(self) -> None:

@@ -96,6 +96,7 @@ class Instances:
         self.sessions: dict[str, tuple[Known, ...]] = {}
         self.labels: dict[str, tuple[Known, ...]] = {}
         self.processes = processes
+        self.version = 0  # rises after each change
         self._store = store
         self._clock = clock
         self._remember_s = remember_s
@@ -311,6 +312,7 @@ class Instances:
             if all(one.native != old.native for one in self.sessions.get(old.instance.uuid, ())):
                 self._natives.pop((old.harness, old.native), None)
             self._called.pop(old.key, None)
+        self.version += 1
 
 
 def _move(

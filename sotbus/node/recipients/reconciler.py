@@ -40,6 +40,7 @@ class Reconciler:
 
     def __init__(self, client: Client, instances: Instances, children: Children, hand_over: HandOver) -> None:
         self.records = Records(client.folder, client.box)
+        self.version = 0  # rises after each change of what cached() returns
         self._client = client
         self._processes = instances.processes
         self._instances = instances
@@ -85,7 +86,8 @@ class Reconciler:
                 self._apply_file(path)
         with self._mutex:
             self._applied = {path: self._applied[path] for path in paths if path in self._applied}
-            self._latest = {key: one for key, one in self._latest.items() if one[0] in self._applied}
+            before, self._latest = self._latest, {k: one for k, one in self._latest.items() if one[0] in self._applied}
+            self.version += len(before) - len(self._latest)
         self._hand_over.retry()
         self._listed_at = changed_at if self._client.clock() - changed_at > QUIET_S else 0.0
 
@@ -138,6 +140,7 @@ class Reconciler:
             version, record = _version(path), records.read(path)
             if record is not None:
                 self._latest[record.instance, _process(record)] = path, record
+                self.version += 1
                 self._apply(record)
             self._applied[path] = version
 

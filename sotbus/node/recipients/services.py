@@ -71,6 +71,7 @@ class Services(Mapping[str, Service]):
         self._clock = clock
         self._mutex = threading.Lock()
         self._registered: dict[str, Registered] = {}
+        self.version = 0  # rises after each change
 
     def __repr__(self) -> str:
         return f"<Services {', '.join(self._registered) or 'none'}>"
@@ -125,6 +126,7 @@ class Services(Mapping[str, Service]):
         sql = f"INSERT OR REPLACE INTO services (key, {_COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?)"
         self._store.change(lambda database: database.execute(sql, values))
         self._registered[one.name.lower()] = one
+        self.version += 1
 
     def listed(self) -> list[Service]:
         """All of them, also while another thread releases one."""
@@ -209,6 +211,7 @@ class Services(Mapping[str, Service]):
                 )
             self._store.change(lambda database: database.execute("DELETE FROM services WHERE key = ?", (name.lower(),)))
             del self._registered[name.lower()]
+            self.version += 1
             self._write_claim(name, None)
 
 

@@ -18,6 +18,7 @@ from sotbus.comm.session import handles
 from sotbus.comm.session.claim import has_moved, moved_rows, superseded
 from sotbus.comm.session.session import process_of
 from sotbus.errors import BadHandle, Refused
+from sotbus.machine.process_id import Processes
 from sotbus.machine.processes import is_alive, pid_namespace
 from sotbus.node.store.database import StoreError
 from sotbus.node.store.store import Row, Store
@@ -45,12 +46,14 @@ class Rows:
     """The rows of one box. Thread-safe; the methods that change them wait for each other and for the disk.
 
     :param store: keeps them for the next node of this box.
+    :param processes: shared with the other parts of the node, so that each process is watched once.
 
     *Durability*: a row and its handle are synced before :meth:`give` and :meth:`declare` return.
     """
 
-    def __init__(self, box: Box, store: Store) -> None:
+    def __init__(self, box: Box, store: Store, processes: Processes | None = None) -> None:
         self._box = box
+        self._processes = processes or Processes(box)
         self._store = store
         self._pidns = pid_namespace(os.getpid(), box.proc) or ""
         self._boot = box.boot_id or ""
@@ -173,6 +176,10 @@ class Rows:
                 ) from error
             self._kept = alive
 
+    def version(self) -> object:
+        """Return a value that changes whenever :meth:`held` may have another result for the same registry."""
+        return self._processes.version(), self._rows
+
     def held(self, agents: Mapping[str, Any]) -> frozenset[str]:
         """The handles whose sessions live on this box: of its entries with a live process, and of its rows."""
         rows = list(self._rows.values())
@@ -185,7 +192,7 @@ class Rows:
         return frozenset(found)
 
     def _runs(self, row: Row) -> bool:
-        return is_alive(row.pid, row.start, self._box.proc)
+        return self._processes.is_alive(row.pid, row.start)
 
     def _lives(self, entry: Mapping[str, Any] | None) -> bool:
         """Whether an entry is of this host and its process lives, in this pid namespace."""
@@ -194,4 +201,4 @@ class Rows:
         pidns = entry.get("pidns")
         if isinstance(pidns, str) and pidns and pidns != self._pidns:
             return False
-        return is_alive(*process_of(entry), self._box.proc)
+        return self._processes.is_alive(*process_of(entry))

@@ -29,16 +29,20 @@ if TYPE_CHECKING:
     from sotbus.node.recipients.instances import Instances, Known
     from sotbus.node.send.outgoing import Dispatch, Outgoing
     from sotbus.node.wake.activity import Activity
+    from sotbus.node.wake.changes import Changes
     from sotbus.node.wake.mail import SessionMail, Waiting
     from sotbus.node.wake.records import Wakes
     from sotbus.node.wake.watchers import Watchers
     from sotbus.plugin.protocols import Waker
 
 LOOK_S = 2.0
-"""How often every session's mailboxes are checked; what this node files is looked at at once."""
+"""How often the loop looks for mail filed by other processes, and retries the sessions that it could not wake."""
 
 PAUSE_S = 0.02
 """The pause after a check for new mail, so that a burst of messages costs few checks."""
+
+REFUSED_PAUSE_S = 0.25
+"""The pause before a session that could not be woken is tried again, so that a stream of mail to it costs little."""
 
 ENDED_S = 10.0
 """How often the watchers of sessions that have ended are ended."""
@@ -64,6 +68,7 @@ class WakeLoop:
         self,
         instances: Instances,
         mail: SessionMail,
+        changes: Changes,
         records: Wakes,
         watchers: Watchers,
         wakers: Sequence[tuple[str, Waker]],
@@ -78,6 +83,7 @@ class WakeLoop:
         self.woken: Counter[str] = Counter()
         self._instances = instances
         self._mail = mail
+        self._changes = changes
         self._records = records
         self._wakers = wakers
         self._agents = agents
@@ -88,19 +94,24 @@ class WakeLoop:
         self._threads = trio.CapacityLimiter(4)
         self._due = trio.Event()
         self._pause_s = 0.0
-        self._last_seen: dict[str, tuple[Known, tuple[int, ...]]] = {}
+        self._look_at = -math.inf
+        self._filed: set[str] = set()  # the paths of mailboxes
+        self._changed: set[str] = set()  # the sessions whose changes have not been considered yet
         self._pending: dict[str, float] = {}  # the sessions with unread mail, and when to consider each again
         self._under_way: set[str] = set()
         self._reported: set[str] = set()
 
     def filed(self, _: Outgoing, sent: Dispatch) -> None:
         """Subscribes to the "filed" event."""
-        if sent.node == HERE:
+        client = self._mail.clients.get(sent.kind) if sent.node == HERE else None
+        if client is not None and self._changes.is_read(path := client.folder.inbox(sent.mailbox)):
+            self._filed.add(path)
             self._pause_s = PAUSE_S
             self._due.set()
 
     def look_now(self) -> None:
         """Check the sessions without waiting for ``LOOK_S``. For the trio thread."""
+        self._look_at = -math.inf
         self._due.set()
 
     async def run(self) -> None:
@@ -109,34 +120,35 @@ class WakeLoop:
         async with trio.open_nursery() as nursery:
             while True:
                 self._due, pause_s, self._pause_s = trio.Event(), self._pause_s, 0.0
-                if trio.current_time() >= checked_at + ENDED_S:
+                now, filed, self._filed = trio.current_time(), self._filed, set()
+                if now >= checked_at + ENDED_S:
                     self.watchers.end_without(self._instances.is_live)
-                    checked_at = trio.current_time()
-                for session in await run_in_thread(self._changed, self._threads):
+                    checked_at = now
+                if is_full := now >= self._look_at:
+                    self._look_at = now + LOOK_S
+                for session in await run_in_thread(partial(self._to_consider, filed, is_full), self._threads):
                     self._under_way.add(key_of(session))
                     nursery.start_soon(self._consider, session)
-                with trio.move_on_after(LOOK_S):
-                    await trio.sleep(pause_s)
+                await trio.sleep(pause_s)
+                with trio.move_on_at(self._look_at):
                     await self._due.wait()
 
-    def _changed(self) -> list[Known]:
-        """In a thread: the live sessions that changed or got mail since the last pass, and those with mail left."""
+    def _to_consider(self, filed: set[str], is_full: bool) -> list[Known]:
+        """In a thread: the live sessions that changed or got mail; in a full pass also those with mail left."""
+        self._changed |= self._changes.since_last(filed, by_others=is_full)
         found = []
-        for session in self._instances:
-            key = key_of(session)
+        for key in self._changed.union(self._pending.copy() if is_full else ()):
             if key in self._under_way:
-                continue  # a change must stay visible to the next pass
-            sizes = self._mail.sizes(session) if session.process else ()
-            is_changed = any(sizes) and (session, sizes) != self._last_seen.get(key)
-            if is_changed or key in self._pending:
-                self._last_seen[key] = session, sizes
-                if not self._instances.is_live(session):
-                    self._pending.pop(key, None)
-                    self._settled(key)
-                    with suppress(SotbusError):
-                        self._records.forget(key)  # whoever resumes it needs a wake of its own
-                elif is_changed or self._pending[key] <= self._clock():
-                    found.append(session)
+                continue
+            session = self._changes.sessions.get(key)
+            if session is None or not self._instances.is_live(session):
+                self._pending.pop(key, None)
+                self._settled(key)
+                with suppress(SotbusError):
+                    self._records.forget(key)  # whoever resumes it needs a wake of its own
+            elif key in self._changed or self._pending.get(key, math.inf) <= self._clock():
+                found.append(session)
+            self._changed.discard(key)
         return found
 
     async def _consider(self, session: Known) -> None:
@@ -144,11 +156,16 @@ class WakeLoop:
         key = key_of(session)
         self._pending[key] = 0.0
         try:
-            await self._wake(session, key)
-        except (SotbusError, OSError) as error:
-            self._refused(session, key, str(error))
+            try:
+                await self._wake(session, key)
+            except (SotbusError, OSError) as error:
+                self._refused(session, key, str(error))
+            if key in self.why_not:
+                await trio.sleep(REFUSED_PAUSE_S)
         finally:
             self._under_way.discard(key)
+        if key in self._changed:
+            self._due.set()
 
     async def _wake(self, session: Known, key: str) -> None:
         last, pid = self._records.of(key), session.process.pid if session.process else 0

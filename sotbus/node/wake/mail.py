@@ -10,18 +10,16 @@ from dataclasses import dataclass
 from itertools import starmap
 from typing import TYPE_CHECKING, Any
 
-from sotbus.comm import cursor, offset_hint, reading
-from sotbus.comm.attention import has_news, line_counts
 from sotbus.comm.own_mail import Mailbox
 from sotbus.comm.registry import entry_of, text_of
-from sotbus.comm.snapshot import snapshot_of
 from sotbus.errors import SotbusError
+from sotbus.node.wake.backlog import Backlog, backlog_of
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE
+from sotbus.wire import message
 
 if TYPE_CHECKING:
     from sotbus.comm.client import Client
     from sotbus.comm.session.record import Record
-    from sotbus.comm.snapshot import Snapshot
     from sotbus.node.recipients.instances import Known
     from sotbus.node.recipients.reconciler import Reconciler
     from sotbus.node.recipients.services import Services
@@ -48,16 +46,25 @@ class SessionMail:
     """
 
     def __init__(self, clients: Mapping[str, Client], services: Services, reconciler: Reconciler) -> None:
-        self._clients = clients
+        self.clients = clients
         self._services = services
         self._reconciler = reconciler
+        self._backlogs: dict[str, Backlog] = {}
 
     def record(self, session: Known) -> Record | None:
         return self._reconciler.current(session)
 
-    def sizes(self, session: Known) -> tuple[int, ...]:
-        """The sizes of a session's mailboxes, which change with each filing. It takes a microsecond for each."""
-        return tuple(_size(client.folder.inbox(key)) for client, key in self._keys(session))
+    def paths(self, session: Known) -> tuple[str, ...]:
+        """The paths of a session's mailboxes. No I/O."""
+        return tuple(client.folder.inbox(key) for client, key in self._keys(session))
+
+    def version(self) -> object:
+        """Return a value that changes whenever :meth:`paths` may have another result for the same session."""
+        return self._services.version, self._reconciler.version
+
+    def forget(self, path: str) -> None:
+        """No session reads this mailbox any more."""
+        self._backlogs.pop(path, None)
 
     def waiting(self, session: Known, woken: Mapping[str, int], agents: Mapping[str, Any]) -> Waiting | None:
         """What waits; None for nothing.
@@ -69,14 +76,22 @@ class SessionMail:
         """
         named = starmap(Mailbox, self._keys(session))
         boxes = [box for box in named if box.owner is None or holds(session, box.owner, agents)]
-        several = list(map(_peek, boxes))
-        if not has_news(boxes, several, {}):
+        found = {box.name: self._backlog(box) for box in boxes}
+        now = message.stamp(self.clients[INSTANCE].clock())
+        if not any(one.asks(now) for one in found.values()):
             return None
-        count = sum(reading.unread(seen, box.key) for box, seen in zip(boxes, several, strict=True))
-        return Waiting(count, line_counts(boxes, several), has_news(boxes, several, woken))
+        is_new = any(one.asks(now, woken.get(name, 0)) for name, one in found.items())
+        return Waiting(sum(one.unread for one in found.values()), {k: one.total for k, one in found.items()}, is_new)
+
+    def _backlog(self, box: Mailbox) -> Backlog:
+        try:
+            found = self._backlogs[box.path] = backlog_of(box, self._backlogs.get(box.path))
+        except OSError as error:
+            raise SotbusError(f"the mailbox {box.path} cannot be read: {error.strerror}") from error
+        return found
 
     def _keys(self, session: Known) -> list[tuple[Client, str]]:
-        clients, record = self._clients, self._reconciler.cached(session)
+        clients, record = self.clients, self._reconciler.cached(session)
         keys = [(clients[HANDLE], session.handle)] if session.handle else []
         keys.append((clients[INSTANCE], str(session.instance)))
         if record is not None:
@@ -103,18 +118,3 @@ def request_notice(record: Record, waiting: Waiting) -> None:
         past_s = time.time() - 60
         with suppress(OSError, ValueError):
             os.utime(record.gate, (past_s, past_s), follow_symlinks=False)
-
-
-def _peek(box: Mailbox) -> Snapshot:
-    folder = box.client.folder
-    try:
-        return snapshot_of(box.path, cursor.read(folder.cursor(box.key)), offset_hint.read(folder, box.key))
-    except OSError as error:
-        raise SotbusError(f"the mailbox {box.path} cannot be read: {error.strerror}") from error
-
-
-def _size(path: str) -> int:
-    try:
-        return os.stat(path).st_size
-    except OSError:
-        return 0

@@ -15,7 +15,7 @@ from support.system import pidfd_open
 from support.world import WAIT_S
 
 from sotbus.machine.box import Box
-from sotbus.machine.process_id import PIDFDS, Processes, ProcessId
+from sotbus.machine.process_id import PIDFD_SHARE, Processes, ProcessId
 from sotbus.machine.processes import start_ticks
 
 
@@ -62,12 +62,16 @@ def open_pidfds() -> int:
 
 @patch.object(os, "pidfd_open", pidfd_open, create=True)
 def test_only_so_many_descriptors_are_kept() -> None:
-    processes = Processes(Box.here({}))
+    with patch.object(os, "sysconf", lambda _: 5 * PIDFD_SHARE):
+        processes = Processes(Box.here({}))
     before = open_pidfds()
-    children = [subprocess.Popen(["sleep", "60"]) for _ in range(PIDFDS + 3)]
+    children = [subprocess.Popen(["sleep", "60"]) for _ in range(8)]
     try:
         assert all(processes.runs(named(processes, one.pid)) for one in children)
-        assert open_pidfds() == before + PIDFDS
+        assert open_pidfds() == before + 5
+        version = processes.version()
+        assert processes.runs(named(processes, children[-1].pid))
+        assert processes.version() != version  # its exit would go unnoticed
         del processes
         assert open_pidfds() == before
     finally:
@@ -87,3 +91,17 @@ def test_two_threads_that_ask_first_both_see_that_it_runs(child: subprocess.Pope
 
     with patch.object(os, "pidfd_open", open_together, create=True), ThreadPoolExecutor(2) as threads:
         assert list(threads.map(processes.runs, [one, one])) == [True, True]
+
+
+@patch.object(os, "pidfd_open", pidfd_open, create=True)
+def test_the_version_changes_when_a_process_exits_and_its_descriptor_is_closed(child):
+    processes, before = Processes(Box.here({})), open_pidfds()
+    one = named(processes, child.pid)
+    version = processes.version()
+    assert processes.runs(one)
+    assert (processes.version(), open_pidfds()) == (version, before + 1)
+    child.kill()
+    child.wait()
+    assert (processes.version(), open_pidfds()) == (version + 1, before)
+    assert not processes.runs(one)
+    assert processes.version() == version + 1

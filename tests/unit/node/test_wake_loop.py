@@ -22,7 +22,7 @@ from sotbus.node.wake.activity import Activity
 from sotbus.node.wake.loop import AGAIN_S, WakeLoop
 from sotbus.node.wake.mail import Waiting, holds
 from sotbus.node.wake.records import Wakes
-from sotbus.node.wake.watchers import Watchers
+from sotbus.node.wake.watchers import Watchers, key_of
 from sotbus.plugin.protocols import HarnessSession, WakeOutcome
 from sotbus.wire import message
 
@@ -57,20 +57,27 @@ class Session:
         self.shown: list[HarnessSession] = []
         self.events: list[tuple[str, dict[str, Any]]] = []
         self._state, self._wakers = state, wakers
+        self.sessions = {key_of(self.known): self.known}
+        self.clients = {"handle": SimpleNamespace(folder=SimpleNamespace(inbox=str))}
+        self.looks = 0
 
     def is_live(self, _: object) -> bool:
         return True
 
-    def __iter__(self) -> Any:
-        return iter([self.known])
+    def is_read(self, path):
+        return path == "a"
 
-    def sizes(self, _: Known) -> tuple[int, ...]:
-        return (self.total,)
+    def since_last(self, filed, *, by_others):
+        if not (filed or by_others):
+            return set()
+        before, self._seen = self._seen, self.total
+        return set(self.sessions) if before != self.total else set()
 
     def record(self, _):
         return None
 
     def waiting(self, _: Known, woken: Mapping[str, int], agents) -> Waiting | None:
+        self.looks += 1
         unread = self.total - self.read if holds(self.known, "a", agents) else 0
         return Waiting(unread, {"a": self.total}, self.total > woken.get("a", 0)) if unread else None
 
@@ -87,11 +94,12 @@ class Session:
         store = Store(str(self._state / "node.db"))
         records = Wakes(store)
         records.load()
+        self._seen = 0
         own = cast("Any", self)
         harness = SimpleNamespace(name="claude", sessions=lambda _: self.shown)
         activity = Activity([harness], {}, str(self._state), trio.current_time)
         loop = WakeLoop(
-            own, own, records, Watchers(), list(self._wakers.items()), self.agents, activity, own,
+            own, own, own, records, Watchers(), list(self._wakers.items()), self.agents, activity, own,
             proc=str(self._state), clock=trio.current_time,
         )  # fmt: skip
         async with trio.open_nursery() as nursery:
@@ -99,6 +107,10 @@ class Session:
             yield loop
             nursery.cancel_scope.cancel()
         store.close()
+
+
+def filed_for(mailbox):
+    return SimpleNamespace(node="", kind="handle", mailbox=mailbox)
 
 
 async def at_once(work: Callable[[], T], _: trio.CapacityLimiter) -> T:
@@ -266,8 +278,45 @@ async def test_a_message_wakes_at_once_and_a_burst_costs_one_more_check(state, a
         for total in range(1, 11):
             await trio.testing.wait_all_tasks_blocked()
             session.total = total
-            loop.filed(None, SimpleNamespace(node=""))
+            loop.filed(None, filed_for("a"))
         await trio.testing.wait_all_tasks_blocked()
         assert (len(waker.asked), trio.current_time()) == (1, 0)
         await trio.sleep(2 * wake_loop.PAUSE_S)
         assert len(waker.asked) == 2
+
+
+async def test_mail_for_others_causes_no_look_at_a_session_that_has_unread_mail(state, autojump_clock):
+    session = Session(state, {"hook": Waker()})
+    session.total, session.entry = 5000, {"state": "working"}
+    async with session.watched() as loop:
+        for _ in range(100):
+            loop.filed(None, filed_for("other"))
+            await trio.sleep(wake_loop.LOOK_S / 101)
+        assert session.looks == 1
+
+
+async def test_a_stream_of_mail_to_a_busy_session_costs_few_looks_and_the_last_message_is_seen(state, autojump_clock):
+    waker = Waker()
+    session = Session(state, {"hook": waker})
+    session.entry = {"state": "working"}
+    async with session.watched() as loop:
+        for session.total in range(1, 91):
+            loop.filed(None, filed_for("a"))
+            await trio.sleep(0.01)
+        assert session.looks == 4
+        session.entry = {}
+        await trio.sleep(wake_loop.REFUSED_PAUSE_S)
+        assert len(waker.asked) == 1
+
+
+async def test_nothing_is_kept_of_a_session_that_ends_with_unread_mail(state, autojump_clock):
+    session = Session(state, {"hook": Waker()})
+    async with session.watched() as loop:
+        session.total = 1
+        await trio.sleep(5)
+        session.total, session.entry = 2, {"state": "working"}
+        await trio.sleep(5)
+        assert (len(loop.why_not), loop._records.of(key_of(session.known)).totals["a"]) == (1, 1)
+        session.sessions = {}
+        await trio.sleep(5)
+        assert (loop.why_not, loop._pending, loop._records.of(key_of(session.known))) == ({}, {}, None)

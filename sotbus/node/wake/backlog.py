@@ -1,0 +1,70 @@
+"""A running summary of a mailbox's unread mail, so that each line is read once however long it waits."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from sotbus.comm import cursor, offset_hint
+from sotbus.comm.attention import FOREVER, asks_until
+from sotbus.comm.cursor import Cursor
+from sotbus.comm.snapshot import snapshot_of
+from sotbus.wire import plain_lines
+
+if TYPE_CHECKING:
+    from sotbus.comm.offset_hint import Hint
+    from sotbus.comm.own_mail import Mailbox
+    from sotbus.comm.snapshot import Snapshot
+
+
+class Backlog(NamedTuple):
+    """The lines between a reader's cursor and the end of a mailbox.
+
+    :param total: the number of lines in the mailbox.
+    :param unread: the number of unread messages.
+    :param asking: line number and :func:`asks_until` of each unread message that no later one outlasts, oldest first.
+    :param last: the last line, after which the next summary can continue.
+    """
+
+    read_to: Cursor
+    total: int = 0
+    unread: int = 0
+    asking: tuple[tuple[int, str], ...] = ()
+    last: Hint | None = None
+
+    def asks(self, now: str, after: int = 0) -> bool:
+        """Whether an unread message after this many lines asks for attention at the time stamp ``now``."""
+        after = after if after <= self.total else 0  # the mailbox was pruned
+        return any(number > after and until > now for number, until in self.asking)
+
+
+def backlog_of(box: Mailbox, before: Backlog | None) -> Backlog:
+    """Summarize a mailbox, reading only what was appended since ``before`` if that still holds. Takes no lock.
+
+    *Errors*: OSError, SotbusError.
+    """
+    folder = box.client.folder
+    read_to = cursor.read(folder.cursor(box.key))
+    if before is not None and before.read_to == read_to and (last := before.last) is not None:
+        seen = snapshot_of(box.path, Cursor(last.count, last.hash, ""), last)
+        if (seen.inode, seen.start, seen.cut_back) == (last.inode, last.end, False):
+            return _extended(before, seen, box.key)
+    seen = snapshot_of(box.path, read_to, offset_hint.read(folder, box.key))
+    found = _extended(Backlog(read_to, seen.offset), seen, box.key)
+    is_exact = not read_to.stamp and seen.offset == (read_to.count or 0)  # else later lines can move the position
+    return found if is_exact else found._replace(last=None)
+
+
+def _extended(before: Backlog, seen: Snapshot, key: str) -> Backlog:
+    total, unread, asking = before.total, before.unread, before.asking
+    for block in seen.blocks():
+        total += block.count(b"\n")
+        if count := plain_lines.count_unread(block, key):
+            unread += count
+            new, latest = [], ""
+            for back, line in enumerate(reversed(block[:-1].split(b"\n"))):
+                if (until := asks_until(line, key)) > latest:
+                    new.append((total - back, latest := until))
+                    if until == FOREVER:
+                        break
+            asking = (*(one for one in asking if one[1] > latest), *reversed(new))
+    return Backlog(before.read_to, total, unread, asking, seen.hint if seen.has_lines else before.last)

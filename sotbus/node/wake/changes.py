@@ -1,0 +1,107 @@
+"""Finds the sessions whose mail may have changed, without checking every session's mailboxes."""
+
+from __future__ import annotations
+
+import os
+import stat
+import time
+from typing import TYPE_CHECKING
+
+from sotbus.node.wake.watchers import key_of
+from sotbus.runtime.watch import FolderWatch
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from sotbus.node.recipients.instances import Instances, Known
+    from sotbus.node.wake.mail import SessionMail
+
+SWEEP_S = 60.0
+"""How often every mailbox is checked although inotify reports its changes, in case an event is lost."""
+
+
+class Changes:
+    """Maps mailboxes to the sessions that read them. For one worker thread at a time, except :meth:`is_read`.
+
+    ``sessions`` has the sessions that have a process, by :func:`key_of`.
+    """
+
+    def __init__(self, instances: Instances, mail: SessionMail) -> None:
+        self.sessions: dict[str, Known] = {}
+        self._instances = instances
+        self._mail = mail
+        self._watches = {one.folder.inboxes: FolderWatch(one.folder.inboxes, one.box) for one in mail.clients.values()}
+        self._version: object = None
+        self._paths: dict[str, tuple[str, ...]] = {}
+        self._readers: dict[str, list[str]] = {}
+        self._sizes: dict[str, int] = {}
+        self._links: set[str] = set()  # a write through a symbolic link makes no event in the link's folder
+        self._sweep_at = 0.0
+
+    def is_read(self, path: str) -> bool:
+        """Whether a session may read this mailbox. No I/O."""
+        return path in self._readers or self._version != self._current_version()
+
+    def since_last(self, filed: Iterable[str], *, by_others: bool) -> set[str]:
+        """Return the keys of the sessions that have mailboxes with lines, and that changed or got mail.
+
+        :param filed: the paths of the mailboxes that this node has appended to.
+        :param by_others: also look for what other processes have written.
+        """
+        changed = self._reindex()
+        paths = {*filed, *(path for key in changed for path in self._paths[key])}
+        if by_others:
+            paths.update(self._written())
+        for path in paths & self._readers.keys():
+            size = self._size(path)
+            if size != self._sizes.get(path):
+                self._sizes[path] = size
+                changed.update(self._readers[path])
+        return {key for key in changed if any(map(self._sizes.get, self._paths[key]))}
+
+    def _current_version(self) -> object:
+        return self._instances.version, self._mail.version()
+
+    def _reindex(self) -> set[str]:
+        """Follow the sessions, their records and their services. Returns the keys of those that differ."""
+        version = self._current_version()
+        if version == self._version:
+            return set()
+        sessions = {key_of(one): one for one in self._instances if one.process}
+        paths = {key: self._mail.paths(one) for key, one in sessions.items()}
+        changed = {
+            key for key in paths if (sessions[key], paths[key]) != (self.sessions.get(key), self._paths.get(key))
+        }
+        readers: dict[str, list[str]] = {}
+        for key, several in paths.items():
+            for path in several:
+                readers.setdefault(path, []).append(key)
+        for path in self._readers.keys() - readers.keys():
+            self._sizes.pop(path, None)
+            self._links.discard(path)
+            self._mail.forget(path)
+        self.sessions, self._paths, self._readers, self._version = sessions, paths, readers, version
+        return changed
+
+    def _written(self) -> set[str]:
+        found = set(self._links)
+        is_sweep = time.monotonic() >= self._sweep_at
+        if is_sweep:
+            self._sweep_at = time.monotonic() + SWEEP_S
+        for folder, watch in self._watches.items():
+            written = watch.written()
+            if written is None or is_sweep:
+                written = {path for path in self._readers if path.startswith(folder)}
+            found |= written
+        return found
+
+    def _size(self, path: str) -> int:
+        self._links.discard(path)
+        try:
+            found = os.lstat(path)
+            if stat.S_ISLNK(found.st_mode):
+                self._links.add(path)
+                found = os.stat(path)
+        except OSError:
+            return 0
+        return found.st_size

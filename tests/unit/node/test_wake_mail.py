@@ -1,0 +1,160 @@
+"""What the wake loop reads to know who has mail: the same answers as a full read, for much less work."""
+
+import os
+import random
+from types import SimpleNamespace
+
+import pytest
+
+from sotbus.address import Instance
+from sotbus.comm import attention, blocks, reading
+from sotbus.comm.own_mail import Mailbox
+from sotbus.machine import file_systems
+from sotbus.machine.process_id import ProcessId
+from sotbus.node.recipients.instances import Known
+from sotbus.node.wake import changes as changes_module
+from sotbus.node.wake.backlog import backlog_of
+from sotbus.node.wake.changes import Changes
+from sotbus.node.wake.watchers import key_of
+from sotbus.wire import message
+
+NOW = 1_700_000_000
+
+
+@pytest.fixture
+def client(world):
+    made = world.client("reader")
+    made.ensure()
+    return made
+
+
+def append(path, text="x", sender="b", **more):
+    with open(path, "ab") as file:
+        file.write(message.encode(sender, "a", "repo", text, message.stamp(NOW), more or None))
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_the_running_summary_agrees_with_a_full_read(client, seed, monkeypatch):
+    monkeypatch.setattr(blocks, "BLOCK_BYTES", 400)
+    chance, box, summary = random.Random(seed), Mailbox(client, "a"), None
+    append(box.path)
+    for step in range(80):
+        with open(box.path, "rb") as file:
+            lines = file.readlines()
+        action = chance.choices(["append", "poll", "prune", "cut back"], [12, 1, 1, 1])[0]
+        if action == "poll":
+            reading.advance(client, "a", box.read(print))
+        elif action == "prune":
+            with open(box.path + ".new", "wb") as file:
+                file.writelines(lines[len(lines) // 2 :])
+            os.replace(box.path + ".new", box.path)
+        else:
+            if action == "cut back":
+                os.truncate(box.path, sum(map(len, lines[:-1])))
+            for number in range(chance.randrange(1, 4)):
+                expiring = {"exp": message.stamp(NOW + chance.randrange(10))}
+                more = chance.choice([{}, {"quiet": True}, {"sender": "a"}, expiring, expiring, expiring])
+                append(box.path, f"{step} {number}", **more)
+        summary, seen = backlog_of(box, summary), box.read(print)
+        assert (summary.total, summary.unread) == (seen.total, reading.unread(seen, "a"))
+        for after in range(max(0, seen.total - 4), seen.total + 1):
+            now = NOW + chance.randrange(10)
+            assert summary.asks(message.stamp(now), after) == attention.asks(seen, "a", now, after)
+
+
+@pytest.mark.parametrize("more", [{"id": "m"}, {"quiet": True}, {"exp": message.stamp(NOW)}], ids=str)
+def test_one_more_message_costs_the_same_beside_a_long_backlog(client, more, monkeypatch):
+    box = Mailbox(client, "a")
+    for _ in range(2000):
+        append(box.path, **more)
+    summary, read, pread = backlog_of(box, None), [], os.pread
+    append(box.path, **more)
+    monkeypatch.setattr(os, "pread", lambda *given: read.append(pread(*given)) or read[-1])
+    summary = backlog_of(box, summary)
+    assert summary.unread == 2001
+    assert sum(map(len, read)) < 3 * blocks.TAIL_BLOCK_BYTES
+    assert len(summary.asking) <= 1
+
+
+class Sessions(list):
+    """Stands in for the instances and their mail: each session reads the inbox of its handle."""
+
+    version = 0
+
+    def __init__(self, client, count):
+        self.folder, self.forgotten = client.folder, []
+        super().__init__(self.session(number) for number in range(count))
+        paths = lambda one: (self.folder.inbox(one.handle),)  # noqa: E731
+        mail = SimpleNamespace(clients={"": client}, version=int, paths=paths, forget=self.forgotten.append)
+        self.changes = Changes(self, mail)
+
+    def session(self, number):
+        instance = Instance(f"3f2b8c1e-9a4d-4e7f-8b21-{number:012}")
+        return Known(instance, "claude", handle=f"h{number}", process=ProcessId(1, 1, "", ""))
+
+    def running(self):
+        return list(self)
+
+    def changed(self, *filed, by_others=True):
+        return sorted(self.changes.sessions[key].handle for key in self.changes.since_last(filed, by_others=by_others))
+
+
+@pytest.fixture(params=[True, False], ids=["inotify", "polling"])
+def coherent(request, monkeypatch):
+    monkeypatch.setattr(file_systems, "of_mount", lambda _: SimpleNamespace(coherent=request.param))
+    return request.param
+
+
+def test_only_the_sessions_with_new_mail_are_reported(client, coherent, monkeypatch):
+    sessions, inbox = Sessions(client, 50), client.folder.inbox
+    append(inbox("h1"))
+    assert sessions.changed() == ["h1"]
+    append(inbox("h2"))
+    append(inbox("h3"))
+    append(inbox("nobody"))
+    assert sessions.changed(inbox("h2"), by_others=False) == ["h2"]
+    assert sessions.changed() == ["h3"]
+    checked, lstat = [], os.lstat
+    monkeypatch.setattr(os, "lstat", lambda path: checked.append(path) or lstat(path))
+    assert sessions.changed() == []
+    assert len(checked) == (0 if coherent else 50)
+
+
+def test_a_new_session_finds_the_mail_that_came_before_it_and_an_ended_one_is_forgotten(client, coherent):
+    sessions, inbox = Sessions(client, 1), client.folder.inbox
+    append(inbox("h7"))
+    assert (sessions.changed(), sessions.changes.is_read(inbox("h7"))) == ([], False)
+    sessions[0], sessions.version = sessions.session(7), 1
+    assert sessions.changes.is_read(inbox("h7"))
+    assert sessions.changed(by_others=False) == ["h7"]
+    assert (list(sessions.changes.sessions), sessions.forgotten) == ([key_of(sessions[0])], [inbox("h0")])
+
+
+def test_mail_is_noticed_after_the_comm_folder_was_replaced(client, coherent):
+    sessions = Sessions(client, 2)
+    sessions.changed()
+    os.rename(client.folder.root, client.folder.root + ".old")
+    os.makedirs(client.folder.inboxes)
+    for handle in ("h0", "h1"):
+        append(client.folder.inbox(handle))
+        assert sessions.changed() == [handle]
+
+
+def test_mail_is_noticed_in_an_inbox_that_is_a_link(client, coherent, tmp_path):
+    sessions = Sessions(client, 1)
+    os.symlink(tmp_path / "elsewhere", client.folder.inbox("h0"))
+    assert sessions.changed() == []
+    append(tmp_path / "elsewhere")
+    assert sessions.changed() == ["h0"]
+
+
+def test_a_write_without_an_event_is_found_by_the_sweep(client, monkeypatch):
+    monkeypatch.setattr(changes_module.FolderWatch, "written", lambda _: set())
+    clock = SimpleNamespace(monotonic=lambda: 1.0)
+    monkeypatch.setattr(changes_module, "time", clock)
+    sessions = Sessions(client, 1)
+    sessions.changed()
+    append(client.folder.inbox("h0"))
+    assert sessions.changed() == []
+    clock.monotonic = lambda: 1.0 + changes_module.SWEEP_S
+    assert sessions.changed() == ["h0"]
