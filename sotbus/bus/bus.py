@@ -30,6 +30,7 @@ from sotbus.comm import addresses, own_daemon
 from sotbus.comm.own_mail import Mailboxes, mailboxes, merged
 from sotbus.comm.sending import touch
 from sotbus.comm.session import membership
+from sotbus.comm.session.selection import select
 from sotbus.errors import BadRequest, FolderError, MountHung, SotbusError
 from sotbus.runtime.mount_limits import DISK_S, Worker, limiter_of
 from sotbus.runtime.threads import run_in_thread
@@ -309,10 +310,16 @@ class Bus(Replies):
         facts = tuple((fact.state, fact.at, fact.by) for fact in found.facts)
         return MessageReceipt(found.id, found.state, found.address, facts)
 
-    async def recipients(self) -> tuple[Recipient, ...]:
-        """The recipients of this node, and of the peers that answered. *Errors*: NeedsNode; Refused."""
+    async def recipients(self, *, status: str = "", name: str = "") -> tuple[Recipient, ...]:
+        """The recipients of this node, and of the peers that answered; live ones first.
+
+        :param status: only those that are ``live``, ``busy``, ``parked`` or ``idle``.
+        :param name: only those whose name, handle, label or ID contains this text, in any case.
+
+        *Errors*: NeedsNode; Refused; BadRequest for an unknown status.
+        """
         self._check_open()
-        listed = await self._read_worker.run(self._node.recipients)
+        listed = await self._read_worker.run(lambda: self._node.recipients("", status, name))
         return tuple(Recipient(one.kind, one.address, one.live, one.label) for one in listed)
 
     async def resolve(self, address: str) -> Recipient:
@@ -411,10 +418,13 @@ class Bus(Replies):
     def _readers(self) -> list[Reader]:
         return [Reader(box, self.handle if at == 0 else None) for at, box in enumerate(self._boxes)]
 
-    async def list(self) -> Agents:
-        """Everybody in the registry, this handle included, in the registry's order.
+    async def list(self, *, status: str = "", name: str = "") -> Agents:
+        """Everybody in the registry, this handle included; live ones first, otherwise in the registry's order.
 
-        *Errors*: RegistryUnreadable.
+        :param status: only those that are ``live`` or ``stale``.
+        :param name: only those whose handle or project contains this text, in any case.
+
+        *Errors*: RegistryUnreadable; BadRequest for an unknown status.
         *Cancellation*: changes nothing.
         """
         self._check_open()
@@ -423,7 +433,7 @@ class Bus(Replies):
         def entries() -> Agents:
             agents = registry.agents()
             now = clock()
-            return [agent_of(handle, agents, now) for handle in agents]
+            return [agent_of(handle, agents, now) for handle in select(agents, now, status, name)[0]]
 
         return await self._read_worker.run(entries)
 

@@ -8,7 +8,7 @@ import shlex
 from argparse import Namespace
 from collections.abc import Iterator, Mapping
 
-from sotbus.cli import output
+from sotbus.cli import layout, output
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm import own_record, service_claims
@@ -19,6 +19,7 @@ from sotbus.comm.state_mail import state_of
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.machine.processes import start_ticks
 from sotbus.wire import message
+from sotbus.wire.listing import ALL, LIVE, status_of
 from sotbus.wire.operations import MuteRequest, ReleaseRequest, ResolveRequest, ServiceRequest
 from sotbus.wire.results import Listed
 
@@ -88,9 +89,14 @@ def _become(command: list[str], environ: Mapping[str, str]) -> int:
 
 
 def run_recipients(given: Namespace) -> int:
-    listing = node_of(open_client()).listing(given.node)
+    client, status = node_of(open_client()), given.status or (ALL if given.json else LIVE)
+    listing = client.listing(given.node, status, given.name)
+    if not given.status and 0 < listing.omitted <= layout.FEW:
+        listing = client.listing(given.node, ALL, given.name)
     for line in map(json.dumps, listing.recipients) if given.json else _rows(listing.recipients):
         output.out(output.shown(line))
+    if listing.omitted and not given.json:
+        output.out(layout.omitted_note(listing.omitted, status))
     for node in listing.nodes:
         if node.status != "ok":
             output.err(output.shown(f"{node.node} is not listed: {node.status} ({node.detail})"))
@@ -113,11 +119,10 @@ def _rows(found: list[Listed]) -> Iterator[str]:
         held = handles.get(one.address.partition("@")[0], []) if one.kind == "instance" else []
         names = [handle.address.partition("@")[0] for handle in held]
         called = "  ".join([*([one.label] if one.label and one.label not in names else []), *(f"@{n}" for n in names)])
-        state = ("busy" if one.busy else "live") if one.live else "parked" if one.parked else "idle"
         waiting = [box for box in (one, *held) if box.unread]
         since = min((box.unread_since for box in waiting), default="")
         waits = f"  ({sum(box.unread for box in waiting)} unread since {since})" if waiting else ""
-        yield f"{one.kind:<8}  {one.address:<{width}}  {state:<6}  {called}{waits}".rstrip()
+        yield f"{one.kind:<8}  {one.address:<{width}}  {status_of(one):<6}  {called}{waits}".rstrip()
 
 
 def run_resolve(given: Namespace) -> int:

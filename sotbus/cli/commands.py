@@ -324,9 +324,12 @@ def _join(parser: Parser) -> None:
 @command(EVERYDAY, "listing", "list sessions and what they are doing")
 def _list(parser: Parser) -> None:
     parser.describe(
-        "Who is there: handle, host, project, whether live and for how long not, expertise; below it the work-state.",
-        "  sotbus list\n  sotbus list --json | jq 'map(select(.live)) | .[].handle'",
+        "List the handles with their host, project, liveness, expertise and work-state, live ones first. If more than "
+        "ten are stale, they are only counted; --status all and --json include them.",
+        "  sotbus list\n  sotbus list --status all\n  sotbus list --name api\n  sotbus list --status live --json",
     )
+    parser.add("--status", "only handles with this status", choices=("live", "stale", "all"))
+    parser.add("--name", "only those whose handle or project contains TEXT", metavar="TEXT", default="")
     parser.flag("--json", "print one JSON array")
 
 
@@ -623,11 +626,16 @@ def _recipients(parser: Parser) -> None:
     parser.describe(
         "List the services, sessions and subagents of this node, and of the linked nodes that allow it. Each address "
         "works as it is printed. A subagent without a turn is idle: its session gets the mail. Nodes that could not be "
-        "listed are named on standard error.",
-        "  sotbus recipients\n  sotbus recipients --node gpu\n  sotbus recipients --json\n\n"
+        "listed are named on standard error.\n\n"
+        "Live recipients come first. If more than ten are not live, they are only counted; --status all and --json "
+        "include them.",
+        "  sotbus recipients\n  sotbus recipients --node gpu\n  sotbus recipients --status parked --name review\n"
+        "  sotbus recipients --json\n\n"
         "exit status: 0 listed, also partly; 1 unknown node, or no node runs",
     )
     parser.add("--node", "only this node: its name, nickname or host", metavar="NODE", default="")
+    parser.add("--status", "only recipients with this status", choices=("live", "busy", "parked", "idle", "all"))
+    parser.add("--name", "only those whose name, handle, label or ID contains TEXT", metavar="TEXT", default="")
     parser.flag("--json", "print one JSON object a recipient")
 
 

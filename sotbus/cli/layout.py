@@ -9,6 +9,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+FEW = 10
+"""A list for people includes the entries that are not live only if there are at most this many."""
+
 _WORD = re.compile(r"\s*(?:'[^']*'\S*|\S+)")
 """A word with the spaces before it; a command in quotes is one, so that it can be copied from one line."""
 
@@ -35,6 +38,11 @@ def columns(rows: Sequence[Sequence[str]], least: Sequence[int] = (0, 0, 0, 0)) 
     """The rows with each cell padded to the widest of its column. :param least: the columns' least widths."""
     widths = [max(width, *map(cells, column)) for width, column in zip(least, zip(*rows, strict=True), strict=False)]
     return [[padded(cell, width) for cell, width in zip(row, widths, strict=True)] for row in rows]
+
+
+def omitted_note(count: int, status: str) -> str:
+    """The last line of a list whose status filter left some entries out."""
+    return f"({count} more not {status}: search with --name TEXT, or list all with --status all)"
 
 
 def wrapped(text: str, width: int) -> str:

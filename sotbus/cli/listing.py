@@ -10,6 +10,7 @@ from sotbus.comm import own_record
 from sotbus.comm.own_mail import own_mailboxes
 from sotbus.comm.registry import entry_of, text_of
 from sotbus.comm.session.liveness import age_s, is_live
+from sotbus.comm.session.selection import select
 from sotbus.errors import NotJoined, RegistryUnreadable, SotbusError
 from sotbus.text import ago
 
@@ -33,7 +34,11 @@ def run_list(given: Namespace) -> int:
             "FAILED: the registry could not be read; nothing was listed", hint=error.hint or str(error)
         ) from error
     me = _me(client, agents)
-    rows = [_row(client, name, agents, me) for name in agents]
+    status = given.status or ("all" if given.json else "live")
+    names, omitted = select(agents, client.clock(), status, given.name)
+    if not given.status and 0 < omitted <= layout.FEW:
+        names, omitted = select(agents, client.clock(), "all", given.name)
+    rows = [_row(client, name, agents, me) for name in names]
     if given.json:
         output.out(json.dumps(rows, ensure_ascii=True))
         return 0
@@ -41,6 +46,8 @@ def run_list(given: Namespace) -> int:
     if not rows:
         output.out("  (none)")
     _table(rows)
+    if omitted:
+        output.out(layout.omitted_note(omitted, status))
     return 0
 
 

@@ -8,7 +8,7 @@ import time
 from sotbus.client.connection import FIRST_ID, HELLO_ID, RESPONSE_WAIT_S, Connection, NoDaemonError, encode, wait_for
 from sotbus.client.connection import RESTART_HINT as RESTART_HINT
 from sotbus.client.connection import version_problem as version_problem
-from sotbus.errors import NeedsNode, Refused, SotbusError
+from sotbus.errors import BadRequest, NeedsNode, Refused, SotbusError
 from sotbus.machine.runtime_folder import lock_path, socket_path, sockets_of
 from sotbus.wire.message import shown, unicode_of
 from sotbus.wire.operations import RecipientsRequest, ResolveRequest, StatusRequest, ThreadRequest
@@ -115,15 +115,26 @@ class NodeClient:
         finally:
             connection.close()
 
-    def recipients(self, node: str = "") -> list[Listed]:
+    def recipients(self, node: str = "", status: str = "", name: str = "") -> list[Listed]:
         """The rows of :meth:`listing`."""
-        return self.listing(node).recipients
+        return self.listing(node, status, name).recipients
 
-    def listing(self, node: str = "") -> Recipients:
+    def listing(self, node: str = "", status: str = "", name: str = "") -> Recipients:
         """All pages of :class:`RecipientsRequest` as one. *Errors*: as :meth:`call`."""
-        pages = [self.call(RecipientsRequest(0, node))]
+        from sotbus.wire.listing import Filter
+
+        wanted = Filter(status, name)
+        try:
+            pages = [self.call(RecipientsRequest(0, node, wanted.status, name))]
+        except SotbusError as error:
+            if error.code != BadRequest.code or not (wanted.status or name):
+                raise
+            whole = self.listing(node)  # a node of release 0.1.0 has no filters
+            whole["recipients"], whole["omitted"] = wanted.apply(whole.recipients)
+            return whole
         while pages[-1].more:
-            pages.append(self.call(RecipientsRequest(sum(len(one.recipients) for one in pages), node)))
+            skip = sum(len(one.recipients) for one in pages)
+            pages.append(self.call(RecipientsRequest(skip, node, wanted.status, name)))
         return Recipients.joined(pages)
 
     def thread(self, message_id: str) -> list[str]:

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from typing import Protocol
 
+    from sotbus.comm.lock.protocol import LockManager
     from sotbus.comm.settings import Settings
     from sotbus.machine.box import Box
 
@@ -84,7 +85,8 @@ class StateMail(Folder):
         super().__init__(f"{state}/mail/{FOLDERS[kind]}")
         self.inboxes = self.cursors = self.state = self.root
         disk = next(one for one in file_systems.known() if one.own_disk)  # on any mount, only this box uses the folder
-        self.own_manager = self.manager = FlockManager(f"{disk.lock_name} state folder")
+        self.manager: LockManager = FlockManager(f"{disk.lock_name} state folder")
+        self.own_manager = self.manager
 
     def inbox(self, key: str) -> str:
         return f"{self.root}/{_stem(key)}.jsonl"

@@ -225,10 +225,15 @@ class SendRequest(Request[results.SendResult], op="send"):
 
 
 class RecipientsRequest(Request[results.Recipients], op="recipients"):
-    """Whom a text can be sent to, from the ``skip``-th on; of the nodes that ``node`` selects, if it is given."""
+    """Whom a text can be sent to, from the ``skip``-th on; of the nodes that ``node`` selects, if it is given.
+
+    ``status`` and ``name`` are a :class:`sotbus.wire.listing.Filter`.
+    """
 
     skip: int = 0
     node: str = ""
+    status: str = ""
+    name: str = ""
 
     def may_cross(self) -> bool:
         return True

@@ -43,7 +43,12 @@ class PeerMessage(Request[results.Receipt], op="message", for_agents=False):
 
 
 class PeerRecipients(Request[results.Recipients], op="recipients", for_agents=False):
-    """The node's own recipients from the ``skip``-th on; with ``to``, only those that answer to this name or ID."""
+    """The node's own recipients from the ``skip``-th on; with ``to``, only those that answer to this name or ID.
+
+    ``status`` and ``name`` are a :class:`sotbus.wire.listing.Filter`, which older nodes ignore.
+    """
 
     skip: int = 0
     to: str = ""
+    status: str = ""
+    name: str = ""

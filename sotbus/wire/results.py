@@ -189,10 +189,14 @@ class NodeAnswer(Result):
 
 
 class Recipients(Result):
-    """A node with peers says in ``nodes`` which ones are listed."""
+    """A node with peers says in ``nodes`` which ones are listed.
+
+    ``omitted`` is the number of recipients that the filter left out for their status.
+    """
 
     recipients: list[Listed]
     more: bool = False
+    omitted: int = 0
     nodes: list[NodeAnswer] = []
 
     @classmethod
@@ -200,6 +204,8 @@ class Recipients(Result):
         """All pages as one. A node that failed for any page counts as failed."""
         answers = sorted((one for page in pages for one in page.nodes), key=lambda one: one.status != "ok")
         whole = cls(recipients=[row for page in pages for row in page.recipients])
+        if pages[-1].omitted:
+            whole["omitted"] = pages[-1].omitted
         if answers:
             whole["nodes"] = list({one.node: one for one in answers}.values())
         return whole

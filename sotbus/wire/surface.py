@@ -106,6 +106,7 @@ _DETAILS: dict[str, Schema] = {
     "kind": {"enum": ["instance", "service", "handle", "subagent", "anonymous", "remote"]},
     "outcome": {"enum": ["delivered", "queued"]},
     "waits": {"description": "why it is read later"},
+    "omitted": {"description": "how many recipients have another status"},
     "unreachable": {"description": "your own nodes that could not be asked for this ID"},
     "status": {"enum": ["ok", "unreachable", "timeout"]},
     "state": {"description": "filed, shown, acked, replied, ..."},
@@ -153,10 +154,15 @@ OPERATIONS: dict[str, Operation] = {
     for operation in (
         Operation(
             "list",
-            "Who can be written to from here, each with an address that works. 'nodes' says which linked nodes "
-            "answered; the list is partial unless all are 'ok'.",
+            "List the addresses that you can write to. Pass status 'live': without a filter, the result includes every "
+            "parked conversation and can be very long. 'omitted' counts the others; find one of them by name. 'nodes' "
+            "says which linked nodes answered; the list is partial unless all are 'ok'.",
             operations.RecipientsRequest.op,
-            {"node": Argument("only those of this node, by its name, nickname or host")},
+            {
+                "status": Argument("live (recommended), busy, parked, idle (subagents without a turn) or all"),
+                "name": Argument("only those whose name, handle, label or ID contains this text"),
+                "node": Argument("only those of this node, by its name, nickname or host"),
+            },
             (),
             schema_of(results.Recipients),
             ("unknown_node",),

@@ -13,7 +13,7 @@ import threading
 import time
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from sotbus.comm import reading
 from sotbus.comm.blocks import end_of_last_line, whole_lines_between
@@ -22,13 +22,14 @@ from sotbus.errors import SotbusError
 from sotbus.node.messages.lines import Indexed, rows_of
 from sotbus.node.store.database import StoreError
 from sotbus.node.store.schema import transaction
-from sotbus.resolve.local import HANDLE
+from sotbus.resolve.local import HANDLE, INSTANCE
 from sotbus.wire import message
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
     from sotbus.comm.client import Client
+    from sotbus.node.messages.writes import Writes
 
 FILE = "messages.db"
 """The index's name in the state folder."""
@@ -37,6 +38,8 @@ _COLUMNS = "message_id, kind, mailbox, number, offset, thread, re, sender, node,
 
 BY_RE, BY_MOVED = "re = ? AND re <> ''", "moved = ? AND moved <> ''"
 """Without the second term SQLite does not use the indexes, which leave out the others (Partial Indexes, 2)."""
+
+_HOW_FAR = "SELECT inode, end, lines FROM mailboxes WHERE path = ?"
 
 _SCHEMA = (
     "CREATE TABLE messages ("
@@ -51,7 +54,15 @@ _SCHEMA = (
     " path TEXT PRIMARY KEY, inode INTEGER NOT NULL, end INTEGER NOT NULL, lines INTEGER NOT NULL) WITHOUT ROWID",
 )
 
-_MIGRATIONS = (_SCHEMA, ("ALTER TABLE messages ADD COLUMN via TEXT NOT NULL DEFAULT ''",))
+_MIGRATIONS = (
+    _SCHEMA,
+    ("ALTER TABLE messages ADD COLUMN via TEXT NOT NULL DEFAULT ''",),
+    (
+        "DROP INDEX messages_ts",
+        "CREATE INDEX messages_mailbox ON messages (mailbox)",
+        "CREATE TABLE scanned (folder TEXT PRIMARY KEY) WITHOUT ROWID",
+    ),
+)
 
 VERSION = len(_MIGRATIONS)
 
@@ -72,6 +83,8 @@ class MessageIndex:
     :param clients: a client of the folder of each kind of mailbox.
     :param keep_s: for how long messages are known that were pruned.
     :param clock: seconds since the epoch.
+    :param writes: for the kinds of mailboxes that only this node writes. Other folders are scanned at each update.
+    :param active: returns the IDs whose mailboxes an earlier node may have written after its last update.
 
     *Errors* of all methods: StoreError where the state folder cannot be used.
     """
@@ -82,6 +95,8 @@ class MessageIndex:
         clients: Mapping[str, Client],
         keep_s: float = math.inf,
         clock: Callable[[], float] = time.time,
+        writes: Mapping[str, Writes] | None = None,
+        active: Callable[[], Iterable[str]] | None = None,
     ) -> None:
         self.clients = clients
         self._keep_s = keep_s
@@ -89,20 +104,27 @@ class MessageIndex:
         self._path = f"{state}/{FILE}"
         self._mutex = threading.Lock()
         self._database: sqlite3.Connection | None = None
-        self._read: dict[str, _Read] = {}
+        self._writes = writes or {}
+        self._active = active
+        self._caught_up: set[str] = set()  # the kinds whose ``writes`` have everything that is not indexed
 
     def __repr__(self) -> str:
-        return f"<MessageIndex of {len(self._read)} mailboxes>"
+        return f"<MessageIndex {self._path}>"
 
-    def find(self, message_id: str) -> Indexed | None:
-        """The message with an ID, None where no mailbox has it. The comm folder is looked at last: it may hang."""
-        found = self._select("message_id = ?", message_id)
+    def find(self, message_id: str, likely: Collection[tuple[str, str]] = ()) -> Indexed | None:
+        """The message with an ID, None where no mailbox has it. The comm folder is looked at last: it may hang.
+
+        :param likely: mailboxes to read before the others of their folder, by kind and key.
+        """
+        found = self.known(message_id)
         for kind in self.clients:
-            if found:
-                break
-            self.update(kind)
-            found = self._select("message_id = ?", message_id)
-        return found[0] if found else None
+            for key in (key for of, key in likely if of == kind and "/" not in key):
+                if found is None and self.update_mailbox(kind, key):
+                    found = self.known(message_id)
+            if found is None:
+                self.update(kind)
+                found = self.known(message_id)
+        return found
 
     def known(self, message_id: str) -> Indexed | None:
         """The message with an ID, as far as mailboxes have been read."""
@@ -114,31 +136,34 @@ class MessageIndex:
         :param kinds: of mailboxes; all where none is named.
         """
         for kind in kinds or self.clients:
-            client = self.clients[kind]
             with self._mutex:
                 self._opened()
-            try:
-                with os.scandir(client.folder.inboxes) as found:
-                    changed = [one.name for one in found if self._has_changed(one)]
-            except FileNotFoundError:
+            writes = self._writes.get(kind)
+            if writes is None:
+                self._scan(kind)
                 continue
-            except OSError as error:
-                raise StoreError(f"{client.folder.inboxes} cannot be read: {error.strerror or error}") from error
-            for name in changed:
-                with suppress(SotbusError):
-                    self._take_up(kind, client, name.removesuffix(".jsonl"))
+            if kind not in self._caught_up:
+                self._catch_up(kind, writes)
+            for stem, serial in writes.pending():
+                if self.update_mailbox(kind, stem):
+                    writes.done(stem, serial)
 
-    def update_handle(self, handle: str) -> None:
-        """Read a handle's inbox even if it looks unchanged: on NFS only opening it shows what other boxes appended."""
+    def update_mailbox(self, kind: str, key: str) -> bool:
+        """Read a mailbox even if it looks unchanged: on NFS only opening it shows what other boxes appended.
+
+        Returns false if it cannot be read now.
+        """
         with self._mutex:
             self._opened()
-        with suppress(SotbusError):
-            self._take_up(HANDLE, self.clients[HANDLE], handle)
+        try:
+            self._take_up(kind, self.clients[kind], key)
+        except SotbusError:
+            return False
+        return True
 
     def lines_in(self, path: str) -> int:
         """How many lines a mailbox's file had at the last :meth:`update`."""
-        read = self._read.get(path)
-        return read.lines if read is not None else 0
+        return self._read_of(path).lines
 
     def moved_to(self, one: Indexed) -> Indexed | None:
         """The same message in its session's mailbox, where a subagent has not read it."""
@@ -168,6 +193,15 @@ class MessageIndex:
         return [copy for copy in (first, self.moved_to(first)) if copy and self._line_of(copy)]
 
     def _line_of(self, one: Indexed) -> bytes | None:
+        if (line := self._line_at_offset(one)) is not None:
+            return line
+        path = self.clients[one.kind].folder.inbox(one.mailbox)
+        if self._has_changed(path):  # a prune moves the lines that it keeps
+            self.update_mailbox(one.kind, os.path.basename(path).removesuffix(".jsonl"))
+        now = self.known(one.message_id)
+        return self._line_at_offset(now) if now is not None and now.offset != one.offset else None
+
+    def _line_at_offset(self, one: Indexed) -> bytes | None:
         path = self.clients[one.kind].folder.inbox(one.mailbox)
         try:
             fd = open_regular(path)
@@ -191,22 +225,52 @@ class MessageIndex:
 
     def _select(self, where: str, value: str) -> list[Indexed]:
         query = f"SELECT {_COLUMNS} FROM messages WHERE {where} ORDER BY ts, message_id"
+        return [Indexed(*row) for row in self._query(query, value)]
+
+    def _query(self, query: str, *values: object) -> list[Any]:
         with self._mutex:
             database = self._opened()
             try:
-                return [Indexed(*row) for row in database.execute(query, (value,))]
+                return database.execute(query, values).fetchall()
             except sqlite3.Error as error:
                 raise self._failed(error) from error
 
-    def _has_changed(self, one: os.DirEntry[str]) -> bool:
-        if not (one.name.endswith(".jsonl") and one.name.isascii()):  # as all names of mailboxes are
-            return False
+    def _read_of(self, path: str) -> _Read:
+        return _Read(*next(iter(self._query(_HOW_FAR, path)), (0, 0, 0)))
+
+    def _has_changed(self, path: str) -> bool:
         try:
-            now = one.stat()
+            now = os.stat(path)
         except OSError:
             return False
-        before = self._read.get(one.path, _Read(0, 0, 0))
-        return now.st_size > 0 and (before.inode, before.end) != (now.st_ino, now.st_size)
+        if not now.st_size:
+            return False
+        before = self._read_of(path)
+        return (before.inode, before.end) != (now.st_ino, now.st_size)
+
+    def _scan(self, kind: str) -> list[str]:
+        """Read every changed mailbox of a folder; returns those that cannot be read now."""
+        folder = self.clients[kind].folder.inboxes
+        try:
+            with os.scandir(folder) as found:
+                mailboxes = (one for one in found if one.name.endswith(".jsonl") and one.name.isascii())
+                changed = [one.name.removesuffix(".jsonl") for one in mailboxes if self._has_changed(one.path)]
+        except FileNotFoundError:
+            return []
+        except OSError as error:
+            raise StoreError(f"{folder} cannot be read: {error.strerror or error}") from error
+        return [stem for stem in changed if not self.update_mailbox(kind, stem)]
+
+    def _catch_up(self, kind: str, writes: Writes) -> None:
+        """Find what earlier nodes wrote and did not index. Forgotten sessions' mailboxes are scanned only once."""
+        folder = self.clients[kind].folder
+        if kind == INSTANCE and self._active and self._query("SELECT 1 FROM scanned WHERE folder = ?", folder.root):
+            left = [key for key in self._active() if self._has_changed(folder.inbox(key))]
+        elif not (left := self._scan(kind)):
+            self._query("INSERT OR IGNORE INTO scanned VALUES (?)", folder.root)
+        for stem in left:
+            writes.add(stem)
+        self._caught_up.add(kind)
 
     def _take_up(self, kind: str, client: Client, stem: str) -> None:
         """Read a mailbox from where the last time ended; a file that is another one by now, from its start.
@@ -216,15 +280,20 @@ class MessageIndex:
         path = client.folder.inbox(stem)
         with ExitStack() as opened:
             with reading.locked_for_reading(client, stem, None):  # what lies before this end was filed, and stays
-                fd = open_regular(path)
+                try:
+                    fd = open_regular(path)
+                except FileNotFoundError:
+                    return
                 opened.callback(os.close, fd)
                 info = os.fstat(fd)
                 end = end_of_last_line(fd, info.st_size)
-            read = self._read.get(path, _Read(0, 0, 0))
-            if read.inode != info.st_ino or read.end > end:
-                read = _Read(info.st_ino, 0, 0)
-                self._forget_old(kind, stem)
+            read = self._read_of(path)
             try:
+                # A replaced file can get an inode number back, hence the check for a line end.
+                if read.inode != info.st_ino or read.end > end or os.pread(fd, 1, read.end - 1) != b"\n":
+                    if read.end:
+                        self._restart(kind, stem, path)
+                    read = _Read(info.st_ino, 0, 0)
                 for block in whole_lines_between(fd, read.end, end):
                     rows = rows_of(kind, stem, block, read.lines, read.end)
                     read = _Read(read.inode, read.end + len(block), read.lines + block.count(b"\n"))
@@ -232,17 +301,18 @@ class MessageIndex:
             except OSError as error:
                 raise SotbusError(f"{path} cannot be read: {error.strerror or error}") from error
 
-    def _forget_old(self, kind: str, mailbox: str) -> None:
+    def _restart(self, kind: str, mailbox: str, path: str) -> None:
         """Forget the old messages of a mailbox that is read again; those that are still there come back."""
-        if self._keep_s < math.inf:
-            values = (kind, mailbox, message.stamp(self._clock() - self._keep_s))
-            with self._transaction() as database:
+        with self._transaction() as database:
+            database.execute("DELETE FROM mailboxes WHERE path = ?", (path,))
+            if self._keep_s < math.inf:
+                values = (kind, mailbox, message.stamp(self._clock() - self._keep_s))
                 database.execute("DELETE FROM messages WHERE kind = ? AND mailbox = ? AND ts < ?", values)
 
     def _save(self, path: str, read: _Read, rows: list[Sequence[object]]) -> None:
         """Note the messages of one more block of a mailbox."""
         with self._transaction() as database:
-            before = self._read.get(path, _Read(0, 0, 0))
+            before = _Read(*(database.execute(_HOW_FAR, (path,)).fetchone() or (0, 0, 0)))
             if before.inode == read.inode and before.end >= read.end:
                 return  # another thread has read further meanwhile
             database.executemany(
@@ -253,7 +323,6 @@ class MessageIndex:
             )
             how_far = (path, read.inode, read.end, read.lines)
             database.execute("INSERT OR REPLACE INTO mailboxes (path, inode, end, lines) VALUES (?, ?, ?, ?)", how_far)
-            self._read[path] = read
 
     @contextmanager
     def _transaction(self) -> Iterator[sqlite3.Connection]:
@@ -275,8 +344,7 @@ class MessageIndex:
                 except sqlite3.DatabaseError:  # it is damaged, or another release's
                     self._remove()
                     self._database = self._connect()
-                found = self._database.execute("SELECT path, inode, end, lines FROM mailboxes")
-                self._read = {path: _Read(*how_far) for path, *how_far in found}
+                self._caught_up.clear()
             except (sqlite3.Error, OSError) as error:
                 raise self._failed(error) from error
         return self._database

@@ -81,7 +81,7 @@ class Messages:
     def find_for_handle(self, handle: str, message_id: str) -> Indexed | None:
         """A message in a handle's inbox, whichever box has filed it."""
         if message_id not in self.receipts.recent and is_handle(handle):
-            self._index.update_handle(handle)
+            self._index.update_mailbox(HANDLE, handle)
         one = self.receipts.recent.get(message_id) or self._index.known(message_id)
         return one if one is not None and (one.kind, one.mailbox) == (HANDLE, handle) else None
 
@@ -93,7 +93,7 @@ class Messages:
     def got(self, party: Party, message_id: str) -> Indexed:
         """A message that this party has got, as it was sent: what it replies to, or has seen to."""
         recent = self.receipts.recent.get(message_id)
-        one = recent or self._index.find(message_id)
+        one = recent or self._index.find(message_id, party.mailboxes)
         if one is None and (sent := self._crossings.own(message_id)) is not None:
             one = sent.indexed()
         if one is None:
@@ -120,7 +120,7 @@ class Messages:
             return self._kept(party, message_id)
         self._index.update(*FOLDERS)  # replies are in no handle's mailbox
         if one.kind == HANDLE:
-            self._index.update_handle(one.mailbox)
+            self._index.update_mailbox(HANDLE, one.mailbox)
         if not party.may_see(one):
             raise Refused(f"{bounded(message_id)} is neither from you nor for you", "not_recipient")
         one = self._index.first_of(one)

@@ -35,7 +35,7 @@ STATES = frozenset({FILED, SHOWN, ACKED, REPLIED, HANDED_OVER, EXPIRED, MUTED, U
 MAX_KEPT = 100
 """Replies to senders that have gone, in one thread."""
 
-MAX_RECENT = 10_000
+MAX_RECENT = 2000
 """Messages that are indexed in memory, so that a quick reply need not search the mailboxes."""
 
 MAX_NOTE = 1000

@@ -13,6 +13,7 @@ from sotbus.node.peers.links import LIST_S
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.resolve.ranking import Claim
 from sotbus.text import seconds
+from sotbus.wire.listing import EVERYBODY, Filter
 from sotbus.wire.peer_operations import PeerRecipients
 from sotbus.wire.results import Listed, NodeAnswer
 
@@ -39,6 +40,7 @@ class Listing(NamedTuple):
 
     answer: NodeAnswer
     rows: list[Listed]
+    omitted: int = 0
 
     def claims(self) -> list[Claim]:
         named = ((one, parse(one.address).recipient) for one in self.rows)
@@ -55,6 +57,7 @@ async def list_nodes(
     deadline: float,
     to: str = "",
     is_enough: Callable[[dict[str, Listing]], object] = lambda _: False,
+    wanted: Filter = EVERYBODY,
 ) -> dict[str, Listing]:
     """Ask all nodes at once, for at most ``LIST_S`` seconds.
 
@@ -65,7 +68,7 @@ async def list_nodes(
     deadline = min(deadline, trio.current_time() + LIST_S)
 
     async def ask(node: str) -> None:
-        found[node] = await _list(links, node, deadline, to)
+        found[node] = await _list(links, node, deadline, to, wanted)
         if is_enough(found):
             nursery.cancel_scope.cancel()
 
@@ -75,18 +78,20 @@ async def list_nodes(
     return found
 
 
-async def _list(links: Links, node: str, deadline: float, to: str) -> Listing:
+async def _list(links: Links, node: str, deadline: float, to: str, wanted: Filter) -> Listing:
     rows: list[Listed] = []
     most, taken = MAX_MATCHES if to else MAX_ROWS, 0
     try:
         while True:
-            page = await links.call(node, PeerRecipients(taken, to), deadline - trio.current_time())
+            request = PeerRecipients(taken, to, wanted.status, wanted.name)
+            page = await links.call(node, request, deadline - trio.current_time())
             taken += len(page.recipients)
             if taken > most or (page.more and (to or not page.recipients)):
                 raise Refused(f"it lists more than {most} recipients", "too_large")
             rows += filter(None, (_checked(one, node) for one in page.recipients))
             if not page.more:
-                return Listing(NodeAnswer(node=node, status=OK), rows)
+                rows, omitted = wanted.apply(rows)  # an older node lists all
+                return Listing(NodeAnswer(node=node, status=OK), rows, omitted + max(0, page.omitted))
     except SotbusError as error:
         if trio.current_time() >= deadline:
             return Listing(NodeAnswer(node=node, status=TIMEOUT, detail=f"no answer within {seconds(LIST_S)}"), [])

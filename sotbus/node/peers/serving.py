@@ -19,6 +19,7 @@ from sotbus.node.peers import rights
 from sotbus.node.send.outgoing import Hop, Outgoing
 from sotbus.text import bounded
 from sotbus.wire import results
+from sotbus.wire.listing import Filter
 from sotbus.wire.message import check_fields
 
 if TYPE_CHECKING:
@@ -54,7 +55,7 @@ class PeerService:
         peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
         rights.require(peer, LIST)
         if not request.to:
-            return await self._roster.for_peer(peer, request.skip, deadline)
+            return await self._roster.for_peer(peer, request.skip, deadline, Filter(request.status, request.name))
         wanted = parse(request.to).recipient
         if isinstance(wanted, Subagent):
             raise BadRequest("recipients takes to as a name or an ID")

@@ -22,6 +22,7 @@ from sotbus.node.filing.unread_limit import UnreadLimit
 from sotbus.node.messages.index import MessageIndex
 from sotbus.node.messages.mutes import Mutes
 from sotbus.node.messages.receipts import Receipts
+from sotbus.node.messages.writes import Writes
 from sotbus.node.recipients.agents import AgentService
 from sotbus.node.recipients.callers import Callers
 from sotbus.node.recipients.children import Children
@@ -120,7 +121,9 @@ class Addresses:
         clients = {kind: client.with_folder(folder) for kind, folder in folders.items()}
         for one in clients.values():
             one.settings = Settings(inbox_read_wait_s=LOOK_WAIT_S)  # nothing else is asked of them
-        index = MessageIndex(state, clients, self._receipts_s)
+        writes = {kind: manager for kind, one in self._targets.items() if isinstance(manager := one.manager(), Writes)}
+        active = None if self._store.is_new else lambda: [str(one.instance) for one in self.instances]
+        index = MessageIndex(state, clients, self._receipts_s, time.time, writes, active)
         self._receipts = Receipts(index, self._store, self._mutes, time.time, self.recipients.node)
         self._reconciler = Reconciler(client, self.instances, self.children, self._hand_over)
         try:
@@ -198,6 +201,7 @@ class Addresses:
         thread = trio.CapacityLimiter(1)
         while True:
             await run_in_thread(self._hand_over.retry, thread)
+            await run_in_thread(self.instances.park_dead, thread)
             await trio.sleep(SAVED_EVERY_S)
             await run_in_thread(self.instances.save_calls, thread)
 
@@ -211,6 +215,7 @@ class Addresses:
     def expire(self) -> None:
         """In a thread: forget what is too old. *Errors*: StoreError, OSError."""
         self._repeats.expire()
+        self._receipts.index.update(INSTANCE)  # later, nobody looks at the mailboxes of forgotten sessions
         self.instances.forget()
         self.children.forget()
         self._mutes.expire()
@@ -228,6 +233,7 @@ def open_mailboxes(state: str, store: Store, settings: Settings, limit: UnreadLi
     for kind in FOLDERS:
         folder = StateMail(state, kind)
         folder.ensure()
+        folder.manager = Writes(folder.manager)
         manager = partial(getattr, folder, "manager")
         settle_open(store, folder, manager, settings.inbox_lock_wait_s)
         targets[kind] = Target(folder, manager, store, settings, unread_limit=limit)

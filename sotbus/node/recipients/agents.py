@@ -28,6 +28,7 @@ from sotbus.resolve.errors import NotFound, Unavailable
 from sotbus.resolve.local import REMOTE, SERVICE, Destination, Resolution
 from sotbus.text import seconds
 from sotbus.wire import results
+from sotbus.wire.listing import Filter
 
 if TYPE_CHECKING:
     from sotbus.node.messages.receipts import Receipts
@@ -239,7 +240,8 @@ class AgentService:
 
     async def recipients(self, request: ops.RecipientsRequest, _: Caller, bound_s: float) -> results.Recipients:
         """Whom a text can be sent to, in pages: ``more`` says that there are others after the last one."""
-        return await self.roster.for_agent(request.node, request.skip, trio.current_time() + bound_s)
+        wanted = Filter(request.status, request.name)
+        return await self.roster.for_agent(request.node, request.skip, trio.current_time() + bound_s, wanted)
 
     async def message(self, request: ops.MessageRequest, caller: Caller, bound_s: float) -> results.Receipt:
         """What became of a message: its state, and each fact that shows it."""

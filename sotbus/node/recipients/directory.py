@@ -14,6 +14,7 @@ from sotbus.machine import harnesses
 from sotbus.resolve.directory import Directory, Handle
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT, Destination, resolve
 from sotbus.resolve.nodes import KnownNode
+from sotbus.wire.listing import PARKED, Filter
 from sotbus.wire.results import Listed
 
 if TYPE_CHECKING:
@@ -149,10 +150,26 @@ class Recipients:
                 return None
         return instance_of(named)
 
-    def listed(self, agents: Mapping[str, Any], is_live: Callable[[str, Mapping[str, Any]], bool]) -> list[Listed]:
+    def selected(
+        self, agents: Mapping[str, Any], is_live: Callable[[str, Mapping[str, Any]], bool], wanted: Filter
+    ) -> tuple[list[Listed], int]:
+        """:meth:`Filter.apply` to all recipients. Parked conversations that it would leave out are only counted."""
+        if wanted.name or wanted.status in ("", PARKED):
+            return wanted.apply(self.listed(agents, is_live))
+        rows = self.listed(agents, is_live, parked=False)
+        running = (one.address.partition("@")[0] if one.kind == INSTANCE else one.instance for one in rows)
+        parked = self.instances.count_resumable(self._parkable, {one.partition("~")[0] for one in running})
+        rows, omitted = wanted.apply(rows)
+        return rows, omitted + parked
+
+    def listed(
+        self, agents: Mapping[str, Any], is_live: Callable[[str, Mapping[str, Any]], bool], *, parked: bool = True
+    ) -> list[Listed]:
         """Whom a text can be sent to now, each once: services, handles, then instances, live ones with their subagents.
 
         It blocks. Parameters as of :meth:`directory`.
+
+        :param parked: include parked conversations and their handles.
         """
         directory = self.directory(agents, is_live)
         busy: dict[tuple[object, str], bool | None]
@@ -162,7 +179,8 @@ class Recipients:
             registered, outcome = self.services.registered(key), _outcome(Name(key), directory)
             if registered is not None and outcome is not None:
                 found.append(_listed(SERVICE, outcome.address, "", False, registered.since))
-        for name in filter(_is_name, directory.handles):
+        names = (name for name in agents if parked or is_live(name, entry_of(agents, name) or {}))
+        for name in filter(_is_name, names):
             outcome = _outcome(Name(name), directory)
             if outcome is not None and outcome.kind != SERVICE and name in directory.handles:
                 entry, waits = entry_of(agents, name) or {}, bool(outcome.waits)
@@ -171,7 +189,7 @@ class Recipients:
                 if holder := text_of(entry, "instance"):
                     found[-1]["instance"] = holder
         sessions: dict[Instance, Known] = {}
-        for one in self.instances:  # one ID may be known in two harnesses
+        for one in self.instances if parked else self.instances.running():  # one ID may be known in two harnesses
             before = sessions.get(one.instance)
             if before is None or not self.instances.is_live(before):
                 sessions[one.instance] = one
@@ -182,7 +200,7 @@ class Recipients:
                 works = busy.get((one.process.pid, one.instance.uuid)) if one.process is not None else None
                 found.append(_listed(INSTANCE, outcome.address, label, waits, one.since, works))
                 found += map(self._listed_child, self.children.get(one.instance, ()) if not waits else ())
-        return found
+        return [one for one in found if parked or not one.parked]
 
     def _listed_child(self, child: Child) -> Listed:
         address = Address(Subagent(child.parent, child.agent_id), self.node)

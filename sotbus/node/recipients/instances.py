@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import threading
 import uuid
+from collections import Counter
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
@@ -15,11 +16,12 @@ from sotbus.address import UUID, Instance
 from sotbus.comm.session.conversation import uuid_of
 from sotbus.label import clean
 from sotbus.machine.process_id import ProcessId
+from sotbus.machine.processes import start_ticks
 from sotbus.resolve.directory import Session
 
 if TYPE_CHECKING:
     import sqlite3
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Callable, Collection, Iterable, Iterator
 
     from sotbus.machine.process_id import Processes
     from sotbus.node.store.store import Store
@@ -103,7 +105,7 @@ class Instances:
         self._mutex = threading.Lock()
         self._by_process: dict[tuple[int, int], tuple[Known, ...]] = {}
         self._natives: dict[tuple[str, str], str] = {}
-        self._forks: dict[str, int] = {}  # the highest number that each conversation has given
+        self._last_in: Counter[str] = Counter()  # by harness, the conversations that it ran last and has not closed
         self._called: dict[tuple[Instance, str], float] = {}  # later than the store has it
 
     def __repr__(self) -> str:
@@ -116,9 +118,22 @@ class Instances:
     def load(self) -> None:
         """Take up those that the node before this one knew. *Errors*: StoreError."""
         with self._mutex:
-            self._forks = dict(self._store.read("SELECT uuid, last FROM forks"))
             for row in self._store.read(f"SELECT {_COLUMNS} FROM instances ORDER BY seen"):
                 self._put(None, _known_of(row))
+
+    def running(self) -> list[Known]:
+        """The sessions that have a process. No I/O: it may have ended since :meth:`park_dead`."""
+        return [one for several in list(self._by_process.values()) for one in several]
+
+    def count_resumable(self, harnesses: Collection[str], but: Iterable[str]) -> int:
+        """How many conversations these harnesses could resume, apart from those with the UUIDs ``but``."""
+        left_out = sum(self._last_harness(one) in harnesses for one in but)
+        return max(0, sum(self._last_in[harness] for harness in harnesses) - left_out)
+
+    def _last_harness(self, conversation: str) -> str:
+        """The harness that ran a conversation last; ``""`` if it has ended for good."""
+        plain = [one for one in self.sessions.get(conversation, ()) if one.instance.fork == 1]
+        return plain[-1].harness if plain and not plain[-1].ended else ""
 
     def knows(self, instance: str) -> bool:
         """Whether a session with this ID, a fork of it included, was seen here."""
@@ -196,9 +211,26 @@ class Instances:
 
     def reserve(self, used: Iterable[Instance]) -> None:
         """Never assign these fork numbers, nor lower ones."""
+        if forks := list(used):
+            self._store.change(lambda database: _note_forks(database, forks))
+
+    def park_dead(self) -> None:
+        """Park the sessions whose process has certainly ended."""
         with self._mutex:
-            for one in used:
-                self._forks[one.uuid] = max(one.fork, self._forks.get(one.uuid, 1))
+            dead = [one for one in self.running() if one.process and self._has_exited(one.process)]
+            self._save([replace(one, process=None) for one in sorted(dead, key=lambda one: one.seen)])
+
+    def _has_exited(self, process: ProcessId) -> bool:
+        """False if that is unknown: in another pid namespace, or while this process has no descriptor to spare."""
+        processes = self.processes
+        if process.boot != processes.boot:
+            return bool(process.boot and processes.boot)
+        if process.pidns != processes.pidns or processes.runs(process):
+            return False
+        try:
+            return start_ticks(process.pid, processes.proc) != str(process.start)
+        except OSError:
+            return False
 
     def park(self, session: Known) -> None:
         """Its process no longer runs the conversation."""
@@ -211,7 +243,8 @@ class Instances:
     def save_calls(self) -> None:
         """Keep when each session called last. *Errors*: StoreError."""
         with self._mutex:
-            newer = [one for one in self if self.seen(one) > one.seen]
+            called = (self._newest(*key) for key in list(self._called))
+            newer = [one for one in called if one is not None and self.seen(one) > one.seen]
             self._save([replace(one, seen=self.seen(one)) for one in newer])
 
     def release(self, session: Known, ended: str) -> None:
@@ -277,7 +310,8 @@ class Instances:
         several = (one for one in self.sessions.get(conversation, ()) if one.instance == plain)
         if not any(one.process != process and self.is_live(one) for one in several):
             return plain
-        return Instance(conversation, self._forks.get(conversation, 1) + 1)
+        last = self._store.read("SELECT last FROM forks WHERE uuid = ?", (conversation,))
+        return Instance(conversation, (last[0][0] if last else 1) + 1)
 
     def _newest(self, instance: Instance, harness: str) -> Known | None:
         several = self.sessions.get(instance.uuid, ())
@@ -285,25 +319,28 @@ class Instances:
 
     def _save(self, several: list[Known]) -> None:
         """Keep these: on disk first, with the number of a new fork."""
-        forks = {one.instance.uuid: one.instance.fork for one in several}
-        forks = {key: fork for key, fork in forks.items() if fork > self._forks.get(key, 1)}
 
         def write(database: sqlite3.Connection) -> None:
             marks = ", ".join("?" * len(_COLUMNS.split(", ")))
             database.executemany(
                 f"INSERT OR REPLACE INTO instances ({_COLUMNS}) VALUES ({marks})", map(_row_of, several)
             )
-            database.executemany("INSERT OR REPLACE INTO forks (uuid, last) VALUES (?, ?)", forks.items())
+            _note_forks(database, (one.instance for one in several))
 
         if several:
             self._store.change(write)
-        self._forks.update(forks)
         for one in several:
             self._put(self._newest(*one.key), one)
 
     def _put(self, old: Known | None, new: Known | None) -> None:
         """Put a session in another's place in each index."""
+        session = new or old
+        assert session is not None
+        before = self._last_harness(session.instance.uuid)
         _move(self.sessions, old, new, lambda one: one.instance.uuid)
+        if (after := self._last_harness(session.instance.uuid)) != before:
+            self._last_in[before] -= 1
+            self._last_in[after] += 1
         _move(self.labels, old, new, lambda one: one.label)
         _move(self._by_process, old, new, lambda one: one.process and one.process[:2])
         if new is not None and new.native:
@@ -313,6 +350,11 @@ class Instances:
                 self._natives.pop((old.harness, old.native), None)
             self._called.pop(old.key, None)
         self.version += 1
+
+
+def _note_forks(database: sqlite3.Connection, used: Iterable[Instance]) -> None:
+    sql = "INSERT INTO forks VALUES (?, ?) ON CONFLICT (uuid) DO UPDATE SET last = max(last, excluded.last)"
+    database.executemany(sql, [(one.uuid, one.fork) for one in used if one.fork > 1])
 
 
 def _move(

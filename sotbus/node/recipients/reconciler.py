@@ -98,6 +98,9 @@ class Reconciler:
 
         *Errors*: StoreError, OSError.
         """
+        if not self._instances.sessions:  # the store is new; otherwise it has the numbers
+            used = (instance_of(name.removesuffix(".jsonl")) for name in os.listdir(mailboxes) if "~" in name)
+            self._instances.reserve(filter(None, used))
         with suppress(SotbusError):  # the next pass tries again
             self.run()
         with suppress(SotbusError, OSError):  # the folder's view reports an unreadable registry
@@ -108,8 +111,6 @@ class Reconciler:
             if record is not None and record.since >= forget_before_s:
                 record.ended = True
                 self._apply(record)
-        used = (instance_of(name.removesuffix(".jsonl")) for name in os.listdir(mailboxes) if "~" in name)
-        self._instances.reserve(filter(None, used))
 
     def _recover_unrecorded(self, agents: Mapping[str, Any]) -> None:
         """Use the registry for sessions without a record: terminals that joined without a node, and older releases."""
@@ -118,7 +119,7 @@ class Reconciler:
             entry = entry_of(agents, handle)
             if entry is not None and text_of(entry, "instance") not in recorded:
                 self._apply(self._record_of_entry(handle, entry))
-        for one in self._instances:  # release 0.1.0 ended a Codex conversation only by removing its entry
+        for one in self._instances.running():  # release 0.1.0 ended a Codex conversation only by removing its entry
             has_left = one.handle and text_of(entry_of(agents, one.handle), "instance") != str(one.instance)
             if one.shared and one.process and has_left and str(one.instance) not in recorded:
                 self._instances.park(one)

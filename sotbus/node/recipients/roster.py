@@ -15,6 +15,7 @@ from sotbus.node.operation import in_thread
 from sotbus.node.peers.listing import OK, list_nodes
 from sotbus.resolve.local import HANDLE
 from sotbus.resolve.ranking import claims_on, rank
+from sotbus.wire.listing import EVERYBODY, Filter, live_first
 from sotbus.wire.message import counts, parse
 from sotbus.wire.results import Listed, NodeAnswer, Recipients
 
@@ -41,30 +42,32 @@ class Roster:
         self._clients = clients
         self._threads = trio.CapacityLimiter(THREADS)
 
-    async def for_agent(self, selector: str, skip: int, deadline: float) -> Recipients:
+    async def for_agent(self, selector: str, skip: int, deadline: float, wanted: Filter = EVERYBODY) -> Recipients:
         """A page of the recipients of all nodes, or of those that a selector matches. *Errors*: UnknownNode."""
         here, links = self._recipients.node, self._router.links
         nodes = self._router.nodes.select(selector) if selector else [here, *sorted(links.federated)]
         if not nodes:
             raise self._router.nodes.unknown(selector)
         snapshot = await self._router.snapshot(deadline, since=trio.current_time())  # the caller may have just joined
-        rows = await self._own(snapshot, deadline) if here in nodes else []
-        found = await list_nodes(links, [node for node in nodes if node != here], deadline)
+        rows, omitted = await self._own(snapshot, deadline, wanted) if here in nodes else ([], 0)
+        found = await list_nodes(links, [node for node in nodes if node != here], deadline, wanted=wanted)
         if snapshot.folder.guest and links.hub in found and found[links.hub].answer.status == OK:
             rows = [one for one in rows if one.kind != HANDLE]  # the folder's hub lists them
-        own = len(rows)
         rows += (row for node in nodes if node != here for row in found[node].rows)
-        page = _page(rows, skip)
-        add_unread = partial(self._add_unread, page.recipients[: max(0, own - skip)])
-        await in_thread(add_unread, deadline - trio.current_time(), self._threads)
+        page = _page(live_first(rows), skip, omitted + sum(one.omitted for one in found.values()))
+        if parked := [one for one in page.recipients if one.parked and one.address.partition("@")[2] == here]:
+            await in_thread(partial(self._add_unread, parked), deadline - trio.current_time(), self._threads)
         if links.federated:
             page["nodes"] = [found[node].answer if node != here else NodeAnswer(node=here, status=OK) for node in nodes]
         return page
 
-    async def for_peer(self, peer: Peer, skip: int, deadline: float) -> Recipients:
+    async def for_peer(self, peer: Peer, skip: int, deadline: float, wanted: Filter = EVERYBODY) -> Recipients:
         """A page of this node's recipients."""
         snapshot = await self._router.snapshot(deadline, since=trio.current_time())
-        return _page(self._visible(peer, await self._own(snapshot, deadline), snapshot), skip)
+        is_limited = peer.targets is not None  # it must not learn even how many others there are
+        rows, omitted = await self._own(snapshot, deadline, EVERYBODY if is_limited else wanted)
+        rows, more_omitted = wanted.apply(self._visible(peer, rows, snapshot))
+        return _page(rows, skip, omitted + more_omitted)
 
     async def matches(self, peer: Peer, wanted: Instance | Name, deadline: float) -> Recipients:
         """The recipients that rank first here for a name or an ID, including one that is down."""
@@ -89,13 +92,13 @@ class Roster:
             one for one in listed if self._router.is_target(peer, one.kind, one.address.partition("@")[0], snapshot)
         ]
 
-    async def _own(self, snapshot: Snapshot, deadline: float) -> list[Listed]:
-        work = partial(self._recipients.listed, snapshot.folder.agents, snapshot.is_live)
+    async def _own(self, snapshot: Snapshot, deadline: float, wanted: Filter) -> tuple[list[Listed], int]:
+        work = partial(self._recipients.selected, snapshot.folder.agents, snapshot.is_live, wanted)
         return await in_thread(work, deadline - trio.current_time(), self._threads)
 
-    def _add_unread(self, rows: list[Listed]) -> None:
-        """Add how much mail waits for each parked recipient and since when, if its mailbox can be read now."""
-        for one in (one for one in rows if one.parked):
+    def _add_unread(self, parked: list[Listed]) -> None:
+        """Add how much mail waits for each recipient and since when, if its mailbox can be read now."""
+        for one in parked:
             key = one.address.partition("@")[0]
             with suppress(SotbusError):
                 seen = reading.look_at(self._clients[one.kind], key, lambda _warning: None)
@@ -104,7 +107,10 @@ class Roster:
                     one.update(unread=count, unread_since=str(first.get("ts", "")))
 
 
-def _page(rows: list[Listed], skip: int) -> Recipients:
+def _page(rows: list[Listed], skip: int, omitted: int) -> Recipients:
     if skip < 0:
         raise BadRequest("recipients takes skip as 0 or more")
-    return Recipients(recipients=rows[skip : skip + PAGE], more=len(rows) > skip + PAGE)
+    page = Recipients(recipients=rows[skip : skip + PAGE], more=len(rows) > skip + PAGE)
+    if omitted:
+        page["omitted"] = omitted
+    return page

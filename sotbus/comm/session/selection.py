@@ -1,0 +1,35 @@
+"""Filters of the registry's handles, for ``sotbus list`` and ``Bus.list``."""
+
+from __future__ import annotations
+
+from sotbus.comm.registry import entry_of, text_of
+from sotbus.comm.session.liveness import is_live
+from sotbus.errors import BadRequest
+from sotbus.text import quoted
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from typing import Any
+
+STATUSES = ("live", "stale", "all")
+
+
+def select(agents: Mapping[str, Any], now_s: float, status: str, name: str) -> tuple[list[str], int]:
+    """The matching handles, live ones first, and how many were left out for their status alone.
+
+    :param name: part of the handle or of its project's name, in any case.
+
+    *Errors*: BadRequest for an unknown status.
+    """
+    if status and status not in STATUSES:
+        raise BadRequest(f"unknown status {quoted(status)}", hint=f"use one of: {', '.join(STATUSES)}")
+    wanted = name.removeprefix("@").casefold()
+    found: dict[str, list[str]] = {"live": [], "stale": []}
+    for handle in agents:
+        entry = entry_of(agents, handle)
+        if wanted in handle.casefold() or wanted in text_of(entry, "repo").casefold():
+            found["live" if is_live(text_of(entry, "last_seen"), now_s) else "stale"].append(handle)
+    everybody = found["live"] + found["stale"]
+    selected = found.get(status, everybody)
+    return selected, len(everybody) - len(selected)

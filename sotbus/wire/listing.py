@@ -1,0 +1,63 @@
+"""Filters of a list of recipients. A node applies them; so does whoever gets a list from an older node."""
+
+from __future__ import annotations
+
+from sotbus.errors import BadRequest
+from sotbus.text import quoted
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from sotbus.wire.results import Listed
+
+LIVE, BUSY, PARKED, IDLE, ALL = STATUSES = ("live", "busy", "parked", "idle", "all")
+"""``live`` includes ``busy``; ``idle`` is a subagent without a turn."""
+
+
+def status_of(row: Listed) -> str:
+    return (BUSY if row.busy else LIVE) if row.live else PARKED if row.parked else IDLE
+
+
+class Filter:
+    """Selects recipients by status, and by a part of their name, ID or label in any case. ``""`` selects all.
+
+    *Errors*: BadRequest for an unknown status.
+    """
+
+    def __init__(self, status: str = "", name: str = "") -> None:
+        if status and status not in STATUSES:
+            raise BadRequest(f"unknown status {quoted(status)}", hint=f"use one of: {', '.join(STATUSES)}")
+        self.status = "" if status == ALL else status
+        self.name = name
+
+    def apply(self, rows: list[Listed]) -> tuple[list[Listed], int]:
+        """The selected rows, live ones first, and how many recipients were left out for their status alone.
+
+        A session and its handle have a row each, but are one recipient: both match if either does.
+        """
+        if self.name:
+            wanted = self.name.removeprefix("@").casefold()
+            named = {_owner(row) for row in rows if _is_named(row, wanted)}
+            rows = [row for row in rows if _owner(row) in named]
+        omitted = 0
+        if self.status:
+            before = set(map(_owner, rows))
+            rows = [row for row in rows if status_of(row) == self.status or (row.live and self.status == LIVE)]
+            omitted = len(before - set(map(_owner, rows)))
+        return live_first(rows), omitted
+
+
+EVERYBODY = Filter()
+
+
+def live_first(rows: list[Listed]) -> list[Listed]:
+    """Live recipients, then idle subagents, then parked ones; otherwise in the same order."""
+    return sorted(rows, key=lambda row: (not row.live, row.parked))
+
+
+def _owner(row: Listed) -> str:
+    return f"{row.instance}@{row.address.partition('@')[2]}" if row.instance else row.address
+
+
+def _is_named(row: Listed, wanted: str) -> bool:
+    address = row.address if "@" in wanted else row.address.partition("@")[0]
+    return wanted in address.casefold() or wanted in row.label.casefold()

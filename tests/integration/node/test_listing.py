@@ -1,0 +1,99 @@
+"""Lists put live recipients first, can be filtered, and stay short for people and agents."""
+
+from __future__ import annotations
+
+import json
+from uuid import UUID
+
+import pytest
+from support.agents import NODE, Bench, U
+from support.instances import Node, node
+from support.raw_client import Wire
+
+from sotbus.comm.session.selection import select
+from sotbus.errors import BadRequest
+from sotbus.node.recipients import directory
+from sotbus.node.recipients.children import Children
+from sotbus.node.recipients.services import Services
+from sotbus.wire.listing import STATUSES, Filter
+from sotbus.wire.message import stamp
+
+__all__ = ["node"]
+
+
+def recipients_of(node: Node) -> directory.Recipients:
+    services, children = Services(node.processes, node.store, node.clock), Children(node.instances, node.store, int)
+    return directory.Recipients("u", "vm", node.instances, services, children)
+
+
+def with_history(node: Node) -> dict[str, dict[str, object]]:
+    """30 parked conversations, some that have ended for good, and two live ones; returns the registry."""
+    past = node.process()
+    for number in range(30):
+        node.join(str(UUID(int=number)), process=past, label=f"old-{number}")
+    node.instances.release(node.join(str(UUID(int=30)), process=past), "closed")
+    node.join("", "", process=past)
+    node.end(past)
+    node.join(str(UUID(int=3)), label="resumed")
+    node.join(U, handle="api")
+    parked = {"host": "vm", "harness": "claude", "instance": str(UUID(int=7))}
+    return {"web": parked, "api": {"host": "vm", "instance": U}}
+
+
+@pytest.mark.parametrize("name", ["", "OLD-2", "@web", U[:8], "nobody"])
+def test_the_short_way_selects_and_counts_like_the_whole_list(node: Node, name: str) -> None:
+    agents, recipients = with_history(node), recipients_of(node)
+
+    def is_live(handle: str, _: object) -> bool:
+        return handle == "api"
+
+    for wanted in (Filter(status, name) for status in STATUSES):
+        assert recipients.selected(agents, is_live, wanted) == wanted.apply(recipients.listed(agents, is_live))
+
+
+def test_a_list_of_the_live_does_not_look_at_the_parked(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    agents, resolved, resolve = with_history(node), [], directory.resolve
+    node.instances.park_dead()
+    monkeypatch.setattr(directory, "resolve", lambda *given: resolved.append(given) or resolve(*given))
+    rows, omitted = recipients_of(node).selected(agents, lambda handle, _: handle == "api", Filter("live"))
+    assert [row.address for row in rows] == ["api@u.vm", f"{UUID(int=3)}@u.vm", f"{U}@u.vm"]
+    assert (omitted, len(resolved)) == (29, 3)
+
+
+def test_a_session_and_its_handle_match_together(node: Node) -> None:
+    rows, _ = recipients_of(node).selected(with_history(node), lambda *_: False, Filter(name="WEB"))
+    assert [row.address for row in rows] == ["web@u.vm", f"{UUID(int=7)}@u.vm"]
+
+
+def test_handles_are_selected_live_first() -> None:
+    now = 1.8e9
+    agents = {"old": {"repo": "api"}, "web": {"last_seen": stamp(now)}, "Api": {"last_seen": stamp(now)}, "odd": 3}
+    assert select(agents, now, "", "") == (["web", "Api", "old", "odd"], 0)
+    assert select(agents, now, "live", "api") == (["Api"], 1)
+    assert select(agents, now, "stale", "") == (["old", "odd"], 2)
+    with pytest.raises(BadRequest):
+        select(agents, now, "parked", "")
+
+
+def test_text_is_short_and_json_is_whole(bench: Bench) -> None:
+    agent = bench.agent()
+
+    def lines(*words: str) -> list[str]:
+        status, out, errors = agent.run("recipients", *words)
+        assert status == 0, errors
+        return out.splitlines()
+
+    for number in range(12):  # each conversation parks the one before
+        assert agent.run("register", "--conversation", str(UUID(int=number)), "--label", f"task-{number}")[0] == 0
+        if number == 10:
+            assert len(lines()) == 11
+    live, note = lines()
+    assert f"{UUID(int=11)}@{NODE}" in live
+    assert "11 more" in note
+    assert "--status all" in note
+    assert [json.loads(line)["live"] for line in lines("--json")] == [True] + [False] * 11
+    assert len(lines("--status", "all")) == 12
+    assert [line.split()[-1] for line in lines("--name", "TASK-1")] == ["task-11", "task-1", "task-10"]
+    with Wire(str(bench.nodes.socket.with_name("agent.sock"))) as wire:
+        assert wire.greet().ask("recipients", {"status": "live"})["omitted"] == 11
+        assert wire.ask("recipients", {"status": "alive"})["code"] == "bad_request"
