@@ -7,7 +7,7 @@ import os
 import sys
 from contextlib import nullcontext
 from functools import partial
-from io import TextIOWrapper
+from io import BufferedReader, TextIOWrapper
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import anyio
@@ -28,7 +28,7 @@ from sotbus.mcp.resource import MailResource
 from sotbus.mcp.tools import TOOLS, Call, Tool, answered
 from sotbus.package import __version__
 from sotbus.text import quoted
-from sotbus.wire.message import shown
+from sotbus.wire.message import parse, shown
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -161,7 +161,9 @@ async def serve(open_client: OpenClient, *, reply_only: bool = False) -> None:
     _restore_environment()
     # Both stay open for as long as the process does.
     stdout = TextIOWrapper(open(1, "wb", closefd=False), encoding="utf-8", newline="\n")  # noqa: SIM115
-    stdin = TextIOWrapper(open(0, "rb", closefd=False), encoding="utf-8", errors="replace")  # noqa: SIM115
+    incoming = open(0, "rb", closefd=False)  # noqa: SIM115
+    await trio.to_thread.run_sync(_skip_abandoned_probe, incoming)
+    stdin = TextIOWrapper(incoming, encoding="utf-8", errors="replace")
     out = Written(anyio.wrap_file(stdout))
     async with trio.open_nursery() as nursery, trio.open_nursery() as watching:
         own = McpServer(open_client, out, nursery, reply_only=reply_only)
@@ -182,6 +184,17 @@ async def serve(open_client: OpenClient, *, reply_only: bool = False) -> None:
         async with stdio_server(anyio.wrap_file(stdin), out) as (requests, responses):  # type: ignore[arg-type]  # it writes and flushes only
             await server.run(requests, responses, server.create_initialization_options())
         watching.cancel_scope.cancel()
+
+
+def _skip_abandoned_probe(stdin: BufferedReader) -> None:
+    """Wait for input, and drop a ``server/discover`` that is followed by ``initialize`` already.
+
+    A client falls back to that if the server starts slowly: Codex after 10 s. The probe would make the SDK refuse
+    ``initialize``, and a late response to it makes Codex kill the server.
+    """
+    methods = [(parse(line) or {}).get("method") for line in stdin.peek().splitlines()]
+    if methods[:1] == ["server/discover"] and "initialize" in methods:
+        stdin.readline()
 
 
 def _run(tool: Tool, new_call: Callable[[], Call]) -> tuple[dict[str, Any], Call]:

@@ -52,7 +52,7 @@ class Conversation:
         return self.call({"run": command, "more": options})
 
     def expect_tools(self):
-        """Keep the turn going until the MCP tools are offered: agents do not wait for a slow server."""
+        """Keep the turn going until the MCP tools are offered: some agents do not wait for a slow server."""
 
         def offered():
             if not self.request.offers(self.tools):
@@ -214,13 +214,19 @@ class Codex(Agent):
     NAME = PROGRAM = "codex"
     TOOLS = "mcp__sotbus"
 
-    def expect_ready(self):
-        """Wait for the prompt and take a turn: Codex runs no hook before the first one."""
+    def expect_prompt(self):
         if not self.box.hooks_reviewed:
             self.terminal.trust_hooks()
             self.box.hooks_reviewed = True
         self.terminal.expect("Ask Codex")
+
+    def expect_ready(self):
+        """Wait for the prompt and take a turn: Codex runs no hook before the first one."""
+        self.expect_prompt()
         self.take_turn()
+
+    def expect_tools(self):
+        assert self.request.offers(self.tools), "Codex did not wait for the MCP server"
 
     def is_idle(self):
         (rollout,) = (self.box.home.path / ".codex/sessions").rglob(f"*{self.id}.jsonl")

@@ -66,6 +66,25 @@ def client(tmp_path_factory):
         world.close()
 
 
+@pytest.mark.parametrize("falls_back", [True, False])
+def test_a_probe_is_answered_unless_the_client_has_given_up_on_it(world, falls_back):
+    """A client that tires of waiting for a slow start has sent ``initialize`` too before the server reads anything."""
+    hello = {"protocolVersion": "2025-06-18", "capabilities": {}, "clientInfo": {"name": "test", "version": "1"}}
+    meta = {"protocolVersion": "2026-07-28", "clientCapabilities": {}, "clientInfo": hello["clientInfo"]}
+    modern = {"_meta": {f"io.modelcontextprotocol/{key}": value for key, value in meta.items()}}
+    then = {"initialize": hello, "tools/list": {}} if falls_back else {"tools/list": modern}
+    answered = {"initialize" if falls_back else "server/discover", "tools/list"}
+    words, pipe = [sys.executable, ENTRY, "mcp"], subprocess.PIPE
+    with subprocess.Popen(words, env=world.environ(), cwd=world.base, stdin=pipe, stdout=pipe, text=True) as server:
+        for method, params in {"server/discover": modern, **then}.items():
+            print(json.dumps({"jsonrpc": "2.0", "id": method, "method": method, "params": params}), file=server.stdin)
+        server.stdin.flush()
+        responses = [json.loads(server.stdout.readline()) for _ in answered]
+    results = {response["id"]: response["result"] for response in responses}
+    assert results.keys() == answered
+    assert "inbox" in [tool["name"] for tool in results["tools/list"]["tools"]]
+
+
 def test_long_texts_come_whole_in_bounded_results(client):
     texts = ["<" * 29_000, " ".join(map(str, range(15_000))), '😀\u202e"\n\U000e0041' * 3000, *["<" * 2000] * 4]
     for text in texts:

@@ -9,6 +9,7 @@ import subprocess
 import sys
 
 import pytest
+import tomli
 from support.agent_program import install_program
 from support.setup_home import SYSTEMCTL, setup_home
 
@@ -52,6 +53,20 @@ def test_setup_is_idempotent_and_remove_restores_the_settings_and_keeps_mail(hom
     assert (home.state / "node.db").exists()
     assert not home.nodes()
     assert home.run("setup", "--remove") == "Nothing to remove.\n"
+
+
+@pytest.mark.parametrize("own_ms", [None, 0, 30_000])
+def test_codex_waits_for_the_mcp_server_unless_the_user_has_chosen_a_wait(home, own_ms):
+    install_program(home.bin, "codex")
+    key = "mcp_optional_startup_grace_ms"
+    own = ("" if own_ms is None else f"{key} = {own_ms}\n") + "[tui]\nanimations = false\n"
+    config = home.write(".codex/config.toml", own)
+    for _ in ("a new installation", "one without the setting"):
+        config.write_text(own)
+        assert (key in home.run("hooks", "install", "codex", "--yes")) == (own_ms is None)
+        assert tomli.loads(config.read_text())[key] == (30_000 if own_ms is None else own_ms)
+    home.run("hooks", "remove", "codex")
+    assert config.read_text().strip() == own.strip()
 
 
 def test_an_agent_that_fails_does_not_hold_up_the_others(home):

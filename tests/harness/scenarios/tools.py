@@ -1,0 +1,65 @@
+"""The MCP tools are there when an agent first needs them."""
+
+import sys
+from pathlib import Path
+
+from harness.agents import Claude, Codex
+from harness.drivers.hermes import Hermes
+from harness.drivers.opencode import Opencode1, Opencode2
+from harness.drivers.pi import Pi
+from harness.scenario import scenario
+
+DELAY_S = 6
+
+CODEX_DELAY_S = 12
+"""Longer than Codex waits for a response to ``server/discover``."""
+
+
+def delay_server(box, kind):
+    """Make ``sotbus mcp`` start as slowly as on a busy machine."""
+    real = Path(sys.executable).with_name("sotbus")
+    delay_s = CODEX_DELAY_S if kind is Codex else DELAY_S
+    box.replace_command(f'[ "$1" != mcp ] || {{ echo >> {box.home.path}/starts; sleep {delay_s}; }}\nexec {real} "$@"')
+
+
+def begin_first_turn(box, kind, *arguments):
+    agent = kind(box, box.terminal(kind.PROGRAM, *arguments))
+    if kind is Claude:
+        agent.expect_ready()
+    else:
+        agent.expect_prompt()
+    agent.begin_turn()
+    return agent
+
+
+@scenario(Codex, Hermes, Opencode1, Pi, own_command=True)
+def slow_server_is_awaited(box, kind):
+    delay_server(box, kind)
+    agent = begin_first_turn(box, kind)
+    assert agent.request.offers(agent.tools)
+    assert "delivered" in agent.tool("send", to="person", text="hello")
+
+
+@scenario(Claude, Opencode2, own_command=True)
+def slow_server_is_added_later(box, kind):
+    """These do not wait for a server, and need none for mail."""
+    delay_server(box, kind)
+    agent = begin_first_turn(box, kind)
+    agent.expect_joined()
+    assert box.send(agent.address) in agent.read_mail()
+    assert "delivered" in agent.tool("send", to="person", text="hello")
+
+
+@scenario(own_command=True)
+def setup_makes_codex_wait(box):
+    """An older installation gets the settings from setup, and its hooks need no new review."""
+    box.start(Codex, "--no-daemon").quit()
+    box.run("sed", "-i", "/^mcp_optional_startup_grace_ms/d", box.home.path / ".codex/config.toml")
+    (servers,) = box.home.path.glob(".local/share/sotbus/plugins/codex/*/.mcp.json")
+    servers.write_text(servers.read_text().replace("startup_timeout_sec", "tool_timeout_sec"))
+    box.run("sotbus", "setup", "--yes")
+    delay_server(box, Codex)
+    agent = begin_first_turn(box, Codex)
+    agent.expect_tools()
+    assert (box.home.path / "starts").read_text() == "\n", "Codex started the server again"
+    agent.expect_joined()
