@@ -60,6 +60,17 @@ class Opencode(Extended):
     def is_idle(self):
         return not BUSY.search(self.terminal.screen())
 
+    def check_wake(self, target=None):
+        """The screen is idle before the turn-end hook has run. Mail in between prolongs the turn, which is no wake."""
+
+        def is_watched():
+            hooks = self.box.run("pgrep", "-f", "hook (prompt|tool|turn-end) ", status=None).stdout
+            return not hooks and self.box.json("node")["watchers"]
+
+        self.expect_idle()
+        wait_until(is_watched, "the hooks of the last turn finish")
+        return super().check_wake(target)
+
     def adopt(self, prompt=""):
         super().adopt(prompt)
         if self.terminal:
