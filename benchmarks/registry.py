@@ -10,16 +10,16 @@ import sys
 import time
 from pathlib import Path
 
-from benchmarks.harness import ms, timed
+from benchmarks.harness import at_most, ms, sized, timed
 from benchmarks.place import add_copies, client
 from sotbus.comm.lock.registry_lock import RegistryLock
 from sotbus.comm.sending import Outbox, touch
 from sotbus.comm.session import membership
 from sotbus.comm.session.liveness import is_live
 
-HANDLES = 10_000
-JOINS = 400
-ROUNDS = 9
+HANDLES = sized(10_000, 10)
+JOINS = sized(400, 4)
+ROUNDS = sized(9, 1)
 
 SLACK_S = 1.0
 """What a touch may take over its lock bound: reading and writing the registry, on a noisy machine."""
@@ -42,7 +42,7 @@ def big(base: Path) -> bool:
 
     ticks = iter(range(1, 10_000))
     print(f"  read all entries: {ms([timed(listing) for _ in range(ROUNDS)])}")
-    print(f"  sotbus list, a whole process: {ms([timed(lambda: command(base, 'list')) for _ in range(3)])}")
+    print(f"  sotbus list, a whole process: {ms([timed(lambda: command(base, 'list')) for _ in range(sized(3, 1))])}")
     print(f"  join: {ms([timed(lambda: membership.join(me)) for _ in range(ROUNDS)])}")
     print(f"  touch: {ms([timed(touched) for _ in range(ROUNDS)])}")
     me.clock = time.time
@@ -53,12 +53,8 @@ def big(base: Path) -> bool:
             [sys.executable, "-m", "benchmarks.registry", str(base)], capture_output=True, text=True, check=True
         ).stdout
     answered, done = (float(word) for word in held.split())
-    met = answered < 1.0 and done - answered < me.settings.touch_wait_s + SLACK_S
-    print(
-        f"  with the lock held by another: answered after {answered * 1e3:.0f} ms, the touch gave up "
-        f"{(done - answered) * 1e3:.0f} ms later (bound {me.settings.touch_wait_s:g} s): {'met' if met else 'MISSED'}"
-    )
-    return met
+    met = at_most("with the lock held by another, the send is answered after", answered, 1.0, "s")
+    return at_most("and its touch gives up after", done - answered, me.settings.touch_wait_s + SLACK_S, "s") and met
 
 
 def joins(base: Path) -> bool:
@@ -83,11 +79,10 @@ def joins(base: Path) -> bool:
         joined = [process.wait() for process in processes].count(0)
     took_s = time.perf_counter() - start
     listed = len(json.loads((base / "comm" / "registry.json").read_bytes())["agents"])
-    met = joined == listed == JOINS
-    print(f"  {joined} of {JOINS} joins at once in {took_s:.1f} s, {listed} listed: {'met' if met else 'MISSED'}")
-    if not met:
-        print(refusals.read_text()[-600:])
-    return met
+    print(f"  {joined} of {JOINS} joins at once in {took_s:.1f} s, {listed} listed")
+    if not joined == listed == JOINS:
+        raise RuntimeError(f"joins failed: {refusals.read_text()[-600:]}")
+    return True
 
 
 def environ_of(base: Path) -> dict[str, str]:

@@ -13,20 +13,21 @@ import os
 import statistics
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from random import uniform
 from typing import Any
 
-from benchmarks.harness import at_most, ms
+from benchmarks.harness import at_most, ms, sized, skip
 
 TESTS = Path(__file__).resolve().parents[1] / "tests"
 TOOLS = ("linux.uml", "modprobe", "mkfs.ext4", "ip")
 
-PAIRS_S = 6.0
-ROUNDS = 12
-ROUND_S = 0.6
+PAIRS_S = sized(6.0, 0.05)
+ROUNDS = sized(12, 1)
+ROUND_S = sized(0.6, 0.05)
 BOUND_S = 2.0
 """How long one send waits for the locks; the default of ``[comm] inbox_lock_wait_s``."""
 
@@ -48,13 +49,13 @@ def sends(_: Path) -> bool:
             for name in TOOLS:
                 tool(name)
         except LabError as error:
-            print(f"  skipped: {error}; the guest kernel needs user-mode-linux, kmod, e2fsprogs and iproute2")
+            skip(f"sends on NFS ({error})", "user-mode-linux, kmod, e2fsprogs and iproute2")
             return True
         with ExitStack() as owned:
             try:
                 lab = owned.enter_context(Lab())
             except LabError as error:
-                print(f"  skipped: the guest kernel does not boot here: {error}")
+                skip(f"sends on NFS ({error})", "a machine that boots the guest kernel")
                 return True
             return _measured(lab)
     finally:
@@ -73,14 +74,16 @@ def _measured(lab: Any) -> bool:
             job.send(json.dumps([what, seconds]) + "\n")
         return [job.note() for job in jobs[:boxes]]
 
-    run("pairs", 1, 1)  # uncounted
+    run("pairs", ROUND_S, 1)  # uncounted
     one = run("pairs", PAIRS_S, 1)[0]
     print(f"one box: send {ms(one['send_s'])}; bare loop with both locks {ms(one['bare_s'])}")
     ratio = statistics.median(one["send_s"]) / statistics.median(one["bare_s"])
     met = at_most("durable send / bare loop, one box", ratio, TARGET)
-    counted = {what: run(what, ROUND_S, 1)[0] for what in ("send", "bare")}
-    asked = {what: side["requests"] / side["count"] for what, side in counted.items()}
-    print(f"  requests to the server for one: {asked['send']:.1f}, bare {asked['bare']:.1f}")
+    for what in ("send", "bare"):
+        (side,) = run(what, ROUND_S, 1)
+        each = {name: count / side["count"] for name, count in side["requests"].items()}
+        listed = ", ".join(f"{name} {count:.1f}" for name, count in each.items() if count >= 0.05)
+        print(f"  {what}: {sum(each.values()):.1f} requests to the server ({listed})")
 
     rounds = [{what: run(what, ROUND_S, 2) for what in ("send", "bare")} for _ in range(ROUNDS + 1)][1:]
     rates = {what: statistics.median(_rate(one[what]) for one in rounds) for what in ("send", "bare")}
@@ -150,7 +153,7 @@ def in_turn(send: Callable[[], bool], once_bare: Callable[[], bool], seconds: fl
     """One after the other for so long; the wall time of each, in seconds."""
     took: dict[str, list[float]] = {"send_s": [], "bare_s": []}
     end = time.perf_counter() + seconds
-    while time.perf_counter() < end:
+    while not took["send_s"] or time.perf_counter() < end:
         for name, once in (("send_s", send), ("bare_s", once_bare)):
             begun = time.perf_counter()
             assert once()
@@ -158,11 +161,11 @@ def in_turn(send: Callable[[], bool], once_bare: Callable[[], bool], seconds: fl
     return took
 
 
-def again_and_again(once: Callable[[], bool], seconds: float) -> dict[str, float]:
+def again_and_again(once: Callable[[], bool], seconds: float) -> dict[str, Any]:
     """For so long: how often it was done, how often it failed, the longest of all, the time, and requests sent."""
     count, failed, longest_s, requests = 0, 0, 0.0, nfs_requests()
     begun = now = time.perf_counter()
-    while now < begun + seconds:
+    while not count or now < begun + seconds:
         if once():
             count += 1
         else:
@@ -173,13 +176,13 @@ def again_and_again(once: Callable[[], bool], seconds: float) -> dict[str, float
     return {"count": count, "failed": failed, "longest_s": longest_s, "took_s": now - begun, "requests": requests}
 
 
-def nfs_requests() -> int:
-    """How many requests this box's NFS mounts have sent (the per-op statistics of proc_pid_mountstats(5))."""
-    total = 0
+def nfs_requests() -> Counter[str]:
+    """The requests that this box's NFS mounts have sent, by kind (the statistics of proc_pid_mountstats(5))."""
+    total: Counter[str] = Counter()
     for line in Path("/proc/self/mountstats").read_text().splitlines():
         name, colon, counts = line.strip().partition(": ")
         if colon and name.isupper() and counts.split()[0].isdigit():
-            total += int(counts.split()[0])
+            total[name] += int(counts.split()[0])
     return total
 
 
@@ -216,3 +219,6 @@ def _lock(fd: int, deadline: float) -> bool:
             time.sleep(uniform(*TRY_S))
         else:
             return True
+
+
+BENCHMARKS = (sends,)

@@ -1,0 +1,75 @@
+"""The start of ``sotbus mcp``, beside an empty server of the same MCP library."""
+
+from __future__ import annotations
+
+import json
+import statistics
+import subprocess
+import sys
+import time
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any
+
+from benchmarks.harness import at_most, ms, sized, skip
+from benchmarks.registry import environ_of
+
+ROUNDS = sized(9, 1)
+
+EMPTY_SERVER = """\
+import anyio, mcp_types
+from mcp.server.lowlevel.server import Server
+from mcp.server.stdio import stdio_server
+
+async def list_tools(context, params):
+    return mcp_types.ListToolsResult(tools=[])
+
+async def serve():
+    server = Server("empty", on_list_tools=list_tools)
+    async with stdio_server() as streams:
+        await server.run(*streams, server.create_initialization_options())
+
+anyio.run(serve)
+"""
+
+HELLO = {"protocolVersion": "2025-06-18", "capabilities": {}, "clientInfo": {"name": "benchmark", "version": "1"}}
+
+
+def start(base: Path) -> bool:
+    """From the start of the process until it has answered ``initialize``, and then ``tools/list``."""
+    if not find_spec("mcp"):
+        skip("the start of the MCP server", "the extra 'mcp'")
+        return True
+    servers = {
+        "sotbus mcp": ([str(Path(sys.executable).with_name("sotbus")), "mcp"], True),
+        "empty server": ([sys.executable, "-c", EMPTY_SERVER], False),
+    }
+    rounds = [{name: _handshake(base, *server) for name, server in servers.items()} for _ in range(ROUNDS)]
+    medians = []
+    for name in servers:
+        initialized, listed = zip(*(one[name] for one in rounds), strict=True)
+        print(f"{name}: initialize {ms(initialized)}; tools/list {ms(listed)}")
+        medians.append(statistics.median(listed))
+    return at_most("sotbus mcp / empty server, until tools/list", medians[0] / medians[1], 1.25)
+
+
+def _handshake(base: Path, command: list[str], has_tools: bool) -> tuple[float, float]:
+    """The seconds until each of the two responses."""
+    begun, pipe = time.perf_counter(), subprocess.PIPE
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe, env=environ_of(base), cwd=base, text=True) as server:
+
+        def send(method: str, **fields: object) -> Any:
+            assert server.stdin and server.stdout
+            print(json.dumps({"jsonrpc": "2.0", "method": method, **fields}), file=server.stdin, flush=True)
+            return json.loads(server.stdout.readline())["result"] if "id" in fields else None
+
+        send("initialize", id=1, params=HELLO)
+        initialized = time.perf_counter() - begun
+        send("notifications/initialized")
+        tools = send("tools/list", id=2)["tools"]
+        listed = time.perf_counter() - begun
+    assert any(tool["name"] == "inbox" for tool in tools) == has_tools
+    return initialized, listed
+
+
+BENCHMARKS = (start,)
