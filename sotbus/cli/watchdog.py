@@ -42,6 +42,11 @@ SAMPLE_S = 0.25
 WAITING_STATES = (b"D", b"S")
 """Inside a system call and not on a processor: an uninterruptible or killable wait, and an interruptible one."""
 
+WAITING_MODULES = ("threading", "sotbus.client.connection")
+"""Code that waits in a lock's queue or for the node, with a deadline of its own. That is no call into a file system."""
+
+HINT = "the disk is overloaded or the mount hangs; for a network mount, check that its server is reachable"
+
 
 class BlockedCall:
     """How long the constructing thread has been inside one system call, as another thread samples it.
@@ -84,8 +89,10 @@ class BlockedCall:
         return self._last is not None and self._mark() == self._last
 
     def _mark(self) -> Hashable:
-        """What changes when the thread does anything; None while it is on a processor, or waits for one."""
+        """What changes when the thread does anything; None while it runs, or waits for something other than a file."""
         frame = sys._current_frames().get(self._ident)
+        if frame is not None and frame.f_globals.get("__name__") in WAITING_MODULES:
+            return None
         position = (id(frame), frame.f_lasti) if frame is not None else (0, 0)
         del frame  # which keeps its locals alive
         fields = _read(f"{self._task}/stat").rpartition(b")")[2].split()
@@ -210,15 +217,14 @@ class Watchdog:
             if interrupted
             else f"{whose} did not answer within {self._bound_s:g}s"
         )
-        hint = "its mount hangs: see whether the server is up and the network reaches it"
-        text = f"{self._prefix}{when}; {self._outcome}\nhint: {hint}\n"
+        text = f"{self._prefix}{when}; {self._outcome}\nhint: {HINT}\n"
         try:
             os.write(2, text.encode("utf-8", "backslashreplace"))
         except OSError:
             pass
         try:
             if self.on_timeout and self._status and not interrupted:
-                self.on_timeout(MountHung(f"{when}; {self._outcome}", hint=hint))
+                self.on_timeout(MountHung(f"{when}; {self._outcome}", hint=HINT))
         finally:
             os._exit(EX_INTERRUPTED if interrupted and self._prefix == USUAL_PREFIX else self._status)
 

@@ -143,7 +143,7 @@ def test_a_command_in_a_call_that_does_not_return_is_ended_and_says_so(tmp_path:
     assert (process.returncode, out) == (3, b"")
     assert err.decode() == (
         "note: the file system of /folder did not answer within 0.6s; all is said\n"
-        "hint: its mount hangs: see whether the server is up and the network reaches it\n"
+        "hint: the disk is overloaded or the mount hangs; for a network mount, check that its server is reachable\n"
     )
 
 
@@ -180,6 +180,33 @@ def test_a_command_that_works_longer_than_its_bound_is_let_work(tmp_path: Path) 
     process, _ = start(tmp_path, "works()\nprint('done')")
     out, err = process.communicate(timeout=20)
     assert (process.returncode, out, err) == (0, b"done\n", b"")
+
+
+IN_LOCK_QUEUE = """\
+from sotbus.comm.lock.lock_file import LockTimeoutError as Expected, acquire
+held = acquire(fifo + ".lock", exclusive=True, bound_s=0, polling=False)
+wait = lambda: acquire(fifo + ".lock", exclusive=True, bound_s=2, polling=False)
+"""
+
+FOR_SILENT_NODE = """\
+import socket, tempfile
+from sotbus.client.connection import Connection
+from sotbus.errors import Refused as Expected
+from sotbus.wire.operations import FileRequest
+with tempfile.TemporaryDirectory() as folder:
+    node = socket.socket(socket.AF_UNIX)
+    node.bind(folder + "/s")
+    os.chmod(folder + "/s", 0o600)
+    node.listen()
+    connection = Connection(folder + "/s", b"", time.monotonic() + 60)
+wait = lambda: connection.exchange(FileRequest("a", "b", "c", False, None), b"{}", time.monotonic() + 2)
+"""
+
+
+@pytest.mark.parametrize("waits", [IN_LOCK_QUEUE, FOR_SILENT_NODE], ids=["lock", "node"])
+def test_a_long_wait_for_another_process_is_no_hung_mount(waits: str, tmp_path: Path) -> None:
+    process, _ = start(tmp_path, f"{waits}try:\n    wait()\nexcept Expected:\n    print('own deadline')")
+    assert process.communicate(timeout=60) == (b"own deadline\n", b"")
 
 
 def test_a_result_that_is_being_said_is_not_cut_short_and_none_is_said_by_a_command_that_is_ended(
