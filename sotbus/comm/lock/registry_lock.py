@@ -40,6 +40,12 @@ STALLED_S = 3.0
 Each process that takes the lock changes the folder. One that was stopped (SIGSTOP) at the head of the queue does not.
 """
 
+CROWD_S = 600.0
+"""How long, in seconds, a call with ``queue_s`` goes on trying after the queue, while the lock keeps changing hands."""
+
+CROWD_RETRY_S = 1.0
+"""Longest pause of such a call. Hundreds that tried every ``RETRY_S`` would leave the holder no processor time."""
+
 NO_DESCRIPTOR = (errno.EMFILE, errno.ENFILE)
 
 _mutex = _thread.allocate_lock()
@@ -86,7 +92,8 @@ class RegistryLock:
         settle may outlast the bound.
 
         :param bound_s: how long to wait, in seconds, for other threads and processes of this machine too.
-        :param queue_s: how long to wait for those first, where that is longer; ``bound_s`` begins after it.
+        :param queue_s: how long to wait for those first, where that is longer; ``bound_s`` begins after it. Where
+            only this machine writes, it then begins again with each new holder, for up to ``CROWD_S``.
 
         *Errors*: :class:`RegistryLockFailed`, whose text names the holder and the recovery.
         *Cancellation*: an exception that arrives while waiting leaves no lock and no temp file behind.
@@ -100,15 +107,20 @@ class RegistryLock:
             )
         queue = FileLock(-1)
         try:
-            if self._identify():
+            if has_queue := self._identify():
                 queue = wait_for_head(self.folder.root, in_queue)
-            self._take(time.monotonic() + bound_s if queue_s else in_queue)
+            deadline = time.monotonic() + bound_s if queue_s else in_queue
+            self._take(deadline, bound_s if queue_s and has_queue else 0, backs_off=queue.fd < 0)
             self._pin_lock()
             return Lease(self.path, self._me, mutex, queue)
         except BaseException:
             queue.release()
             mutex.release()
             raise
+
+    def extra_wait_s(self, queue_s: float) -> float:
+        """How much longer than its bound :meth:`hold` can wait for other processes with this ``queue_s``."""
+        return queue_s + CROWD_S if file_systems.of_mount(self.box.mount_of(self.folder.root)).one_machine else 0.0
 
     def _identify(self) -> bool:
         """Find out who this process is on the folder's mount; answers whether only this machine writes there."""
@@ -157,14 +169,23 @@ class RegistryLock:
                 f"FAILED: registry lock {self.path} cannot be taken: {reason_of(error)}"
             ) from error
 
-    def _take(self, deadline: float) -> None:
-        """Take the lock; while it is held, read its record and retry until the deadline."""
+    def _take(self, deadline: float, turn_s: float, *, backs_off: bool) -> None:
+        """Take the lock; while it is held, read its record and retry until the deadline.
+
+        :param turn_s: how long to wait for each new holder, even past the deadline.
+        :param backs_off: with ``turn_s``, pause longer after each try.
+        """
         if self._link():
             return
         from sotbus.comm.lock.reclaim import UNFINISHED, GoneError, Obstacle
 
         reclaim = self._reclaim()
         obstacle: Obstacle | None = None
+        pause_s, latest = RETRY_S, time.monotonic() + CROWD_S
+
+        def renewed() -> float:
+            return max(deadline, min(time.monotonic() + turn_s, latest)) if turn_s else deadline
+
         while True:
             try:
                 found = reclaim.remove_dead(deadline)
@@ -172,15 +193,20 @@ class RegistryLock:
                 obstacle = Obstacle("unread", "it was released and taken again each time")
                 if self._link():
                     return
+                deadline = renewed()
                 if time.monotonic() >= deadline:
                     raise obstacle.failure(self.path) from None
                 continue
+            if obstacle is not None and found.holder != obstacle.holder:
+                deadline = renewed()
             if obstacle is None or found.why != UNFINISHED:
                 obstacle = found  # a reclaim that was finished earlier says more
             left = deadline - time.monotonic()
             if left <= 0:
                 raise obstacle.failure(self.path)
-            time.sleep(min(RETRY_S, left))
+            time.sleep(min(pause_s, left))
+            if turn_s and backs_off:
+                pause_s = min(2 * pause_s, CROWD_RETRY_S)
             if found.remedy == "unread" and self._link():
                 return
 

@@ -21,6 +21,8 @@ from support.system import refuse, running
 from support.tools import require_root, require_tool, skip_or_fail
 from support.world import EXT4, MACHINE
 
+from sotbus.comm.lock import registry_lock
+from sotbus.comm.lock.flock import FileLock
 from sotbus.comm.lock.holder import Holder
 from sotbus.errors import RegistryLockFailed
 
@@ -94,6 +96,38 @@ def test_a_held_lock_is_tried_every_50_ms_until_the_bound(
     folder.failure(bound_s)
     assert sum(clock.sleeps) == pytest.approx(bound_s)
     assert [pause for pause in clock.sleeps if pause > 1e-6] == sleeps
+
+
+@pytest.mark.parametrize("turns", [40, 10_000])
+def test_a_join_outside_the_queue_waits_while_the_lock_changes_hands(
+    turns: int, folder: Folder, other: Holder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def pass_on() -> None:
+        if len(clock.sleeps) < turns:
+            folder.hold_as(folder.record(os.getppid()) if len(clock.sleeps) % 2 else other)
+        else:
+            folder.path.unlink()
+
+    folder.hold_as(other)
+    monkeypatch.setattr(registry_lock, "wait_for_head", lambda *_: FileLock(-1))
+    clock = Clock(monkeypatch, pass_on)
+    if turns < registry_lock.CROWD_S:
+        folder.lock.hold(10, 60).release()
+        assert sum(clock.sleeps) > 30
+    else:
+        with pytest.raises(RegistryLockFailed):
+            folder.lock.hold(10, 60)
+        assert sum(clock.sleeps) == pytest.approx(registry_lock.CROWD_S)
+
+
+def test_a_join_waits_for_one_holder_no_longer_than_the_bound(
+    folder: Folder, other: Holder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder.hold_as(other)
+    clock = Clock(monkeypatch)
+    with pytest.raises(RegistryLockFailed, match="it is running"):
+        folder.lock.hold(10, 60)
+    assert sum(clock.sleeps) == pytest.approx(10)
 
 
 @pytest.mark.spec("S44")
