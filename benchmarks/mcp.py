@@ -59,7 +59,7 @@ def _handshake(base: Path, command: list[str], has_tools: bool) -> tuple[float, 
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, env=environ_of(base), cwd=base, text=True) as server:
 
         def send(method: str, **fields: object) -> Any:
-            assert server.stdin and server.stdout
+            assert server.stdout
             print(json.dumps({"jsonrpc": "2.0", "method": method, **fields}), file=server.stdin, flush=True)
             return json.loads(server.stdout.readline())["result"] if "id" in fields else None
 

@@ -17,7 +17,7 @@ REVIEW = "Codex runs new or changed hooks only after you review them: start code
 TOOLS = ("plugins", PLUGIN, "mcp_servers", NAME, "tools")
 
 GRACE, GRACE_MS = "mcp_optional_startup_grace_ms", 30_000
-"""How long a turn waits for MCP servers that are still starting. The default, 1 s, is what the MCP library takes to load.
+"""How long a turn waits for MCP servers that are still starting. The MCP library alone takes the default of 1 s.
 
 The setting applies to all servers. The one for a single server, ``required``, would stop Codex if sotbus were broken.
 """
