@@ -931,12 +931,15 @@ def _prune(parser: Parser) -> None:
         "it only says what would go. What is unread stays, and so do the last message read, messages without a "
         "readable time, and every cursor. Only where the comm folder is on this box's own disk.\n\n"
         "With --rows it removes the registry rows of sessions that were not seen for a week, of every box. Their "
-        "mailboxes and cursors stay. So does the row of a session that still runs on this box.",
+        "mailboxes and cursors stay. So does the row of a session that still runs on this box.\n\n"
+        "With --ended it removes everything that this box keeps of sessions that ended over a week ago: mailboxes, "
+        "addresses, receipts and records. Sessions with unread mail stay, and are listed.",
         "  sotbus prune                  what would go of this session's inbox\n"
         "  sotbus prune --all            what would go of every inbox\n"
         "  sotbus prune --all --yes      do it\n"
         "  sotbus prune --message ID     a secret that was sent by mistake, with your subagents' copies of it\n"
-        "  sotbus prune --rows           which rows would go; with --older 30, those not seen for 30 days\n\n"
+        "  sotbus prune --rows           which rows would go; with --older 30, those not seen for 30 days\n"
+        "  sotbus prune --ended --yes    remove what ended sessions left behind\n\n"
         "exit status: 0 done or nothing to do, 1 FAILED or refused, 75 an inbox is being written: run it again",
     )
     whose = parser.add_mutually_exclusive_group()
@@ -944,9 +947,11 @@ def _prune(parser: Parser) -> None:
     parser.flag("--all", "every inbox of the comm folder", group=whose)
     parser.add("--message", "only this message, however new it is, once you have read it", metavar="ID", group=whose)
     parser.flag("--rows", "registry rows instead of messages", group=whose)
-    parser.add("--older", "for how long --rows were not seen (7)", type=days, metavar="DAYS")
+    parser.flag("--ended", "whole mailboxes and other remains of ended sessions", group=whose)
+    parser.flag("--unread", "with --ended, also remove mailboxes with unread mail, and name each")
+    parser.add("--older", "for how long --rows or --ended sessions were not seen (7)", type=days, metavar="DAYS")
     parser.flag("--yes", "do it")
-    parser.flag("--json", "print one JSON array, an object an inbox or a row")
+    parser.flag("--json", "print one JSON array, an object an inbox or a row; with --ended, one object")
 
 
 @command(ADMINISTRATION, "completion", "print a completion script for bash, zsh or fish")

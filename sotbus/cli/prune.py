@@ -34,9 +34,15 @@ PROGRESS_EVERY_S = 0.1
 
 
 def run_prune(given: Namespace) -> int:
-    if given.older is not None and not given.rows:
-        raise UsageError("sotbus prune: --older is for rows, so it needs --rows")
+    if given.older is not None and not (given.rows or given.ended):
+        raise UsageError("sotbus prune: --older needs --rows or --ended")
+    if given.unread and not given.ended:
+        raise UsageError("sotbus prune: --unread needs --ended")
     client = open_client()
+    if given.ended:
+        from sotbus.cli.prune_ended import prune_ended
+
+        return prune_ended(client, given.older or 7, unread=given.unread, yes=given.yes, as_json=given.json)
     if given.rows:
         return prune_rows(client, given.older or 7, yes=given.yes, as_json=given.json)
     if given.message is not None:

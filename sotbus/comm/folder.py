@@ -32,6 +32,9 @@ ROOT_PREFIXES = (".inbox-lock-manager.", "registry.json.new.", ".registry.lock.t
 FOLDER_ENDINGS = {"inbox": (".jsonl", ".lock"), "read": (".cursor",), "self": (".txt",), "state": ("",), "probe": ()}
 """The entries whose permissions :meth:`Folder.tighten` closes; all others keep theirs."""
 
+SWEPT_ENTRIES = 256
+"""How much of a folder a writer searches for temp files. ``prune --ended`` finds those in larger folders."""
+
 LEFT_S = 60.0
 """The age of a temp file, in seconds, at which its writer counts as killed."""
 
@@ -340,7 +343,7 @@ def remove_left_temps(written: str, start: str) -> None:
     folder, _, name = start.rpartition("/")
     try:
         last_s = os.lstat(written).st_mtime - LEFT_S
-        for entry in _entries(folder):
+        for entry in _entries(folder, SWEPT_ENTRIES):
             rest = entry.name.removeprefix(name) if entry.name.startswith(name) else ""
             if rest and not rest.strip("0123456789abcdef.") and entry.stat(follow_symlinks=False).st_mtime < last_s:
                 os.unlink(entry.path)
@@ -356,10 +359,10 @@ def close_quietly(fd: int) -> None:
         return
 
 
-def _entries(path: str) -> list[os.DirEntry[str]]:
+def _entries(path: str, most: int = 0) -> list[os.DirEntry[str]]:
     try:
         with os.scandir(path) as entries:
-            return list(entries)
+            return [entry for _, entry in zip(range(most), entries, strict=False)] if most else list(entries)
     except OSError:
         return []
 

@@ -308,3 +308,19 @@ class MuteRequest(Request[results.Mutes], op="mute"):
     action: str
     address: str = ""
     for_s: int = 0
+
+
+class PruneRequest(Request[results.Pruned], op="prune"):
+    """One page of ``sotbus prune --ended``, for the sessions that have not been seen for ``older_s`` seconds.
+
+    :param folder: the caller's comm folder, which must be the node's.
+    :param apply: remove it, instead of only counting.
+    :param unread: also remove mailboxes with unread mail.
+    :param after: the ``next`` of the page before.
+    """
+
+    folder: str
+    older_s: float
+    apply: bool = False
+    unread: bool = False
+    after: str = ""

@@ -211,6 +211,25 @@ class Recipients(Result):
         return whole
 
 
+class PrunedMailbox(Result):
+    """An ended session's mailbox that has unread mail, or a ``problem`` that keeps it from being examined."""
+
+    kind: str
+    key: str
+    unread: int
+    removed: bool
+    problem: str = ""
+
+
+class Pruned(Result):
+    """``counts`` has what goes, by kind. ``next`` is empty on the last page."""
+
+    counts: dict[str, int]
+    mailboxes: list[PrunedMailbox]
+    next: str
+    note: str = ""
+
+
 class Step(Result):
     step: str
     found: str

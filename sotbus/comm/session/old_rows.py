@@ -7,10 +7,12 @@ from sotbus.comm.session.liveness import age_s, is_live
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
     from typing import Any
 
     from sotbus.comm.client import Client
+
+    Finder = Callable[[Client, Mapping[str, Any], float], dict[str, int]]
 
 
 def find(client: Client, agents: Mapping[str, Any], older_s: float) -> dict[str, int]:
@@ -31,8 +33,8 @@ def find(client: Client, agents: Mapping[str, Any], older_s: float) -> dict[str,
     return found
 
 
-def remove(client: Client, older_s: float) -> dict[str, int]:
-    """Remove in one registry write what :func:`find` finds then; mailboxes and cursors stay.
+def remove(client: Client, older_s: float, find: Finder = find) -> dict[str, int]:
+    """Remove in one registry write what ``find`` finds then; mailboxes and cursors stay.
 
     *Errors*: the registry's; nothing was removed.
     """

@@ -22,7 +22,7 @@ from sotbus.errors import SotbusError
 from sotbus.node.messages.lines import Indexed, rows_of
 from sotbus.node.store.database import StoreError
 from sotbus.node.store.schema import transaction
-from sotbus.resolve.local import HANDLE, INSTANCE
+from sotbus.resolve.local import HANDLE, INSTANCE, SUBAGENT
 from sotbus.wire import message
 
 if TYPE_CHECKING:
@@ -40,6 +40,8 @@ BY_RE, BY_MOVED = "re = ? AND re <> ''", "moved = ? AND moved <> ''"
 """Without the second term SQLite does not use the indexes, which leave out the others (Partial Indexes, 2)."""
 
 _HOW_FAR = "SELECT inode, end, lines FROM mailboxes WHERE path = ?"
+
+_OWNED = f"(mailbox = ? AND kind = ?) OR (mailbox > ? AND mailbox < ? AND kind = '{SUBAGENT}')"
 
 _SCHEMA = (
     "CREATE TABLE messages ("
@@ -216,6 +218,32 @@ class MessageIndex:
         more = (message.parse(line) or {}).get("sotbus")
         return line if isinstance(more, dict) and more.get("id") == one.message_id else None
 
+    def mailboxes(self, kind: str) -> Iterator[str]:
+        """The stems of the mailboxes of a kind that have been read."""
+        last = folder = f"{self.clients[kind].folder.inboxes}/"
+        query = "SELECT path FROM mailboxes WHERE path > ? AND path < ? ORDER BY path LIMIT 1000"
+        while found := self._query(query, last, _after_all_below(folder)):
+            for (last,) in found:
+                yield last.removeprefix(folder).removesuffix(".jsonl")
+
+    def ids_in(self, kind: str, keys: Iterable[str]) -> list[str]:
+        """The IDs of the messages of some mailboxes, and of their sessions' subagents."""
+        query = f"SELECT message_id FROM messages WHERE {_OWNED}"
+        return [one for key in keys for (one,) in self._query(query, *_owned(kind, key))]
+
+    def drop(self, kind: str, keys: Iterable[str]) -> None:
+        """Forget :meth:`ids_in` and the mailboxes themselves, which the caller has locked and is about to remove."""
+        with self._transaction() as database:
+            for key in keys:
+                database.execute(f"DELETE FROM messages WHERE {_OWNED}", _owned(kind, key))
+                database.execute("DELETE FROM mailboxes WHERE path = ?", (self.clients[kind].folder.inbox(key),))
+
+    def drop_missing(self, kind: str) -> None:
+        """Forget how far removed mailboxes were read. Their messages stay known."""
+        for path in map(self.clients[kind].folder.inbox, self.mailboxes(kind)):
+            if not os.path.lexists(path):
+                self._query("DELETE FROM mailboxes WHERE path = ?", path)
+
     def close(self) -> None:
         """Close the database. A second call does nothing."""
         with self._mutex:
@@ -379,6 +407,15 @@ class MessageIndex:
         if isinstance(error, sqlite3.DatabaseError) and not isinstance(error, sqlite3.OperationalError):
             self._remove()
         return StoreError(f"the index of messages {self._path} cannot be used: {error}", hint="run it again")
+
+
+def _owned(kind: str, key: str) -> tuple[str, ...]:
+    return key, kind, f"{key}/", _after_all_below(f"{key}/")
+
+
+def _after_all_below(folder: str) -> str:
+    """The first text that sorts after everything that begins with ``folder``, which ends with a slash."""
+    return folder[:-1] + chr(ord("/") + 1)
 
 
 def _as_sent(several: list[Indexed]) -> list[Indexed]:

@@ -96,6 +96,14 @@ class Mutes:
         if self.until(recipient, sender, label) is not None:
             raise Muted
 
+    def forget(self, is_gone: Callable[[str], bool]) -> None:
+        """Remove the lists of the recipients that are gone."""
+        if gone := {owner for owner, _ in self._until if is_gone(owner)}:
+            sql = "DELETE FROM mutes WHERE recipient = ?"
+            self._store.change(lambda database: database.executemany(sql, zip(gone)))
+            with self._mutex:
+                self._until = {pair: until for pair, until in self._until.items() if pair[0] not in gone}
+
     def expire(self) -> None:
         """Forget those that have ended."""
         now = self._clock()

@@ -23,6 +23,7 @@ from sotbus.node.messages.index import MessageIndex
 from sotbus.node.messages.mutes import Mutes
 from sotbus.node.messages.receipts import Receipts
 from sotbus.node.messages.writes import Writes
+from sotbus.node.pruning.pruner import Pruner
 from sotbus.node.recipients.agents import AgentService
 from sotbus.node.recipients.callers import Callers
 from sotbus.node.recipients.children import Children
@@ -46,7 +47,7 @@ from sotbus.node.wake.loop import LOOK_S, WakeLoop
 from sotbus.node.wake.mail import SessionMail
 from sotbus.node.wake.records import Wakes
 from sotbus.node.wake.watchers import Watchers
-from sotbus.resolve.local import HANDLE, INSTANCE
+from sotbus.resolve.local import HANDLE, INSTANCE, SUBAGENT
 from sotbus.runtime.threads import run_in_thread
 
 if TYPE_CHECKING:
@@ -123,8 +124,10 @@ class Addresses:
             one.settings = Settings(inbox_read_wait_s=LOOK_WAIT_S)  # nothing else is asked of them
         writes = {kind: manager for kind, one in self._targets.items() if isinstance(manager := one.manager(), Writes)}
         active = None if self._store.is_new else lambda: [str(one.instance) for one in self.instances]
-        index = MessageIndex(state, clients, self._receipts_s, time.time, writes, active)
+        self.index = index = MessageIndex(state, clients, self._receipts_s, time.time, writes, active)
         self._receipts = Receipts(index, self._store, self._mutes, time.time, self.recipients.node)
+        tables = (self.instances, self.children, self._mutes, self._wakes)
+        self._pruner = Pruner(self._setup.make_client(), self._store, *tables, index)
         self._reconciler = Reconciler(client, self.instances, self.children, self._hand_over)
         try:
             self._recover(client, state, log)
@@ -165,7 +168,9 @@ class Addresses:
             on_failed=(self.counters.failed, self.waiters.failed),
         )
         auth = Authenticator(self._callers, router)
-        return AgentService(auth, pipeline, receipts, self.waiters, self.wakes, self._reconciler, self._hand_over)
+        return AgentService(
+            auth, pipeline, receipts, self.waiters, self.wakes, self._reconciler, self._hand_over, self._pruner
+        )
 
     def _wake_loop(self, router: Router, log: EventLog) -> WakeLoop:
         """What wakes idle sessions: by their own watchers, else by plugins in the config's order, else by a program."""
@@ -215,13 +220,11 @@ class Addresses:
     def expire(self) -> None:
         """In a thread: forget what is too old. *Errors*: StoreError, OSError."""
         self._repeats.expire()
-        self._receipts.index.update(INSTANCE)  # later, nobody looks at the mailboxes of forgotten sessions
-        self.instances.forget()
-        self.children.forget()
         self._mutes.expire()
         self._receipts.expire(time.time() - self._receipts_s)
         self._hand_over.remove_old(time.time() - 2 * KEPT_S)
-        self._reconciler.records.remove_old(time.time() - self._remember_s)
+        self._receipts.index.drop_missing(SUBAGENT)
+        self._pruner.expire(self._remember_s)
 
 
 def open_mailboxes(state: str, store: Store, settings: Settings, limit: UnreadLimit) -> dict[str, Target]:

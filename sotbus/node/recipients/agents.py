@@ -33,6 +33,7 @@ from sotbus.wire.listing import Filter
 if TYPE_CHECKING:
     from sotbus.node.messages.receipts import Receipts
     from sotbus.node.operation import Caller
+    from sotbus.node.pruning.pruner import Pruner
     from sotbus.node.recipients.hand_over import HandOver
     from sotbus.node.recipients.instances import Known
     from sotbus.node.recipients.reconciler import Reconciler
@@ -66,6 +67,7 @@ class AgentService:
         wakes: WakeLoop,
         reconciler: Reconciler,
         hand_over: HandOver,
+        pruner: Pruner,
     ) -> None:
         self.pipeline = pipeline
         self._auth = auth
@@ -79,6 +81,8 @@ class AgentService:
         self._wakes = wakes
         self._reconciler = reconciler
         self._hand_over = hand_over
+        self._pruner = pruner
+        self._pruning = trio.CapacityLimiter(1)
         self._threads = trio.CapacityLimiter(THREADS)
         self._searching = trio.CapacityLimiter(SEARCHES)
 
@@ -328,6 +332,13 @@ class AgentService:
         elif not await in_thread(partial(remove, sender), bound_s, self._threads):
             raise NotFound(f"{sender} is not muted", hint="sotbus mutes")
         return results.Mutes(address=sender)
+
+    async def prune(self, request: ops.PruneRequest, _: Caller, bound_s: float) -> results.Pruned:
+        """One page of :meth:`Pruner.run`. Anybody of this user may ask, since they could remove the files anyway."""
+        try:
+            return await in_thread(partial(self._pruner.run, request), bound_s, self._pruning)
+        finally:
+            self._router.view.changed()
 
     def _bound(self, child: Child) -> results.Bound:
         return results.Bound(address=f"{child.parent}/{child.agent_id}@{self._recipients.node}")

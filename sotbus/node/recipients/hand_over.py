@@ -8,19 +8,17 @@ from __future__ import annotations
 
 import os
 import threading
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from sotbus.address import Subagent, parse
-from sotbus.comm import cursor, reading
-from sotbus.comm.inbox import Inbox
-from sotbus.comm.offset_hint import path_of
-from sotbus.comm.snapshot import snapshot_of
+from sotbus.comm import reading
 from sotbus.errors import Conflict, SotbusError
 from sotbus.node.filing.group_commit import GroupCommit
 from sotbus.node.filing.queue import FilingQueue, WaitingFiling
 from sotbus.node.messages.lines import moved_id
+from sotbus.node.pruning import mailboxes
 from sotbus.node.standstill import elapsed_s
 from sotbus.plugin.protocols import Filing
 from sotbus.resolve.child_header import for_parent, header_of
@@ -119,21 +117,11 @@ class HandOver:
         """
         folder = self._folder
         for stem in _stems(folder):
-            with suppress(SotbusError, OSError):  # it stays until the next time
-                if os.stat(folder.inbox(stem)).st_mtime >= before:
-                    continue
-                with Inbox(folder, stem, self._target.manager()).locked_for_reading(0):  # keeps out who files
-                    seen = snapshot_of(folder.inbox(stem), cursor.read(folder.cursor(stem)))
-                    if seen.has_lines or os.stat(folder.inbox(stem)).st_mtime >= before:
-                        continue
-                    for path in (
-                        folder.inbox(stem),
-                        folder.cursor(stem),
-                        path_of(folder, stem),
-                        folder.inbox_lock(stem),
-                    ):
-                        with suppress(FileNotFoundError):
-                            os.unlink(path)
+            with suppress(OSError), ExitStack() as held:  # it stays until the next time
+                if os.stat(folder.inbox(stem)).st_mtime < before:
+                    found = mailboxes.examine(folder, stem, folder.own_manager, held)
+                    if found.written_at < before and not (found.unread or found.problem):
+                        mailboxes.remove(folder, [found])
 
     def _file(self, child: Child, mailbox: str, lines: bytes) -> None:
         """File whole lines for the subagent's parent. *Errors*: SotbusError; some of them may be filed."""

@@ -215,8 +215,11 @@ class Instances:
             self._store.change(lambda database: _note_forks(database, forks))
 
     def park_dead(self) -> None:
-        """Park the sessions whose process has certainly ended."""
+        """Park the sessions whose process has certainly ended. The others count as seen once a day."""
         with self._mutex:
+            for one in self.running():
+                if self.seen(one) < self._clock() - 86_400 and self.is_live(one):
+                    self.note_call(one)
             dead = [one for one in self.running() if one.process and self._has_exited(one.process)]
             self._save([replace(one, process=None) for one in sorted(dead, key=lambda one: one.seen)])
 
@@ -266,12 +269,17 @@ class Instances:
             for one in old:
                 (live if self.is_live(one) else gone).append(one)
             self._save([replace(one, seen=now) for one in live])
-            keys = [(one.instance.uuid, one.instance.fork, one.harness) for one in gone]
-            sql = "DELETE FROM instances WHERE uuid = ? AND fork = ? AND harness = ?"
-            self._store.change(lambda database: database.executemany(sql, keys))
-            for one in gone:
-                self._put(one, None)
-            return len(gone)
+            return self._drop(gone)
+
+    def has_ended(self, instance: Instance, before_s: float) -> bool:
+        """Whether an ID certainly does not run, and has not been seen since a time. True for an unknown one."""
+        several = (one for one in self.sessions.get(instance.uuid, ()) if one.instance == instance)
+        return all(self.seen(one) < before_s and (not one.process or self._has_exited(one.process)) for one in several)
+
+    def drop(self, several: Iterable[Known]) -> int:
+        """Forget these sessions, except those that have changed since they were looked up; returns how many."""
+        with self._mutex:
+            return self._drop([one for one in several if self._newest(*one.key) is one])
 
     def _change(self, session: Known, **fields: Any) -> None:
         with self._mutex:
@@ -280,6 +288,15 @@ class Instances:
                 self._save([replace(newest, **fields)])
 
     # ---- under the mutex
+
+    def _drop(self, gone: list[Known]) -> int:
+        keys = [(one.instance.uuid, one.instance.fork, one.harness) for one in gone]
+        sql = "DELETE FROM instances WHERE uuid = ? AND fork = ? AND harness = ?"
+        if keys:
+            self._store.change(lambda database: database.executemany(sql, keys))
+        for one in gone:
+            self._put(one, None)
+        return len(gone)
 
     def _displaced_by(self, new: Known) -> list[Known]:
         """What the session's process stops running: everything else, or if it is shared, this conversation's old ID."""

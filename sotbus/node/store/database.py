@@ -24,6 +24,9 @@ if TYPE_CHECKING:
 SECOND_TRY_S = 0.02
 """When a lock is tried once more, in seconds; a check holds one for microseconds."""
 
+BRIEF, BRIEF_WAIT_S = ", for a prune", 30.0
+"""How the lock file names a holder that is waited for, and for how many seconds."""
+
 
 class StoreError(SotbusError):
     """The store cannot be opened, read or written; the text names its file and what to do."""
@@ -116,7 +119,7 @@ def make_private(path: str) -> bool:
     return made
 
 
-def lock_store(path: str) -> int:
+def lock_store(path: str, is_brief: bool = False) -> int:
     """Lock the store until this process ends, and write its pid into the lock file; returns the lock's descriptor.
 
     *Errors*: StoreHeld, StoreError.
@@ -127,10 +130,10 @@ def lock_store(path: str) -> int:
     except OSError as error:
         raise StoreError(f"the lock {lock} of the node's store cannot be opened: {error.strerror or error}") from error
     try:
-        _try_lock(fd)
-        pid = os.getpid()
+        _try_lock(fd, fcntl.LOCK_EX)
+        pid, note = os.getpid(), BRIEF if is_brief else ""
         os.ftruncate(fd, 0)
-        os.pwrite(fd, f"pid {pid}, start {start_ticks(pid)}, on {os.uname().nodename}\n".encode(), 0)
+        os.pwrite(fd, f"pid {pid}, start {start_ticks(pid)}, on {os.uname().nodename}{note}\n".encode(), 0)
     except BlockingIOError as error:
         holder = _holder(fd)
         os.close(fd)
@@ -141,13 +144,19 @@ def lock_store(path: str) -> int:
     return fd
 
 
-def _try_lock(fd: int) -> None:
-    """Take the lock. A check may hold it for a moment, so there is a second try. *Errors*: OSError."""
-    try:
-        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
+def _try_lock(fd: int, kind: int) -> None:
+    """Take the lock. A check holds it for a moment, and a prune for seconds. *Errors*: OSError."""
+    deadline, is_last = time.monotonic() + BRIEF_WAIT_S, False
+    while True:
+        try:
+            fcntl.flock(fd, kind | fcntl.LOCK_NB)
+            return
+        except BlockingIOError:
+            is_brief = _holder(fd).endswith(BRIEF) and time.monotonic() < deadline
+            if is_last and not is_brief:
+                raise
+            is_last = not is_brief
         time.sleep(SECOND_TRY_S)
-        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
 class Names:
@@ -192,7 +201,7 @@ def check_unheld(path: str) -> None:
     except OSError as error:
         raise StoreError(f"the lock {lock} of the node's store cannot be opened: {error.strerror or error}") from error
     try:
-        fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        _try_lock(fd, fcntl.LOCK_SH)
     except BlockingIOError:
         raise StoreHeld(f"the node's store {path} is open in another process already: {_holder(fd)}") from None
     finally:

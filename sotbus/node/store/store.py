@@ -1,4 +1,4 @@
-"""The node's store: one SQLite database on a disk of this box, opened by the node alone.
+"""The node's store: one SQLite database on a disk of this box, opened by the node, or by a prune in its place.
 
 For each message ID it keeps which line is about to be written where (the intent), and the result. So a request that is
 repeated is filed once. And it keeps the rows, with the handles that they declared.
@@ -110,6 +110,7 @@ class Store:
     :param path: the database. Its folder is made, 0700, if it is missing.
     :param clock: seconds since the epoch.
     :param migrations: the schema's versions.
+    :param is_brief: it is closed within seconds, so that whoever wants to open it meanwhile waits.
 
     ``flights`` has the filings that are under way, by message ID, for the writers of this node's mailboxes. Only the
     trio thread uses it.
@@ -128,6 +129,7 @@ class Store:
         *,
         clock: Callable[[], float] = time.time,
         migrations: Sequence[Sequence[str]] = MIGRATIONS,
+        is_brief: bool = False,
     ) -> None:
         self.path = os.path.abspath(path)
         self.clock = clock
@@ -140,7 +142,7 @@ class Store:
         self._commits = self._intents = 0
         self._has_deferred = False
         make_folder(os.path.dirname(self.path))
-        self._lock_fd = lock_store(self.path)
+        self._lock_fd = lock_store(self.path, is_brief)
         self.is_new = not os.path.exists(self.path) or not os.path.getsize(self.path)
         try:
             self._writer, self._reader = open_database(self.path, migrations)

@@ -67,7 +67,7 @@ class Changes:
         version = self._current_version()
         if version == self._version:
             return set()
-        sessions = {key_of(one): one for one in self._instances if one.process}
+        sessions = {key_of(one): one for one in self._instances.running()}
         paths = {key: self._mail.paths(one) for key, one in sessions.items()}
         changed = {
             key for key in paths if (sessions[key], paths[key]) != (self.sessions.get(key), self._paths.get(key))

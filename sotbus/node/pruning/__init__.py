@@ -1,0 +1,1 @@
+"""Removes what ended sessions leave behind."""

@@ -1,0 +1,105 @@
+"""Finds what ended sessions leave besides mail: registry entries, records, self files and the state of their hooks."""
+
+from __future__ import annotations
+
+import os
+import re
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from sotbus.comm.registry import entry_of, text_of
+from sotbus.comm.session import old_rows
+from sotbus.comm.session import record as records
+from sotbus.comm.session.record import Records
+from sotbus.config.loader import cache_folder
+from sotbus.machine.processes import is_alive, pid_namespace
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from sotbus.comm.client import Client
+
+RECORDS, SELF_FILES, HOOK_FILES, TEMPORARY_FILES = "session records", "self files", "hook files", "temporary files"
+
+_PROCESS = re.compile(r"-(?=(\d{1,9})-(\d+))")
+"""A pid and a start tick in a file name."""
+
+_TEMPORARY = re.compile(r"\.(tmp|prune)\.\d+\.\d+(\.old)?$")
+
+
+def old_entries(client: Client, agents: Mapping[str, Any], older_s: float) -> dict[str, int]:
+    """As :func:`old_rows.find`, but only the entries that sotbus wrote on this box."""
+    own = {
+        handle: entry
+        for handle in agents
+        if (entry := entry_of(agents, handle)) and "slot" in entry and entry.get("host") == client.box.declared_host
+    }
+    return old_rows.find(client, own, older_s)
+
+
+class Leftovers:
+    """The comm folder of this box at one moment. ``in_use`` has the IDs, handles and slots of the sessions that stay.
+
+    :param agents: the registry entries that stay.
+    :param before_s: a session has ended if it does not run and left no trace since this time.
+    """
+
+    def __init__(self, client: Client, agents: Mapping[str, Any], before_s: float) -> None:
+        self.records = Records(client.folder, client.box)
+        self.in_use = set(agents)
+        self._client = client
+        self._before_s = before_s
+        self._old_records: list[str] = []
+        for entry in (entry_of(agents, handle) for handle in agents):
+            self.in_use |= {text_of(entry, name) for name in ("instance", "slot", "conversation")}
+        pidns = pid_namespace(os.getpid(), client.box.proc) or ""
+        for path in records.paths_in(self.records.current):
+            one = records.read(path) or records.Record()
+            is_hidden = bool(one.pid) and one.pidns != pidns and one.boot == client.box.boot_id
+            if self.is_recent(path) or (not one.ended and (is_hidden or is_alive(one.pid, one.start, client.box.proc))):
+                self.in_use |= {one.instance, one.former, one.conversation, one.native, *one.handles.values()}
+            else:
+                self._old_records.append(path)
+        self.in_use.discard("")
+
+    def is_recent(self, path: str) -> bool:
+        try:
+            return os.lstat(path).st_mtime >= self._before_s
+        except FileNotFoundError:
+            return False
+
+    def files(self, *folders: str) -> Iterator[tuple[str, str]]:
+        """The kind and the path of each file that can go. *Errors*: OSError.
+
+        :param folders: more folders to search for the temporary files of killed processes.
+        """
+        folder, host = self._client.folder, self._client.box.declared_host
+        for path in self._old_records:
+            if not self.is_recent(path):
+                yield RECORDS, path
+        for entry in self._old(self.records.current):
+            record = entry.path.removesuffix(".lock")
+            if record != entry.path and (record in self._old_records or not os.path.lexists(record)):
+                yield RECORDS, entry.path
+        for entry in self._old(folder.selves):
+            if entry.name.startswith(f"{host}__sotbus-") and entry.name.endswith(".txt") and self._is_free(entry.name):
+                yield SELF_FILES, entry.path
+        hooks = ((folder.state, ("mail-", "lock-fault-")), (cache_folder(self._client.environ), ("hook-",)))
+        for place, prefixes in hooks:
+            for entry in self._old(place):
+                if entry.name.startswith(prefixes) and not _TEMPORARY.search(entry.name) and self._is_free(entry.name):
+                    yield HOOK_FILES, entry.path
+        for place in (folder.selves, folder.cursors, self.records.current, self.records.by_id, *folders):
+            yield from ((TEMPORARY_FILES, entry.path) for entry in self._old(place, _TEMPORARY))
+
+    def _old(self, folder: str, pattern: re.Pattern[str] | None = None) -> Iterator[os.DirEntry[str]]:
+        with suppress(FileNotFoundError), os.scandir(folder) as entries:
+            for entry in entries:
+                if (pattern is None or pattern.search(entry.name)) and not self.is_recent(entry.path):
+                    yield entry
+
+    def _is_free(self, name: str) -> bool:
+        """Whether a file's name refers to neither a session that stays nor a running process."""
+        if any(len(one) > 20 and one in name for one in self.in_use):  # IDs and slots; short handles match by chance
+            return False
+        return not any(is_alive(int(pid), start, self._client.box.proc) for pid, start in _PROCESS.findall(name))

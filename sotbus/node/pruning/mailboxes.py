@@ -1,0 +1,110 @@
+"""Removes whole mailboxes while others may send to them or read them.
+
+A cursor must never outlive its mailbox: it would hide the first lines of the next one. So it is renamed first, and that
+is synced. If the process is killed then, a reader sees the old messages again, and the next removal finishes the job.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from sotbus.comm import cursor, offset_hint
+from sotbus.comm.folder import close_quietly, open_regular, sync_folder
+from sotbus.comm.lock import flock
+from sotbus.comm.snapshot import snapshot_of
+from sotbus.errors import SotbusError
+from sotbus.files import reason_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from sotbus.comm.folder import Folder
+    from sotbus.comm.lock.protocol import LockManager
+
+PRUNED = ".pruned"
+"""The suffix of a cursor whose mailbox is being removed."""
+
+SUFFIXES = (".jsonl", ".lock", ".cursor", f".cursor{PRUNED}")
+
+
+@dataclass
+class Found:
+    """A mailbox as it is now. Times are seconds since the epoch, 0 if there is no such file.
+
+    :param files: those that exist, in the order of removal.
+    :param problem: why it cannot be examined or locked.
+    """
+
+    key: str
+    files: list[str]
+    written_at: float = 0
+    read_at: float = 0
+    unread: int = 0
+    problem: str = ""
+
+
+def keys_in(folder: Folder) -> Iterator[str]:
+    """The key of each file that belongs to a mailbox, with repeats. *Errors*: OSError."""
+    with suppress(FileNotFoundError), os.scandir(folder.inboxes) as entries:
+        for entry in entries:
+            for suffix in SUFFIXES:
+                if entry.name.endswith(suffix):
+                    yield entry.name.removesuffix(suffix)
+
+
+def examine(folder: Folder, key: str, lock: LockManager | None, held: ExitStack) -> Found:
+    """Count a mailbox's unread messages.
+
+    :param lock: take the mailbox's lock without waiting, until ``held`` closes. None is for a dry run.
+    """
+    inbox, position = folder.inbox(key), folder.cursor(key)
+    paths = (inbox, position, position + PRUNED, offset_hint.path_of(folder, key), folder.inbox_lock(key))
+    found = Found(key, [path for path in paths if os.path.lexists(path)])
+    try:
+        if lock is not None and found.files:
+            held.enter_context(lock.hold(folder.inbox_lock(key), True, 0))
+            found.files = [path for path in paths if os.path.lexists(path)]
+        if position in found.files:
+            found.read_at = os.stat(position).st_mtime
+        if inbox in found.files:
+            fd = open_regular(inbox)
+            held.callback(close_quietly, fd)
+            if lock is not None:
+                flock.fence(fd, 0)  # against a writer whose lock file was removed
+            found.written_at = os.fstat(fd).st_mtime
+            found.unread = _unread(inbox, position, found.files)
+    except flock.LockTimeoutError:
+        found.problem = "it is in use"
+    except OSError as error:
+        found.problem = reason_of(error)
+    except SotbusError as error:
+        found.problem = str(error)
+    return found
+
+
+def _unread(inbox: str, position: str, files: Sequence[str]) -> int:
+    """Every line that no reader has been shown counts, even a broadcast. *Errors*: OSError, SotbusError."""
+    source = next((path for path in (position, position + PRUNED) if path in files), None)
+    seen = snapshot_of(inbox, cursor.read(source) if source else cursor.Cursor.parse(""))
+    if source != position and seen.cut_back:  # the renamed cursor was an earlier mailbox's
+        seen = snapshot_of(inbox, cursor.Cursor.parse(""))
+    return sum(1 for block in seen.blocks() for line in block.split(b"\n") if line)
+
+
+def remove(folder: Folder, several: Sequence[Found]) -> None:
+    """Remove mailboxes whose locks the caller holds. Whoever waits for such a lock then takes a new one.
+
+    *Errors*: OSError; a later call finishes the removal.
+    """
+    with_cursor = [folder.cursor(one.key) for one in several if folder.cursor(one.key) in one.files]
+    for path in with_cursor:
+        os.rename(path, path + PRUNED)
+    if with_cursor:
+        sync_folder(folder.cursors)
+    for one in several:
+        for path in one.files:
+            with suppress(FileNotFoundError):
+                os.unlink(path + PRUNED if path in with_cursor else path)

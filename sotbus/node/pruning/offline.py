@@ -1,0 +1,41 @@
+"""Prunes while no node runs, by opening the node's store for one page at a time."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+import time
+from contextlib import ExitStack, closing
+from typing import TYPE_CHECKING
+
+from sotbus.comm.state_mail import FOLDERS, StateMail, state_of
+from sotbus.machine.process_id import Processes
+from sotbus.node.messages.index import MessageIndex
+from sotbus.node.messages.mutes import Mutes
+from sotbus.node.pruning.pruner import Pruner
+from sotbus.node.recipients.children import Children
+from sotbus.node.recipients.instances import Instances
+from sotbus.node.store.store import FILE, Store
+from sotbus.node.wake.records import Wakes
+from sotbus.resolve.local import HANDLE
+
+if TYPE_CHECKING:
+    from sotbus.comm.client import Client
+    from sotbus.wire.operations import PruneRequest
+    from sotbus.wire.results import Pruned
+
+
+def prune_offline(client: Client, request: PruneRequest) -> Pruned:
+    """:meth:`Pruner.run`. A node that starts meanwhile waits. *Errors*: also StoreHeld if a node has the store."""
+    state, is_ours = state_of(client)
+    with ExitStack() as opened:
+        if not (is_ours and os.path.exists(f"{state}/{FILE}")):  # no node has served this comm folder
+            state = opened.enter_context(tempfile.TemporaryDirectory())
+        store = opened.enter_context(closing(Store(f"{state}/{FILE}", is_brief=True)))
+        instances = Instances(Processes(client.box), store, time.time)
+        children, mutes, wakes = Children(instances, store, time.time), Mutes(store, time.time), Wakes(store)
+        for table in (instances, children, mutes, wakes):
+            table.load()
+        clients = {kind: client.with_folder(StateMail(state, kind)) for kind in FOLDERS} | {HANDLE: client}
+        index = opened.enter_context(closing(MessageIndex(state, clients)))
+        return Pruner(client, store, instances, children, mutes, wakes, index).run(request)

@@ -1,0 +1,265 @@
+"""``sotbus prune --ended``: removes the mailboxes, rows and files of sessions that ended long enough ago.
+
+Each step can be repeated, and the files go last, so the next run finishes one that was killed.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections import Counter
+from contextlib import ExitStack, suppress
+from itertools import chain
+from typing import TYPE_CHECKING, Any
+
+from sotbus.comm import pruning
+from sotbus.comm.session import old_rows
+from sotbus.comm.session.handles import is_handle
+from sotbus.comm.session.record import paths_in
+from sotbus.errors import BadRequest, FolderError, SotbusError
+from sotbus.files import reason_of
+from sotbus.node.pruning import mailboxes
+from sotbus.node.pruning.leftovers import RECORDS, Leftovers, old_entries
+from sotbus.node.recipients.directory import instance_of
+from sotbus.node.store.store import KEPT_S
+from sotbus.node.wake.watchers import key_of
+from sotbus.resolve.local import HANDLE, INSTANCE, SUBAGENT
+from sotbus.wire.results import Pruned, PrunedMailbox
+
+if TYPE_CHECKING:
+    import sqlite3
+    from collections.abc import Iterable, Sequence
+
+    from sotbus.comm.client import Client
+    from sotbus.node.messages.index import MessageIndex
+    from sotbus.node.messages.mutes import Mutes
+    from sotbus.node.pruning.mailboxes import Found
+    from sotbus.node.recipients.children import Children
+    from sotbus.node.recipients.instances import Instances
+    from sotbus.node.store.store import Store
+    from sotbus.node.wake.records import Wakes
+    from sotbus.wire.operations import PruneRequest
+
+KINDS = (INSTANCE, HANDLE, SUBAGENT)
+
+BATCH = 50
+"""Mailboxes that are locked together, to share a commit and a sync."""
+
+PAGE = 3000
+"""Mailboxes in one response, which has 1 MiB."""
+
+PAGE_S = 2.0
+"""No batch begins later than this after a request, so that a starting node never waits long for the store."""
+
+
+class Pruner:
+    """For worker threads of the process that has the store open. :param client: of the comm folder."""
+
+    def __init__(
+        self,
+        client: Client,
+        store: Store,
+        instances: Instances,
+        children: Children,
+        mutes: Mutes,
+        wakes: Wakes,
+        index: MessageIndex,
+    ) -> None:
+        self.client = client
+        self.store = store
+        self.instances = instances
+        self.index = index
+        self._children = children
+        self._mutes = mutes
+        self._wakes = wakes
+
+    def run(self, request: PruneRequest) -> Pruned:
+        """Do one page of a prune. *Errors*: BadRequest, StoreError, FolderError, the registry's."""
+        kind, _, after = (request.after or KINDS[0]).partition("/")
+        if kind not in KINDS or not request.older_s > 0:
+            raise BadRequest("prune takes older_s as more than 0, and after as the next of its last response")
+        try:
+            if os.path.realpath(request.folder) != os.path.realpath(self.client.folder.root):
+                raise BadRequest(f"this node serves the comm folder {self.client.folder.root}; nothing was pruned")
+            return _Page(self, request).run(kind, after)
+        except OSError as error:
+            raise FolderError(
+                f"FAILED: cannot prune {error.filename or 'a mailbox'}: {reason_of(error)}",
+                hint="correct that and run it again; it continues where it stopped",
+            ) from error
+
+    def expire(self, older_s: float) -> None:
+        """Forget the sessions that were not seen for so long. Their mail stays. *Errors*: SotbusError, OSError."""
+        self.index.update(INSTANCE)  # later, nobody looks at the mailboxes of forgotten sessions
+        self.instances.forget()
+        self.drop_orphans()
+        client, before_s = self.client, time.time() - older_s
+        if old_entries(client, client.entries(), older_s):
+            old_rows.remove(client, older_s, old_entries)
+        leftovers = Leftovers(client, client.entries(), before_s)
+        leftovers.records.remove_old(before_s)
+        for _, path in leftovers.files():
+            with suppress(FileNotFoundError):
+                os.unlink(path)
+
+    def drop_orphans(self) -> None:
+        """Remove the subagents, mutes and wakes of forgotten sessions. *Errors*: StoreError."""
+        self._children.forget()
+        self._mutes.forget(lambda owner: instance_of(owner) is not None and not self.instances.knows(owner))
+        woken = {key for (key,) in self.store.read("SELECT session FROM wakes")}
+        for key in woken - set(map(key_of, self.instances)):
+            self._wakes.forget(key)
+
+
+class _Page:
+    def __init__(self, pruner: Pruner, request: PruneRequest) -> None:
+        self._pruner = pruner
+        self._client = client = pruner.client
+        self._request = request
+        self._now_s = time.time()
+        self._before_s = self._now_s - request.older_s
+        self._counts: Counter[str] = Counter()
+        self._mailboxes: list[PrunedMailbox] = []
+        self._old = old_entries(client, client.entries(), request.older_s)
+        if self._old and request.apply:
+            self._old = old_rows.remove(client, request.older_s, old_entries)
+        self._leftovers = Leftovers(client, self._agents(), self._before_s)
+        if not request.after:
+            self._counts["registry entries"] = len(self._old)
+
+    def run(self, kind: str, after: str) -> Pruned:
+        note = self._why_no_inboxes() if kind == HANDLE else ""
+        keys = [] if note else _first_after(self._keys(kind), after)
+        end, done = time.monotonic() + PAGE_S, 0
+        while done < len(keys) and (not done or time.monotonic() < end):
+            self._batch(kind, keys[done : done + BATCH])
+            done += BATCH
+        if done < len(keys) or len(keys) == PAGE:
+            following = f"{kind}/{keys[:done][-1]}"
+        elif not (following := next(iter(KINDS[KINDS.index(kind) + 1 :]), "")):
+            self._finish()
+        return Pruned(counts=dict(+self._counts), mailboxes=self._mailboxes, next=following, note=note)
+
+    def _agents(self) -> dict[str, Any]:
+        """The registry entries that stay."""
+        gone = () if self._request.apply else self._old
+        return {handle: entry for handle, entry in self._client.entries().items() if handle not in gone}
+
+    def _why_no_inboxes(self) -> str:
+        try:
+            if os.path.isdir(self._client.folder.inboxes):
+                pruning.check_manager(self._client)
+        except SotbusError:
+            return "the inboxes of handles stay, because the comm folder is not locked as this machine's own disk"
+        return ""
+
+    def _keys(self, kind: str) -> Iterable[str]:
+        index = self._pruner.index
+        keys = mailboxes.keys_in(index.clients[kind].folder)
+        if kind == SUBAGENT:
+            return keys
+        if kind == HANDLE:
+            return filter(is_handle, chain(keys, index.mailboxes(kind)))
+        recorded = (os.path.basename(path).removesuffix(".json") for path in paths_in(self._leftovers.records.by_id))
+        return chain(keys, recorded, (str(one.instance) for one in self._pruner.instances), index.mailboxes(kind))
+
+    def _batch(self, kind: str, keys: Sequence[str]) -> None:
+        folder, request = self._pruner.index.clients[kind].folder, self._request
+        keys = self._ended(kind, keys)
+        lock = (folder.own_manager or self._client.writer_gate.manager()) if request.apply and keys else None
+        with ExitStack() as held:
+            found = {key: mailboxes.examine(folder, key, lock, held) for key in keys}
+            # Again under the locks: a session announces itself before it reads, so it never sees half of a removal.
+            going = [found[key] for key in self._ended(kind, keys) if self._may_go(kind, found[key])]
+            if kind == INSTANCE:
+                going = self._forget(going)
+            if kind != SUBAGENT:  # those rows lead to the copies that the session got, and go with it
+                self._drop_messages(kind, [one.key for one in going])
+            if request.apply:
+                mailboxes.remove(folder, going)
+        for one in going:
+            self._counts["mailboxes"] += bool(one.written_at)
+            self._counts["cursors, locks and hints"] += len(one.files) - bool(one.written_at)
+            if one.unread:
+                self._mailboxes.append(PrunedMailbox(kind=kind, key=one.key, unread=one.unread, removed=True))
+            if kind == INSTANCE and os.path.lexists(record := self._leftovers.records.path_of_id(one.key)):
+                self._remove(RECORDS, record)
+
+    def _ended(self, kind: str, keys: Sequence[str]) -> list[str]:
+        """Those whose session does not run, and has not been seen recently."""
+        leftovers, instances = self._leftovers, self._pruner.instances
+        keys = [key for key in keys if key not in leftovers.in_use]
+        if kind == HANDLE:
+            listed = self._agents()
+            return [key for key in keys if key not in listed]
+        if kind == SUBAGENT:
+            return keys
+        return [
+            key
+            for key in keys
+            if (instance := instance_of(key)) is not None
+            and not leftovers.is_recent(leftovers.records.path_of_id(key))
+            and instances.has_ended(instance, self._before_s)
+        ]
+
+    def _may_go(self, kind: str, one: Found) -> bool:
+        """Mail of the last 24 h stays, because a repeated send is looked up in it. Notes why an old mailbox stays."""
+        if one.written_at >= min(self._before_s, self._now_s - KEPT_S) or one.read_at >= self._before_s:
+            return False
+        if one.problem or (one.unread and (kind == SUBAGENT or not self._request.unread)):
+            stays = PrunedMailbox(kind=kind, key=one.key, unread=one.unread, removed=False, problem=one.problem[:100])
+            self._mailboxes.append(stays)
+            return False
+        return True
+
+    def _forget(self, going: list[Found]) -> list[Found]:
+        """Drop the addresses; returns the mailboxes of those that were not resumed meanwhile."""
+        instances, ids = self._pruner.instances, [one.key for one in going]
+        known = [one for key in ids for one in instances.sessions.get(key[:36], ()) if str(one.instance) == key]
+        self._counts["addresses"] += instances.drop(known) if self._request.apply else len(known)
+        still = set(self._ended(INSTANCE, ids))
+        return [one for one in going if one.key in still]
+
+    def _drop_messages(self, kind: str, keys: list[str]) -> None:
+        """Remove the index rows of these mailboxes, their acknowledgements, and their mail to other nodes."""
+        index, store = self._pruner.index, self._pruner.store
+        ids, senders = index.ids_in(kind, keys), keys if kind == INSTANCE else []
+        marks = ", ".join("?" * len(senders))
+        sent = f"FROM crossings WHERE via = '' AND substr(sender, 1, instr(sender || '/', '/') - 1) IN ({marks})"
+        copies = store.read(f"SELECT count(*) {sent}", senders)[0][0] if senders else 0
+        acked = [(one,) for one in ids if store.read("SELECT 1 FROM acks WHERE message_id = ?", (one,))]
+        self._counts.update({"index rows": len(ids), "acknowledgements": len(acked), "copies of mail to peers": copies})
+
+        def work(database: sqlite3.Connection) -> None:
+            database.executemany("DELETE FROM acks WHERE message_id = ?", acked)
+            database.execute(f"DELETE {sent}", senders)
+
+        if self._request.apply and keys:
+            if acked or copies:
+                store.change(work)
+            index.drop(kind, keys)
+
+    def _finish(self) -> None:
+        index = self._pruner.index
+        if self._request.apply:
+            self._pruner.drop_orphans()
+            index.drop_missing(SUBAGENT)
+        for kind, path in self._leftovers.files(*(index.clients[kind].folder.root for kind in (INSTANCE, SUBAGENT))):
+            self._remove(kind, path)
+
+    def _remove(self, kind: str, path: str) -> None:
+        self._counts[kind] += 1
+        if self._request.apply:
+            with suppress(FileNotFoundError):
+                os.unlink(path)
+
+
+def _first_after(keys: Iterable[str], after: str) -> list[str]:
+    """The first ``PAGE`` distinct keys after one, without holding all of them in memory."""
+    found: set[str] = set()
+    for key in keys:
+        if key > after:
+            found.add(key)
+            if len(found) >= 4 * PAGE:
+                found = set(sorted(found)[:PAGE])
+    return sorted(found)[:PAGE]
