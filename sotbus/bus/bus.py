@@ -25,7 +25,7 @@ from sotbus.bus.mail import Mail
 from sotbus.bus.program import client_maker
 from sotbus.bus.values import Agent, Message, MessageReceipt, Recipient, Replies, Sent, agent_of, message_of
 from sotbus.bus.workers import Reader, Sender, keep_live
-from sotbus.client.kept import KeptConnections, wait_for_reply
+from sotbus.client.kept import KeptConnections, ReplyWaits
 from sotbus.comm import addresses, own_daemon
 from sotbus.comm.own_mail import Mailboxes, mailboxes, merged
 from sotbus.comm.sending import touch
@@ -201,6 +201,7 @@ class Bus(Replies):
         self._node = own_daemon.node_of(sending, handle)
         self._kept = KeptConnections(self._node, self._send_worker.run)
         self._read_worker = worker(settings.inbox_read_wait_s)
+        self._replies = ReplyWaits(self._node, self._read_worker.run)
         self._keep_worker = worker(settings.touch_wait_s)
         self._polling = trio.Lock()
         self._used = trio.Event()
@@ -276,7 +277,7 @@ class Bus(Replies):
         _check_texts(address=address, text=text)
         _check_wait(wait_s)
         sent = await self._send(SendRequest(address, text))
-        line = await wait_for_reply(self._node, self._read_worker.run, sent.id, wait_s)
+        line = await self._replies.first(sent.id, wait_s)
         reply = message_of(line.encode(), "") if line else None
         return reply and replace(reply, bus=self)
 
@@ -445,6 +446,7 @@ class Bus(Replies):
     def _close(self) -> None:
         self._open = False
         self._kept.close()
+        self._replies.close()
         for mail in self._mail:
             mail.close()
 

@@ -27,14 +27,13 @@ def run_ask(given: Namespace) -> int:
     except (SotbusError, OSError) as error:
         return Results(given).fail(error)
     watchdog.stop()  # it would take the wait for a hung file system
-    found = waiting.wait_for(node_of(client), sent.id, "replied", given.wait or math.inf)
-    if found is None:
+    line = waiting.reply_to(node_of(client), sent.id, given.wait or math.inf)
+    if line is None:
         late = Refused(f"no reply yet; see: sotbus message {sent.id}", "timeout")
         output.report(late)
         if given.json:
             output.json_error(late, id=sent.id)
         return EX_TRY_AGAIN
-    line = waiting.first_reply(node_of(client), found)
     _print([line], given, client)
     output.flush()
     from sotbus.bus.workers import pass_over

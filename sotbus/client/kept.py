@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import os
 import weakref
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.client.connection import HELLO_ID, NO_SIGNAL, NoDaemonError, encode, wait_for
-from sotbus.client.waiting import first_reply, until_state
-from sotbus.wire.operations import MessageRequest
+from sotbus.client.connection import HELLO_ID, NO_SIGNAL, RESPONSE_WAIT_S, NoDaemonError, encode, wait_for
+from sotbus.client.waiting import LONG_POLL_S, first_reply, until_state
+from sotbus.errors import SotbusError
+from sotbus.wire.operations import FirstReplyRequest, MessageRequest
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -83,26 +85,50 @@ class KeptConnections:
             return self._open[for_agents]
 
 
-async def wait_for_reply(node: NodeClient, in_thread: InThread, message_id: str, wait_s: float) -> str | None:
-    """The line of the first reply to a message; None after ``wait_s`` seconds. *Errors*: NeedsNode, Refused.
-
-    The wait holds no thread. It uses connections of its own, so that it delays no send and can be cancelled at once.
+class ReplyWaits:
+    """Waits for replies without a thread. Each wait has a connection of its own, so that it delays no send and can be
+    cancelled at once. One connection is kept for the next wait, until :meth:`close`.
     """
 
-    async def call(request: Request[Any], timeout_s: float) -> Any:
-        try:
-            connection = Multiplexer(await in_thread(partial(node.connect, CONNECT_S, True)))
-        except NoDaemonError:
-            return await in_thread(partial(node.call, MessageRequest(message_id)))  # starts the node again
+    def __init__(self, node: NodeClient, in_thread: InThread) -> None:
+        self._node = node
+        self._in_thread = in_thread
+        self._spare: Multiplexer | None = None
+        self._closed = False
+
+    async def first(self, message_id: str, wait_s: float) -> str | None:
+        """As :func:`sotbus.client.waiting.reply_to`."""
+        receipt, hold_s = None, min(LONG_POLL_S, wait_s)
+        with trio.move_on_after(wait_s):
+            with suppress(SotbusError):  # an older node, or one that restarts: the receipt decides
+                if line := (await self._ask(FirstReplyRequest(message_id, hold_s), hold_s + RESPONSE_WAIT_S)).line:
+                    return line
+
+            async def call(request: Request[Any], timeout_s: float) -> Any:
+                try:
+                    return await self._ask(request, timeout_s)
+                except NoDaemonError:  # this starts the node again
+                    return await self._in_thread(partial(self._node.call, MessageRequest(message_id)))
+
+            receipt = await until_state(call, trio.sleep, message_id, "replied", wait_s)
+        return None if receipt is None else await self._in_thread(partial(first_reply, self._node, receipt))
+
+    def close(self) -> None:
+        self._closed = True
+        if self._spare is not None:
+            self._spare.retire()
+
+    async def _ask(self, request: Request[R], timeout_s: float) -> R:
+        connection, self._spare = self._spare, None
+        if connection is None or not connection.usable:
+            connection = Multiplexer(await self._in_thread(partial(self._node.connect, CONNECT_S, True)))
         try:
             return await connection.call(request, timeout_s, shield=False)
         finally:
-            connection.retire()
-
-    receipt = None
-    with trio.move_on_after(wait_s):
-        receipt = await until_state(call, trio.sleep, message_id, "replied", wait_s)
-    return None if receipt is None else await in_thread(partial(first_reply, node, receipt))
+            if self._closed or self._spare is not None:
+                connection.retire()
+            else:
+                self._spare = connection
 
 
 async def enter(room: trio.Semaphore) -> None:

@@ -7,7 +7,7 @@ import time
 from sotbus.client.connection import RESPONSE_WAIT_S, NoResponse
 from sotbus.errors import Busy, NeedsNode, SotbusError
 from sotbus.wire import message
-from sotbus.wire.operations import MessageRequest, RepliesRequest
+from sotbus.wire.operations import FirstReplyRequest, MessageRequest, RepliesRequest
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -76,6 +76,21 @@ def wait_for(node: NodeClient, message_id: str, state: str, wait_s: float) -> Re
     except StopIteration as done:  # nothing suspends, so the first step runs to the end
         receipt: Receipt | None = done.value
     return receipt
+
+
+def reply_to(node: NodeClient, message_id: str, wait_s: float) -> str | None:
+    """The line of the first reply to a message that was just sent; None after ``wait_s`` seconds.
+
+    *Errors*: NeedsNode, Refused.
+    """
+    end, hold_s = time.monotonic() + wait_s, min(LONG_POLL_S, wait_s)
+    try:
+        if line := node.call(FirstReplyRequest(message_id, hold_s), hold_s + RESPONSE_WAIT_S).line:
+            return line
+    except SotbusError:
+        pass  # an older node, or one that restarts: the receipt decides
+    receipt = wait_for(node, message_id, "replied", end - time.monotonic())
+    return None if receipt is None else first_reply(node, receipt)
 
 
 def first_reply(node: NodeClient, receipt: Receipt) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 import sys
-from contextlib import nullcontext
+from contextlib import closing, nullcontext
 from functools import partial
 from io import BufferedReader, TextIOWrapper
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -16,7 +16,7 @@ import trio
 from mcp.server.lowlevel.server import Server
 from mcp.server.stdio import stdio_server
 
-from sotbus.client.kept import wait_for_reply
+from sotbus.client.kept import ReplyWaits
 from sotbus.comm import own_record
 from sotbus.comm.addresses import register_session, sync
 from sotbus.comm.session.conversation import environ_at_start
@@ -123,7 +123,8 @@ class McpServer:
                 found, call = await self._run(run)
                 after = self._after(call)
             if call.wait_s:
-                line = await wait_for_reply(call.node, self._run, found["id"], call.wait_s)
+                with closing(ReplyWaits(call.node, self._run)) as replies:
+                    line = await replies.first(found["id"], call.wait_s)
                 found = await self._run(partial(answered, call, found, line))
                 after = self._after(call)
         except (SotbusError, OSError) as error:

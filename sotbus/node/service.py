@@ -267,6 +267,7 @@ OPERATIONS: dict[str, Operation[Service, Any]] = {
         _of_agents(ops.MessageRequest, AGENTS | {HTTP}, AgentService.message),
         _of_agents(ops.AckRequest, AGENTS | {HTTP}, AgentService.ack),
         _of_agents(ops.RepliesRequest, AGENTS | {HTTP}, AgentService.replies),
+        _of_agents(ops.FirstReplyRequest, AGENTS, AgentService.first_reply),
         _of_agents(ops.MailRequest, AGENTS | {HTTP}, AgentService.mail),
     )
 }

@@ -273,6 +273,13 @@ class RepliesRequest(Request[results.Replies], op="replies"):
     wait_s: float = 0
 
 
+class FirstReplyRequest(Request[results.FirstReply], op="first_reply"):
+    """The first reply to a message that the caller has sent. The node waits up to ``wait_s`` seconds for it."""
+
+    id: str
+    wait_s: float = 0
+
+
 class MailRequest(Request[results.Messages], op="mail"):
     """The caller's mail, for a service that does not read its mailbox's file itself.
 

@@ -291,6 +291,12 @@ class Replies(Result):
     replies: list[Message]
 
 
+class FirstReply(Result):
+    """``line`` is the reply as it is stored, or empty if there is none."""
+
+    line: str
+
+
 class Messages(Result):
     messages: list[Message]
     more: bool

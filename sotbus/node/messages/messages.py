@@ -23,6 +23,7 @@ from sotbus.wire.results import Fact, Message, Receipt, Thread
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from sotbus.bus.values import Message as Reply
     from sotbus.node.messages.crossings import Crossing
     from sotbus.node.messages.lines import Indexed
     from sotbus.node.messages.receipts import Receipts
@@ -67,6 +68,7 @@ class Messages:
     def __init__(self, receipts: Receipts) -> None:
         self.receipts = receipts
         self._index = receipts.index
+        self._first_replies = receipts.first_replies
         self._crossings = receipts.crossings
 
     def canonical(self, typed: str) -> str:
@@ -144,6 +146,28 @@ class Messages:
 
         :param after: the ID of the last one that it has, or ``""``.
         """
+        found = [reply for reply, _ in self._replies(party, message_id)]
+        ids = [reply.id for reply in found]
+        after = canonical_id(after, ids.__contains__)
+        if after and after not in ids:
+            raise NotFound(f"{bounded(after)} is no reply to {bounded(message_id)}")
+        now = message.stamp(time.time())
+        return [Message(**as_data(reply, now)) for reply in found[ids.index(after) + 1 if after else 0 :]]
+
+    def first_reply(self, party: Party, message_id: str) -> str:
+        """The line of the first reply to a message of this party, or ``""``."""
+        one = self.receipts.recent.get(message_id)
+        if one and party.has_sent(one) and (line := self._first_replies.line_of(message_id, self._index.clients)):
+            return _text_of(line)
+        return next((_text_of(line) for _, line in self._replies(party, message_id)), "")
+
+    def is_unanswered(self, party: Party, message_id: str) -> bool:
+        """Whether this party has sent a message recently, and this node has filed no reply since. No I/O."""
+        one = self.receipts.recent.get(message_id)
+        return one is not None and party.has_sent(one) and self._first_replies.is_unanswered(message_id)
+
+    def _replies(self, party: Party, message_id: str) -> list[tuple[Reply, bytes]]:
+        """The replies that are still stored, oldest first, each with its line."""
         sent = self._crossings.own(message_id)
         one = sent.indexed() if sent else self._index.find(message_id) or self.receipts.recent.get(message_id)
         if one is None:
@@ -154,14 +178,8 @@ class Messages:
         names = [name for name in (one.message_id, one.moved) if name]
         lines = [self._index.line_of(reply) or b"" for reply in self._index.replies_to(*names)]
         lines += self.receipts.kept_for(names)
-        found = [reply for line in lines if (reply := message_of(line, "")) is not None]
-        found.sort(key=lambda reply: filed_at(reply.raw))
-        ids = [reply.id for reply in found]
-        after = canonical_id(after, ids.__contains__)
-        if after and after not in ids:
-            raise NotFound(f"{bounded(after)} is no reply to {bounded(message_id)}")
-        now = message.stamp(time.time())
-        return [Message(**as_data(reply, now)) for reply in found[ids.index(after) + 1 if after else 0 :]]
+        found = [(reply, line) for line in lines if (reply := message_of(line, "")) is not None]
+        return sorted(found, key=lambda one: filed_at(one[0].raw))
 
     def thread(self, party: Party, message_id: str, skip: int) -> Thread:
         """The lines of a message's thread from the ``skip``-th on, oldest first; ``""`` for one that was pruned.
@@ -193,7 +211,7 @@ class Messages:
                 line = self._crossings.line_of(away[several[at].message_id])
             else:
                 line = self._index.line_of(several[at]) or b""
-            text = _fitting(line.replace(b"\0", b"").decode("utf-8", "replace"))
+            text = _text_of(line)
             size += len(json.dumps(text))
             if lines and size > PAGE_BYTES:
                 break
@@ -228,8 +246,9 @@ def unknown(message_id: str) -> NotFound:
     )
 
 
-def _fitting(line: str) -> str:
-    """A line, whose text is left out where it is too long to be sent."""
+def _text_of(stored: bytes) -> str:
+    """A line for a response. Its text is left out where it is too long to be sent."""
+    line = stored.replace(b"\0", b"").decode("utf-8", "replace")
     if len(json.dumps(line)) <= MAX_LINE_BYTES:
         return line
     return json.dumps({**json.loads(line), "msg": "(too long to be shown here; 'sotbus log' shows it)"})

@@ -278,6 +278,19 @@ class AgentService:
         found = await self._waiters.long_poll((REPLY, request.id), look, bool, request.wait_s, caller.disconnected)
         return results.Replies(replies=found)
 
+    async def first_reply(self, request: ops.FirstReplyRequest, caller: Caller, bound_s: float) -> results.FirstReply:
+        """The stored line of the first reply to a message that the caller has sent. With ``wait_s``, wait for it."""
+        party = self._auth.party(await self._auth.sender(caller, bound_s), caller)
+        message_id = await self._canonical(request.id, bound_s)
+
+        async def look() -> str:
+            if self.messages.is_unanswered(party, message_id) and not self._waiters.may_miss:
+                return ""
+            return await in_thread(partial(self.messages.first_reply, party, message_id), bound_s, self._searching)
+
+        line = await self._waiters.long_poll((REPLY, request.id), look, bool, request.wait_s, caller.disconnected)
+        return results.FirstReply(line=line)
+
     async def mail(self, request: ops.MailRequest, caller: Caller, bound_s: float) -> results.Messages:
         """The next messages in the mailbox of a service, after the one that it names, up to which it has read all.
 

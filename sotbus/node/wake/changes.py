@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from sotbus.node.recipients.instances import Instances, Known
     from sotbus.node.wake.mail import SessionMail
 
-SWEEP_S = 60.0
+SWEEP_S = 300.0
 """How often every mailbox is checked although inotify reports its changes, in case an event is lost."""
 
 

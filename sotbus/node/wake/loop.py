@@ -45,7 +45,7 @@ REFUSED_PAUSE_S = 0.25
 """The pause before a session that could not be woken is tried again, so that a stream of mail to it costs little."""
 
 ENDED_S = 10.0
-"""How often the watchers of sessions that have ended are ended."""
+"""How often the watchers of sessions that have ended are ended; with over 100 watchers, less often in proportion."""
 
 AGAIN_S = 600.0
 """After how long a session is woken once more for the same mail, and until when an owed Enter may come."""
@@ -121,7 +121,7 @@ class WakeLoop:
             while True:
                 self._due, pause_s, self._pause_s = trio.Event(), self._pause_s, 0.0
                 now, filed, self._filed = trio.current_time(), self._filed, set()
-                if now >= checked_at + ENDED_S:
+                if now >= checked_at + ENDED_S * max(1, len(self.watchers) / 100):
                     self.watchers.end_without(self._instances.is_live)
                     checked_at = now
                 if is_full := now >= self._look_at:

@@ -16,7 +16,7 @@ from support.world import WAIT_S
 from sotbus import aio, errors
 from sotbus.client import waiting
 from sotbus.sync import open_bus
-from sotbus.wire.operations import RepliesRequest
+from sotbus.wire.operations import FirstReplyRequest
 
 MANUAL = (Path(__file__).parents[3] / "docs" / "python-api.md").read_text()
 
@@ -35,8 +35,8 @@ def served(tmp_path_factory):
 @pytest.fixture
 def asking(monkeypatch):
     """Set once an ask has sent its message and waits."""
-    event, payload = threading.Event(), RepliesRequest.payload
-    monkeypatch.setattr(RepliesRequest, "payload", lambda self: event.set() or payload(self))
+    event, payload = threading.Event(), FirstReplyRequest.payload
+    monkeypatch.setattr(FirstReplyRequest, "payload", lambda self: event.set() or payload(self))
     return event
 
 
@@ -111,3 +111,11 @@ def test_ask_outlasts_a_restart_of_the_node(served, asking):
         served.serve()
         next(h.messages()).reply("yes")
         assert reply.result(WAIT_S).text == "yes"
+
+
+def test_ask_works_with_a_node_that_does_not_know_first_reply(monkeypatch):
+    monkeypatch.setattr(FirstReplyRequest, "op", "unknown_to_this_node")
+    with ThreadPoolExecutor() as threads, open_bus("old1") as asker, open_bus("old2") as other:
+        reply = threads.submit(asker.ask, "@old2", "ready?", WAIT_S)
+        next(other.messages()).reply("yes")
+        assert reply.result().text == "yes"

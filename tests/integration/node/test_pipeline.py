@@ -248,6 +248,22 @@ def test_a_wait_for_replies_ends_with_a_reply_a_hang_up_or_the_node(bench, stack
     assert waiting.hear()["payload"] == {"ok": True, "replies": []}
 
 
+@pytest.mark.parametrize("options", [{}, {"key": "k"}], ids=["plain", "repeatable"])
+def test_the_first_reply_is_returned_as_stored_whenever_it_is_asked_for(bench, stack, options):
+    wire, waiting = connect(stack, bench.nodes), connect(stack, bench.nodes)
+    asked = wire.ask("send", {"to": "guard", "text": "?", **options})["id"]
+    assert wire.ask("first_reply", {"id": asked, "wait_s": 0.01})["line"] == ""
+    assert wire.ask("first_reply", {"id": "unknown", "wait_s": 60})["code"] == "not_found"
+    until(lambda: bench.nodes.state()["under_way"] == 0)
+    waiting.ask_later("first_reply", {"id": asked, "wait_s": 60})
+    until(lambda: bench.nodes.state()["under_way"] == 1)
+    wire.ask("send", {"to": "", "re": asked, "text": "yes"})
+    line = waiting.hear()["payload"]["line"]
+    wire.ask("send", {"to": "", "re": asked, "text": "no"})
+    assert wire.ask("first_reply", {"id": asked})["line"] == line == wire.ask("thread", {"id": asked})["lines"][1]
+    assert '"msg":"yes"' in line
+
+
 @pytest.fixture
 def linked(tmp_path, stack):
     """A hub with the handle ``near``, whose first transport is down, and a linked box with ``far`` and the spy."""
