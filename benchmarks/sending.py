@@ -31,6 +31,20 @@ def durable(base: Path) -> bool:
         os.fdatasync(fd)
         os.close(fd)
 
+    def checked() -> None:
+        lock = os.open(f"{bare_path}.lock", os.O_RDWR | os.O_CREAT, 0o600)
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        assert os.fstat(lock).st_ino == os.lstat(f"{bare_path}.lock").st_ino
+        fd = os.open(bare_path, os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o600)
+        fcntl.flock(fd, fcntl.LOCK_EX)
+        file = os.fstat(fd)
+        assert file.st_ino == os.lstat(bare_path).st_ino
+        assert os.pread(fd, 1, file.st_size - 1) == b"\n"
+        os.write(fd, line)
+        os.fdatasync(fd)
+        os.close(fd)
+        os.close(lock)
+
     def send() -> None:
         outbox.send(to, TEXT)
 
@@ -40,9 +54,11 @@ def durable(base: Path) -> bool:
     sends, bares = paired(send, bare, ROUNDS)
     print(f"durable send: {ms(sends)}; bare loop: {ms(bares)}")
     met = at_most("durable send / bare loop", ratio(sends, bares), 1.3)
+    again, checks = paired(send, checked, ROUNDS)
+    print(f"  against a bare loop with the lock file, name checks and torn-tail check: {ratio(again, checks):.2f} x")
     wholes, bares = paired(whole, bare, ROUNDS // 5)
     filed = Path(sender.folder.inbox(to)).read_bytes().count(b"\n")
-    assert filed == len(sends) + len(wholes) + 2, f"{filed} lines were filed"
+    assert filed == len(sends) + len(again) + len(wholes) + 3, f"{filed} lines were filed"
     print(
         f"the same with the sender verified again each time: {ms(wholes)}, {ratio(wholes, bares):.2f} x the bare loop"
     )

@@ -79,6 +79,8 @@ def _measured(lab: Any) -> bool:
     print(f"one box: send {ms(one['send_s'])}; bare loop with both locks {ms(one['bare_s'])}")
     ratio = statistics.median(one["send_s"]) / statistics.median(one["bare_s"])
     met = at_most("durable send / bare loop, one box", ratio, TARGET)
+    checked = statistics.median(one["send_s"]) / statistics.median(one["checked_s"])
+    print(f"  against a bare loop that also refuses delegations and checks for a torn tail: {checked:.2f} x")
     for what in ("send", "bare"):
         (side,) = run(what, ROUND_S, 1)
         each = {name: count / side["count"] for name, count in side["requests"].items()}
@@ -140,21 +142,24 @@ def work(shared: str, name: str) -> Iterator[object]:
     def once_bare() -> bool:
         return bare(path)
 
+    def once_checked() -> bool:
+        return bare(f"{path}.checked", checked=True)
+
     yield "ready"
     for line in sys.stdin:
         what, seconds = json.loads(line)
         if what == "pairs":
-            yield in_turn(send, once_bare, seconds)
+            yield in_turn({"send_s": send, "bare_s": once_bare, "checked_s": once_checked}, seconds)
         else:
             yield again_and_again(send if what == "send" else once_bare, seconds)
 
 
-def in_turn(send: Callable[[], bool], once_bare: Callable[[], bool], seconds: float) -> dict[str, list[float]]:
+def in_turn(sides: dict[str, Callable[[], bool]], seconds: float) -> dict[str, list[float]]:
     """One after the other for so long; the wall time of each, in seconds."""
-    took: dict[str, list[float]] = {"send_s": [], "bare_s": []}
+    took: dict[str, list[float]] = {name: [] for name in sides}
     end = time.perf_counter() + seconds
     while not took["send_s"] or time.perf_counter() < end:
-        for name, once in (("send_s", send), ("bare_s", once_bare)):
+        for name, once in sides.items():
             begun = time.perf_counter()
             assert once()
             took[name].append(time.perf_counter() - begun)
@@ -186,20 +191,25 @@ def nfs_requests() -> Counter[str]:
     return total
 
 
-def bare(path: str) -> bool:
+def bare(path: str, *, checked: bool = False) -> bool:
     """Open and flock the lock file, open and flock the inbox; write, sync, close; release.
 
     False where a lock was not free within the bound.
+
+    :param checked: open without delegations, as the plugin does, and read the last byte.
     """
+    opener = _open_directly if checked else os.open
     deadline = time.monotonic() + BOUND_S
-    lock = os.open(path + ".lock", os.O_RDWR | os.O_CREAT, 0o600)
+    lock = opener(path + ".lock", os.O_RDWR | os.O_CREAT, 0o600)
     try:
         if not _lock(lock, deadline):
             return False
-        fd = os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o600)
+        fd = opener(path, os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o600)
         try:
             if not _lock(fd, deadline):
                 return False
+            if checked and (length := os.lseek(fd, 0, os.SEEK_END)):
+                assert os.pread(fd, 1, length - 1) == b"\n"
             os.write(fd, LINE)
             os.fdatasync(fd)
         finally:
@@ -207,6 +217,12 @@ def bare(path: str) -> bool:
     finally:
         os.close(lock)
     return True
+
+
+def _open_directly(path: str, flags: int, mode: int) -> int:
+    fd = os.open(path, flags & ~os.O_APPEND | os.O_DIRECT, mode)
+    fcntl.fcntl(fd, fcntl.F_SETFL, flags & os.O_APPEND)
+    return fd
 
 
 def _lock(fd: int, deadline: float) -> bool:

@@ -62,9 +62,19 @@ def open_regular(
 
     *Errors*: OSError; ELOOP for a link and EINVAL for anything else that is no regular file, with the kind in its text.
     """
+    return open_with_status(path, flags, opener or os.open, mode, follow)[0]
+
+
+def open_with_status(
+    path: str, flags: int, opener: Callable[[str, int, int], int], mode: int = 0o600, follow: bool = False
+) -> tuple[int, os.stat_result]:
+    """:func:`open_regular`, and the file's fstat(2), which saves the caller another."""
     flags |= os.O_NONBLOCK | os.O_NOCTTY | (0 if follow else os.O_NOFOLLOW)
     try:
-        fd = _open(path, flags, mode, opener or os.open)
+        try:
+            fd = opener(path, flags, mode)
+        except BlockingIOError:
+            fd = _open_after_lease(path, flags, mode, opener)
     except OSError as error:
         if error.errno == errno.ELOOP and not follow and os.path.islink(path):
             raise OSError(errno.ELOOP, "it is a symbolic link") from error
@@ -73,13 +83,14 @@ def open_regular(
         raise
     try:
         found = os.fstat(fd)
-        _check(found.st_mode)
-        if flags & os.O_CREAT:
-            give_away(fd, path, found)
+        if not stat.S_ISREG(found.st_mode):
+            _check(found.st_mode)
+        if flags & os.O_CREAT and found.st_uid == 0 and found.st_size == 0 and give_away(fd, path, found):
+            found = os.fstat(fd)
     except BaseException:
         os.close(fd)
         raise
-    return fd
+    return fd, found
 
 
 def sync_file(fd: int, *, data_only: bool = False) -> None:
@@ -106,25 +117,27 @@ def sync_file(fd: int, *, data_only: bool = False) -> None:
         os.fsync(fd)
 
 
-def give_away(fd: int, path: str, made: os.stat_result | None = None) -> None:
+def give_away(fd: int, path: str, made: os.stat_result | None = None) -> bool:
     """As root, give a new file or folder to the owner of the folder that it is in, who could not open it otherwise.
 
     A file with content or a second name is not new: it can be a secret of root's that somebody linked here.
+    Returns whether the owner changed.
 
     :param made: what fstat(2) says of it, where that is known.
     """
     if os.geteuid() != 0:
-        return
+        return False
     made = made or os.fstat(fd)
     if made.st_uid != 0 or (stat.S_ISREG(made.st_mode) and (made.st_size or made.st_nlink != 1)):
-        return
+        return False
     above = os.stat(os.path.dirname(path) or ".")
     if above.st_uid == 0:
-        return
+        return False
     try:
         os.fchown(fd, above.st_uid, above.st_gid)
     except OSError:
-        return
+        return False
+    return True
 
 
 def name_of(uid: int) -> str:
@@ -154,12 +167,9 @@ def reason_of(error: OSError) -> str:
     return text if owner == os.geteuid() else f"{text}: {path} belongs to {name_of(owner)}"
 
 
-def _open(path: str, flags: int, mode: int, opener: Callable[[str, int, int], int]) -> int:
-    """The open itself, again while a lease is being given back. *Errors*: OSError."""
-    try:
-        return opener(path, flags, mode)
-    except BlockingIOError:
-        deadline = time.monotonic() + LEASE_S
+def _open_after_lease(path: str, flags: int, mode: int, opener: Callable[[str, int, int], int]) -> int:
+    """Open again and again while a lease is being given back. *Errors*: OSError."""
+    deadline = time.monotonic() + LEASE_S
     while True:
         time.sleep(LEASE_PAUSE_S)
         try:

@@ -99,7 +99,7 @@ class Inbox:
     def _append_locked(self, line: bytes | Work, cut: list[int], deadline: float) -> None:
         """What is done under the lock: open, fence, cut a torn tail, write, sync, close."""
         try:
-            fd, leased, length = self._open_fenced(deadline)
+            fd, leased, length = self._open_locked(deadline) if self._alone else self._open_fenced(deadline)
         except OSError as error:
             raise FilingFailed(f"the append failed: {reason_of(error)}") from error
         try:
@@ -122,14 +122,12 @@ class Inbox:
             self._close(fd)
 
     def _open_fenced(self, deadline: float) -> tuple[int, bool, int]:
-        """Open the inbox and lock it too, on one machine or under a lease.
+        """Open the inbox and lock it too, under a lease.
 
         Returns also whether it is a lease, and the file's length where its last line is known to be whole, else -1.
 
         *Errors*: :class:`sotbus.comm.lock.flock.LockTimeoutError` past the deadline; OSError.
         """
-        if self._alone:
-            return self._open_locked(deadline)
         fd, _ = self._open()
         try:
             return fd, self.manager.fence(fd, max(0.0, deadline - time.monotonic())), -1
@@ -172,8 +170,8 @@ class Inbox:
 
     def _open(self) -> tuple[int, os.stat_result]:
         """Open or make the inbox; this user or its folder's owner must own it. *Errors*: OSError."""
-        fd = files.open_regular(self.path, APPEND_FLAGS, opener=os.open if self._own_disk else file_systems.open_file)
-        file = os.fstat(fd)
+        opener = os.open if self._own_disk else file_systems.open_file
+        fd, file = files.open_with_status(self.path, APPEND_FLAGS, opener)
         owner = file.st_uid
         if owner != os.geteuid() and owner != os.stat(self.folder.inboxes).st_uid:
             os.close(fd)

@@ -93,7 +93,8 @@ class Outbox:
         Else nothing was filed, and the answer makes the error for a caller that reaches no daemon.
         """
         client = self.client
-        handles.check(to)
+        if to not in self._inboxes:
+            handles.check(to)
         message.check_text(text, client.settings.max_text_bytes)
         if message_id is not None:
             return lambda: NeedsNode("a message ID needs this box's node", hint="" if HAS_NODE else NO_NODE)

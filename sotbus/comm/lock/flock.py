@@ -11,7 +11,7 @@ import os
 import time
 
 from sotbus.comm.folder import close_quietly
-from sotbus.files import open_regular
+from sotbus.files import open_with_status
 from sotbus.machine import file_systems
 
 TYPE_CHECKING = False
@@ -41,12 +41,15 @@ class FileLock:
 
     ``release`` unlocks before it closes: a child that was forked meanwhile shares the open file, which would stay
     locked. In that child ``release`` does nothing. A lock of descriptor -1 holds nothing.
+
+    :param file: its fstat(2), if the caller has that.
     """
 
-    __slots__ = ("fd",)
+    __slots__ = ("_file", "fd")
 
-    def __init__(self, fd: int) -> None:
+    def __init__(self, fd: int, file: os.stat_result | None = None) -> None:
         self.fd = fd
+        self._file = file
         if fd >= 0:
             _locked[fd] = self
 
@@ -60,7 +63,7 @@ class FileLock:
 
     def is_at(self, path: str) -> bool:
         """Whether the file still has this name: a lock on a removed file excludes nobody. *Errors*: OSError."""
-        return is_named(os.fstat(self.fd), path)
+        return is_named(self._file or os.fstat(self.fd), path)
 
     def release(self) -> None:
         """Unlock and close. Closing unlocks too, so a failing unlock is no error of its own."""
@@ -72,14 +75,20 @@ class FileLock:
 def is_named(file: os.stat_result, path: str) -> bool:
     """Whether a path names this open file. *Errors*: OSError."""
     try:
-        return os.path.samestat(os.lstat(path), file)
+        named = os.lstat(path)
     except FileNotFoundError:
         return False
+    return named.st_ino == file.st_ino and named.st_dev == file.st_dev
 
 
 def open_file(path: str, *, polling: bool = False) -> FileLock:
     """Open a lock file, or make it; it is not locked yet. *Errors*: OSError."""
-    return FileLock(open_regular(path, os.O_RDWR | os.O_CREAT, opener=file_systems.open_file if polling else os.open))
+    if not polling:
+        try:  # it nearly always exists; for an empty file, O_CREAT makes root look up the folder's owner
+            return FileLock(*open_with_status(path, os.O_RDWR, os.open))
+        except FileNotFoundError:
+            pass
+    return FileLock(*open_with_status(path, os.O_RDWR | os.O_CREAT, file_systems.open_file if polling else os.open))
 
 
 def open_folder(path: str) -> FileLock:
