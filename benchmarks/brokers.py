@@ -19,7 +19,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from benchmarks.harness import running
+from benchmarks.harness import running, sized
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -100,11 +100,14 @@ def of_redis(data: bytes) -> bool:
 
 
 def nats_server() -> str | None:
-    """Its program, beside this interpreter or on the path; None without one that has ``sync_interval`` (2.10)."""
+    """Its program, beside this interpreter or on the path; None without one that has ``sync_interval`` (2.10).
+
+    A tiny run takes any version, and does not set that option.
+    """
     beside = Path(sys.executable).with_name("nats-server")
     program = str(beside) if beside.exists() else shutil.which("nats-server")
     version = re.search(r"v(\d+)\.(\d+)", subprocess.check_output([program, "-v"], text=True)) if program else None
-    return program if version and (int(version[1]), int(version[2])) >= (2, 10) else None
+    return program if version and (int(version[1]), int(version[2])) >= sized((2, 10), (2, 2)) else None
 
 
 def redis_server() -> str | None:
@@ -117,7 +120,7 @@ def jetstream(program: str, base: Path, clients: int) -> Iterator[list[socket.so
     """A server with the stream ``bench``, and connections to it, each with the inbox of its number."""
     port = free_port()
     config = base / "nats.conf"
-    store = f'jetstream {{ store_dir: "{base / "jetstream"}", sync_interval: always }}'
+    store = f'jetstream {{ store_dir: "{base / "jetstream"}"{sized(", sync_interval: always", "")} }}'
     config.write_text(f'listen: "{LOOPBACK}:{port}"\n{store}\n')
     with running([program, "-c", str(config)], base / "server.log"), _connections(port, clients) as sockets:
         for client, sock in enumerate(sockets):

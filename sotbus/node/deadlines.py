@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import trio
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
 
 COARSE_S = 0.01
 """How much later than its deadline a wait may end, so that deadlines close together need one pass."""
@@ -28,21 +28,38 @@ class Deadline:
         self.passed = passed
 
 
-class Wait(Deadline):
-    """One wait: ``over`` is set when what it is for has come, or when its deadline has passed."""
+class Wait:
+    """One task's wait, which ends at :meth:`passed`: when what it is for has come, or at ``at``.
 
-    __slots__ = ("over",)
+    An Event would do, at twice the cost for each message.
+    """
+
+    __slots__ = ("_task", "at")
 
     def __init__(self, at: float) -> None:
-        self.over = trio.Event()
-        super().__init__(at, self.over.set)
+        self.at = at
+        self._task: trio.lowlevel.Task | None = trio.lowlevel.current_task()
+
+    def over(self) -> Awaitable[object]:
+        """For the task that made this, which must await it before anybody can call :meth:`passed`."""
+        return trio.lowlevel.wait_task_rescheduled(self._abort)
+
+    def passed(self) -> None:
+        """Wake the task, unless it was woken or cancelled before."""
+        task, self._task = self._task, None
+        if task is not None:
+            trio.lowlevel.reschedule(task)
+
+    def _abort(self, _: object) -> trio.lowlevel.Abort:
+        self._task = None
+        return trio.lowlevel.Abort.SUCCEEDED
 
 
 class Deadlines:
     """The deadlines that are watched now. ``await nursery.start(deadlines.run)`` first."""
 
     def __init__(self) -> None:
-        self._watched: set[Deadline] = set()
+        self._watched: set[Deadline | Wait] = set()
         self._next = math.inf
         self._asleep: trio.CancelScope | None = None
 
@@ -61,7 +78,7 @@ class Deadlines:
         finally:
             self._asleep = None
 
-    def add(self, deadline: Deadline) -> None:
+    def add(self, deadline: Deadline | Wait) -> None:
         """Watch one."""
         self._watched.add(deadline)
         if deadline.at < self._next:
@@ -69,17 +86,9 @@ class Deadlines:
             if self._asleep is not None:
                 self._asleep.deadline = deadline.at
 
-    def discard(self, deadline: Deadline) -> bool:
+    def discard(self, deadline: Deadline | Wait) -> bool:
         """Watch it no more; returns whether it was watched, so that it has not passed."""
         if deadline not in self._watched:
             return False
         self._watched.remove(deadline)
         return True
-
-    async def wait(self, wait: Wait) -> None:
-        """Return when it is over, for either reason."""
-        self.add(wait)
-        try:
-            await wait.over.wait()
-        finally:
-            self.discard(wait)

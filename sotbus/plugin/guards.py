@@ -139,15 +139,15 @@ class GuardedDelivery(_Guard[Delivery]):
     """A plugin's :class:`Delivery`."""
 
     def reaches(self, destination: Destination) -> bool:
-        return self._ask("reaches", lambda: bool(self.inner.reaches(destination)), False)
+        try:  # not _ask: this runs for every message
+            return bool(self.inner.reaches(destination))
+        except Exception as error:
+            self._report(self._error("reaches", error))
+            return False
 
     async def deliver(self, filing: Filing, deadline_s: float) -> Receipt:
-        try:  # not _naming: this runs for every message
+        with self._naming("deliver", acts=True):
             receipt = await self.inner.deliver(filing, deadline_s)
-        except SotbusError:
-            raise
-        except Exception as error:
-            raise self._error("deliver", error, acts=True) from error
         if not isinstance(receipt, Receipt):
             raise self._wrong_result("deliver", receipt, "no Receipt")
         return receipt

@@ -35,12 +35,16 @@ class FrameLines:
 
     def feed(self, data: bytes) -> None:
         """Take a piece of any size; no more than one piece and one line is ever held."""
-        passed = min(self._skip, len(data))
-        self._skip -= passed
-        self._buffer += memoryview(data)[passed:]
+        if self._skip:
+            passed = min(self._skip, len(data))
+            self._skip -= passed
+            data = data[passed:]
+        self._buffer += data
 
     def next(self) -> bytes | None:
         """The next whole line without its line feed, or None. *Errors*: :class:`LineError` for one that is too long."""
+        if not self._buffer:
+            return None
         end = self._buffer.find(b"\n", self._searched)
         if (len(self._buffer) if end < 0 else end) > self.max_bytes:
             raise LineError(f"a frame of more than {self.max_bytes} bytes")

@@ -39,7 +39,7 @@ class FrameError(BadRequest):
         self.frames: list[Frame] = frames or []
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Frame:
     """One frame. ``kind`` is ``req``, ``res`` or ``evt``; an event without an ``id`` has 0."""
 
@@ -87,7 +87,8 @@ class Decoder:
         try:
             while (line := self._lines.next()) is not None:
                 frame = _frame(line)
-                self._lines.skip(blob_bytes(frame.payload))
+                if "blob" in frame.payload:
+                    self._lines.skip(blob_bytes(frame.payload))
                 found.append(frame)
                 self.frames += 1
         except (LineError, JSONError) as error:

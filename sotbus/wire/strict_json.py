@@ -28,7 +28,10 @@ class JSONError(ValueError):
 def parse(data: bytes) -> Any:
     """The value of a JSON document. *Errors*: :class:`JSONError`."""
     try:
-        value = _decoder.decode(data.decode("utf-8"))
+        text = data.decode("utf-8")
+        value, end = _decoder.raw_decode(text) if text.startswith("{") else (None, -1)
+        if end != len(text):  # decode() also skips white space, which takes as long as a short frame
+            value = _decoder.decode(text)
     except JSONError:
         raise
     except json.JSONDecodeError as error:

@@ -14,18 +14,16 @@ from sotbus.node.filing.queue import body_hash
 from sotbus.node.filing.settling import ids_on_disk
 from sotbus.node.store.database import StoreError
 from sotbus.node.store.store import NOT_FILED, OPEN
-from sotbus.plugin.folder_delivery import DELIVERED
-from sotbus.plugin.protocols import Receipt
 from sotbus.runtime.threads import run_in_thread
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
 
     from sotbus.comm.lock.protocol import LockManager
     from sotbus.node.filing.group_commit import Target
     from sotbus.node.filing.mailbox_writer import Workers
     from sotbus.node.filing.queue import OnFiled
-    from sotbus.plugin.protocols import Filing
+    from sotbus.plugin.protocols import Filing, Receipt
 
 IDLE_KEPT = 64
 """Idle writers that are kept, the last ones used; each is a few kilobytes."""
@@ -63,14 +61,14 @@ class FolderWriter:
                         for writer in self._writers.values():
                             ending.start_soon(writer.stop)
 
-    async def write(
+    def write(
         self,
         filing: Filing,
         deadline_s: float,
         on_filed: OnFiled | None = None,
         manager: Callable[[], LockManager] | None = None,
-    ) -> Receipt:
-        """File one message for a valid mailbox key; see :meth:`MailboxWriter.write`.
+    ) -> Awaitable[Receipt]:
+        """File one message for a valid mailbox key; see :meth:`MailboxWriter.write`. Await it at once.
 
         :param manager: a plugin's source of the folder's lock manager, which replaces the target's.
         """
@@ -78,12 +76,12 @@ class FolderWriter:
             self.target.manager = manager
         if self._workers.nursery is None:
             raise FilingFailed("the node does not write now — nothing was appended")
-        writer = self._writer(filing.to)
-        try:
-            await writer.write(filing, deadline_s, on_filed)
-        finally:
-            self._drop_idle(writer)
-        return Receipt(DELIVERED, self.target.folder.inbox(filing.to))
+        writer = self._writers.get(filing.to)
+        if writer is None:
+            writer = MailboxWriter(self.target, filing.to, self._workers, self._now_idle)
+            self._drop_idle(IDLE_KEPT - 1)
+            self._writers[filing.to] = writer
+        return writer.write(filing, deadline_s, on_filed)
 
     async def was_filed(self, filing: Filing) -> bool:
         """Whether a filing repeats one that is on disk: it is filed then, although its recipient may have gone since.
@@ -117,19 +115,15 @@ class FolderWriter:
             total.add(one)
         return total, each
 
-    def _writer(self, handle: str) -> MailboxWriter:
-        writer = self._writers.get(handle)
-        if writer is None:
-            writer = self._writers[handle] = MailboxWriter(self.target, handle, self._workers, self._drop_idle)
-        return writer
+    def _now_idle(self, writer: MailboxWriter) -> None:
+        self._writers.move_to_end(writer.handle)
+        self._drop_idle(IDLE_KEPT)
 
-    def _drop_idle(self, writer: MailboxWriter) -> None:
+    def _drop_idle(self, kept: int) -> None:
         """Keep only the idle writers that were used last."""
-        if self._writers.get(writer.handle) is writer:
-            self._writers.move_to_end(writer.handle)
-        if len(self._writers) <= IDLE_KEPT:
+        if len(self._writers) <= kept:
             return
         idle = [one for one in self._writers.values() if one.idle]
-        for one in idle[: max(0, len(idle) - IDLE_KEPT)]:
+        for one in idle[: max(0, len(idle) - kept)]:
             self._dropped.add(one.statistics())
             del self._writers[one.handle]

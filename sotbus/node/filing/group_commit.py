@@ -88,20 +88,18 @@ class GroupCommit:
             why = f"the append failed: {type(error).__name__}: {error}"
             if not self._taken:
                 self._decide_queued(first, FilingFailed(why))
-            for waiting in self._taken:
-                self._decide(waiting, FilingFailed(f"{why}; the outcome is unknown", outcome_unknown=True))
+            self._decide(self._taken, FilingFailed(f"{why}; the outcome is unknown", outcome_unknown=True))
 
     def notify(self) -> None:
         """Call what waits for a filing that was alone in this batch and is filed. In the thread, after :meth:`run`."""
-        if len(self.decided) == 1 and self.decided[0].error is None:
-            for on_filed in tuple(self.decided[0].on_filed):
-                on_filed()
+        if len(self.decided) == 1:  # for more, each write would hand the GIL to the trio thread and back
+            self.decided[0].notify()
 
     def end(self) -> list[WaitingFiling]:
         """For the trio thread: the filings that have their result; where the run still hangs, all that it took."""
         why = "the node stopped while the line was written; the outcome is unknown"
-        for waiting in list(self._taken):
-            self._decide(waiting, FilingFailed(why, outcome_unknown=True))
+        if hung := [waiting for waiting in self._taken if waiting.state == TAKEN]:
+            self._decide(hung, FilingFailed(why, outcome_unknown=True))
         with self._queue.lock:
             return list(self.decided)
 
@@ -124,8 +122,7 @@ class GroupCommit:
             if target.unread_limit is not None:
                 target.unread_limit.note_filed(target.folder, self._handle, batch.lines)
             target.store.settle({one.message_id: True for one in self._written if one.message_id is not None})
-            for waiting in self._written:
-                self._decide(waiting, None)
+            self._decide(self._written, None)
         self.syncs += batch.syncs
         if self._open and inbox is not None:
             self._settle(inbox)
@@ -179,9 +176,9 @@ class GroupCommit:
         now = elapsed_s()
         self._taken, late = self._queue.take(self._target.limits, now)
         self.longest_wait_s = max((now - one.asked_at for one in (*self._taken, *late)), default=0.0)
-        for waiting in late:
+        if late:
             why = f"the batch for @{self._handle} began after the message's deadline — nothing was appended"
-            self._decide(waiting, FilingFailed(why))
+            self._decide(late, FilingFailed(why))
         written: list[WaitingFiling] = self._taken
         sure: set[WaitingFiling] = set()
         try:
@@ -195,7 +192,7 @@ class GroupCommit:
             for one in self._taken:
                 if one.message_id is not None:  # it may have been filed before, unless the store has said no
                     why = f"{error} — nothing was appended"
-                    self._decide(one, FilingFailed(why, hint=error.hint, outcome_unknown=one not in sure))
+                    self._decide([one], FilingFailed(why, hint=error.hint, outcome_unknown=one not in sure))
             written = [one for one in self._taken if one.message_id is None]
         self._written = written
         return [waiting.line for waiting in written]
@@ -218,11 +215,11 @@ class GroupCommit:
                 if self._is_same(one, before):
                     self._open.append((one, before))
                 else:
-                    self._decide(one, Conflict.of(before.message_id))
+                    self._decide([one], Conflict.of(before.message_id))
                 continue
             lines, room = lines - 1, room - len(one.line)
             if self._target.unread_limit is not None and min(lines, room) < 0:
-                self._decide(one, self._target.unread_limit.refusal(self._handle))
+                self._decide([one], self._target.unread_limit.refusal(self._handle))
                 continue
             if one.message_id is not None:
                 size, hashed = len(one.line), line_hash(one.line)
@@ -239,8 +236,7 @@ class GroupCommit:
         if not error.outcome_unknown:
             results = {one.message_id: False for one in self._written if one.message_id is not None}
             self._target.store.settle(results)
-        for waiting in self._written:
-            self._decide(waiting, error)
+        self._decide(self._written, error)
 
     def _settle(self, inbox: Inbox) -> None:
         """Look in the inbox for the lines of filings that are open. The next batch files those that are missing."""
@@ -248,12 +244,9 @@ class GroupCommit:
         try:
             found = settle(self._target.store, inbox, intents, self._target.settings.inbox_lock_wait_s)
         except SotbusError as error:
-            for waiting, _ in self._open:
-                self._decide(waiting, FilingFailed(f"{STILL_OPEN}: {error}", outcome_unknown=True))
+            self._decide([one for one, _ in self._open], FilingFailed(f"{STILL_OPEN}: {error}", outcome_unknown=True))
             return
-        for waiting, intent in self._open:
-            if intent.message_id in found:
-                self._decide(waiting, None)
+        self._decide([one for one, intent in self._open if intent.message_id in found], None)
         self._queue.put_back(one for one, intent in self._open if intent.message_id not in found)
 
     def _decide_queued(self, several: Iterable[WaitingFiling], error: SotbusError | None) -> None:
@@ -263,12 +256,13 @@ class GroupCommit:
                 with self._queue.lock:
                     self._record(waiting, error)
 
-    def _decide(self, waiting: WaitingFiling, error: SotbusError | None) -> None:
-        """Give one that was taken its result, unless it has one. None: it is filed."""
+    def _decide(self, several: Iterable[WaitingFiling], error: SotbusError | None) -> None:
+        """Give those that were taken their result, unless they have one. None: they are filed."""
         with self._queue.lock:
-            if waiting.state == TAKEN:
-                waiting.state = DECIDED
-                self._record(waiting, error)
+            for waiting in several:
+                if waiting.state == TAKEN:
+                    waiting.state = DECIDED
+                    self._record(waiting, error)
 
     def _record(self, waiting: WaitingFiling, error: SotbusError | None) -> None:
         if error is not None:

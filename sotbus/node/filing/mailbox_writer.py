@@ -17,6 +17,8 @@ from sotbus.node.deadlines import Deadlines, Wait
 from sotbus.node.filing.group_commit import GroupCommit
 from sotbus.node.filing.queue import FilingQueue, WaitingFiling
 from sotbus.node.standstill import elapsed_s
+from sotbus.plugin.folder_delivery import DELIVERED
+from sotbus.plugin.protocols import Receipt
 from sotbus.runtime.threads import start_thread
 from sotbus.text import seconds
 from sotbus.wire import message
@@ -93,6 +95,8 @@ class MailboxWriter:
         self, target: Target, handle: str, workers: Workers, on_idle: Callable[[MailboxWriter], object]
     ) -> None:
         self.handle = handle
+        self._key = (target.known_as or target.folder.root, handle)
+        self._receipt = Receipt(DELIVERED, target.folder.inbox(handle))
         self._target = target
         self._workers = workers
         self._on_idle = on_idle
@@ -114,15 +118,15 @@ class MailboxWriter:
         now.add(self._counts)
         return now
 
-    async def write(self, filing: Filing, deadline_s: float, on_filed: OnFiled | None = None) -> None:
+    async def write(self, filing: Filing, deadline_s: float, on_filed: OnFiled | None = None) -> Receipt:
         """File one message; messages are in the inbox in the order of the calls.
 
         One with the message ID of a message that was filed before is not filed again. One whose ID is under way waits
         for the same result.
 
         :param deadline_s: seconds from now.
-        :param on_filed: called in the writer's thread once the line is on disk, where the filing was alone in its
-            batch: before this returns, or after this was cancelled. It must not raise, nor wait.
+        :param on_filed: called once the line is on disk, in the writer's thread or the trio thread: before this
+            returns, or after this was cancelled. It must not raise, nor wait.
 
         *Durability*: when this returns the line is on disk.
         *Errors*: BadRequest; :class:`Busy` where too much waits already; :class:`Conflict` for a message ID of another
@@ -131,24 +135,31 @@ class MailboxWriter:
         filed it all the same, if its own outcome was unknown.
         *Cancellation*: a filing that waits is removed; one whose batch has begun may be filed.
         """
-        wait = Wait(trio.current_time() + deadline_s)
-        waiting = self._join(filing, deadline_s) or self._enter(filing, deadline_s)
-        waiting.waits.append(wait)
-        if on_filed is not None:
-            waiting.on_filed.append(on_filed)
+        target, deadlines = self._target, self._workers.deadlines
+        waiting = WaitingFiling(filing, self._key, message.stamp(target.clock()), elapsed_s() + deadline_s)
+        if waiting.message_id in target.store.flights:
+            waiting = self._join(waiting)
+        else:
+            self._enter(waiting)
         withdrawn = False
-        try:
-            if not waiting.done:
-                await self._workers.deadlines.wait(wait)
-        finally:
-            waiting.waits.remove(wait)
-            if not waiting.done and not waiting.waits:
-                withdrawn = self._queue.remove(waiting)
-                if withdrawn:
-                    self._forget(waiting)
+        if not waiting.done:
+            wait = Wait(trio.current_time() + deadline_s)
+            waiting.waits.append(wait)
+            if on_filed is not None:
+                waiting.on_filed.append(on_filed)
+            deadlines.add(wait)
+            try:
+                await wait.over()
+            finally:
+                deadlines.discard(wait)
+                waiting.waits.remove(wait)
+                if not waiting.done and not waiting.waits:
+                    withdrawn = self._queue.remove(waiting)
+                    if withdrawn:
+                        self._forget(waiting)
         if waiting.done:
             waiting.check()
-            return
+            return self._receipt
         within = seconds(deadline_s)
         if not withdrawn:
             why = f"the append for @{self.handle} did not end within {within}, so the outcome is unknown"
@@ -161,35 +172,24 @@ class MailboxWriter:
             )
         raise FilingFailed(f"the batch for @{self.handle} did not begin within {within} — nothing was appended")
 
-    def _join(self, filing: Filing, deadline_s: float) -> WaitingFiling | None:
-        """The filing with the same message ID that is under way, if one is. *Errors*: Conflict."""
-        flights: dict[str, WaitingFiling] = self._target.store.flights
-        if filing.message_id is None or filing.message_id not in flights:
-            return None
-        there, asked = flights[filing.message_id], self._waiting(filing, deadline_s)
+    def _join(self, asked: WaitingFiling) -> WaitingFiling:
+        """The filing with the same message ID that is under way. *Errors*: Conflict."""
+        assert asked.message_id is not None
+        there: WaitingFiling = self._target.store.flights[asked.message_id]
         if (there.key, there.body_hash) != (asked.key, asked.body_hash):
-            raise Conflict.of(filing.message_id)
+            raise Conflict.of(asked.message_id)
         there.deadline = max(there.deadline, asked.deadline)
         return there
 
-    def _enter(self, filing: Filing, deadline_s: float) -> WaitingFiling:
-        """Put a new filing into the queue, and start a thread if none works. *Errors*: BadRequest, Busy."""
-        limits = self._target.limits
-        if len(self._queue) >= limits.queue_filings or self._queue.bytes >= limits.queue_bytes:
+    def _enter(self, waiting: WaitingFiling) -> None:
+        """Put a new filing into the queue, and start a thread if none works. *Errors*: Busy."""
+        if not self._queue.put(waiting, self._target.limits):
             self._counts.busy += 1
             raise Busy(f"{len(self._queue)} filings wait for @{self.handle} already; nothing was filed")
-        waiting = self._waiting(filing, deadline_s)
-        self._queue.put(waiting)
         if waiting.message_id is not None:
             self._target.store.flights[waiting.message_id] = waiting
-        if self.idle:
+        if self._commit is None and self._awaits_thread is None:
             self._begin()
-        return waiting
-
-    def _waiting(self, filing: Filing, deadline_s: float) -> WaitingFiling:
-        target = self._target
-        key = (target.known_as or target.folder.root, self.handle)
-        return WaitingFiling(filing, key, message.stamp(target.clock()), elapsed_s() + deadline_s)
 
     def _forget(self, waiting: WaitingFiling) -> None:
         if waiting.message_id is not None:

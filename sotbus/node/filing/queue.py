@@ -66,11 +66,19 @@ class WaitingFiling:
         self.error: SotbusError | None = None
         self.done = False
 
+    def notify(self) -> None:
+        """From any thread, once it has its result: if it is filed, call each of ``on_filed``, once."""
+        several, self.on_filed = self.on_filed, []
+        if self.error is None:
+            for on_filed in several:
+                on_filed()
+
     def finish(self) -> None:
-        """Wake its callers: it has its result."""
+        """Notify and wake its callers: it has its result."""
         self.done = True
+        self.notify()
         for wait in self.waits:
-            wait.over.set()
+            wait.passed()
 
     def check(self) -> None:
         """Return where it was filed. *Errors*: the SotbusError that it ended with, another object for each caller."""
@@ -103,11 +111,14 @@ class FilingQueue:
         with self.lock:
             return list(self._waiting)
 
-    def put(self, waiting: WaitingFiling) -> None:
-        """Add one at the end."""
+    def put(self, waiting: WaitingFiling, limits: Limits | None = None) -> bool:
+        """Add one at the end; false if the queue is at its ``limits``."""
         with self.lock:
+            if limits and (len(self._waiting) >= limits.queue_filings or self.bytes >= limits.queue_bytes):
+                return False
             self._waiting.append(waiting)
             self.bytes += len(waiting.line)
+            return True
 
     def put_back(self, several: Iterable[WaitingFiling]) -> None:
         """Put filings that were taken back at the front."""

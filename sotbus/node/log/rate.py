@@ -28,8 +28,8 @@ class Rate:
 
     def note(self, count: int = 1) -> None:
         """Count events of this moment."""
-        self._value = self.per_s() + count / SPAN_S
-        self._at = self._clock()
+        before, self._at = self._at, self._clock()
+        self._value = self._value * math.exp((before - self._at) / SPAN_S) + count / SPAN_S
 
     def per_s(self) -> float:
         """The mean now."""

@@ -6,7 +6,7 @@ import hashlib
 import json
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import trio
 
@@ -82,18 +82,23 @@ class Deliveries:
             with suppress(SotbusError):  # the message is filed, and handed over later
                 await run_in_thread(partial(self._hand_over.run, filing.to), self._threads)
 
-    async def _to_folder(self, filing: Filing, live: bool, bound_s: float, on_filed: OnFiled | None) -> None:
-        """File through the first plugin that reaches the mailbox, lending it the node's batching writer."""
+    def _to_folder(self, filing: Filing, live: bool, bound_s: float, on_filed: OnFiled | None) -> Awaitable[object]:
+        """File through the first plugin that reaches the mailbox."""
         writer, destination = self._writers[HANDLE], Destination(self._node, filing.to, live)
-        for delivery, is_plain in self._plugins:
+        for delivery, plain in self._plugins:
             if delivery.reaches(destination):
-                lent = NODE_WRITER.set((self._root, partial(writer.write, on_filed=on_filed if is_plain else None)))
-                try:
-                    await (delivery.deliver(filing, bound_s) if is_plain else deliver_by(delivery, filing, bound_s))
-                finally:
-                    NODE_WRITER.reset(lent)
-                return
-        await writer.write(filing, bound_s, on_filed)  # a plugin may provide only the lock manager
+                if plain is None:
+                    return self._lending(writer, delivery, filing, bound_s)
+                return writer.write(filing, bound_s, on_filed, plain.manager)
+        return writer.write(filing, bound_s, on_filed)  # a plugin may provide only the lock manager
+
+    async def _lending(self, writer: FolderWriter, delivery: Delivery, filing: Filing, bound_s: float) -> None:
+        """Call a plugin's own ``deliver``, and lend it the node's batching writer meanwhile."""
+        lent = NODE_WRITER.set((self._root, writer.write))
+        try:
+            await deliver_by(delivery, filing, bound_s)
+        finally:
+            NODE_WRITER.reset(lent)
 
     async def keep(self, reply: Outgoing, message_id: str = "") -> bool:
         """Store a reply whose recipient has no mailbox with its thread; false if the thread has too many.
@@ -110,14 +115,18 @@ class Deliveries:
         return await run_in_thread(keep, self._threads)
 
 
-def _for_folder(deliveries: Iterable[Delivery], root: str) -> Iterable[tuple[Delivery, bool]]:
+def _for_folder(deliveries: Iterable[Delivery], root: str) -> Iterable[tuple[Delivery, FolderDelivery | None]]:
     """The deliveries that may file into a comm folder: all but links, and those that name another folder.
 
-    Each comes with whether its ``deliver`` is the ready-made one, which does nothing after the sync. Only then may the
-    sender get its response before ``deliver`` returns.
+    Each comes with its :class:`FolderDelivery` if its ``deliver`` is the ready-made one, which would only call the
+    node's writer. Any other may act after the sync, so the sender gets no response before it returns.
     """
     for delivery in deliveries:
         inner = getattr(delivery, "inner", delivery)
         folder = getattr(inner, "folder", None)
         if not hasattr(delivery, "ask") and not (isinstance(folder, Folder) and folder.root != root):
-            yield delivery, getattr(getattr(inner, "deliver", None), "__func__", None) is FolderDelivery.deliver
+            method: Any = getattr(inner, "deliver", None)
+            is_plain = (
+                getattr(method, "__func__", None) is FolderDelivery.deliver and method.__self__.folder.root == root
+            )
+            yield delivery, method.__self__ if is_plain else None

@@ -6,8 +6,7 @@ import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from sotbus.address import Name
-from sotbus.node.send.sender import CLAIMED, Sender
+from sotbus.node.send.sender import Sender, claimed
 from sotbus.plugin.protocols import Filing
 from sotbus.resolve.child_header import for_parent, header_of
 from sotbus.resolve.local import HERE, INSTANCE, SUBAGENT
@@ -132,10 +131,10 @@ class Outgoing:
         :param relays: whether the peer may also attest those of another node.
         """
         return cls(
-            Sender(CLAIMED, Name(request.sender), peer or node, handle=request.sender),
+            claimed(request.sender, peer or node),
             f"@{request.to}",
             request.text,
-            request.attested_by(peer or None, relays).more,
+            request.more and request.attested_by(peer or None, relays).more,
             deadline,
             request.message_id,
             broadcast=request.broadcast,

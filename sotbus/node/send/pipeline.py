@@ -60,7 +60,7 @@ class Pipeline:
     async def send(self, new: Outgoing, respond: Respond = lambda _sent: None) -> Dispatch:
         """File a message here, or have another node file it. A repeat gets the first result, whoever has left since.
 
-        :param respond: may get the result early, from the thread that synced the line. It must neither block nor raise.
+        :param respond: may get the result early, from any thread, once the line is synced. It must not block or raise.
 
         *Durability*: the line is synced when this returns.
         *Errors*: SotbusError: nothing was filed, unless ``outcome_unknown``.

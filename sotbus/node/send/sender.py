@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.address import Address, Name, Subagent
@@ -25,6 +26,8 @@ ANONYMOUS = "anonymous"
 
 CLAIMED = "claimed"
 """The kind of a sender of ``comm.file``, which names itself. It has no rate limit or keys, and cannot be muted."""
+
+SENDERS_KEPT = 256
 
 
 class Sender(NamedTuple):
@@ -82,6 +85,12 @@ class Sender(NamedTuple):
         """The sender that its subagent is. It is answered to by its ID, which no other one takes."""
         recipient = Subagent(child.parent, child.agent_id)
         return Sender(SUBAGENT, recipient, self.node, clean(child.name) or "", repo=self.repo, proof=proof)
+
+
+@lru_cache(SENDERS_KEPT)
+def claimed(handle: str, node: str) -> Sender:
+    """The sender that a ``comm.file`` names."""
+    return Sender(CLAIMED, Name(handle), node, handle=handle)
 
 
 def anonymous(label: str, node: str) -> Sender:

@@ -46,6 +46,8 @@ FRAME_S = 30.0
 HANG_UP_S = 1.0
 """How often a long poll checks for a hang-up that reading does not show, as after a client's shutdown(2)."""
 
+MAIL = frozenset([FileRequest.op, SendRequest.op])
+
 SLOW_S = 0.005
 """How long a response may take before the next request of its connection is read."""
 
@@ -54,7 +56,10 @@ SERIAL_SLOW_S = 0.05
 
 
 class Connection:
-    """One client: frames in, frames out. ``hello`` is the payload of its hello.
+    """One client: frames in, frames out.
+
+    ``hello`` is the payload of its hello, which gives its ``name``, and whether it ``is_link``: another box's daemon
+    that takes offers over this connection.
 
     ``opened_at`` is when it was accepted and ``active_at`` when the last frame came or went, by trio's clock. An
     ``is_watcher`` waits for a reply or to wake its session, and is open for as long as that.
@@ -71,17 +76,19 @@ class Connection:
     ) -> None:
         self.process = process
         self.hello: Mapping[str, Any] = {}
-        self.opened_at = self.active_at = trio.current_time()
+        self.name = "a client"
+        self.is_link = False
+        self._now = trio.lowlevel.current_clock().current_time
+        self.opened_at = self.active_at = self._now()
         self.scope = trio.CancelScope()
         self.is_watcher = False
         self._stream = stream
         self._wire = wire
         self._decoder = Decoder()
         self._writer = FrameWriter(stream)
-        self._room = trio.Semaphore(MAX_IN_FLIGHT)
+        self._room = trio.lowlevel.ParkingLot()
         self._asked: dict[int, tuple[str, trio.Event, list[dict[str, Any]]]] = {}
         self._next_id = 0
-        self._read_since = elapsed_s()
         self._over = False
         self._read_all = trio.Event()
         self._responding = 0
@@ -107,53 +114,49 @@ class Connection:
         :param greeting: bounds the time until the hello.
         :param tasks: runs the other task, and one for each further request that came at the same time.
         """
-        goes_on = True
+        slow = Deadline(0.0, partial(tasks.start_soon, self._serve, greeting, tasks))
+        goes_on, had_time = True, False
         while goes_on:
-            goes_on, request = await self._take(await self._read(), greeting, tasks)
+            data = (had_time and self._stream.receive_now(READ_BYTES)) or await self._read()
+            since = elapsed_s() - self._wire.standstill.age_s()
+            goes_on, request = await self._take(data, since, greeting, tasks)
+            had_time = False
             if request is None:
                 continue
-            slow = Deadline(self.active_at + self._slow_s, partial(tasks.start_soon, self._serve, greeting, tasks))
             if goes_on:
+                slow.at = self.active_at + self._slow_s
                 self._wire.slow.add(slow)
             try:
-                await self._respond(request, self._read_since)
+                had_time = await self._respond(request, since)
             finally:
                 goes_on = self._wire.slow.discard(slow)  # else another task reads on, or nothing more is read
 
-    async def _read(self) -> tuple[list[Frame], str] | None:
-        """The frames that the next data completes, with its error or ``""``; None at the end of the stream."""
-        decoder = self._decoder
-        if decoder.unfinished:
-            self._waits_since = trio.current_time()
+    async def _read(self) -> bytes:
+        """Wait for data; empty at the end of the stream."""
+        if self._decoder.unfinished:
+            self._waits_since = self._now()
         try:
-            data = await self._stream.receive_some(READ_BYTES)
+            return await self._stream.receive_some(READ_BYTES)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
-            return None
-        if not data:
-            return None
-        self._waited_s += max(0.0, trio.current_time() - self._waits_since)
-        self._waits_since = math.inf
-        self._read_since = elapsed_s() - self._wire.standstill.age_s()
-        before = decoder.frames
-        try:
-            return decoder.feed(bytes(data)), ""
-        except FrameError as error:
-            return error.frames, str(error)
+            return b""
         finally:
-            if decoder.frames != before:
-                self._waited_s = 0.0
+            self._waited_s += max(0.0, self._now() - self._waits_since)
+            self._waits_since = math.inf
 
     async def _take(
-        self, read: tuple[list[Frame], str] | None, greeting: trio.CancelScope, tasks: trio.Nursery
+        self, data: bytes, since: float, greeting: trio.CancelScope, tasks: trio.Nursery
     ) -> tuple[bool, Frame | None]:
         """Act on what was read; returns whether to go on reading, and the last request, which has room."""
-        if read is None:
+        if not data:
             self._read_all.set()
             return False, None
-        frames, wrong = read
+        try:
+            frames, wrong = self._decoder.feed(data), ""
+        except FrameError as error:
+            frames, wrong = error.frames, str(error)
         request: Frame | None = None
         for frame in frames:
-            self.active_at = trio.current_time()
+            self.active_at, self._waited_s = self._now(), 0.0
             if not self.hello:
                 if not await self._greet(frame):
                     return False, None
@@ -162,9 +165,12 @@ class Connection:
                 self._take_response(frame)
             elif frame.kind == "req":
                 if request is not None:
-                    tasks.start_soon(self._respond, request, self._read_since)
-                    request = None
-                await enter(self._room)  # other tasks run after MAX_IN_FLIGHT frames, or at the next read
+                    tasks.start_soon(self._respond, request, since)
+                if self._responding:
+                    self._slow_s = SLOW_S
+                    while self._responding >= MAX_IN_FLIGHT:
+                        await self._room.park()  # other tasks run here, or at the next read
+                self._responding += 1
                 request = frame
         if wrong:
             self._wire.malformed += 1
@@ -179,6 +185,9 @@ class Connection:
             refusal = (f"this node speaks protocol {PROTOCOL}, and the hello another", "protocol_mismatch")
         else:
             self.hello = frame.payload
+            name = frame.payload.get("name")
+            self.name = name if isinstance(name, str) and name else self.name
+            self.is_link = self.process is None and frame.payload.get("role") == "link"
             named = frame.payload.get("conversation")
             if self.process is not None and isinstance(named, str):
                 self.process.conversation = named
@@ -188,35 +197,42 @@ class Connection:
         await self._send(frame.refuse(*refusal))
         return False
 
-    async def _respond(self, frame: Frame, since: float) -> None:
-        """:param since: the earliest time at which it may have been sent, by :func:`elapsed_s`."""
-        self._wire.service.under_way += 1
-        self._responding += 1
-        if self._responding > 1:
-            self._slow_s = SLOW_S
+    async def _respond(self, frame: Frame, since: float) -> bool:
+        """Carry out a request that has room.
+
+        Returns whether the response was written while this task waited. The client has then had time to send its next
+        request, and reading it at once saves a pass of the scheduler.
+
+        :param since: the earliest time at which it may have been sent, by :func:`elapsed_s`.
+        """
+        wire, op = self._wire, frame.op
+        wire.service.under_way += 1
         response = Response(frame)
         kind, bound_s = (DAEMON, LINK_S) if self.is_link else (SESSION if self.process is None else AGENT, ANSWER_S)
-        self.is_watcher = self.is_watcher or frame.op == WaitRequest.op
+        if op == WaitRequest.op:
+            self.is_watcher = True
         try:
-            if frame.op in (FileRequest.op, SendRequest.op) and self._stream.has_gone():
-                return  # the client counts the message as FAILED
+            if op in MAIL and self._stream.has_gone():
+                return False  # the client counts the message as FAILED
             respond_now = partial(self._writer.respond_now, response)
-            known = frame.op if frame.op in OPERATIONS and kind in OPERATIONS[frame.op].callers else "unknown"
-            self._wire.requests[known] += 1
+            wire.requests[op if op in OPERATIONS and kind in OPERATIONS[op].callers else "unknown"] += 1
             caller = Caller(kind, self.name, bound_s, bound_s, self.process, respond_now, None, self.disconnected)
-            payload = await self._wire.service.respond(frame.op, frame.payload, caller, elapsed_s() - since)
-            if not response.begun:
+            payload = await wire.service.respond(op, frame.payload, caller, elapsed_s() - since)
+            if not (was_early := response.begun):
                 respond_now(payload)
-            self.active_at = trio.current_time()
+            self.active_at = self._now()
             if not self._writer.close(response):
                 await self._send(response.encoded(payload))
             elif self._writer.has_rest:
                 await self._send(b"")
+            return was_early
         finally:
-            self._writer.close(response)
+            if not response.closed:
+                self._writer.close(response)
+            if self._responding == MAX_IN_FLIGHT:
+                self._room.unpark()
             self._responding -= 1
-            self._wire.service.under_way -= 1
-            self._room.release()
+            wire.service.under_way -= 1
 
     async def _send(self, data: bytes) -> None:
         """Write one whole frame, unless the client has gone. *Cancellation*: as of :meth:`_write`."""
@@ -230,7 +246,7 @@ class Connection:
         """
         try:
             await self._writer.write(data)
-            self.active_at = trio.current_time()
+            self.active_at = self._now()
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             return
         except BaseException:
@@ -287,17 +303,6 @@ class Connection:
         self._over = True
         for _, over, _ in self._asked.values():
             over.set()
-
-    @property
-    def name(self) -> str:
-        """The client as it calls itself."""
-        name = self.hello.get("name")
-        return name if isinstance(name, str) and name else "a client"
-
-    @property
-    def is_link(self) -> bool:
-        """Whether it is another box's daemon that takes offers over this connection."""
-        return self.process is None and self.hello.get("role") == "link"
 
     @property
     def is_idle(self) -> bool:

@@ -67,9 +67,9 @@ class Connections:
         """End those that are past a deadline, until cancelled."""
         while True:
             await trio.sleep(LOOK_S)
+            now = trio.current_time()
             for connection in tuple(self._open):
-                why = connection.overdue(trio.current_time())
-                if why:
+                if why := connection.overdue(now):
                     self._end(connection, why)
 
     def _end(self, connection: Connection, why: str) -> None:

@@ -1,7 +1,7 @@
 """A connection of a Unix socket as a stream, with fewer passes of the scheduler than trio's own.
 
-A client sends a request and waits, so it is useless to read before the socket is readable; and a response fits into the
-socket's buffer, so a write need not let other tasks run. With many small requests this saves a sixth of a node's time.
+A client sends a request and waits, so it is usually useless to read before the socket is readable; and a response fits
+into the socket's buffer, so a write need not let other tasks run.
 """
 
 from __future__ import annotations
@@ -44,6 +44,13 @@ class UnixStream(trio.abc.Stream):
             except OSError as error:
                 self._fd()  # raises the better error where this end was closed
                 raise trio.BrokenResourceError(f"the connection was lost: {error}") from error
+
+    def receive_now(self, max_bytes: int) -> bytes:
+        """The data that is there, without a checkpoint. Empty for none; :meth:`receive_some` then tells why."""
+        try:
+            return self._sock.recv(max_bytes)
+        except OSError:
+            return b""
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         """Write everything. Other tasks run meanwhile only where the socket's buffer is full.

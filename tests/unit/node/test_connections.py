@@ -258,3 +258,30 @@ async def test_a_request_does_not_wait_for_a_slow_one_before_it(autojump_clock, 
             await trio.testing.wait_all_tasks_blocked()
             await client.stream.send_all(encode(number + 1, "req", "unknown", {}))
             assert json.loads(await line_of(client.stream))["id"] == number + 1
+
+
+async def test_a_request_that_follows_an_early_response_is_read_without_waiting_for_the_socket(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    frame = encode(1, "req", "comm.file", {"from": "a", "to": "b", "text": "x"})
+    filed = trio.Semaphore(0)
+
+    async def send(_new: object, respond: Any) -> None:
+        await trio.lowlevel.checkpoint()
+        respond(None)
+        await filed.acquire()
+
+    wire = node_wire()
+    monkeypatch.setattr(wire.service.pipeline, "send", send)
+    async with client_of(wire, HELLO) as client:
+        waits = []
+        receive = client.served.receive_some
+        monkeypatch.setattr(client.served, "receive_some", lambda most: waits.append(most) or receive(most))
+        await trio.testing.wait_all_tasks_blocked()
+        waits.clear()
+        await client.stream.send_all(frame)
+        for _ in range(5):
+            assert json.loads(await client.stream.receive_some())["payload"] == {"ok": True}
+            await client.stream.send_all(frame)
+            filed.release()
+        assert not waits

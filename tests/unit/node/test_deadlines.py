@@ -21,6 +21,15 @@ async def watched() -> AsyncIterator[tuple[Deadlines, trio.Nursery]]:
         nursery.cancel_scope.cancel()
 
 
+async def wait_until(deadlines: Deadlines, at: float) -> None:
+    wait = Wait(at)
+    deadlines.add(wait)
+    try:
+        await wait.over()
+    finally:
+        deadlines.discard(wait)
+
+
 async def test_each_wait_ends_at_its_own_deadline_in_whatever_order_they_came(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
@@ -29,7 +38,7 @@ async def test_each_wait_ends_at_its_own_deadline_in_whatever_order_they_came(
         began = trio.current_time()
 
         async def wait(seconds: float) -> None:
-            await deadlines.wait(Wait(began + seconds))
+            await wait_until(deadlines, began + seconds)
             ended.append((seconds, round(trio.current_time() - began, 6)))
 
         async with trio.open_nursery() as waiters:
@@ -45,25 +54,27 @@ async def test_what_comes_before_the_deadline_ends_the_wait_and_nothing_is_left_
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async with watched() as (deadlines, nursery):
-        wait = Wait(trio.current_time() + 10)
-        nursery.start_soon(deadlines.wait, wait)
+        nursery.start_soon(wait_until, deadlines, trio.current_time() + 10)
         await trio.sleep(1)
-        assert len(deadlines._watched) == 1
-        wait.over.set()
-        await trio.sleep(0)
-        await trio.sleep(0)
+        (wait,) = deadlines._watched
+        wait.passed()
+        wait.passed()  # the result and the deadline may come in one pass
+        await trio.testing.wait_all_tasks_blocked()
         assert not deadlines._watched
-        other = Wait(trio.current_time() + 20)  # the task still sleeps until the first one's deadline
+        later = trio.current_time() + 20  # the task still sleeps until the first one's deadline
         with trio.fail_after(20.5):
-            await deadlines.wait(other)
-        assert trio.current_time() >= other.at
+            await wait_until(deadlines, later)
+        assert trio.current_time() >= later
 
 
-async def test_a_wait_that_is_cancelled_is_forgotten(autojump_clock: trio.testing.MockClock) -> None:
-    async with watched() as (deadlines, _):
-        with trio.move_on_after(1):
-            await deadlines.wait(Wait(trio.current_time() + 10))
-        assert not deadlines._watched
+async def test_a_wait_that_is_cancelled_does_not_wake_its_task_later(autojump_clock: trio.testing.MockClock) -> None:
+    wait = Wait(trio.current_time() + 10)
+    with trio.move_on_after(1):
+        await wait.over()
+    wait.passed()
+    began = trio.current_time()
+    await trio.sleep(5)
+    assert trio.current_time() - began == 5
 
 
 @pytest.mark.parametrize("late", [False, True])
@@ -75,7 +86,7 @@ async def test_a_wait_that_stands_when_the_watch_begins_is_watched(
         began = trio.current_time()
 
         async def wait() -> None:
-            await deadlines.wait(Wait(began + 3))
+            await wait_until(deadlines, began + 3)
             nursery.cancel_scope.cancel()
 
         nursery.start_soon(wait)

@@ -265,7 +265,7 @@ async def test_nobody_is_answered_before_the_sync(
     assert node.states("id 1") == [FILED]
 
 
-async def test_the_thread_that_files_a_lone_message_notifies_after_the_sync(
+async def test_each_message_is_notified_once_and_only_after_its_sync(
     world: World, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     notified: list[str] = []
@@ -289,11 +289,11 @@ async def test_the_thread_that_files_a_lone_message_notifies_after_the_sync(
                 nursery.start_soon(file, filing("with others"))
                 await settled()
                 let_go()
-        assert len(notified) == 2, "the next batch would wait for that"
+        assert notified[2:] == [f"with others [{FILED}]"] * 2
         node.gate.answer = FilingFailed("refused")
         with pytest.raises(FilingFailed):
             await file(filing("not filed"))
-        assert len(notified) == 2
+        assert len(notified) == 4
 
 
 async def test_filings_without_ids_ask_nothing_of_the_store(
