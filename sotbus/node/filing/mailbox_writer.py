@@ -33,6 +33,12 @@ if TYPE_CHECKING:
 GRACE_S = 1.0
 """How long a writer that is stopped waits for its thread, in seconds, before it leaves the thread alone."""
 
+CROWD = 4
+"""After a batch of so many lines, the next one first gathers the requests that have arrived."""
+
+GATHER_PASSES = 4
+"""The most passes of the scheduler that this takes. It never waits for a request."""
+
 LOCK_WAITERS = 32
 """Threads that may wait at a time for inbox locks of other processes; each may have a descriptor open."""
 
@@ -104,6 +110,7 @@ class MailboxWriter:
         self._counts = WriterStatistics()
         self._commit: GroupCommit | None = None
         self._awaits_thread: GroupCommit | None = None
+        self._is_crowded = False
         self._stopping = False
         self._last_commit_over = trio.Event()
 
@@ -196,26 +203,36 @@ class MailboxWriter:
             self._target.store.flights.pop(waiting.message_id, None)
 
     def _begin(self, *, waits: bool = False) -> None:
-        """Have a thread write the next batch. No task: that would cost a lone filing as much as a tenth of its sync.
+        """Have a thread write the next batch. No task for a lone filing: that would cost a tenth of its sync.
 
         :param waits: whether it waits for the inbox lock, which another process had a moment ago.
         """
-        commit = GroupCommit(self._target, self.handle, self._queue, waits=waits)
-        try:
-            self._limiter_of(commit).acquire_on_behalf_of_nowait(commit)
-        except trio.WouldBlock:
-            assert self._workers.nursery is not None
-            self._awaits_thread = commit
-            self._workers.nursery.start_soon(self._begin_later, commit, name=f"mailbox writer of @{self.handle}")
-        else:
-            self._start(commit)
+        commit, nursery = GroupCommit(self._target, self.handle, self._queue, waits=waits), self._workers.nursery
+        if nursery is None:
+            return  # the node is stopping, and refuses what waits
+        if not self._is_crowded:
+            with suppress(trio.WouldBlock):
+                self._limiter_of(commit).acquire_on_behalf_of_nowait(commit)
+                self._start(commit)
+                return
+        self._awaits_thread = commit
+        nursery.start_soon(self._begin_later, commit, name=f"mailbox writer of @{self.handle}")
 
     def _limiter_of(self, commit: GroupCommit) -> trio.CapacityLimiter:
         return self._workers.lock_waiters if commit.waits else self._workers.threads
 
     async def _begin_later(self, commit: GroupCommit) -> None:
-        """The same, once a thread is free."""
+        """The same, once a thread is free and the requests that have arrived are in the queue.
+
+        A thread that starts while the trio thread is busy gains nothing. It waits for the GIL, and is woken in vain at
+        each system call of the trio thread.
+        """
         try:
+            for _ in range(GATHER_PASSES):
+                depth = len(self._queue)
+                await trio.lowlevel.checkpoint()
+                if len(self._queue) <= depth:
+                    break
             await self._limiter_of(commit).acquire_on_behalf_of(commit)
         finally:
             self._awaits_thread = None
@@ -282,6 +299,7 @@ class MailboxWriter:
             self._forget(waiting)
             counts.failed += waiting.error is not None
             waiting.finish()
+        self._is_crowded = commit.lines >= CROWD
         counts.batches += commit.lines > 0
         counts.lines += commit.lines
         counts.largest_batch = max(counts.largest_batch, commit.lines)

@@ -31,7 +31,7 @@ from sotbus.errors import BadRequest, Busy, Conflict, FilingFailed, InboxLockHel
 from sotbus.node.filing import group_commit
 from sotbus.node.filing.folder_writer import IDLE_KEPT, FolderWriter
 from sotbus.node.filing.group_commit import GroupCommit, Target
-from sotbus.node.filing.mailbox_writer import LOCK_WAITERS, MailboxWriter, Workers
+from sotbus.node.filing.mailbox_writer import CROWD, LOCK_WAITERS, MailboxWriter, Workers
 from sotbus.node.filing.queue import FilingQueue, Limits, WaitingFiling, body_hash, copy_of, line_of
 from sotbus.node.filing.settling import line_hash
 from sotbus.node.standstill import elapsed_s
@@ -1181,3 +1181,21 @@ def test_an_error_is_raised_anew_for_each_caller_whatever_its_constructor_takes(
     assert made is not first
     assert (type(made), str(made), made.hint) == (Odd, "1 and 2", "none")
     assert made.__dict__ == first.__dict__
+
+
+async def test_after_a_crowded_batch_the_next_one_takes_all_who_send_again_at_once(world: World, store: Store) -> None:
+    senders, rounds = 4 * CROWD, 5
+
+    async def keep_sending() -> None:
+        for _ in range(rounds):
+            await node.own.write(filing("again"), LONG_S)
+            await trio.lowlevel.checkpoint()
+
+    async with node_of(world, store) as node, trio.open_nursery() as nursery:
+        with held(world) as let_go:
+            for _ in range(senders):
+                nursery.start_soon(keep_sending)
+            await settled()
+            let_go()
+    total, _ = node.own.mailboxes()
+    assert (total.lines, total.batches) == (senders * rounds, rounds)
