@@ -1,0 +1,65 @@
+"""The commands of a conversation between two agents, as whole processes, beside ``python -c pass`` and hcom."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+from benchmarks import hcom
+from benchmarks.agent_place import PYTHON, SOTBUS, Agent, Home
+from benchmarks.harness import at_most, ms, ratio, sized, skip, until_idle
+
+ROUNDS = sized(25, 1)
+
+TARGETS = {"send NAME": 2.5, "poll": 2.5, "reply": 2.5, "comm-poll.sh": 2.5, "send @handle": 1.8}
+"""Multiples of ``python -c pass``. A wake tells Claude Code to run ``comm-poll.sh``."""
+
+
+def commands(base: Path) -> bool:
+    """Each command starts while the node is idle. Each send wakes its recipient, and each poll shows one message."""
+    home = Home(base)
+    wall: dict[str, list[float]] = defaultdict(list)
+    with home.running() as node, home.agent("alpha") as alpha, home.agent("beta") as beta, ExitStack() as stack:
+        other = stack.enter_context(closing(hcom.Hcom(base / "hcom"))) if hcom.is_available() else None
+        if other is None:
+            skip("the comparison with hcom", hcom.NEEDS)
+
+        def timed(name: str, agent: Agent, *words: str, expect: str = "") -> str:
+            until_idle(node)
+            ran = agent.run(*words, expect=expect)
+            wall[name].append(ran.wall_s)
+            return ran.output
+
+        def rest(agent: Agent) -> None:
+            agent.hook("turn-end")
+            until_idle(agent.watch())
+
+        for number in range(ROUNDS):
+            text = f"round {number}: ".ljust(200, "x")
+            rest(beta)
+            timed("python", alpha, *PYTHON)
+            timed("send NAME", alpha, SOTBUS, "send", beta.address, text, expect="delivered")
+            beta.woken()
+            shown = timed("poll", beta, SOTBUS, "poll", expect=text)
+            rest(alpha)
+            timed("reply", beta, SOTBUS, "reply", shown.partition(", id ")[2].partition("]")[0], text)
+            alpha.woken()
+            timed("comm-poll.sh", alpha, str(home.comm / "bin/comm-poll.sh"), expect=text)
+            rest(beta)
+            timed("python", alpha, *PYTHON)
+            timed("send @handle", alpha, SOTBUS, "send", f"@{beta.handle}", text, expect="filed")
+            beta.woken()
+            beta.run(SOTBUS, "poll", expect=text)
+            if other:
+                until_idle(node, other.listen())
+                wall["hcom send"].append(other.send(text).wall_s)
+    for name, times in wall.items():
+        print(f"{name}: {ms(times)}")
+    met = [at_most(f"{name} / python -c pass", ratio(wall[name], wall["python"]), TARGETS[name]) for name in TARGETS]
+    for name in ("send @handle", "send NAME") if other else ():
+        print(f"  {name} / hcom send: {ratio(wall[name], wall['hcom send']):.2f} x")
+    return all(met)
+
+
+BENCHMARKS = (commands,)

@@ -1,0 +1,60 @@
+"""Two participants of hcom, a message bus for coding agents, for comparison.
+
+hcom has no setting that turns off its update check, so it runs in a network namespace that has only loopback.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+from benchmarks.agent_place import Parent, Ran
+from benchmarks.harness import END_S
+
+HCOM = str(Path(sys.executable).with_name("hcom"))
+NEEDS = "the extra 'bench', unshare, ip and user namespaces"
+
+
+def _isolated() -> list[str]:
+    """The words that run a command in a new network namespace."""
+    unshare, ip = shutil.which("unshare") or "unshare", shutil.which("ip") or "/usr/sbin/ip"
+    return [unshare, "--map-root-user", "--net", "/bin/sh", "-c", '"$0" link set lo up && exec "$@"', ip]
+
+
+def is_available() -> bool:
+    if not (shutil.which(HCOM) and shutil.which("unshare")):
+        return False
+    return subprocess.run([*_isolated(), "true"], capture_output=True, check=False).returncode == 0
+
+
+class Hcom(Parent):
+    """A sender and a recipient that have joined with ``hcom start``, in the new home folder ``home``."""
+
+    def __init__(self, home: Path) -> None:
+        home.mkdir()
+        environ = {"HOME": str(home), "HCOM_DIR": str(home / ".hcom"), "HCOM_RELAY_ENABLED": "0"}
+        super().__init__(home / "shell", environ | {"PATH": "/usr/bin:/bin"}, _isolated())
+        self.sender, self.recipient = self._join(), self._join()
+
+    def _join(self) -> str:
+        return self.run(HCOM, "start", expect="[hcom:").output.partition("[hcom:")[2].partition("]")[0]
+
+    def listen(self) -> int:
+        """Make the recipient wait for a message, and return the pid of its command."""
+        pid = self.start(HCOM, "listen", "--name", self.recipient, "--json")
+        deadline = time.monotonic() + END_S
+        while time.monotonic() < deadline:
+            listed = json.loads(self.run(HCOM, "list", "--json").output)
+            if any(one["name"] == self.recipient and one["status"] == "listening" for one in listed):
+                return pid
+        raise RuntimeError(f"hcom's recipient does not listen: {listed}")
+
+    def send(self, text: str) -> Ran:
+        """Send a text to the waiting recipient, and check that it arrives."""
+        ran = self.run(HCOM, "send", f"@{self.recipient}", "--name", self.sender, "--", text, expect="Sent to")
+        self.finish(0, text)
+        return ran
