@@ -80,7 +80,7 @@ class Parent:
         _checked(self._ask("finish", (), ""), status, expect)
 
     def _ask(self, action: str, words: Sequence[str], given: str) -> Ran:
-        assert self.process.stdin and self.process.stdout
+        assert self.process.stdout
         print(json.dumps([action, words, given, END_S]), file=self.process.stdin, flush=True)
         if not (line := self.process.stdout.readline()):
             raise RuntimeError(f"could not {action} {' '.join(words) or 'the background command'}")

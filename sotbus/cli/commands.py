@@ -1,28 +1,31 @@
 """The command tree: every command with its arguments and help. Parsing, ``--help`` and completion all come from it.
 
 A command ``NAME`` is implemented by ``run_NAME(given)`` in the module that its declaration names. Parsing builds
-only the branch that the command line selects, so each declaration imports what only it needs.
+only the branch that the command line selects, so each declaration imports what only it needs. That includes argparse,
+which :mod:`sotbus.cli.shortcut` does without.
 """
 
 from __future__ import annotations
 
-import re
+import sys
 import time
-from argparse import SUPPRESS, ArgumentTypeError, BooleanOptionalAction, Namespace
 
-from sotbus import times
 from sotbus.cli import output
-from sotbus.cli.parser import LITERAL, InvalidArguments, Parser
-from sotbus.cli.shortcut import from_comm_send
+from sotbus.cli.base_parser import LITERAL, InvalidArguments
 from sotbus.errors import EX_FAILED, EX_USAGE, UsageError
 from sotbus.machine.harnesses import BUNDLED
 from sotbus.package import __version__
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from argparse import Namespace
     from collections.abc import Callable, Iterable
 
+    from sotbus.cli.parser import Parser
+
     Declare = Callable[[Parser], None]
+else:
+    Namespace = type(sys.implementation)  # types.SimpleNamespace, without the import
 
 EVERYDAY, MESSAGES, SESSIONS = "everyday commands", "messages", "sessions and addresses"
 ADMINISTRATION, FOR_PROGRAMS = "administration", "called by other programs"
@@ -62,6 +65,8 @@ def whole_tree() -> tuple[Parser, dict[str, Parser]]:
 
 
 def _root() -> Parser:
+    from sotbus.cli.parser import Parser
+
     parser = Parser(prog="sotbus")
     parser.set_defaults(config=None, script=False)
     _menu(parser, {name: one.group for name, one in COMMANDS.items()})
@@ -107,12 +112,16 @@ def _read_command(parser: Parser, words: list[str], names: list[str]) -> Namespa
 def _add_branches(parent: Parser, names: Iterable[str]) -> dict[str, Parser]:
     branches = parent.add_subparsers(prog="sotbus")
     for name in names:
-        parser = branches.add_parser(name)
-        parser.set_defaults(subcommand=name, module=COMMANDS[name].module)
-        COMMANDS[name].declare(parser)
-        if parent.get_default("script"):
-            parser.read = {"send": _read_comm_send, "join": _read_comm_join}.get(name, Parser.parse)
+        declare_branch(branches.add_parser(name), name, script=parent.get_default("script"))
     return branches.choices
+
+
+def declare_branch(parser: Parser, name: str, *, script: bool) -> None:
+    """Make a new parser that of a command. :param script: whether it is called as ``sotbus comm NAME``."""
+    parser.set_defaults(subcommand=name, module=COMMANDS[name].module)
+    COMMANDS[name].declare(parser)
+    if script:
+        parser.read = {"send": _read_comm_send, "join": _read_comm_join}.get(name, type(parser).parse)
 
 
 def _unknown(name: str, program: str, names: list[str]) -> UsageError:
@@ -138,22 +147,55 @@ def _checked(read: Callable[[str], object]) -> Callable[[str], object]:
         try:
             return read(text)
         except ValueError as error:
+            from argparse import ArgumentTypeError
+
             raise ArgumentTypeError(str(error)) from None
-        except re.error as error:
-            raise ArgumentTypeError(f"{text!r} is no regular expression: {error}") from None
 
     return convert
 
 
-seconds = _checked(times.duration_s)
-whole_seconds = _checked(times.whole_seconds)
-days = _checked(lambda text: times.duration_s(text, times.DAY_S) / times.DAY_S)
-point_in_time = _checked(lambda text: times.time_s(text, time.time()))
+@_checked
+def seconds(text: str) -> float:
+    from sotbus import times
+
+    return times.duration_s(text)
 
 
+@_checked
+def whole_seconds(text: str) -> int:
+    from sotbus import times
+
+    return times.whole_seconds(text)
+
+
+@_checked
+def days(text: str) -> float:
+    from sotbus import times
+
+    return times.duration_s(text, times.DAY_S) / times.DAY_S
+
+
+@_checked
+def point_in_time(text: str) -> float:
+    from sotbus import times
+
+    return times.time_s(text, time.time())
+
+
+@_checked
+def _pattern(text: str) -> object:
+    import re
+
+    try:
+        return re.compile(text)
+    except re.error as error:
+        raise ValueError(f"{text!r} is no regular expression: {error}") from None
+
+
+@_checked
 def _count(text: str) -> int:
     if not (text.isascii() and text.isdigit() and len(text) < 10 and int(text)):
-        raise ArgumentTypeError(f"{text!r} is not a number of messages; give 1 or more")
+        raise ValueError(f"{text!r} is not a number of messages; give 1 or more")
     return int(text)
 
 
@@ -270,7 +312,26 @@ def _read_comm_send(parser: Parser, words: list[str]) -> Namespace:
     at = 0
     while words[at:] and parser.option(words[at]) == "--config":
         at += 1 if "=" in words[at] else 2
-    return _read_send(parser, [*parser.config_first(words[:at]), *from_comm_send(words[at:])])
+    return _read_send(parser, [*parser.config_first(words[:at]), *_from_comm_send(words[at:])])
+
+
+def _from_comm_send(words: list[str]) -> list[str]:
+    """Translate the words of sot-comm's ``comm-send.sh`` into those of ``sotbus send``.
+
+    ``--broadcast`` counts anywhere, a first ``@word`` is the target, and every other word is text, including ``--``.
+    Help and ``--id ID`` count if they come first: the original script sends nothing for those.
+    """
+    if words[:1] in (["-h"], ["--help"]):
+        return words[:1]
+    first = 2 if words[:1] == ["--id"] else 0
+    target: list[str] = []
+    text: list[str] = []
+    for word in words[first:]:
+        if word == "--broadcast" or (word.startswith("@") and not (target or text)):
+            target = [word]
+        elif word or text:
+            text.append(word)
+    return [*words[:first], *target, *(text if text in ([], ["-"]) else ["--", *text])]
 
 
 def _read_comm_join(parser: Parser, words: list[str]) -> Namespace:
@@ -291,6 +352,8 @@ def _read_comm_join(parser: Parser, words: list[str]) -> Namespace:
 
 @command(EVERYDAY, "setup", "connect your coding agents and start the node")
 def _setup(parser: Parser) -> None:
+    from argparse import BooleanOptionalAction
+
     parser.describe(
         "Connect your coding agents to sotbus, and keep the node running. Shows its plan and asks before it changes "
         "anything. Run it again after you upgrade or move sotbus, or install another agent.",
@@ -451,7 +514,7 @@ def _log(parser: Parser) -> None:
     parser.add("-n", "how many (20)", type=_count, default=20, metavar="N", group=much)
     parser.flag("--all", "everything that is still there", group=much)
     parser.add("handle", "whose inbox; this session's by default", "handle", nargs="?")
-    parser.add("--grep", "only texts with this regular expression", type=_checked(re.compile), metavar="PATTERN")
+    parser.add("--grep", "only texts with this regular expression", type=_pattern, metavar="PATTERN")
     parser.add(
         "--from", "only from this sender, in any form that sotbus prints", "handle", dest="sender", metavar="NAME"
     )
@@ -701,6 +764,8 @@ def _node(parser: Parser) -> None:
 
 @command(ADMINISTRATION, "serve", "run the node in the foreground")
 def _serve(parser: Parser) -> None:
+    from argparse import SUPPRESS
+
     parser.describe(
         "Run this box's node: it answers on a private socket, files mail that a session may not file itself, keeps the "
         "sessions of this box live, and holds the links to other boxes. One a user, box and comm folder.",
@@ -788,17 +853,19 @@ def _peer_value(name: str) -> Callable[[str], object]:
     return _checked(read)
 
 
+@_checked
 def _port(text: str) -> int:
     if not (text.isascii() and text.isdecimal() and 0 < int(text) < 1 << 16):
-        raise ArgumentTypeError(f"{text!r} is not a port; give 1 to 65535")
+        raise ValueError(f"{text!r} is not a port; give 1 to 65535")
     return int(text)
 
 
+@_checked
 def _host(text: str) -> str:
     from sotbus.link import endpoints
 
     if not endpoints.can_dial(endpoints.join(text, 1)):
-        raise ArgumentTypeError(f"{text!r} is not a host name or an IP address; give the port with --port")
+        raise ValueError(f"{text!r} is not a host name or an IP address; give the port with --port")
     return text
 
 
@@ -809,6 +876,8 @@ def _add_remote(parser: Parser) -> None:
 
 @command(ADMINISTRATION, "link", "link this box with another one")
 def _link(parser: Parser) -> None:
+    from argparse import SUPPRESS, BooleanOptionalAction
+
     parser.describe(
         "Link this box with another of yours over ssh, or with another person's by invitation. Shows what each side "
         "grants and which port opens, asks, restarts the nodes and checks the link. Only one box needs to be "
@@ -869,6 +938,8 @@ def _peers(parser: Parser) -> None:
 
 @command(ADMINISTRATION, "keys", "manage this node's key and its trusted peers")
 def _keys(parser: Parser) -> None:
+    from argparse import BooleanOptionalAction
+
     from sotbus.config import peers
 
     parser.describe(

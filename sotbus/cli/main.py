@@ -6,7 +6,7 @@ import gc
 import os
 import sys
 
-from sotbus.cli import context, shortcut
+from sotbus.cli import commands, context, shortcut
 from sotbus.cli.interrupts import interrupts
 from sotbus.cli.watchdog import watchdog
 from sotbus.errors import FolderError, InboxBusy, SotbusError
@@ -36,11 +36,7 @@ def main(argv: Sequence[str] | None = None, box: Box | None = None) -> int:
     name = ""
     as_json = "--json" in words[: words.index("--") if "--" in words else None]  # a guess, for usage errors
     try:
-        given = shortcut.parse(words)
-        if given is None:
-            from sotbus.cli import commands
-
-            given = commands.parse(words)
+        given = shortcut.parse(words) or commands.parse(words)
         name, as_json = given.subcommand, getattr(given, "json", False)
         return _run(given, box, as_json=as_json)
     except (SotbusError, OSError) as error:

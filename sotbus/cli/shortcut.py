@@ -1,77 +1,171 @@
-"""Recognise a plain ``send`` and a ``hook`` call without importing argparse (docs/adr/0002-cold-start.md).
+"""Parse a well-formed command line without importing argparse (docs/adr/0002-cold-start.md).
 
-The result equals that of :func:`sotbus.cli.commands.parse`, which handles every other line and reports every error.
+It runs the declarations and readers of :mod:`sotbus.cli.commands`, so the result equals that of
+:func:`sotbus.cli.commands.parse`. That function gets every line with an error, a note or help to print, and every line
+that argparse might read in a way of its own.
 """
 
 from __future__ import annotations
 
 import sys
 
+from sotbus.cli import commands
+from sotbus.cli.base_parser import LITERAL, BaseParser
+from sotbus.errors import UsageError
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
+    from collections.abc import Callable, Container
+    from typing import Any, NoReturn
 else:
     Namespace = type(sys.implementation)  # types.SimpleNamespace, without the import
 
 
 def parse(words: list[str]) -> Namespace | None:
-    """The arguments, or None if the line needs the full parser."""
-    config, words = _leading("--config", words)
-    match words:
-        case ["hook", event, "--harness", harness] if _is_value(event) and _is_value(harness):
-            return Namespace(
-                subcommand="hook", module="hook", script=False, config=config, event=event, harness=harness
-            )
-        case ["send", *rest]:
-            return _send(rest, config, script=False)
-        case ["comm", "send", first, *rest] if not first.startswith("--config"):
-            return _send(from_comm_send([first, *rest]), config, script=True)
-    return None
-
-
-def _send(words: list[str], config: str | None, *, script: bool) -> Namespace | None:
-    message_id, words = _leading("--id", words)
-    match words:
-        case [to, "--", *rest]:
-            text: str | None = " ".join(rest)
-        case [to, *rest] if not any(map(may_be_option, rest)):
-            text = None if rest == ["-"] else " ".join(rest)
-        case _:
+    """The arguments, or None if the line needs argparse. Prints nothing."""
+    parser: Any = LeanParser()
+    try:
+        options, rest = parser.split_options(words)
+        script = rest[:1] == ["comm"]
+        name, *rest = rest[script:] or [""]
+        if name == "comm" or name not in (commands.COMM_COMMANDS if script else commands.COMMANDS):
             return None
-    if not rest or not (to.startswith("@") or (to == "--broadcast" and not message_id and words[1][:1] != "@")):
+        parser.set_defaults(script=script, config=parser.parse(options).config)
+        commands.declare_branch(parser, name, script=script)
+        given: Namespace = parser.read(parser, rest)
+    except (NeedsArgparse, UsageError):
         return None
-    message = {"targets": [to], "text": text, "id": message_id, "broadcast": to == "--broadcast"}
-    unset = {"key": None, "child": None, "expires": None, "quiet": False, "json": False}
-    return Namespace(subcommand="send", module="send", script=script, config=config, **message, **unset)
+    return given
 
 
-def from_comm_send(words: list[str]) -> list[str]:
-    """Translate the words of sot-comm's ``comm-send.sh`` into those of ``sotbus send``.
-
-    ``--broadcast`` counts anywhere, a first ``@word`` is the target, and every other word is text, including ``--``.
-    Help and ``--id ID`` count if they come first: the original script sends nothing for those.
-    """
-    if words[:1] in (["-h"], ["--help"]):
-        return words[:1]
-    first = 2 if words[:1] == ["--id"] else 0
-    target: list[str] = []
-    text: list[str] = []
-    for word in words[first:]:
-        if word == "--broadcast" or (word.startswith("@") and not (target or text)):
-            target = [word]
-        elif word or text:
-            text.append(word)
-    return [*words[:first], *target, *(text if text in ([], ["-"]) else ["--", *text])]
+class NeedsArgparse(Exception):
+    """The line or the command's declaration is beyond :class:`LeanParser`."""
 
 
-def _leading(option: str, words: list[str]) -> tuple[str | None, list[str]]:
-    return (words[1], words[2:]) if len(words) > 1 and words[0] == option and _is_value(words[1]) else (None, words)
+class Argument:
+    """An option or a positional argument, with the settings of argparse's ``add_argument``."""
+
+    def __init__(
+        self,
+        name: str,
+        *,
+        action: object = None,
+        nargs: int | str | None = None,
+        dest: str = "",
+        type: Callable[[str], object] = str,
+        choices: Container[object] | None = None,
+        required: bool = False,
+        const: object = None,
+        **more: object,
+    ) -> None:
+        is_flag = action == "store_true"
+        if (action and not is_flag) or nargs not in (None, "?", "*") or more.keys() - {"default", "help", "metavar"}:
+            raise NeedsArgparse
+        self.dest = dest or name.lstrip("-").replace("-", "_")
+        self.nargs, self.const = (0, True) if is_flag else (nargs, const)
+        self.default = more.get("default", False if is_flag else [] if nargs == "*" else None)
+        self.required = required or (name[0] != "-" and nargs is None)
+        self.type, self.choices = type, choices
+        self.group: Group | None = None
+        if isinstance(self.default, str) and type is not str:  # argparse would convert it
+            raise NeedsArgparse
+
+    def value_of(self, word: str) -> object:
+        try:
+            value = self.type(word.removeprefix(LITERAL))
+        except Exception:  # argparse reports it
+            raise NeedsArgparse from None
+        if self.choices is not None and value not in self.choices:
+            raise NeedsArgparse
+        return value
 
 
-def _is_value(word: str) -> bool:
-    return word[:1] not in ("", "-")
+class Group:
+    """Arguments that exclude each other."""
+
+    def __init__(self, parser: LeanParser) -> None:
+        self._parser = parser
+
+    def add_argument(self, name: str, **settings: Any) -> Argument:
+        argument = self._parser.add_argument(name, **settings)
+        argument.group = self
+        return argument
 
 
-def may_be_option(word: str) -> bool:
-    name = word.partition("=")[0]
-    return name == "-h" or (name.startswith("--") and name[2:3].isalpha() and " " not in name)
+class LeanParser(BaseParser):
+    """Reads options before and after one run of positional arguments. Raises NeedsArgparse for anything else."""
+
+    prog = "sotbus"
+
+    def __init__(self) -> None:
+        self.read = LeanParser.parse
+        self._defaults: dict[str, object] = {}
+        self._arguments: list[Argument] = []
+        self._positionals: list[Argument] = []
+        self._option_string_actions = {name: Argument(name, action="store_true") for name in ("-h", "--help")}
+        self.add_argument("--config")
+
+    def set_defaults(self, **defaults: object) -> None:
+        self._defaults |= defaults
+
+    def add_argument(self, name: str, **settings: Any) -> Argument:
+        argument = Argument(name, **settings)
+        self._arguments.append(argument)
+        if name[0] == "-":
+            self._option_string_actions[name] = argument
+        else:
+            self._positionals.append(argument)
+        return argument
+
+    def add_mutually_exclusive_group(self, *, required: bool = False) -> Group:
+        if required:
+            raise NeedsArgparse
+        return Group(self)
+
+    def add_subparsers(self, **_: object) -> NoReturn:
+        raise NeedsArgparse
+
+    def note(self, text: str) -> None:
+        raise NeedsArgparse(text)
+
+    def parse(self, words: list[str]) -> Namespace:
+        rest = list(words)
+        found = self._take_options(rest)
+        found += self._take_positionals(rest)
+        found += self._take_options(rest)
+        given = {argument for argument, _ in found}
+        groups = [argument.group for argument in given if argument.group]
+        if rest or len(groups) > len(set(groups)) or any(one.required and one not in given for one in self._arguments):
+            raise NeedsArgparse
+        defaults = {argument.dest: argument.default for argument in self._arguments} | self._defaults
+        return Namespace(**defaults | {argument.dest: value for argument, value in found})
+
+    def _take_options(self, rest: list[str]) -> list[tuple[Argument, object]]:
+        found = []
+        while rest and rest[0].startswith("-"):
+            name, equals, word = rest.pop(0).partition("=")
+            option = self._option_string_actions.get(name)
+            if option is None or option not in self._arguments or (equals and option.nargs == 0):
+                raise NeedsArgparse
+            if not equals and (option.nargs == 0 or (option.nargs == "?" and (not rest or self.option(rest[0])))):
+                found.append((option, option.const))
+                continue
+            if not equals and rest and not rest[0].startswith("-"):
+                word = rest.pop(0)
+            if not word or option.nargs == "*":
+                raise NeedsArgparse
+            found.append((option, option.value_of(word)))
+        return found
+
+    def _take_positionals(self, rest: list[str]) -> list[tuple[Argument, object]]:
+        end = next((at for at, word in enumerate(rest) if word.startswith("-")), len(rest))
+        found: list[tuple[Argument, object]] = []
+        for at, argument in enumerate(self._positionals[:end]):
+            if argument.nargs and any(later.nargs != "?" for later in self._positionals[at + 1 :]):
+                raise NeedsArgparse  # argparse would leave words for the later ones
+            values = [argument.value_of(rest.pop(0)) for _ in range(end - at if argument.nargs == "*" else 1)]
+            found.append((argument, values if argument.nargs == "*" else values[0]))
+            if argument.nargs == "*":
+                break
+        return found

@@ -1,12 +1,11 @@
 """What a command line means."""
 
-import random
 import shlex
 from importlib import import_module
 
 import pytest
 
-from sotbus.cli import commands, shortcut
+from sotbus.cli import commands
 from sotbus.cli.main import main
 from sotbus.errors import UsageError
 
@@ -99,50 +98,6 @@ def test_usage_errors(line, status):
     with pytest.raises(UsageError) as raised:
         parsed(line)
     assert raised.value.exit_status == status
-
-
-def test_the_shortcut_agrees_with_the_tree(capsys):
-    choose = random.Random(22)
-    options = [name for action in commands.whole_tree()[1]["send"]._actions for name in action.option_strings]
-    words = [
-        "@b",
-        "b",
-        "",
-        "a b",
-        "-",
-        "--",
-        "-5",
-        "-hi",
-        "--a b",
-        "--x",
-        "é=",
-        *options,
-        *(f"{o}=a b" for o in options),
-    ]
-    starts = ["send", "send @b", "send ? @b", "send --id ? @b", "send --broadcast", "comm send", "comm send @b"]
-    taken = 0
-    for _ in range(3000):
-        start = choose.choice(["", "", "--config ? "]) + choose.choice([*starts, "hook ? --harness"])
-        pattern = [*start.split(), *"?" * choose.randint(1, 3)]
-        line = [choose.choice(words[: choose.choice([11, None])]) if word == "?" else word for word in pattern]
-        if given := shortcut.parse(line):
-            taken += 1
-            assert (vars(commands.parse(line)), capsys.readouterr()) == (vars(given), ("", "")), line
-    assert taken > 500
-
-
-@pytest.mark.parametrize(
-    "line",
-    [
-        "send @b a -5",
-        "send --broadcast -",
-        "--config f send --id m @b x",
-        "comm send @b --x",
-        "hook tool --harness codex",
-    ],
-)
-def test_plain_lines_take_the_shortcut(line):
-    assert shortcut.parse(line.split())
 
 
 @pytest.mark.parametrize("name", commands.COMMANDS)

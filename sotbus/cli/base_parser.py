@@ -1,0 +1,117 @@
+"""What the two parsers of the command tree share: how arguments are declared, and how free text is told from options.
+
+:mod:`sotbus.cli.parser` completes it with argparse, and :mod:`sotbus.cli.shortcut` without.
+"""
+
+from __future__ import annotations
+
+from sotbus.errors import EX_USAGE, UsageError
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from argparse import Namespace
+    from collections.abc import Callable
+    from typing import Any
+
+LITERAL = "\0"
+"""Prefix for a word that argparse must not take for an option or for ``--``. No real argument can contain it."""
+
+
+class BaseParser:
+    """One node of the tree. A subclass provides :meth:`parse`, :meth:`note` and argparse's ``add_argument``.
+
+    ``read`` turns the node's words into arguments. A command whose words argparse would misread replaces it with a
+    function that marks or reorders them and then calls :meth:`parse`.
+    """
+
+    usage_status = EX_USAGE
+    """Exit status of a usage error. The sot-comm specification has 1 for ``send`` and ``leave``."""
+
+    prog: str
+    epilog: str | None
+    description: str | None
+    read: Callable[[Any, list[str]], Namespace]
+    _option_string_actions: dict[str, Any]
+
+    def parse(self, words: list[str]) -> Namespace:
+        """The arguments in words whose free text is marked with ``LITERAL``."""
+        raise NotImplementedError
+
+    def note(self, text: str) -> None:
+        """Tell the user that a valid line may not mean what was intended."""
+        raise NotImplementedError
+
+    def describe(self, description: str, examples: str) -> None:
+        self.description, self.epilog = description, f"examples:\n{examples}"
+
+    def add(self, name: str, help: str, complete: str = "", **settings: Any) -> None:
+        """Declare an argument. :param complete: what shells offer for it: ``file``, ``directory`` or ``handle``."""
+        action = settings.pop("group", self).add_argument(name, help=help, **settings)
+        if complete:
+            action.complete = complete
+
+    def flag(self, name: str, help: str, **settings: Any) -> None:
+        self.add(name, help, action="store_true", **settings)
+
+    def try_parse(self, words: list[str]) -> Namespace | None:
+        try:
+            return self.parse(words)
+        except InvalidArguments:
+            return None
+
+    def option(self, word: str) -> str:
+        """The option of this command that a word names, or ``""``."""
+        name = word.partition("=")[0]
+        return name if name in self._option_string_actions else ""
+
+    def split_options(self, words: list[str], *, until: str = "") -> tuple[list[str], list[str]]:
+        """The leading options, each as one word with its value, and the remaining words."""
+        options, rest = [], list(words)
+        while rest and rest[0] != until and self.option(rest[0]):
+            word = rest.pop(0)
+            action = self._option_string_actions.get(word)
+            if action and action.nargs != 0 and rest and rest[0] != "--" and not self.option(rest[0]).startswith("--"):
+                word += f"={rest.pop(0)}"
+            options.append(word)
+        return options, rest
+
+    def config_first(self, words: list[str]) -> list[str]:
+        """Move ``--config FILE`` to the front: argparse cannot take it between two optional positionals."""
+        config, others, rest = [], [], iter(words)
+        for word in rest:
+            if self.option(word) == "--config":
+                config.append(word if "=" in word else f"--config={next(rest, '')}")
+            else:
+                others += [word, *rest] if word == "--" else [word]
+        return config + others
+
+    def parse_with_text(self, head: list[str], words: list[str]) -> Namespace:
+        """Parse the options and positionals in ``head``, and ``words`` as the text and any options after it.
+
+        Options may follow ``-`` or a single argument with a space in it (docs/command-line.md, Message text).
+        """
+        if words[:1] == ["--"]:
+            return self.parse([*head, *(LITERAL + word for word in words[1:])])
+        options, rest = self.split_options(words[1:])
+        is_delimited = options and not rest and (words[0] == "-" or " " in words[0])
+        if is_delimited and (given := self.try_parse([*head, LITERAL + words[0], *options])):
+            return given
+        given = self.parse([*head, *(LITERAL + word for word in words)])
+        if words[:1] == ["-"] and any(map(may_be_option, words)):
+            self.note("standard input was not read, because the words after '-' are not all valid options")
+        elif name := next(filter(None, map(self.option, words)), ""):
+            self.note(f"{name} is sent as text; to use it as an option, put it directly after '{self.prog}'")
+        return given
+
+
+class InvalidArguments(UsageError):
+    """A usage error with the exit status of its command. ``usage`` returns a synopsis to print before it."""
+
+    def __init__(self, text: str, status: int, hint: str = "", usage: Callable[[], str] | None = None) -> None:
+        super().__init__(text, hint=hint)
+        self.exit_status, self.usage = status, usage
+
+
+def may_be_option(word: str) -> bool:
+    name = word.partition("=")[0]
+    return name == "-h" or (name.startswith("--") and name[2:3].isalpha() and " " not in name)
