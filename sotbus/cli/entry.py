@@ -11,13 +11,17 @@ import gc
 import os
 import sys
 
-gc.disable()  # imports leave nothing to collect; main enables it for every command but send
+gc.disable()  # imports leave nothing to collect; main enables it for the longer commands
 
 _HANDLED = signal.getsignal(signal.SIGINT) is not signal.SIG_IGN
 """False where the process was started with SIGINT ignored (``nohup``): it stays ignored."""
 
 if _HANDLED:
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # an interrupted import would print a traceback
+
+from sotbus.cli import fast_import  # noqa: E402
+
+fast_import.install()
 
 try:
     import sotbus.machine  # noqa: F401
