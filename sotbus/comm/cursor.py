@@ -10,6 +10,10 @@ import zlib
 from sotbus.comm.folder import LEFT_S, read_start, refresh_folder
 from sotbus.wire import message
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from sotbus.comm.folder import Folder
+
 READ_PAUSES_S = (0.0, 0.0, 0.0, 0.02, 0.04, 0.04, 0.1, 0.1)
 """Pauses before each try of a read."""
 
@@ -58,7 +62,12 @@ class Cursor:
         return cls(None, "", "")
 
 
-def read(path: str) -> Cursor:
+def of(folder: Folder, key: str) -> Cursor:
+    """The cursor of a mailbox. The state folder is on this box's own disk, and may be too large to list."""
+    return read(folder.cursor(key), is_local=folder.own_manager is not None)
+
+
+def read(path: str, *, is_local: bool = False) -> Cursor:
     """Read a cursor file of up to 64 KiB; one that is missing or unreadable means 0.
 
     On NFS a file that is being replaced can be stale, or missing for a moment, so that is tried again for 0.3 s.
@@ -71,7 +80,7 @@ def read(path: str) -> Cursor:
             data = read_start(path)
             break
         except FileNotFoundError:
-            if not _is_being_replaced(path):
+            if is_local or not _is_being_replaced(path):
                 break
         except OSError as error:
             if error.errno != errno.ESTALE:

@@ -21,7 +21,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from contextlib import AbstractContextManager
-    from typing import Protocol
+    from typing import Any, Protocol
 
     from sotbus.comm.folder import Folder
     from sotbus.comm.lock.protocol import LockManager
@@ -225,16 +225,26 @@ class Inbox:
 
         *Errors*: :class:`InboxBusy` past the bound (in seconds); OSError for any other lock fault.
         """
-        from contextlib import ExitStack
-
-        held = ExitStack()
         try:
-            held.enter_context(self.manager.hold(self.lock_path, False, bound_s))
-            return held
+            return _Entered(self.manager.hold(self.lock_path, False, bound_s))
         except flock.LockTimeoutError:
             raise InboxBusy(
                 f"the inbox for @{self.handle} is being written — nothing was read; run comm-poll.sh again"
             ) from None
+
+
+class _Entered:
+    """Enters a context manager at once, and leaves it at the end of a later ``with`` block."""
+
+    def __init__(self, context: AbstractContextManager[object]) -> None:
+        context.__enter__()
+        self._context = context
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, *error: Any) -> None:
+        self._context.__exit__(*error)
 
 
 def forget_lost_write(fd: int) -> None:

@@ -59,9 +59,11 @@ class Mailbox:
             f"service/{self.key}" if self.owner is None and self.client.folder.root.endswith("/service") else self.key
         )
 
-    def read(self, warn: Callable[[str], None]) -> Snapshot:
-        """What is there from its cursor on. *Errors*: as of :func:`reading.look_at`."""
-        return reading.look_at(self.client, self.key, warn) if self.is_ours() else Snapshot(Position(0, 0), b"")
+    def read(self, warn: Callable[[str], None], *, waits: bool = True) -> Snapshot:
+        """What is there from its cursor on. Parameters and *Errors* as of :func:`reading.look_at`."""
+        if not self.is_ours():
+            return Snapshot(Position(0, 0), b"")
+        return reading.look_at(self.client, self.key, warn, waits=waits)
 
 
 class Mailboxes(list[Mailbox]):
@@ -223,9 +225,10 @@ def merged(several: Iterable[Iterable[T]], value_of: Callable[[T], Mapping[str, 
     return merge(*several, key=lambda item: filed_at(value_of(item)))
 
 
-def merged_lines(several: Iterable[Iterable[bytes]]) -> Iterator[bytes]:
-    """:func:`merged` for stored lines without their newlines."""
-    return merged(several, lambda line: {"ts": ts} if (ts := plain_lines.stamp_of(line)) else message.parse(line) or {})
+def merged_lines(several: Iterable[Iterable[bytes]], *, few: bool = False) -> Iterator[bytes]:
+    """:func:`merged` for stored lines without their newlines. :param few: too few to be worth a regular expression."""
+    stamp_of = (lambda _: None) if few else plain_lines.stamp_of
+    return merged(several, lambda line: {"ts": ts} if (ts := stamp_of(line)) else message.parse(line) or {})
 
 
 def in_order(several: Sequence[Snapshot]) -> Iterator[bytes]:
@@ -238,4 +241,5 @@ def in_order(several: Sequence[Snapshot]) -> Iterator[bytes]:
         yield from new[0].blocks()
     elif new:
         lines = [(line for block in seen.blocks() for line in block[:-1].split(b"\n")) for seen in new]
-        yield from (line + b"\n" for line in merged_lines(lines))
+        few = sum(seen.end - seen.start for seen in new) < plain_lines.WORTH_BYTES
+        yield from (line + b"\n" for line in merged_lines(lines, few=few))

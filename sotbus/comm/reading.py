@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import os
-from contextlib import ExitStack, contextmanager
 
 from sotbus.comm import cursor, offset_hint
-from sotbus.comm import cursor as cursors
 from sotbus.comm.blocks import blocks_between, end_of_last_line, lines_between
 from sotbus.comm.folder import close_quietly, open_regular, refresh_folder, replace_file
 from sotbus.comm.inbox import Inbox
@@ -19,6 +17,8 @@ from sotbus.wire import message, plain_lines
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
+    from contextlib import AbstractContextManager
+    from typing import Any
 
     from sotbus.comm.client import Client
     from sotbus.comm.cursor import Cursor
@@ -27,18 +27,24 @@ BACKWARD_BLOCK_BYTES = 1 << 16
 """How much is read at a time from the end: a few screens of lines."""
 
 
-@contextmanager
-def locked_for_reading(client: Client, handle: str, warn: Callable[[str], None] | None) -> Iterator[None]:
-    """Hold the shared inbox lock, where this box appends itself and there is an inbox.
+class ReadLock:
+    """A context manager that holds the shared inbox lock, where this box appends itself and there is an inbox.
 
     :param warn: takes the warning that the read goes on without a lock that fails; None makes that an error.
+    :param waits: false to try the lock only once.
 
     *Errors*: :class:`InboxBusy` where the lock is held past ``settings.inbox_read_wait_s`` seconds; FolderError, also
     for an OSError of the caller's block.
     """
-    folder = client.folder
-    refresh_folder(folder.inboxes)
-    with ExitStack() as held:
+
+    def __init__(self, client: Client, handle: str, warn: Callable[[str], None] | None, *, waits: bool = True) -> None:
+        self._client, self._handle, self._warn = client, handle, warn
+        self._wait_s = client.settings.inbox_read_wait_s if waits else 0
+        self._held: AbstractContextManager[object] | None = None
+
+    def __enter__(self) -> None:
+        client, folder, handle = self._client, self._client.folder, self._handle
+        refresh_folder(folder.inboxes)
         try:
             there = is_there(folder.inbox(handle))
         except OSError as error:
@@ -46,31 +52,37 @@ def locked_for_reading(client: Client, handle: str, warn: Callable[[str], None] 
         try:
             manager = folder.own_manager or reads_under_lock(folder, client.box) if there else None
             if manager is not None:
-                inbox = Inbox(folder, handle, manager)
-                held.enter_context(inbox.locked_for_reading(client.settings.inbox_read_wait_s))
+                held = Inbox(folder, handle, manager).locked_for_reading(self._wait_s)
+                held.__enter__()
+                self._held = held
         except OSError as error:
-            if warn is None:
+            if self._warn is None:
                 raise FolderError(f"the inbox lock for @{handle} failed: {reason_of(error)}") from error
-            warn(
+            self._warn(
                 f"WARNING: the inbox lock for @{handle} failed ({error.errno}: {error.strerror}) — reading without it; "
                 "a line may show twice, none is lost"
             )
-        try:
-            yield
-        except OSError as error:
-            raise _unreadable(handle, error) from error
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: Any) -> None:
+        if self._held is not None:
+            self._held.__exit__(kind, error, trace)
+        if isinstance(error, OSError):
+            raise _unreadable(self._handle, error) from error
+
+
+locked_for_reading = ReadLock
 
 
 def _unreadable(handle: str, error: OSError) -> FolderError:
     return FolderError(f"the inbox of @{handle} cannot be read: {reason_of(error)}")
 
 
-def look_at(client: Client, handle: str, warn: Callable[[str], None]) -> Snapshot:
-    """Count and read an inbox from its cursor on. Parameter and *Errors* as of :func:`locked_for_reading`."""
+def look_at(client: Client, handle: str, warn: Callable[[str], None], *, waits: bool = True) -> Snapshot:
+    """Count and read an inbox from its cursor on. Parameters and *Errors* as of :class:`ReadLock`."""
     folder = client.folder
-    with locked_for_reading(client, handle, warn):
+    with locked_for_reading(client, handle, warn, waits=waits):
         refresh_folder(folder.cursors)
-        before = cursor.read(folder.cursor(handle))
+        before = cursor.of(folder, handle)
         seen = snapshot_of(folder.inbox(handle), before, offset_hint.read(folder, handle))
     seen.cursor = before
     if seen.cut_back:
@@ -90,7 +102,7 @@ def advance(client: Client, handle: str, seen: Snapshot) -> None:
         return
     path = client.folder.cursor(handle)
     refresh_folder(client.folder.cursors)
-    now = cursor.read(path)
+    now = cursor.of(client.folder, handle)
     if now != seen.cursor and now.hash and (now.count or 0) > seen.total:
         return  # another poll of this handle read further meanwhile
     try:
@@ -189,7 +201,7 @@ class History:
 def open_history(client: Client, handle: str, warn: Callable[[str], None] | None = None) -> History | None:
     """Open an inbox and find its cursor's position, under the shared lock; None where there is no inbox.
 
-    :param warn: as of :func:`locked_for_reading`.
+    :param warn: as of :class:`ReadLock`.
 
     *Errors*: :class:`sotbus.errors.InboxBusy` where the lock is held past ``settings.inbox_read_wait_s`` seconds;
     :class:`sotbus.errors.FolderError` where the inbox cannot be read.
@@ -198,15 +210,15 @@ def open_history(client: Client, handle: str, warn: Callable[[str], None] | None
     path = folder.inbox(handle)
     with locked_for_reading(client, handle, warn):
         refresh_folder(folder.cursors)
-        cursor = cursors.read(folder.cursor(handle))
+        before = cursor.of(folder, handle)
         try:
             fd = open_regular(path)
         except FileNotFoundError:
             return None
         try:
             end = end_of_last_line(fd, os.fstat(fd).st_size)
-            new_from = position_of(fd, cursor, offset_hint.read(folder, handle)).at
-            return History(handle, fd, cursor, new_from, end)
+            new_from = position_of(fd, before, offset_hint.read(folder, handle)).at
+            return History(handle, fd, before, new_from, end)
         except BaseException:
             os.close(fd)
             raise

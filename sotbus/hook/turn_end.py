@@ -15,7 +15,8 @@ if TYPE_CHECKING:
     from typing import Any
 
     from sotbus.comm.client import Client
-    from sotbus.comm.own_mail import Mailboxes
+    from sotbus.comm.own_mail import Mailbox, Mailboxes
+    from sotbus.comm.snapshot import Snapshot
 
 MARK_WAIT_S = 1.0
 """How long the mark ``stop_at`` waits for the registry lock (sot-comm v1, The registry lock)."""
@@ -51,11 +52,8 @@ class TurnEnd:
         handle = boxes[0].owner
         if handle is not None and not self._is_listed(handle):
             return ""
-        if handle is not None:
-            self._mark(handle, message.stamp(self._client.clock()))
         reason = self._unread(boxes, words)
-        if not reason and handle is not None:
-            self._mark(handle, None)  # the turn is over; while it goes on, the mark keeps the wake away
+        self._mark(handle, is_ending=bool(reason))  # while the turn goes on, the mark keeps the wake away
         return reason
 
     def _is_listed(self, handle: str) -> bool:
@@ -64,8 +62,9 @@ class TurnEnd:
         except RegistryUnreadable:
             return True
 
-    def _mark(self, handle: str, at: str | None) -> None:
+    def _mark(self, handle: str | None, *, is_ending: bool) -> None:
         """Set or remove the entry's ``stop_at``, while which no wake types into the session. Best effort."""
+        at = message.stamp(self._client.clock()) if is_ending else None
 
         def change(entry: dict[str, Any]) -> bool:
             if entry.get("stop_at") == at:
@@ -77,9 +76,18 @@ class TurnEnd:
             return True
 
         try:
-            self._client.registry.update_entry(handle, change, MARK_WAIT_S)
+            if handle is not None and change(dict(self._client.registry.entry(handle) or {})):
+                self._client.registry.update_entry(handle, change, MARK_WAIT_S)
         except (SotbusError, OSError):
             return
+
+    def _read(self, box: Mailbox, handle: str | None, warn: Callable[[str], None]) -> Snapshot:
+        """Read a mailbox. The mark costs two syncs, so it is set before the check only if the check has to wait."""
+        try:
+            return box.read(warn, waits=False)
+        except InboxBusy:
+            self._mark(handle, is_ending=True)
+            return box.read(warn)
 
     def _unread(self, boxes: Mailboxes, words: str) -> str:
         """The reason by what the mailboxes hold."""
@@ -87,7 +95,7 @@ class TurnEnd:
         name = boxes[0].key
         tick = Tick(self._client.folder, f"mail-{self._key}")
         try:
-            several = [box.read(faults.append) for box in boxes]
+            several = [self._read(box, boxes[0].owner, faults.append) for box in boxes]
         except InboxBusy:
             self._note(f"the inbox for @{name} is being written; it will be checked again at the next turn end")
             return ""

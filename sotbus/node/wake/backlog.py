@@ -43,7 +43,7 @@ def backlog_of(box: Mailbox, before: Backlog | None) -> Backlog:
     *Errors*: OSError, SotbusError.
     """
     folder = box.client.folder
-    read_to = cursor.read(folder.cursor(box.key))
+    read_to = cursor.of(folder, box.key)
     if before is not None and before.read_to == read_to and (last := before.last) is not None:
         seen = snapshot_of(box.path, Cursor(last.count, last.hash, ""), last)
         if (seen.inode, seen.start, seen.cut_back) == (last.inode, last.end, False):
