@@ -10,10 +10,8 @@ import re
 from dataclasses import dataclass
 
 from sotbus.errors import BadRequest
-from sotbus.text import quoted
-
-SEPARATOR = " · "
-"""Between a sender's label and its address."""
+from sotbus.text import SEPARATOR as SEPARATOR
+from sotbus.text import is_control, quoted
 
 MAX_SERVICE = 32
 """Longest name of a service, in characters."""
@@ -188,11 +186,6 @@ def has_controls(text: str) -> bool:
     if text.isascii() and text.isprintable():
         return False
     return any(is_control(character) or "\ud800" <= character <= "\udfff" for character in text)
-
-
-def is_control(character: str) -> bool:
-    """Whether it is a control character (C0, DEL, C1) or a line or paragraph separator."""
-    return character < " " or "\x7f" <= character <= "\x9f" or character in "\u2028\u2029"
 
 
 def _bad(text: str, why: str, hint: str = "") -> BadRequest:

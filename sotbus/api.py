@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from sotbus.errors import NoThread as NoThread
     from sotbus.errors import SotbusError as SotbusError
     from sotbus.errors import TooLarge as TooLarge
+    from sotbus.lean_json import encode_json as encode_json
     from sotbus.machine.file_systems import FileSystem as FileSystem
     from sotbus.machine.file_systems import stale_read_reason as stale_read_reason
     from sotbus.machine.harnesses import harness_name as harness_name
@@ -74,6 +75,7 @@ __all__, __getattr__, __dir__ = public_names(
     {
         "sotbus.comm.lock.flock": "LockTimeoutError",
         "sotbus.comm.lock.managers": "FlockManager identity_of",
+        "sotbus.lean_json": "encode_json",
         "sotbus.machine.mounts": "Mount",
         "sotbus.machine.file_systems": "FileSystem stale_read_reason",
         "sotbus_filesystem": "LOCAL_FILE_SYSTEMS",

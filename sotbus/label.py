@@ -6,9 +6,8 @@ label has ``@`` or ``·``, what follows the last ``·`` is always the attested p
 
 from __future__ import annotations
 
-from sotbus.address import SEPARATOR, is_control, without_label
 from sotbus.errors import SotbusError
-from sotbus.text import quoted
+from sotbus.text import SEPARATOR, is_control, quoted
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -65,6 +64,8 @@ def is_from(line: Mapping[str, Any], named: str) -> bool:
     These are a handle (also ``@handle`` and ``handle:repo``), a label, an ID, a service, ``name@node`` and
     ``label · id@node``. A line without an origin names no node, so it matches ``handle@node`` for any node.
     """
+    from sotbus.address import without_label  # slow to import, and a poll does without
+
     more = line.get("sotbus")
     origin = more.get("origin") if isinstance(more, dict) else None
     origin = origin if isinstance(origin, dict) else {}

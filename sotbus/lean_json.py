@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
-__all__ = ["Decoder", "encode_string"]
+__all__ = ["Decoder", "dumps", "encode", "encode_json", "encode_string"]
 
 WHITESPACE = " \t\n\r"
 
@@ -35,6 +35,24 @@ def encode(value: object) -> str:
     if value - value != 0:
         raise ValueError(f"{value} is not JSON")
     return str(value)
+
+
+encode_json = encode
+"""Its name in :mod:`sotbus.api`."""
+
+
+def dumps(value: object) -> str:
+    """The same text as :func:`json.dumps` with its default settings."""
+    try:
+        from _json import encode_basestring_ascii, make_encoder
+
+        default: Any = None  # calling it raises TypeError
+        encoder = make_encoder({}, default, encode_basestring_ascii, None, ": ", ", ", False, False, True)
+        return "".join(encoder(value, 0))
+    except (ImportError, TypeError):  # another interpreter; or a value that is not JSON, for json's own error
+        import json
+
+        return json.dumps(value)
 
 
 class Decoder:

@@ -8,6 +8,9 @@ from __future__ import annotations
 MAX_QUOTED = 64
 """The most characters of a value that an error repeats, with its escapes: as long as the longest handle."""
 
+SEPARATOR = " · "
+"""Between a sender's label and its address."""
+
 
 def quoted(value: object) -> str:
     """A value in double quotes; one that is no string is shown as the JSON that it is, without quotes.
@@ -25,6 +28,11 @@ def bounded(text: str) -> str:
     """A text without quotes, such as another node's own words; a longer one ends with ``...``. Escapes as above."""
     shown, whole = _cut(text, "")
     return shown if whole else f"{shown}..."
+
+
+def is_control(character: str) -> bool:
+    """Whether it is a control character (C0, DEL, C1) or a line or paragraph separator."""
+    return character < " " or "\x7f" <= character <= "\x9f" or character in "\u2028\u2029"
 
 
 def seconds(length_s: float) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import re
 
 from sotbus.text import quoted
 
@@ -46,12 +45,21 @@ def duration_s(text: str, bare_s: int = 1) -> float:
     try:
         length_s = float(text) * bare_s
     except ValueError:
-        is_parts = len(text) <= MAX_LENGTH and re.fullmatch(f"(?:{_PART})+", text.strip())
-        parts = re.findall(_PART, text) if is_parts else []
-        length_s = sum(float(number) * UNITS.get(unit, math.nan) for number, unit in parts)
+        length_s = sum(float(number) * UNITS.get(unit, math.nan) for number, unit in _parts(text))
     if not 0 < length_s < math.inf:
         raise ValueError(f"{quoted(text)} is not a duration above 0, such as 90s, 10m, 1h30m or 3d")
     return length_s
+
+
+def _parts(text: str) -> list[tuple[str, str]]:
+    """The numbers of a duration with their units; none if it has another form."""
+    if len(text) > MAX_LENGTH:
+        return []
+    if text[:-1].isdecimal():  # the usual form, without the slow import
+        return [(text[:-1], text[-1])]
+    import re
+
+    return re.findall(_PART, text) if re.fullmatch(f"(?:{_PART})+", text.strip()) else []
 
 
 def whole_seconds(text: str) -> int:
@@ -68,6 +76,7 @@ def time_s(text: str, now_s: float) -> float:
     Accepts an ISO 8601 date with an optional time (local unless it has an offset), ``today``, ``yesterday``,
     ``@SECONDS`` since the epoch, and a duration before ``now_s``.
     """
+    import re
     from datetime import datetime, timedelta
 
     word = text.strip()

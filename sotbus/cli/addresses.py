@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-import json
 import os
-import shlex
-from argparse import Namespace
-from collections.abc import Iterator, Mapping
 
 from sotbus.cli import layout, output
 from sotbus.cli.context import open_client
@@ -17,11 +13,17 @@ from sotbus.comm.own_daemon import node_of
 from sotbus.comm.service_claims import SERVICE_VARIABLE
 from sotbus.comm.state_mail import state_of
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
+from sotbus.lean_json import dumps
 from sotbus.machine.processes import start_ticks
 from sotbus.wire import message
 from sotbus.wire.listing import ALL, LIVE, status_of
 from sotbus.wire.operations import MuteRequest, ReleaseRequest, ResolveRequest, ServiceRequest
 from sotbus.wire.results import Listed
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from argparse import Namespace
+    from collections.abc import Iterator, Mapping
 
 
 def run_register(given: Namespace) -> int:
@@ -37,6 +39,8 @@ def run_release(given: Namespace) -> int:
 
 
 def run_service(given: Namespace) -> int:
+    import shlex
+
     if given.action is not None and given.name is None:
         raise UsageError(f"sotbus service {given.action}: which service?", hint=f"sotbus service {given.action} NAME")
     if (given.action == "run") != bool(given.command):
@@ -79,6 +83,8 @@ def run_service(given: Namespace) -> int:
 
 def _become(command: list[str], environ: Mapping[str, str]) -> int:
     """Run a command in this process's place. Returns only where there is no such command."""
+    import shlex
+
     watchdog.stop()
     output.flush()
     try:
@@ -93,7 +99,7 @@ def run_recipients(given: Namespace) -> int:
     listing = client.listing(given.node, status, given.name)
     if not given.status and 0 < listing.omitted <= layout.FEW:
         listing = client.listing(given.node, ALL, given.name)
-    for line in map(json.dumps, listing.recipients) if given.json else _rows(listing.recipients):
+    for line in map(dumps, listing.recipients) if given.json else _rows(listing.recipients):
         output.out(output.shown(line))
     if listing.omitted and not given.json:
         output.out(layout.omitted_note(listing.omitted, status))
@@ -129,7 +135,7 @@ def run_resolve(given: Namespace) -> int:
     found = node_of(open_client()).call(ResolveRequest(given.address)).resolution
     status = EX_FAILED if found.error else 0
     if given.json:
-        output.out(json.dumps(found))
+        output.out(dumps(found))
         return status
     for step in found.steps:
         output.out(output.shown(f"{step.step}: {step.found}"))

@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
-import json
-import math
-from argparse import Namespace
-
 from sotbus.cli import messages, output
 from sotbus.cli.context import open_client, sending_child
 from sotbus.cli.send import Results, read_text, send_request
 from sotbus.cli.watchdog import watchdog
 from sotbus.client import waiting
-from sotbus.comm.client import Client
 from sotbus.comm.own_daemon import node_of
 from sotbus.config.nicknames import Nicknames
 from sotbus.errors import EX_TRY_AGAIN, Refused, SotbusError, UsageError
+from sotbus.lean_json import dumps
 from sotbus.wire import message
 from sotbus.wire.operations import AckRequest, MessageRequest
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from argparse import Namespace
+
+    from sotbus.comm.client import Client
 
 
 def run_ask(given: Namespace) -> int:
@@ -27,7 +29,7 @@ def run_ask(given: Namespace) -> int:
     except (SotbusError, OSError) as error:
         return Results(given).fail(error)
     watchdog.stop()  # it would take the wait for a hung file system
-    line = waiting.reply_to(node_of(client), sent.id, given.wait or math.inf)
+    line = waiting.reply_to(node_of(client), sent.id, given.wait or float("inf"))
     if line is None:
         late = Refused(f"no reply yet; see: sotbus message {sent.id}", "timeout")
         output.report(late)
@@ -55,11 +57,11 @@ def run_message(given: Namespace) -> int:
     status = 0
     if given.wait is not None:
         watchdog.stop()
-        if waiting.wait_for(node_of(client), given.id, given.wait, given.within or math.inf) is None:
+        if waiting.wait_for(node_of(client), given.id, given.wait, given.within or float("inf")) is None:
             status = EX_TRY_AGAIN
     found = node_of(client).call(MessageRequest(given.id))
     if given.json:
-        output.out(json.dumps(found))
+        output.out(dumps(found))
         return status
     output.out(f"{found.state} -> {found.address}")
     for fact in found.facts:

@@ -81,7 +81,7 @@ def as_markdown(line: bytes) -> bytes:
     one = message_of(line, "")
     assert one is not None
     sender = message.attested_sender(one.raw) or f"{one.sender}:{one.repo}"
-    when = ", id ".join([one.ts, *filter(messages.TOKEN.fullmatch, messages.ids_of(dict(one.raw)))])
+    when = ", id ".join([one.ts, *filter(messages.is_token, messages.ids_of(dict(one.raw)))])
     lines = message.shown(one.text, newlines=True).split("\n")
     text = "\n".join(f"> {_escaped(part)}".rstrip() for part in lines)
     return f"### {_escaped(message.shown(sender))}\n\n{_escaped(message.shown(when))}\n\n{text}\n\n".encode()

@@ -6,6 +6,7 @@ reason is one line on standard error and in ``state/hooks.log`` of the comm fold
 
 from __future__ import annotations
 
+import gc
 import os
 
 from sotbus.cli.context import open_client, this_box
@@ -75,6 +76,7 @@ def _wait(call: HookCall, log: HookLog) -> int:
 
     if not call.is_interactive:
         return 0
+    gc.enable()
     client = open_client(environ=call.environ)
     client.notify, log.folder, log.prints = log, client.folder, not client.session.harness
     return wait(call, client, log)

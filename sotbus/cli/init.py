@@ -26,6 +26,7 @@ from sotbus.comm.topology import GUEST
 from sotbus.config import loader as configuration
 from sotbus.errors import BadRequest, ConfigError, FilingFailed, FolderError
 from sotbus.files import is_there, sync_file
+from sotbus.machine import installation
 from sotbus.machine.box import first_line, host_problem
 from sotbus.package import FOLDER, __version__
 from sotbus.text import quoted
@@ -231,7 +232,7 @@ def write_wrappers(client: Client) -> None:
     if theirs:
         output.answer(f"wrappers left alone: {theirs} is another product's")
         return
-    command = f"{shlex.quote(sys.executable)} -P -m sotbus comm"
+    command = shlex.join([*installation.command(), "comm"])
     files = {
         f"{folder.bin}/comm-{name}.sh": (f'#!/bin/sh\n{MARK}\nexec {command} {name} "$@"\n', 0o755) for name in WRAPPED
     }

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from unicodedata import category, east_asian_width
 
 TYPE_CHECKING = False
@@ -12,10 +11,10 @@ if TYPE_CHECKING:
 FEW = 10
 """A list for people includes the entries that are not live only if there are at most this many."""
 
-_WORD = re.compile(r"\s*(?:'[^']*'\S*|\S+)")
+_WORD = r"\s*(?:'[^']*'\S*|\S+)"
 """A word with the spaces before it; a command in quotes is one, so that it can be copied from one line."""
 
-_HEAD = re.compile(r" *(?:(?:hint|note|warning): |\S.*? {2,}(?=\S))?")
+_HEAD = r" *(?:(?:hint|note|warning): |\S.*? {2,}(?=\S))?"
 """A line's indentation, and its label or first column: wrapped lines are indented as far."""
 
 
@@ -54,13 +53,15 @@ def wrapped(text: str, width: int) -> str:
 
 
 def _broken(line: str, width: int) -> str:
-    head = _HEAD.match(line)
+    import re
+
+    head = re.match(_HEAD, line)
     indent = cells(head[0]) if head else 0
     if indent > width // 2:
         indent = len(line) - len(line.lstrip(" ")) + 4
     done: list[str] = []
     taken = 0
-    for word in _WORD.findall(line):
+    for word in re.findall(_WORD, line):
         size = cells(word)
         if taken and taken + size > width:
             word = "\n" + " " * indent + word.lstrip()

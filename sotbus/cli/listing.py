@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-
 from sotbus.cli import layout, output
 from sotbus.cli.context import open_client
 from sotbus.comm import own_record
@@ -12,6 +10,7 @@ from sotbus.comm.registry import entry_of, text_of
 from sotbus.comm.session.liveness import age_s, is_live
 from sotbus.comm.session.selection import select
 from sotbus.errors import NotJoined, RegistryUnreadable, SotbusError
+from sotbus.lean_json import dumps
 from sotbus.text import ago
 
 TYPE_CHECKING = False
@@ -40,7 +39,7 @@ def run_list(given: Namespace) -> int:
         names, omitted = select(agents, client.clock(), "all", given.name)
     rows = [_row(client, name, agents, me) for name in names]
     if given.json:
-        output.out(json.dumps(rows, ensure_ascii=True))
+        output.out(dumps(rows))
         return 0
     output.out(f"sot-comm agents  ({client.folder.registry}):")
     if not rows:
@@ -123,7 +122,7 @@ def run_whoami(given: Namespace) -> int:
         **_mail_facts(client),
     }
     if given.json:
-        output.out(json.dumps(facts | (output.error_fields(problem) if problem else {}), ensure_ascii=True))
+        output.out(dumps(facts | (output.error_fields(problem) if problem else {})))
     else:
         for name, value in facts.items():
             if value not in (None, ""):

@@ -21,6 +21,9 @@ if TYPE_CHECKING:
 UNBOUNDED = ("serve", "bridge", "hook", "mcp")
 """Commands that go on for ever, or have a deadline of their own; ``watch`` is bounded until it begins to."""
 
+BRIEF = ("send", "poll", "hook")
+"""Modules whose commands end before garbage is worth collecting; they enable the collector if they go on to wait."""
+
 LOCK_WAITS = {"send": "inbox_lock_wait_s", **dict.fromkeys(("poll", "unread", "inbox"), "inbox_read_wait_s")}
 """The longest wait for a lock that belongs to a command; of every other one it is the registry's."""
 
@@ -63,7 +66,7 @@ def _run(given: Namespace, box: Box | None, *, as_json: bool) -> int:
         if given.config and name != "config":  # which shows how the file was found
             os.environ["SOTBUS_CONFIG"] = os.path.abspath(given.config)
         run = getattr(__import__(f"sotbus.cli.{given.module}", fromlist=["run"]), f"run_{name}")
-        if given.module != "send":
+        if given.module not in BRIEF:
             gc.enable()
         status: int = run(given)
         if sys.stdout is not None:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import json
 import os
-import re
 
 from sotbus import files
 from sotbus.cli import context
@@ -12,7 +10,9 @@ from sotbus.comm.folder import refresh_folder
 from sotbus.comm.own_mail import Mailbox, Mailboxes, own_mailboxes
 from sotbus.comm.session import handles
 from sotbus.comm.session.liveness import age_s
+from sotbus.config.key import NAME_CHARACTERS
 from sotbus.errors import FolderError, NotHere
+from sotbus.lean_json import dumps
 from sotbus.text import ago
 from sotbus.wire import message
 
@@ -68,14 +68,16 @@ def as_json(line: bytes) -> str:
     text = line.replace(b"\0", b"").decode("utf-8").strip(" \t\r")
     if text.isascii() and text.isprintable():
         return text
-    return "".join(max(c, " ") if c < " " or message.shown(c) == c else json.dumps(c)[1:-1] for c in text)
+    return "".join(max(c, " ") if c < " " or message.shown(c) == c else dumps(c)[1:-1] for c in text)
 
 
 OLD_S = 600
 """An older message is shown with its age."""
 
-TOKEN = re.compile(r"[A-Za-z0-9_.:-]{1,64}", re.ASCII)
-"""A message ID that is shown. A sender may choose another one, which could look like something else."""
+
+def is_token(message_id: str) -> bool:
+    """Whether a message ID is shown. A sender may choose another one, which could look like something else."""
+    return 0 < len(message_id) <= 64 and not message_id.strip(f"{NAME_CHARACTERS}:")
 
 
 class Ages:
@@ -124,7 +126,7 @@ def as_text(value: dict[str, Any], raw: bool, ages: Ages | None = None, nickname
         return f"[{head[0]}] [{sender or f'{head[1]}:{head[2]}'}] {text}"
     if ages is not None:
         head[0] += ages.of(value.get("ts")) + (", expired" if message.is_expired(value, ages.now) else "")
-    head[0] += "".join(f", id {message_id}" for message_id in ids_of(value) if TOKEN.fullmatch(message_id))
+    head[0] += "".join(f", id {message_id}" for message_id in ids_of(value) if is_token(message_id))
     return f"[{head[0]}] [{sender or f'{head[1]}:{head[2]}'}] {text}"
 
 
@@ -140,5 +142,7 @@ def _plain(value: Any) -> str:
         return value
     if value is None:
         return ""
+    import json
+
     indent = 2 if isinstance(value, (dict, list)) else None
     return json.dumps(value, ensure_ascii=False, indent=indent)

@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
-import json
-from argparse import Namespace
+import gc
 
 from sotbus.cli import messages, output
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
-from sotbus.comm.client import Client
 from sotbus.comm.own_mail import Mailboxes, in_order, own_mailboxes
 from sotbus.comm.sending import touch
 from sotbus.config.nicknames import Nicknames
 from sotbus.errors import EX_TRY_AGAIN, InboxBusy, Refused, SotbusError
+from sotbus.lean_json import dumps
 from sotbus.wire import message, plain_lines
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from argparse import Namespace
+
+    from sotbus.comm.client import Client
 
 
 def run_poll(given: Namespace) -> int:
@@ -42,6 +47,7 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
     if given.wait is not None:
         from sotbus.cli.watch import first_mail
 
+        gc.enable()
         if boxes.missing:
             boxes.read(output.err)
         several = first_mail(boxes, given.wait)
@@ -137,7 +143,7 @@ def run_unread(given: Namespace) -> int:
     boxes = messages.named_mailboxes(client, given.handle)
     total, count = boxes.totals(output.err)
     if given.json:
-        output.out(json.dumps({"handle": boxes[0].key, "total": total, "unread": count}))
+        output.out(dumps({"handle": boxes[0].key, "total": total, "unread": count}))
     else:
         output.out(f"{total} {count}")
     return 0

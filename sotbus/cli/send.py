@@ -13,9 +13,9 @@ from sotbus.cli import output
 from sotbus.cli.context import open_client, sending_child
 from sotbus.cli.interrupts import interrupts
 from sotbus.cli.watchdog import EX_INTERRUPTED, watchdog
-from sotbus.comm.sending import Outbox, touch
 from sotbus.comm.session.handles import is_handle
 from sotbus.errors import EX_FAILED, BadRequest, NeedsNode, NotHere, Refused, RegistryUnreadable, SotbusError
+from sotbus.lean_json import dumps
 from sotbus.wire import message
 
 TYPE_CHECKING = False
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from sotbus.comm.client import Client
+    from sotbus.comm.sending import Outbox
     from sotbus.wire.results import SendResult
 
 UNKNOWN = "the outcome is unknown"
@@ -65,6 +66,8 @@ def run_send(given: Namespace) -> int:
         else:
             results.attempt(given.targets, send)
         if outbox:
+            from sotbus.comm.sending import touch
+
             touch(client, outbox.sender.handle, outbox.agents)
     return results.status
 
@@ -83,6 +86,8 @@ def _is_direct(given: Namespace, to: str) -> bool:
 
 
 def _open_outbox(client: Client, given: Namespace) -> Outbox:
+    from sotbus.comm.sending import Outbox
+
     client.ensure()
     try:
         return Outbox(client)
@@ -102,7 +107,7 @@ def _append(outbox: Outbox, given: Namespace, to: str, text: str) -> str:
             error.hint = error.hint or _close_to(to[1:], outbox)
         raise
     if given.json:
-        return _as_json({"id": given.id, "outcome": "delivered", "to": {"kind": "handle", "address": to, "live": True}})
+        return dumps({"id": given.id, "outcome": "delivered", "to": {"kind": "handle", "address": to, "live": True}})
     return f"  filed -> {to}" if here else f"filed -> {to}"
 
 
@@ -114,7 +119,7 @@ def _through_node(client: Client, given: Namespace, to: str, text: str) -> str:
             error.hint = f"{error.hint}; or write to the handle: sotbus send @{handle} 'TEXT'"
         raise
     if given.json:
-        return _as_json(sent)
+        return dumps(sent)
     if _is_for_handle(given, to):
         return f"filed -> {to}"
     if sent.unreachable:
@@ -131,12 +136,6 @@ def send_request(client: Client, given: Namespace, to: str, text: str) -> SendRe
         to, text, given.id, given.key, child=given.child or "", expires_s=given.expires or 0, quiet=given.quiet
     )
     return node_of(client).call(request.replace(to="", re=to) if given.subcommand == "reply" else request)
-
-
-def _as_json(result: object) -> str:
-    import json
-
-    return json.dumps(result)
 
 
 def _check_recipients(client: Client, given: Namespace) -> None:

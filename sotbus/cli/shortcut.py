@@ -63,7 +63,8 @@ class Argument:
         if (action and not is_flag) or nargs not in (None, "?", "*") or more.keys() - {"default", "help", "metavar"}:
             raise NeedsArgparse
         self.dest = dest or name.lstrip("-").replace("-", "_")
-        self.nargs, self.const = (0, True) if is_flag else (nargs, const)
+        self.nargs = 0 if is_flag else nargs
+        self.const = True if is_flag else const
         self.default = more.get("default", False if is_flag else [] if nargs == "*" else None)
         self.required = required or (name[0] != "-" and nargs is None)
         self.type, self.choices = type, choices

@@ -1,4 +1,7 @@
-"""The client of a node: it finds the socket, and makes one connection for each request."""
+"""The client of a node: it finds the socket, and makes one connection for each request.
+
+Operations are imported where they are used: a hook only checks that the node accepts a connection.
+"""
 
 from __future__ import annotations
 
@@ -11,15 +14,13 @@ from sotbus.client.connection import version_problem as version_problem
 from sotbus.errors import BadRequest, NeedsNode, Refused, SotbusError
 from sotbus.machine.runtime_folder import lock_path, socket_path, sockets_of
 from sotbus.wire.message import shown, unicode_of
-from sotbus.wire.operations import RecipientsRequest, ResolveRequest, StatusRequest, ThreadRequest
-from sotbus.wire.results import Recipients
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from sotbus.wire.fields import R, Request
-    from sotbus.wire.results import Destination, Listed
+    from sotbus.wire.results import Destination, Listed, Recipients
 
 PROTOCOL = 3
 """The protocol version in the hello."""
@@ -122,6 +123,8 @@ class NodeClient:
     def listing(self, node: str = "", status: str = "", name: str = "") -> Recipients:
         """All pages of :class:`RecipientsRequest` as one. *Errors*: as :meth:`call`."""
         from sotbus.wire.listing import Filter
+        from sotbus.wire.operations import RecipientsRequest
+        from sotbus.wire.results import Recipients
 
         wanted = Filter(status, name)
         try:
@@ -139,6 +142,8 @@ class NodeClient:
 
     def thread(self, message_id: str) -> list[str]:
         """All pages of :class:`ThreadRequest`. *Errors*: as :meth:`call`."""
+        from sotbus.wire.operations import ThreadRequest
+
         lines: list[str] = []
         while (page := self.call(ThreadRequest(message_id, len(lines)))).more:
             lines += page.lines
@@ -146,6 +151,8 @@ class NodeClient:
 
     def resolve(self, to: str) -> Destination:
         """The recipient that a target names. *Errors*: as :meth:`call`; Refused if it names none, or several."""
+        from sotbus.wire.operations import ResolveRequest
+
         found = self.call(ResolveRequest(to)).resolution
         if found.destination is None:
             error = Refused(found.detail, found.error, hint=found.hint)
@@ -185,6 +192,8 @@ class NodeClient:
     def _version_problem(self, timeout_s: float) -> str:
         if not any(os.path.exists(lock_path(path)) for path in self.candidates()):
             return ""  # no node has served here; do not ask another product's daemon
+        from sotbus.wire.operations import StatusRequest
+
         try:
             return version_problem(self.call(StatusRequest(), timeout_s).version)
         except SotbusError:

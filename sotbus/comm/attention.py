@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sotbus.wire import message
+from sotbus.wire import message, plain_lines
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -50,8 +50,6 @@ def asks(seen: Snapshot, handle: str, now_s: float, after: int = 0) -> bool:
         first, _, rest = block.partition(b"\n")
         if _asks(first, handle, now_s):
             return True
-        from sotbus.wire import plain_lines  # its patterns cost as much as half an interpreter
-
         if plain_lines.count_unread(rest, handle) and any(_asks(line, handle, now_s) for line in rest.split(b"\n")):
             return True
     return False

@@ -275,14 +275,10 @@ def read(path: str | None, cache: str | None = None) -> tuple[Config, list[Probl
 
 def has_no_key(data: bytes) -> bool:
     """Whether a file is valid TOML without a key: blank lines, comments, and headers of known tables, each once."""
-    headers = [f"[{table}]".encode() for table in TABLES]
     data = data.replace(b"\r\n", b"\n")
-    for line in data.split(b"\n"):
-        text = line.strip(b" \t")
-        if text in headers:
-            headers.remove(text)
-        elif text and not text.startswith(b"#"):
-            return False
+    lines = [text for line in data.split(b"\n") if (text := line.strip(b" \t")) and text[:1] != b"#"]
+    if len({f"[{table}]".encode() for table in TABLES}.intersection(lines)) < len(lines):
+        return False
     try:
         data.decode("utf-8")
     except UnicodeDecodeError:

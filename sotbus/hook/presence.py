@@ -107,8 +107,8 @@ class Presence:
     def _noted(self) -> str:
         """The state that a hook has written and no later one has ended, ``""`` for none."""
         try:
-            with open(self._path, encoding="ascii") as file:
-                return file.read(len(BLOCKED))
+            with open(self._path, "rb", buffering=0) as file:
+                return file.read(len(BLOCKED)).decode("ascii")
         except (OSError, UnicodeDecodeError):
             return ""
 

@@ -28,12 +28,15 @@ MAX_LEAF_BYTES = 255
 MAX_HOST_BYTES = 110
 """A declared host is also part of the names of a lock record's temp file and marker, with some 140 bytes more."""
 
+MAX_LINE_BYTES = 8192
+
 
 def first_line(path: str) -> str | None:
     """The first line of a small text file, stripped, or None where it cannot be read or is empty."""
     try:
-        with open(open_regular(path, follow=True), encoding="utf-8", errors="replace") as file:
-            return file.readline().strip() or None
+        with open(open_regular(path, follow=True), "rb", buffering=0) as file:
+            lines = file.read(MAX_LINE_BYTES).splitlines()
+        return (lines[0].decode("utf-8", "replace").strip() or None) if lines else None
     except OSError:
         return None
 
@@ -96,8 +99,8 @@ class Box:
         try:
             if IS_MACOS:
                 return macos.mountinfo()
-            with open(self.mountinfo_path, encoding="utf-8", errors="surrogateescape") as file:
-                return file.read()
+            with open(self.mountinfo_path, "rb", buffering=0) as file:
+                return file.read().decode("utf-8", "surrogateescape")
         except OSError:
             return None
 

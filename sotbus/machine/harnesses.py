@@ -6,8 +6,6 @@ keep their identity. :mod:`sotbus.plugin.harnesses` fills the table from a cache
 
 from __future__ import annotations
 
-import os
-
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -65,9 +63,12 @@ class Kind:
         return self.variables[0] if self.variables else f"SOTBUS_CONVERSATION_{self.name.upper()}"
 
     def runs_in(self, argv: Sequence[str]) -> bool:
-        if self.programs and not runs_program(argv, self.programs, self.packages):
+        return self.runs(Program(argv))
+
+    def runs(self, program: Program) -> bool:
+        if self.programs and not program.is_one_of(self.programs, self.packages):
             return False
-        return bool(self.harness.runs_in(argv) if self._has_own_test else self.programs)
+        return bool(self.harness.runs_in(program.argv) if self._has_own_test else self.programs)
 
     def conversation(self, environ: Mapping[str, str]) -> str:
         """The conversation that an environment names, or ``""``."""
@@ -152,13 +153,14 @@ def parkable() -> frozenset[str]:
 
 def harness_of(argv: Sequence[str]) -> str:
     """The harness that a command line runs, or ``""``."""
-    return next((kind.name for kind in known() if kind.runs_in(argv)), "")
+    program = Program(argv)
+    return next((kind.name for kind in known() if kind.runs(program)), "")
 
 
 def harness_name(argv: Sequence[str]) -> str:
     """The harness that lists a command line's program among its ``programs``, or ``""``. It calls no plugin."""
-    kinds = (*bundled(), *_added.values())
-    return next((kind.name for kind in kinds if runs_program(argv, kind.programs, kind.packages)), "")
+    kinds, program = (*bundled(), *_added.values()), Program(argv)
+    return next((kind.name for kind in kinds if program.is_one_of(kind.programs, kind.packages)), "")
 
 
 def runs_program(argv: Sequence[str], programs: Sequence[str], packages: Sequence[str] = ()) -> bool:
@@ -167,16 +169,27 @@ def runs_program(argv: Sequence[str], programs: Sequence[str], packages: Sequenc
     :param programs: base names in lower case; for a script, without its extension.
     :param packages: npm packages, all of whose scripts count.
     """
-    if argv and os.path.basename(argv[0]).lower() in programs:
-        return True
-    *folders, name = _script_of(argv).lower().split("/")
-    for ending in (".js", ".mjs", ".cjs", ".py", ".ts"):
-        name = name.removesuffix(ending)
-    return name in programs or ("node_modules" in folders and any(package in folders for package in packages))
+    return Program(argv).is_one_of(programs, packages)
+
+
+class Program:
+    """What a command line runs, worked out once for all harnesses."""
+
+    def __init__(self, argv: Sequence[str]) -> None:
+        self.argv = argv
+        *folders, script = _script_of(argv).lower().split("/")
+        for ending in (".js", ".mjs", ".cjs", ".py", ".ts"):
+            script = script.removesuffix(ending)
+        self._names = {script, argv[0].rpartition("/")[2].lower()} if argv else {script}
+        self._packages = set(folders if "node_modules" in folders else ())
+
+    def is_one_of(self, programs: Sequence[str], packages: Sequence[str]) -> bool:
+        """See :func:`runs_program`."""
+        return not (self._names.isdisjoint(programs) and self._packages.isdisjoint(packages))
 
 
 def is_interpreter(argv: Sequence[str]) -> bool:
-    return bool(argv) and os.path.basename(argv[0]).lower().rstrip("0123456789.") in INTERPRETERS
+    return bool(argv) and argv[0].rpartition("/")[2].lower().rstrip("0123456789.") in INTERPRETERS
 
 
 def _script_of(argv: Sequence[str]) -> str:

@@ -55,14 +55,11 @@ def mount_of(path: str, mountinfo: str) -> Mount | None:
     best: Mount | None = None
     depth = -1
     fold = str.casefold if IS_MACOS else str  # macOS finds /Volumes/lab as /volumes/Lab too
+    inside = fold(f"{path}/")
     for line in mountinfo.split("\n"):
-        mount = parse_line(line)
-        if mount is None:
-            continue
-        prefix = mount.point.rstrip("/")
-        if not fold(f"{path}/").startswith(fold(f"{prefix}/")):
-            continue
+        fields = line.split(" ", 5)
+        prefix = unescape(fields[4]).rstrip("/") if len(fields) > 5 else ""
         components = prefix.count("/")
-        if components >= depth:
+        if components >= depth and inside.startswith(fold(f"{prefix}/")) and (mount := parse_line(line)):
             best, depth = mount, components
     return best

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from sotbus.lean_json import dumps
 from sotbus.machine.harnesses import runs_program
 from sotbus.plugin.hook_events import HOOK_EVENTS
 
@@ -96,9 +97,7 @@ class BaseHarness:
     def answer(self, event: str, text: str) -> str:
         if not text or event not in ("start", "tool", "turn-end"):
             return ""
-        import json
-
-        return json.dumps({"text": text})
+        return dumps({"text": text})
 
     def mcp_caller(self, meta: Mapping[str, str]) -> Mapping[str, str]:
         """Who makes an MCP call, from its ``_meta``: any of ``session_id``, ``agent_id`` and ``tool_use_id``."""

@@ -312,8 +312,7 @@ _CONTROLS = ((0x00, 0x1F), (0x7F, 0x9F), (0xD800, 0xDFFF))
 """C0, DEL and C1, and lone surrogates."""
 
 
-_escapes: dict[bool, dict[int, str]] = {}
-"""By ``newlines`` of :func:`shown`: for each character that is not shown as it is, what is shown. Made when needed."""
+_ESCAPED = (*_CONTROLS, *INVISIBLE)
 
 
 def shown(text: str, *, newlines: bool = False) -> str:
@@ -323,10 +322,9 @@ def shown(text: str, *, newlines: bool = False) -> str:
     """
     if text.isascii() and text.isprintable():
         return text
-    if newlines not in _escapes:
-        table = {code: _escape(code) for first, last in (*_CONTROLS, *INVISIBLE) for code in range(first, last + 1)}
-        _escapes[newlines] = table | {0x09: "\t", 0x0A: "\n"} if newlines else table
-    return text.translate(_escapes[newlines])
+    codes = map(ord, set(text).difference("\t\n" if newlines else ""))
+    unsafe = [code for code in codes if not 0x20 <= code < 0x7F and any(a <= code <= b for a, b in _ESCAPED)]
+    return text.translate({code: _escape(code) for code in unsafe}) if unsafe else text
 
 
 def _escape(code: int) -> str:

@@ -6,14 +6,12 @@ reads the others.
 
 from __future__ import annotations
 
-import re
-from functools import lru_cache
-
 from sotbus.wire import message
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
+    from re import Pattern
 
 WORTH_BYTES = 16 * 1024
 """A smaller block is parsed faster than the expression is compiled."""
@@ -37,28 +35,36 @@ _TIME = rb'(?!0000)\d{4}-(?:%b)T(?:[01]\d|2[0-3]):[0-5]\d:[0-5]\dZ"' % _DAY
 """A stamp of a calendar time, and the quote behind it; but for 29 February."""
 
 
-@lru_cache(maxsize=1)
-def _shown() -> tuple[re.Pattern[bytes], re.Pattern[bytes]]:
-    """Lines in a row, and one line with its sender, project, text and stamp."""
-    return re.compile(rb"^(?>%b)++" % _SHOWN.replace(b"(%b)" % _ASCII, _ASCII), re.MULTILINE), re.compile(_SHOWN)
+_SHOWN_WITHOUT_GROUPS = _SHOWN.replace(b"(%b)" % _ASCII, _ASCII)
 
 
-@lru_cache(maxsize=4)
-def _unread(handle: str) -> re.Pattern[bytes]:
+def _compiled(pattern: bytes) -> Pattern[bytes]:
+    """Import ``re``, which caches the result, only now: a small block needs none (docs/adr/0002-cold-start.md)."""
+    import re
+
+    return re.compile(pattern)
+
+
+def _in_a_row(line: bytes) -> Pattern[bytes]:
+    return _compiled(rb"(?m)^(?>%b)++" % line)
+
+
+def _unread(handle: str) -> Pattern[bytes]:
     """Lines in a row that are directed to a handle, and not from it."""
-    name = re.escape(handle.encode())
+    from re import escape
+
+    name = escape(handle.encode())
     line = rb'\{"from":"(?!%b")%b","to":"%b","repo":"%b","msg":"%b","ts":"%b"%b\}\n'
     line %= (name, _TEXT, name, _TEXT, _ESCAPED, _TEXT, _MORE)
-    return re.compile(rb"^(?>%b)++" % line, re.MULTILINE)
+    return _in_a_row(line)
 
 
-@lru_cache(maxsize=1)
-def _older(stamp: str) -> re.Pattern[bytes]:
+def _older(stamp: str) -> Pattern[bytes]:
     """Lines in a row whose stamp is a calendar time before this one."""
     before = "|".join(f"{stamp[:at]}[0-{int(digit) - 1}]" for at, digit in enumerate(stamp) if digit in "123456789")
     line = rb'\{"from":"%b","to":"%b","repo":"%b","msg":"%b","ts":"(?=%b)(?:%b)%b"%b\}\n'
     line %= (_TEXT, _TEXT, _TEXT, _ESCAPED, _TIME, before.encode(), _ASCII, _MORE)
-    return re.compile(rb"^(?>%b)++" % line, re.MULTILINE)
+    return _in_a_row(line)
 
 
 def count_unread(block: bytes, handle: str) -> int:
@@ -88,7 +94,7 @@ def _is_utf8(block: bytes) -> bool:
 
 def runs(block: bytes) -> Iterator[tuple[bytes, bool]]:
     """A block of whole lines in pieces, in order, each with whether its lines are messages of plain printable ASCII."""
-    return _pieces(block, _shown()[0]) if len(block) >= WORTH_BYTES else iter([(block, False)])
+    return _pieces(block, _in_a_row(_SHOWN_WITHOUT_GROUPS)) if len(block) >= WORTH_BYTES else iter([(block, False)])
 
 
 def by_age(block: bytes, stamp: str) -> Iterator[tuple[bytes, bool]]:
@@ -100,7 +106,7 @@ def by_age(block: bytes, stamp: str) -> Iterator[tuple[bytes, bool]]:
     return _pieces(block, _older(stamp)) if is_worth_it else iter([(block, False)])
 
 
-def _pieces(block: bytes, pattern: re.Pattern[bytes]) -> Iterator[tuple[bytes, bool]]:
+def _pieces(block: bytes, pattern: Pattern[bytes]) -> Iterator[tuple[bytes, bool]]:
     at = 0
     for run in pattern.finditer(block):
         if at < run.start():
@@ -113,11 +119,11 @@ def _pieces(block: bytes, pattern: re.Pattern[bytes]) -> Iterator[tuple[bytes, b
 
 def as_text(run: bytes, mark: Callable[[bytes], bytes]) -> bytes:
     """Such lines as a poll shows them: ``[ts] [from:repo] text``. :param mark: what is shown behind a stamp."""
-    found = re.findall(_PARTS, run)
+    found = _compiled(_PARTS).findall(run)
     return b"".join([b"[%b%b] [%b:%b] %b\n" % (ts, mark(ts), sender, repo, text) for sender, repo, text, ts in found])
 
 
 def stamp_of(line: bytes) -> str | None:
     """The ``ts`` of such a line, given without its newline; None for every other line."""
-    found = _shown()[1].fullmatch(line + b"\n")
+    found = _compiled(_SHOWN).fullmatch(line + b"\n")
     return found[4].decode() if found else None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sotbus.api import BaseHarness
+from sotbus.api import BaseHarness, encode_json
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -123,11 +123,9 @@ class Claude(BaseHarness):
         """The turn goes on for ``decision`` ``block``; what a start adds is context of the conversation."""
         if not text or event not in ("start", "tool", "turn-end"):
             return ""
-        import json
-
         context = {"hookEventName": "SessionStart" if event == "start" else "PostToolUse", "additionalContext": text}
         output = {"hookSpecificOutput": context} if event != "turn-end" else {"decision": "block", "reason": text}
-        return json.dumps(output, ensure_ascii=False, separators=(",", ":")).encode("utf-8", "replace").decode()
+        return encode_json(output).encode("utf-8", "replace").decode()
 
 
 def make() -> Claude:

@@ -10,7 +10,7 @@ import os
 
 from sotbus.comm.folder import make_folders, open_regular, remove_quietly, replace_file
 from sotbus.comm.lock import flock
-from sotbus.lean_json import Decoder
+from sotbus.lean_json import Decoder, dumps
 from sotbus.machine.processes import is_alive, pid_namespace
 
 TYPE_CHECKING = False
@@ -152,8 +152,8 @@ def paths_in(folder: str) -> list[str]:
 def read(path: str) -> Record | None:
     """A stored record; None if it is missing or damaged."""
     try:
-        with open(open_regular(path), encoding="ascii") as file:
-            stored = Decoder(parse_constant=float).decode(file.read())
+        with open(open_regular(path), "rb", buffering=0) as file:
+            stored = Decoder(parse_constant=float).decode(file.read().decode("ascii"))
     except (OSError, ValueError, RecursionError):
         return None
     if not isinstance(stored, dict):
@@ -171,9 +171,8 @@ def read(path: str) -> Record | None:
 def write(path: str, record: Record) -> None:
     """Store a record atomically; on a full disk, overwrite it in place, which needs no new block. *Errors*: OSError."""
     import errno
-    import json
 
-    data = json.dumps(vars(record)).encode()
+    data = dumps(vars(record)).encode()
     try:
         make_folders(os.path.dirname(path))
         replace_file(path, data)

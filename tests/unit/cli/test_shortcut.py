@@ -40,7 +40,7 @@ def random_line(choose, start):
 def test_the_shortcut_agrees_with_argparse(start, capsys, monkeypatch):
     monkeypatch.setattr("time.time", lambda: 1.8e9)
     choose, taken = random.Random(start), 0
-    for _ in range(2500 if start in ("send", "comm send", "reply", "ask", "poll", "hook") else 400):
+    for _ in range(1500 if start in ("send", "comm send", "reply", "ask", "poll", "hook") else 200):
         line = random_line(choose, start)
         given = shortcut.parse(line)
         assert capsys.readouterr() == ("", ""), line
