@@ -15,12 +15,12 @@ import sys
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
-    from importlib.machinery import ModuleSpec, SourceFileLoader
+    from importlib.machinery import BuiltinImporter, ModuleSpec, SourceFileLoader
     from importlib.util import MAGIC_NUMBER
     from types import CodeType
     from typing import Any
 else:  # the same objects, without importing importlib
-    from _frozen_importlib import ModuleSpec
+    from _frozen_importlib import BuiltinImporter, ModuleSpec
     from _frozen_importlib_external import MAGIC_NUMBER, SourceFileLoader
 
 SUFFIX = f".{sys.implementation.cache_tag}.pyc"
@@ -85,4 +85,4 @@ def install() -> None:
     """Use the finder from now on, unless the interpreter keeps its bytecode files under other names."""
     if not (sys.pycache_prefix or sys.flags.optimize):
         finder: Any = Finder
-        sys.meta_path.insert(0, finder)
+        sys.meta_path.insert(sys.meta_path.index(BuiltinImporter), finder)  # the hooks of a debugger stay first

@@ -1,17 +1,25 @@
-"""What a cold send may import."""
+"""What the commands of agents may import, and the system calls that they may make."""
 
 from __future__ import annotations
 
+import compileall
+import json
 import os
+import re
+import site
 import subprocess
 import sys
 from functools import partial
 from pathlib import Path
 
 import pytest
+from support.agent_world import Claude, Desk, conversation, desk
+from support.tools import require_tool
 from support.world import ENTRY, World
 
 import sotbus
+
+__all__ = ["desk"]
 
 PACKAGE = Path(sotbus.__file__).parent
 IN_TREE = sorted((PACKAGE.parent / "plugins").iterdir())
@@ -50,3 +58,97 @@ def test_a_cold_send_imports_nothing_that_it_does_not_need(world: World, setting
     assert "sotbus.comm.sending" in loaded
     assert loaded & SLOW == set()
     assert not [name for name in loaded if name.endswith(".harness")]
+
+
+COMMAND = f"import sotbus.cli.entry; exec(open({str(ENTRY)!r}).read())"
+"""The tests' command, after the set-up of the real one."""
+
+
+class Cold:
+    """Runs a session's commands in a new interpreter, without site-packages and its .pth files."""
+
+    def __init__(self, session: Claude) -> None:
+        self.session = session
+        paths = [str(PACKAGE.parent / path) for path in (".", *IN_TREE)]
+        self.environ = session.hook_environ() | {"PYTHONPATH": os.pathsep.join([*paths, *site.getsitepackages()])}
+        self.run("poll")  # fills the caches of this interpreter
+
+    def run(self, *words: str, under: tuple[str, ...] = ()) -> tuple[str, set[str]]:
+        """The command's output, and the modules that it has imported."""
+        command = (*under, sys.executable, "-S", "-X", "importtime", "-c", COMMAND, *words)
+        given = json.dumps({"session_id": self.session.conversation})
+        status, out, errors = self.session.agent.command(*command, stdin=given, TEST_COLD="1", **self.environ)
+        assert status == 0, errors
+        assert "sotbus hook:" not in errors
+        return out, {line.rsplit("|", 1)[1].strip() for line in errors.splitlines() if line.startswith("import time:")}
+
+    def calls(self, *words: str) -> list[str]:
+        """The command's system calls."""
+        log = self.session.desk.nodes.base / "calls"
+        self.run(*words, under=(require_tool("strace", "strace"), "-y", "-o", str(log)))
+        return log.read_text().splitlines()
+
+
+@pytest.fixture
+def cold(desk: Desk) -> Cold:
+    """An agent in the middle of a turn, with a config file like that of ``sotbus setup``."""
+    (desk.nodes.base / ".cache").mkdir(exist_ok=True)
+    (desk.nodes.config / "sotbus").mkdir(parents=True, exist_ok=True)
+    (desk.nodes.config / "sotbus/vm.toml").write_text("[node]\nautostart = true\n")
+    session = desk.claude(conversation(1), lost=["wait"])
+    session.begin_turn()
+    return Cold(session)
+
+
+TURN_END = ("hook", "turn-end", "--harness", "claude")
+TEXT = '[question] two lines —\n\tthe second with "quotes"'
+
+
+def test_the_commands_of_a_conversation_import_nothing_slow(desk: Desk, cold: Cold) -> None:
+    def run(*words: str, expect: str = "", without: tuple[str, ...] = ()) -> str:
+        out, loaded = cold.run(*words)
+        assert expect in out
+        assert loaded & {*SLOW - {"zlib"}, *without} == set(), words  # zlib has the checksums of cursors and self files
+        return out
+
+    run("send", "sender", TEXT, expect="delivered", without=("sotbus.comm.inbox",))
+    run("send", "--quiet", "--expires", "2h", "--json", "sender", "-", expect="delivered")
+    run("send", "@sender", TEXT, expect="filed", without=("_socket",))
+    run(*TURN_END, without=("sotbus.wire.operations",))
+    for poll in (["poll"], ["comm", "poll"], ["poll", "--json"], ["poll", "--ack"]):
+        desk.send(conversation(1), TEXT)
+        desk.send("@project-vm", "in a second mailbox")
+        run(*TURN_END, expect='"block"')
+        shown = run(*poll, expect="two lines")
+    message_id = shown.partition(", id ")[2].partition("]")[0]
+    run("reply", message_id, TEXT, expect="delivered")
+    run("ack", message_id)
+    run("status", "working", "on it", expect="[working]")
+    run("recipients", expect="sender")
+    assert cold.run("list")[1] & SLOW <= {"zlib", "datetime"}
+
+
+def synced(calls: list[str]) -> list[str]:
+    return [os.path.basename(found[1]) for call in calls if (found := re.match(r"f(?:data)?sync\(\d+<(.*)>", call))]
+
+
+def test_a_turn_that_ends_without_mail_does_not_write_the_registry(cold: Cold) -> None:
+    calls = cold.calls(*TURN_END)
+    assert any("registry.json" in call for call in calls)
+    assert [call for call in calls if "registry.json.tmp" in call] == synced(calls) == []
+
+
+def test_a_send_syncs_its_line_once_and_through_the_node_nothing(cold: Cold) -> None:
+    cold.run("send", "@sender", "creates the inbox")
+    line, *stamp = synced(cold.calls("send", "@sender", "x"))
+    assert line == "sender.jsonl"
+    assert all("registry" in name for name in stamp)
+    assert synced(cold.calls("send", "sender", "x")) == []
+
+
+@pytest.mark.parametrize("words", [("send", "@sender", "x"), ("send", "sender", "x"), ("poll",), TURN_END])
+def test_a_module_costs_few_system_calls(cold: Cold, words: tuple[str, ...]) -> None:
+    compileall.compile_dir(PACKAGE, quiet=2)
+    modules = [name for name in cold.run(*words)[1] if name.startswith("sotbus.")]
+    assert len(modules) <= 100
+    assert len([call for call in cold.calls(*words) if f"{PACKAGE}/" in call]) <= 6 * len(modules)  # importlib needs 13

@@ -8,12 +8,13 @@ import shutil
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from support.world import ENTRY, World, until
+from support.world import ENTRY, World, held, until
 
 from sotbus.comm.attention import asks
 from sotbus.comm.cursor import Cursor
@@ -218,6 +219,16 @@ def test_the_mark_of_the_check_stays_only_while_the_turn_goes_on(session: Sessio
     session.hook("turn-end")
     assert message.is_stamp(session.entry["stop_at"])
     session.hook("turn-end")
+    assert "stop_at" not in session.entry
+
+
+def test_the_mark_is_set_while_the_check_waits_for_the_inbox_lock(session: Session) -> None:
+    session.world.sotbus("b", "send", "@a-vm", "one")
+    session.sotbus("poll")
+    with ThreadPoolExecutor(1) as pool, held(str(session.world.home / "inbox" / "a-vm.lock")):
+        answer = pool.submit(session.hook, "turn-end", {"SOT_INBOX_READ_WAIT_SECS": "60"})
+        until(lambda: "stop_at" in session.entry)
+    assert answer.result() == ""
     assert "stop_at" not in session.entry
 
 

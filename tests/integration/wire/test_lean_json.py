@@ -35,6 +35,16 @@ def test_it_reads_as_json_does(missing: str | None, monkeypatch: pytest.MonkeyPa
         assert outcome(lean, text) == outcome(json.JSONDecoder(**hooks), text)  # type: ignore[arg-type]
 
 
+@pytest.mark.parametrize("missing", [None, "_json"])
+def test_it_writes_as_json_does(missing: str | None, monkeypatch: pytest.MonkeyPatch) -> None:
+    if missing:
+        monkeypatch.setitem(sys.modules, missing, None)
+    for value in ("é\n\udc80😀", None, 1e300, float("nan"), {"a": [1, -0.5, True, (), {}], 2: {"b": '"'}}):
+        assert lean_json.dumps(value) == json.dumps(value)
+    with pytest.raises(TypeError, match="not JSON serializable"):
+        lean_json.dumps({"a": {1}})
+
+
 def test_it_refuses_as_json_does_where_that_package_is_not_imported_yet() -> None:
     """CPython 3.11's C code makes a SystemError of a refusal there."""
     code = """

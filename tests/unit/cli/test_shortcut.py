@@ -40,13 +40,16 @@ def random_line(choose, start):
 def test_the_shortcut_agrees_with_argparse(start, capsys, monkeypatch):
     monkeypatch.setattr("time.time", lambda: 1.8e9)
     choose, taken = random.Random(start), 0
-    for _ in range(1500 if start in ("send", "comm send", "reply", "ask", "poll", "hook") else 200):
+    enough = 400 if start in ("send", "comm send", "reply", "ask", "poll") else 25
+    for _ in range(100 if start in ONLY_ARGPARSE else 5000):
         line = random_line(choose, start)
         given = shortcut.parse(line)
         assert capsys.readouterr() == ("", ""), line
         if given:
             taken += 1
             assert (vars(commands.parse(line)), capsys.readouterr()) == (vars(given), ("", "")), line
+        if taken == enough:
+            break
     assert taken or start in ONLY_ARGPARSE
 
 
