@@ -6,6 +6,7 @@ A link has no socket: it sends frames with a function, and its owner passes on w
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable
 
 import trio
@@ -87,7 +88,7 @@ class Link:
         self.bye: Reason | None = None
         self.peer_stopped = False
         """The reason to send to the peer; None where it gets none."""
-        self.since = self._heard = trio.current_time()
+        self.since = self.heard = trio.current_time()
         self._send = send
         self._inbound = inbound
         self._nursery = nursery
@@ -96,6 +97,8 @@ class Link:
         self._closed = closed
         self._pending: dict[int, Pending] = {}
         self._pings: dict[int, float] = {}
+        self._pinged = self.since
+        self._measure_after_s = math.inf
         self._number = 0
 
     def __repr__(self) -> str:
@@ -131,7 +134,7 @@ class Link:
 
     def receive(self, data: bytes) -> None:
         """Handle bytes from the connection. Never raises: a malformed frame ends the link."""
-        self._heard = trio.current_time()
+        self.heard = trio.current_time()
         self._counts.bytes_in += len(data)
         try:
             self._take(frames.decode(data))
@@ -150,10 +153,12 @@ class Link:
             self._answer_or_refuse(frame)
         elif frame.kind is Kind.PING:
             self._try_put(Kind.PONG, frame.number)
+            if self.heard - self._pinged >= self._measure_after_s:
+                self.probe()  # a little early, while the peer is awake
         elif frame.kind is Kind.PONG:
             sent = self._pings.pop(frame.number, None)
             if sent is not None:
-                self._counts.note_round_trip(self._heard - sent)
+                self._counts.note_round_trip(self.heard - sent)
         elif frame.kind is Kind.REFUSED:
             busy = BusyError(f"{self.peer} has as much under way as may be; it has not read the request")
             self._settle(frame.number, error=busy)
@@ -226,8 +231,21 @@ class Link:
     def probe(self) -> None:
         """Send a ping, which also shows whether the connection still is in the socket."""
         self._number += 1
-        self._pings[self._number] = trio.current_time()
+        self._pings[self._number] = self._pinged = trio.current_time()
         self._try_put(Kind.PING, self._number)
+
+    def check(self, now: float, dead_after_s: float, *, stood_still: bool) -> bool:
+        """End the link if nothing came for ``dead_after_s`` seconds; returns whether it is up.
+
+        :param stood_still: this process did not run for a while, which does not count as the peer's silence.
+        """
+        if stood_still:
+            self.heard = now
+        if now >= self.heard + dead_after_s:
+            self.close("silent", f"nothing was heard from it for {dead_after_s:g}s", Reason.SILENT)
+        if self._pings:
+            self._pings = {number: at for number, at in self._pings.items() if at > now - dead_after_s}
+        return self.up
 
     async def beat(self, heartbeat_s: float, dead_after_s: float) -> None:
         """Ping the peer when nothing came for ``heartbeat_s`` seconds, and end the link when nothing came for
@@ -236,23 +254,20 @@ class Link:
         A peer's ping counts too, so that one of two ends pings; each does now and then, to measure the round trip. Time
         in which this process did not run (it was stopped, its machine slept) does not count.
         """
-        pinged = trio.current_time()
+        self._measure_after_s = (MEASURE_EVERY - 1) * heartbeat_s
+
+        def ping_at() -> float:
+            measure_at = self._pinged + MEASURE_EVERY * heartbeat_s
+            return max(self._pinged + heartbeat_s, min(self.heard + heartbeat_s, measure_at))
+
         while self.up:
-            measure_at = pinged + MEASURE_EVERY * heartbeat_s
-            ping_at = max(pinged + heartbeat_s, min(self._heard + heartbeat_s, measure_at))
-            due = min(ping_at, self._heard + dead_after_s)
+            due = min(ping_at(), self.heard + dead_after_s)
             with trio.move_on_at(due):
                 await self.ended.wait()
                 return
             now = trio.current_time()
-            if now - due > heartbeat_s:
-                self._heard = now
-            if now >= self._heard + dead_after_s:
-                self.close("silent", f"nothing was heard from it for {dead_after_s:g}s", Reason.SILENT)
-            elif now >= self._heard + heartbeat_s or now >= measure_at:
-                self._pings = {number: at for number, at in self._pings.items() if at > now - dead_after_s}
+            if self.check(now, dead_after_s, stood_still=now - due > heartbeat_s) and now >= ping_at():
                 self.probe()
-                pinged = now
 
     def close(self, kind: str, why: str, bye: Reason | None = None) -> None:
         """End the link: requests that wait have an unknown outcome. Does nothing the second time.

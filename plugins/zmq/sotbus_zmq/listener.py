@@ -13,6 +13,7 @@ import zmq
 
 from sotbus.api import SotbusError
 from sotbus_zmq import frames, monitor, zap
+from sotbus_zmq.beats import beat_together
 from sotbus_zmq.endpoint import Endpoint
 from sotbus_zmq.frames import Kind, MalformedError, OtherVersionError, Reason
 from sotbus_zmq.link import Link
@@ -26,9 +27,6 @@ BYE_S = 0.05
 
 REMEMBERED = 1024
 """How many refused connections are remembered, so that what they still send is not taken for a hello."""
-
-LATER = 1 / 8
-"""How much later than its dialler a listener pings, as a part of the peer's remaining time, so that only one does."""
 
 KEEPALIVE_S = 30
 """TCP asks a silent connection whether it is still there (tcp(7)). Links have their own heartbeats; this is for the
@@ -77,6 +75,7 @@ class Listener:
         self._refused: deque[bytes] = deque(maxlen=REMEMBERED)
         self._gone: set[bytes] = set()
         self._draining = False
+        self._beating = False
         self._stopping = False
         self._newcomers = Newcomers(HELLO_S, self._has_link)
         self._socket = serving.socket(zmq.ROUTER)
@@ -216,9 +215,18 @@ class Listener:
         serving = self._serving
         link = serving.link(state, ACCEPTED, partial(self._send, route), partial(self._ended, route))
         self._accepted[route] = Accepted(link, state, tcp)
-        heartbeat_s, dead_after_s = serving.settings.heartbeat_s, serving.settings.dead_after_s
-        serving.nursery.start_soon(link.beat, heartbeat_s + LATER * (dead_after_s - heartbeat_s), dead_after_s)
+        if not self._beating:
+            self._beating = True
+            serving.nursery.start_soon(self._beat)
         state.attach(link, serving.inbound)
+
+    async def _beat(self) -> None:
+        settings = self._serving.settings
+        await beat_together(self._links, settings.heartbeat_s, settings.dead_after_s)
+        self._beating = False
+
+    def _links(self) -> list[Link]:
+        return [one.link for one in self._accepted.values()]
 
     def _send(self, route: bytes, data: bytes) -> None:
         """Send a frame. Where that fails, the connection's last frames are read, and its link closed if it has ended.

@@ -21,8 +21,9 @@ from sotbus.api import NoThread, run_in_thread
 BATCH = 64
 """Messages that are read before other tasks run."""
 
-POLLIN = int(zmq.POLLIN)
-"""As a plain number: ``&`` of an enumeration costs as much as the call before it."""
+POLLIN, NOBLOCK, MORE = int(zmq.POLLIN), int(zmq.NOBLOCK), int(zmq.NOBLOCK | zmq.SNDMORE)
+"""As plain numbers: an operator of an enumeration costs as much as a call of libzmq. For the same reason messages are
+sent and received part by part."""
 
 Parts = list[zmq.Frame]
 
@@ -49,7 +50,9 @@ class Pump:
         """
         try:
             self._events()  # a connection that has ended meanwhile is taken out of the socket here
-            self.socket.send_multipart(parts, zmq.NOBLOCK)
+            for part in parts[:-1]:
+                self.socket.send(part, MORE)
+            self.socket.send(parts[-1], NOBLOCK)
         finally:
             if self._events() & POLLIN:
                 self._poke()
@@ -92,9 +95,11 @@ class Pump:
                 if not self._events() & POLLIN:  # asked first, for an exception costs more than a message
                     return False
                 try:
-                    parts = self.socket.recv_multipart(zmq.NOBLOCK, copy=False)
+                    parts = [self.socket.recv(NOBLOCK, copy=False)]
                 except zmq.Again:
                     return False
+                while parts[-1].more:  # a message arrives whole
+                    parts.append(self.socket.recv(NOBLOCK, copy=False))
                 self._handle(parts)
             return True
         finally:

@@ -18,6 +18,7 @@ from hypothesis import given
 from hypothesis import settings as examples
 from hypothesis import strategies as st
 from sotbus_zmq import dialler, frames, monitor
+from sotbus_zmq.beats import EARLY, beat_together
 from sotbus_zmq.endpoint import Endpoint
 from sotbus_zmq.frames import Frame, Kind, MalformedError, OtherVersionError, Reason
 from sotbus_zmq.link import Answering, BusyError, Link
@@ -454,6 +455,45 @@ async def test_of_two_ends_one_asks_at_a_time(
     await trio.sleep(100.5)
     assert 45 <= len(pings) <= 60
     assert all(end.up and end._counts.round_trip_s is not None for end in ends)
+
+
+async def test_a_listener_exchanges_the_heartbeats_of_all_its_links_at_the_same_moments(
+    autojump_clock: trio.testing.MockClock, inbound: FakeInbound, nursery: trio.Nursery
+) -> None:
+    ends: list[Link] = []
+    moments: set[float] = set()
+
+    def end_to(other: int) -> Link:
+        def send(data: bytes) -> None:
+            moments.add(trio.current_time())
+            ends[other].receive(data)
+
+        return Link("p", "", send, inbound, nursery, Counts(), Answering(2), lambda _: None)
+
+    for number in range(0, 20, 2):
+        ends.extend([end_to(number + 1), end_to(number)])
+        nursery.start_soon(ends[-1].beat, 2.0, 6.0)
+        if not number:
+            nursery.start_soon(beat_together, lambda: ends[::2], 2.0, 6.0)
+        await trio.sleep(0.3)
+    moments.clear()
+    await trio.sleep(50 * EARLY * 2.0)
+    assert len(moments) == 50
+    assert all(end.up and end._counts.round_trip_s is not None for end in ends)
+
+
+@pytest.mark.parametrize("stopped_s", [0.0, 3600.0])
+async def test_a_listener_gives_up_a_silent_peer_at_its_own_bound(
+    autojump_clock: trio.testing.MockClock, link: Link, ended: Ended, nursery: trio.Nursery, stopped_s: float
+) -> None:
+    nursery.start_soon(beat_together, lambda: [link] * link.up, 2.0, 6.0)
+    await trio.sleep(0.4)
+    link.receive(frames.encode(Kind.PING, 1))
+    autojump_clock.jump(stopped_s)
+    began = trio.current_time()
+    await link.ended.wait()
+    assert trio.current_time() - began == pytest.approx(6.0)
+    assert ended == [("silent", Reason.SILENT)]
 
 
 async def test_a_silent_peer_is_given_up_after_the_bound(

@@ -1,0 +1,30 @@
+"""The heartbeats of all links that a listener has accepted, on one timer.
+
+Waking an idle process costs many times as much as one more ping. So the listener pings all its peers together, a little
+before each would ping by itself, and their pongs arrive together too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+import trio
+
+from sotbus_zmq.link import Link
+
+EARLY = 7 / 8
+"""The time between a listener's pings, as a part of ``heartbeat_s``."""
+
+
+async def beat_together(links: Callable[[], Sequence[Link]], heartbeat_s: float, dead_after_s: float) -> None:
+    """As :meth:`Link.beat` for each link, until none is left. :param links: returns those that are up."""
+    ping_at = trio.current_time() + EARLY * heartbeat_s
+    while links():
+        due = min(ping_at, min(link.heard for link in links()) + dead_after_s)
+        await trio.sleep_until(due)
+        now = trio.current_time()
+        for link in links():
+            if link.check(now, dead_after_s, stood_still=now - due > heartbeat_s) and now >= ping_at:
+                link.probe()
+        if now >= ping_at:
+            ping_at = now + EARLY * heartbeat_s
