@@ -32,8 +32,11 @@ class HttpStream(UnixStream):
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         """*Errors*: as of :meth:`UnixStream.send_all`; a client that has not read it in time counts as gone."""
+        self._fd()
+        if not (rest := memoryview(data)[self.send_now(data) :]):  # as nearly always, and a deadline would cost more
+            return
         with trio.move_on_after(WRITE_S):
-            await super().send_all(data)
+            await super().send_all(rest)
             return
         raise trio.BrokenResourceError(f"the client has not read what was written to it for {WRITE_S:g}s")
 

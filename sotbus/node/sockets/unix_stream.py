@@ -69,7 +69,7 @@ class UnixStream(trio.abc.Stream):
                 self._fd()  # raises the better error where this end was closed
                 raise trio.BrokenResourceError(f"the connection was lost: {error}") from error
 
-    def send_now(self, data: bytes) -> int:
+    def send_now(self, data: bytes | bytearray | memoryview) -> int:
         """From any thread: write what the socket takes at once, nothing where it has failed; returns how many bytes."""
         try:
             return self._sock.send(data)
