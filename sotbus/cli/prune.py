@@ -48,8 +48,10 @@ def run_prune(given: Namespace) -> int:
     if given.message is not None:
         return _prune_one(client, given.message, yes=given.yes, as_json=given.json)
     report = output.answer if given.yes else output.out
+    files = _files(client) if given.all else []
     if given.all:
-        names = [Mailbox(client, name) for name in _inboxes(client)]
+        inboxes = (file.removesuffix(".jsonl") for file in files if file.endswith(".jsonl"))
+        names = [Mailbox(client, name) for name in sorted(inboxes) if handles.is_handle(name)]
     else:
         names = messages.named_mailboxes(client, given.handle)
         names[1:] = [box for box in names[1:] if os.path.lexists(box.path)]
@@ -58,13 +60,17 @@ def run_prune(given: Namespace) -> int:
     elif not given.json:
         report("There are no inboxes.")
     progress = Progress()
-    plan_of = pruning.prune if given.yes else pruning.survey
+    # Search a folder of thousands of inboxes once, and not for each of them.
+    killed = {file.rpartition(".jsonl.prune.")[0] for file in files if ".jsonl.prune." in file}
     statuses = {0}
     rows: list[dict[str, Any]] = []
     for name in names:
         try:
             try:
-                plan = plan_of(name.client, name.key, progress)
+                if given.yes:
+                    plan = pruning.prune(name.client, name.key, progress, sweep=not given.all or name.key in killed)
+                else:
+                    plan = pruning.survey(name.client, name.key, progress)
             finally:
                 progress.clear()
         except SotbusError as error:
@@ -103,14 +109,12 @@ def _prune_one(client: Client, message_id: str, *, yes: bool, as_json: bool) -> 
     return output.report(obstacle) if obstacle else 0
 
 
-def _inboxes(client: Client) -> list[str]:
-    """The handles that have an inbox. *Errors*: OSError where the folder cannot be listed."""
+def _files(client: Client) -> list[str]:
+    """The names in the folder of inboxes. *Errors*: OSError where it cannot be listed."""
     try:
-        files = os.listdir(client.folder.inboxes)
+        return os.listdir(client.folder.inboxes)
     except FileNotFoundError:
         return []
-    names = (name.removesuffix(".jsonl") for name in files if name.endswith(".jsonl"))
-    return sorted(name for name in names if handles.is_handle(name))
 
 
 def _row(plan: Plan) -> dict[str, Any]:

@@ -256,10 +256,13 @@ def survey(client: Client, handle: str, progress: Progress | None = None, ids: C
     return plan
 
 
-def prune(client: Client, handle: str, progress: Progress | None = None, ids: Collection[str] = ()) -> Plan:
+def prune(
+    client: Client, handle: str, progress: Progress | None = None, ids: Collection[str] = (), *, sweep: bool = True
+) -> Plan:
     """Prune an inbox; answers what was done.
 
     :param ids: as of :func:`plan_of`.
+    :param sweep: search the folder for what a killed prune of this inbox left.
 
     *Durability*: the new inbox is synced before it is renamed over the old one, and the folder before the lock is
     released. After a power loss one of the two is there.
@@ -268,7 +271,8 @@ def prune(client: Client, handle: str, progress: Progress | None = None, ids: Co
     *Cancellation*: an exception that arrives meanwhile (KeyboardInterrupt) leaves the inbox as it was, or pruned.
     """
     check_manager(client)
-    _sweep(client, handle)
+    if sweep:
+        _sweep(client, handle)
     for _ in range(TRIES):
         history = open_history(client, handle)
         if history is None:

@@ -9,14 +9,20 @@ from sotbus.wire.message import is_stamp, stamp
 LIVE_S = 600
 """A handle is live while its stamp is younger than this, in seconds."""
 
+_oldest = (-1, "")
+"""A second and the newest stamp that is stale then. A list asks about every handle."""
+
 
 def is_live(last_seen: object, now_s: float | None = None) -> bool:
     """Against this reader's clock. A stamp in the future is live; what has not a stamp's shape is not.
 
     :param now_s: seconds since the epoch; the present by default.
     """
-    now = int(time.time() if now_s is None else now_s)
-    return isinstance(last_seen, str) and is_stamp(last_seen) and last_seen > stamp(now - LIVE_S)
+    global _oldest
+    now, oldest = int(time.time() if now_s is None else now_s), _oldest
+    if oldest[0] != now:
+        oldest = _oldest = now, stamp(now - LIVE_S)
+    return isinstance(last_seen, str) and last_seen > oldest[1] and is_stamp(last_seen)
 
 
 def is_time(text: str) -> bool:

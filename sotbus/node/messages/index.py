@@ -34,6 +34,9 @@ if TYPE_CHECKING:
 FILE = "messages.db"
 """The index's name in the state folder."""
 
+SETTLED_S = 600.0
+"""A scan skips files that last changed this long before the newest of the scan before. NFS shows changes late."""
+
 _COLUMNS = "message_id, kind, mailbox, number, offset, thread, re, sender, node, exp, ts, moved, via"
 
 BY_RE, BY_MOVED = "re = ? AND re <> ''", "moved = ? AND moved <> ''"
@@ -108,6 +111,7 @@ class MessageIndex:
         self._database: sqlite3.Connection | None = None
         self._writes = writes or {}
         self._active = active
+        self._scanned_to: dict[str, float] = {}  # the latest change that a complete scan has seen, by kind
         self._caught_up: set[str] = set()  # the kinds whose ``writes`` have everything that is not indexed
 
     def __repr__(self) -> str:
@@ -218,9 +222,10 @@ class MessageIndex:
         more = (message.parse(line) or {}).get("sotbus")
         return line if isinstance(more, dict) and more.get("id") == one.message_id else None
 
-    def mailboxes(self, kind: str) -> Iterator[str]:
-        """The stems of the mailboxes of a kind that have been read."""
-        last = folder = f"{self.clients[kind].folder.inboxes}/"
+    def mailboxes(self, kind: str, after: str = "") -> Iterator[str]:
+        """The stems of the mailboxes of a kind that have been read, in the order of their paths."""
+        folder = f"{self.clients[kind].folder.inboxes}/"
+        last = folder + after
         query = "SELECT path FROM mailboxes WHERE path > ? AND path < ? ORDER BY path LIMIT 1000"
         while found := self._query(query, last, _after_all_below(folder)):
             for (last,) in found:
@@ -279,15 +284,23 @@ class MessageIndex:
     def _scan(self, kind: str) -> list[str]:
         """Read every changed mailbox of a folder; returns those that cannot be read now."""
         folder = self.clients[kind].folder.inboxes
+        changed, newest = [], self._scanned_to.get(kind, 0.0)
+        settled = min(newest, time.time()) - SETTLED_S
         try:
             with os.scandir(folder) as found:
-                mailboxes = (one for one in found if one.name.endswith(".jsonl") and one.name.isascii())
-                changed = [one.name.removesuffix(".jsonl") for one in mailboxes if self._has_changed(one.path)]
+                for one in found:
+                    if one.name.endswith(".jsonl") and one.name.isascii() and (at := _mtime(one)) >= settled:
+                        newest = max(newest, at)
+                        if self._has_changed(one.path):
+                            changed.append(one.name.removesuffix(".jsonl"))
         except FileNotFoundError:
             return []
         except OSError as error:
             raise StoreError(f"{folder} cannot be read: {error.strerror or error}") from error
-        return [stem for stem in changed if not self.update_mailbox(kind, stem)]
+        left = [stem for stem in changed if not self.update_mailbox(kind, stem)]
+        if not left:
+            self._scanned_to[kind] = newest
+        return left
 
     def _catch_up(self, kind: str, writes: Writes) -> None:
         """Find what earlier nodes wrote and did not index. Forgotten sessions' mailboxes are scanned only once."""
@@ -373,6 +386,7 @@ class MessageIndex:
                     self._remove()
                     self._database = self._connect()
                 self._caught_up.clear()
+                self._scanned_to.clear()
             except (sqlite3.Error, OSError) as error:
                 raise self._failed(error) from error
         return self._database
@@ -382,6 +396,7 @@ class MessageIndex:
         try:
             os.chmod(self._path, 0o600)
             database.execute("PRAGMA journal_mode = WAL")
+            database.execute("PRAGMA cache_size = -512")  # KiB; the kernel caches the rest
             database.execute("PRAGMA synchronous = NORMAL")  # a power loss may lose the last rows, which are read again
             if (version := database.execute("PRAGMA user_version").fetchone()[0]) > VERSION:
                 raise sqlite3.DatabaseError(f"its version is {version}")
@@ -407,6 +422,13 @@ class MessageIndex:
         if isinstance(error, sqlite3.DatabaseError) and not isinstance(error, sqlite3.OperationalError):
             self._remove()
         return StoreError(f"the index of messages {self._path} cannot be used: {error}", hint="run it again")
+
+
+def _mtime(entry: os.DirEntry[str]) -> float:
+    try:
+        return entry.stat().st_mtime
+    except OSError:
+        return 0.0
 
 
 def _owned(kind: str, key: str) -> tuple[str, ...]:

@@ -114,7 +114,8 @@ class Messages:
 
     def facts(self, party: Party, message_id: str) -> Receipt | None:
         """What became of a message; None where no mailbox has it."""
-        one, recent = self._index.find(message_id), self.receipts.recent.get(message_id)
+        recent = self.receipts.recent.get(message_id)
+        one = self._index.find(message_id, [(recent.kind, recent.mailbox)] if recent else party.mailboxes)
         if one is None and recent is not None and party.may_see(recent):  # its mailbox is locked, or on another box
             address = f"@{recent.mailbox}" if recent.kind == HANDLE else f"{recent.mailbox}@{self.receipts.node}"
             return Receipt(id=message_id, state=FILED, address=address, facts=[])
@@ -169,7 +170,7 @@ class Messages:
     def _replies(self, party: Party, message_id: str) -> list[tuple[Reply, bytes]]:
         """The replies that are still stored, oldest first, each with its line."""
         sent = self._crossings.own(message_id)
-        one = sent.indexed() if sent else self._index.find(message_id) or self.receipts.recent.get(message_id)
+        one = sent.indexed() if sent else self.find(message_id)
         if one is None:
             raise unknown(message_id)
         if not party.has_sent(one):

@@ -9,7 +9,7 @@ import os
 import time
 from collections import Counter
 from contextlib import ExitStack, suppress
-from itertools import chain
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Any
 
 from sotbus.comm import pruning
@@ -129,7 +129,7 @@ class _Page:
 
     def run(self, kind: str, after: str) -> Pruned:
         note = self._why_no_inboxes() if kind == HANDLE else ""
-        keys = [] if note else _first_after(self._keys(kind), after)
+        keys = [] if note else _first_after(self._keys(kind, after), after)
         end, done = time.monotonic() + PAGE_S, 0
         while done < len(keys) and (not done or time.monotonic() < end):
             self._batch(kind, keys[done : done + BATCH])
@@ -153,15 +153,16 @@ class _Page:
             return "the inboxes of handles stay, because the comm folder is not locked as this machine's own disk"
         return ""
 
-    def _keys(self, kind: str) -> Iterable[str]:
+    def _keys(self, kind: str, after: str) -> Iterable[str]:
         index = self._pruner.index
         keys = mailboxes.keys_in(index.clients[kind].folder)
         if kind == SUBAGENT:
             return keys
+        keys = chain(keys, islice(index.mailboxes(kind, after), PAGE + 1))  # also those whose files are gone
         if kind == HANDLE:
-            return filter(is_handle, chain(keys, index.mailboxes(kind)))
+            return filter(is_handle, keys)
         recorded = (os.path.basename(path).removesuffix(".json") for path in paths_in(self._leftovers.records.by_id))
-        return chain(keys, recorded, (str(one.instance) for one in self._pruner.instances), index.mailboxes(kind))
+        return chain(keys, recorded, (str(one.instance) for one in self._pruner.instances))
 
     def _batch(self, kind: str, keys: Sequence[str]) -> None:
         folder, request = self._pruner.index.clients[kind].folder, self._request

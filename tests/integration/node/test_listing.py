@@ -6,17 +6,23 @@ import json
 from uuid import UUID
 
 import pytest
-from support.agents import NODE, Bench, U
+from support.agents import NODE, Bench, U, V
+from support.federation import Federation
+from support.http_client import HttpClient
 from support.instances import Node, node
 from support.raw_client import Wire
+from support.world import until
 
+from sotbus.client.node import NodeClient
 from sotbus.comm.session.selection import select
-from sotbus.errors import BadRequest
+from sotbus.errors import BadRequest, Refused
 from sotbus.node.recipients import directory
 from sotbus.node.recipients.children import Children
 from sotbus.node.recipients.services import Services
 from sotbus.wire.listing import STATUSES, Filter
 from sotbus.wire.message import stamp
+from sotbus.wire.operations import RecipientsRequest
+from sotbus.wire.results import Listed, Recipients
 
 __all__ = ["node"]
 
@@ -97,3 +103,39 @@ def test_text_is_short_and_json_is_whole(bench: Bench) -> None:
     with Wire(str(bench.nodes.socket.with_name("agent.sock"))) as wire:
         assert wire.greet().ask("recipients", {"status": "live"})["omitted"] == 11
         assert wire.ask("recipients", {"status": "alive"})["code"] == "bad_request"
+
+
+def test_filters_cross_links_and_do_not_count_hidden_recipients(federation: Federation) -> None:
+    near, far = federation.site("ann.alpha"), federation.site("bob.beta")
+    federation.link(near, far)
+    near.more_config = "[http]\nsocket = true\n"
+    federation.start()
+    near.agent(label="before", conversation=V).end()
+    far.agent(label="review", conversation=U).end()
+    worker, http = far.agent(label="worker"), HttpClient(str(near.socket.parent / "http.sock"))
+
+    def listed(query: str) -> tuple[list[str], int]:
+        body = http.get(f"/v1/recipients?{query}").body
+        return [one["label"] for one in body["recipients"]], body.get("omitted", 0)
+
+    assert listed("") == (["worker", "before", "review"], 0)
+    assert listed("status=live") == (["worker"], 2)
+    assert listed("status=parked&name=REV") == (["review"], 0)
+    assert http.get("/v1/recipients?status=alive").status == 400
+    far.trust(near, targets=(worker.id,))
+    until(lambda: listed("") == (["worker", "before"], 0))
+    assert listed("status=live") == (["worker"], 1)
+
+
+def test_an_older_nodes_list_is_filtered_by_the_client(monkeypatch: pytest.MonkeyPatch) -> None:
+    rows = [
+        Listed(kind="instance", address=f"{one}@{NODE}", label="", live=one == V, parked=one == U) for one in (U, V)
+    ]
+
+    def call(_: NodeClient, request: RecipientsRequest) -> Recipients:
+        if request.payload():
+            raise Refused("recipients has no field 'status'", "bad_request")
+        return Recipients(recipients=rows)
+
+    monkeypatch.setattr(NodeClient, "call", call)
+    assert NodeClient({}, "vm").listing(status="live") == {"recipients": rows[1:], "omitted": 1}

@@ -20,6 +20,7 @@ from sotbus.comm.client import Client
 from sotbus.comm.folder import Folder
 from sotbus.comm.settings import Settings
 from sotbus.machine.box import Box
+from sotbus.machine.processes import start_ticks
 from sotbus.node.messages.crossings import Crossing
 from sotbus.node.pruning import mailboxes, pruner
 from sotbus.node.store import database
@@ -286,3 +287,27 @@ def test_the_command_clears_up_after_real_sessions(bench: Bench, node_runs: bool
     resumed = start("killed", U)
     assert live.run("send", U, "again", CLAUDE_CODE_SESSION_ID=V)[0] == 0
     assert "again" in resumed.run("poll", CLAUDE_CODE_SESSION_ID=U)[1]
+
+
+def test_the_node_forgets_an_old_session_but_keeps_its_mail(past: Past) -> None:
+    past.ended(U, unread=1)
+    past.mutes.add(U, "guard")
+    past.instances._change(past.instances.sessions[U][0], seen=0.0)
+    past.client.ensure()
+    host, old = past.client.box.declared_host, "2020-01-01T00:00:00Z"
+    entries = {
+        "own": {"host": host, "slot": "a", "last_seen": old},
+        "far": {"host": "far", "slot": "b", "last_seen": old},
+        "foreign": {"host": host, "last_seen": old},
+    }
+    past.client.registry.update(lambda document: document["agents"].update(entries) or True, 5)
+    selves = Path(past.client.folder.selves)
+    running = f"{host}__sotbus-claude-{os.getpid()}-{start_ticks(os.getpid())}-0a.txt"
+    for name in (running, f"{host}__sotbus-claude-{2**22}-5-0a.txt", "pinned.txt"):
+        (selves / name).touch()
+    age(selves)
+    past.pruner.expire(86_400)
+    assert (past.instances.knows(U), past.mutes.is_empty) == (False, True)
+    assert set(past.client.entries()) == {"far", "foreign"}
+    assert set(os.listdir(selves)) == {running, "pinned.txt"}
+    assert past.poll(U) == ["unread"]

@@ -212,3 +212,39 @@ def test_receipts_are_of_this_message_alone(node: AddressNode) -> None:
     receipts: Receipts = node.receipts
     assert [(fact.state, fact.by) for fact in receipts.of(one)][1:] == [("acked", "first")]
     assert state_of(receipts.of(other)) == "filed"
+
+
+def tracking(node: AddressNode) -> MessageIndex:
+    """The index as a node makes it: it knows what the node writes."""
+    node.receipts.index.close()
+    writes = {kind: target.manager() for kind, target in node.targets.items()}
+    index = MessageIndex(node.state, node.receipts.index.clients, writes=writes, active=lambda: [U])
+    node.receipts.index = index
+    return index
+
+
+def test_only_written_mailboxes_are_read_also_after_a_restart(
+    node: AddressNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node.send(U, V)
+    tracking(node).update()
+    before_restart = node.send(V, U).message_id
+    writes = node.targets["instance"].manager()
+    writes.done(*writes.pending()[0])
+    index = tracking(node)
+    scanned, scandir = [], os.scandir
+    monkeypatch.setattr(os, "scandir", lambda path: scanned.append(os.path.basename(path)) or scandir(path))
+    for _ in range(2):
+        assert node.receipts.is_taken(before_restart)
+        assert index.find(node.send(V, U, id=os.urandom(8).hex()).message_id) is not None
+    assert scanned == ["service", "turn"]
+    assert writes.pending() == []
+
+
+def test_a_line_that_a_prune_has_moved_is_found_without_a_scan(node: AddressNode) -> None:
+    index = tracking(node)
+    first, second = (found(index, node.send(V, U, text).message_id) for text in ("one", "two"))
+    lines = inbox(node).read_bytes().splitlines(keepends=True)
+    inbox(node).with_name("new").write_bytes(b"\n" + lines[1])
+    inbox(node).with_name("new").rename(inbox(node))
+    assert (index.line_of(second), index.line_of(first)) == (lines[1][:-1], None)
