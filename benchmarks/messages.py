@@ -2,55 +2,59 @@
 
 from __future__ import annotations
 
-import os
 import statistics
 import threading
 import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from functools import partial
+from itertools import cycle
 from pathlib import Path
 
-from benchmarks.harness import at_most, ms, ratio, timed
-from benchmarks.node_place import NodePlace, ask
+from benchmarks.aging import Sender, unlimited_place
+from benchmarks.harness import at_most, in_blocks, ms, ratio, sized, timed, until_idle
+from benchmarks.node_place import NodePlace
 from sotbus.comm.state_mail import FOLDERS, StateMail
-from sotbus.machine.processes import start_ticks
 from sotbus.node.messages.index import MessageIndex
 from sotbus.node.messages.messages import Messages, Party
 from sotbus.node.messages.mutes import Mutes
 from sotbus.node.messages.receipts import Receipts
 from sotbus.node.store.store import Store
 
-ROUNDS = 300
+ROUNDS = sized(300, 3)
+BACKLOG = sized(5000, 5)
 TARGET = 1.5
 TEXT = "x" * 200
 
-RECORDS = 1_000_000
+RECORDS = sized(1_000_000, 1000)
 RECEIPT_TARGET_MS = 5.0
 
-LEFT = 1000
+LEFT = sized(1000, 5)
 TURN_TARGET_S = 1.0
 
 
 def follows(base: Path) -> bool:
-    """A reply and an acknowledgement beside a send, each on a connection that is kept."""
-    place = NodePlace(base, "vm")
-    with place.running(), place.connect_to(str(Path(place.socket).with_name("agent.sock"))) as agents:
-        address = ask(agents, "register", {"harness": "claude", **_own()})["address"]
-        wall: dict[str, list[float]] = {"send": [], "reply": [], "ack": []}
+    """A reply and an acknowledgement beside a send, on a kept connection: of new mail, and of a backlog's oldest."""
+    place = unlimited_place(base, "vm")
+    with place.running() as pid, closing(Sender(place)) as own:
 
-        def measure(name: str, op: str, **payload: object) -> str:
-            """Make one request; the ID of what was sent."""
-            begun = time.perf_counter()
-            found = ask(agents, op, payload)
-            wall[name].append(time.perf_counter() - begun)
-            return str(found.get("id"))
+        def compare(what: str, ids: list[str]) -> bool:
+            to_answer, to_ack = cycle(ids), cycle(ids)
+            sides: dict[str, Callable[[], object]] = {
+                "send": lambda: own.call("send", to=own.id, text=TEXT),
+                "reply": lambda: own.call("send", to="", re=next(to_answer), text=TEXT),
+                "ack": lambda: own.call("ack", ids=[next(to_ack)]),
+            }
+            wall = in_blocks(sides, ROUNDS, [pid])
+            print(f"{what}: " + "; ".join(f"{name} {ms(found)}" for name, found in wall.items()))
+            met = [at_most(f"{name} / send", ratio(wall[name], wall["send"]), TARGET) for name in ("reply", "ack")]
+            if (state := own.call("message", id=ids[0])["state"]) != "replied":
+                raise RuntimeError(f"a message with a reply is {state}")
+            return all(met)
 
-        for _ in range(ROUNDS):
-            sent = measure("send", "send", to=address, text=TEXT)
-            measure("reply", "send", to="", re=sent, text=TEXT)
-            measure("ack", "ack", ids=[sent])
-    print("; ".join(f"{name}: {ms(found)}" for name, found in wall.items()))
-    met = at_most("reply / send", ratio(wall["reply"], wall["send"]), TARGET)
-    return at_most("ack / send", ratio(wall["ack"], wall["send"]), TARGET) and met
+        met = compare("new mail", [own.send(own.id) for _ in range(ROUNDS + 10)])
+        return compare(f"the oldest of {BACKLOG} unread", [own.send(own.id) for _ in range(BACKLOG)]) and met
 
 
 def receipts(base: Path) -> bool:
@@ -69,47 +73,49 @@ def receipts(base: Path) -> bool:
         database.executemany(f"INSERT INTO messages VALUES ({', '.join('?' * 13)})", rows)
     messages = Messages(Receipts(index, store, Mutes(store, time.time), time.time, "n"))
     party = Party("v", "n", frozenset())
-    times = [timed(partial(messages.facts, party, _id(1 + number * 997))) for number in range(ROUNDS)]
+    times = [timed(partial(messages.facts, party, _id(1 + number * 997 % RECORDS))) for number in range(ROUNDS)]
+    receipt = messages.facts(party, _id(1))
+    if receipt is None or receipt.state != "replied":
+        raise RuntimeError(f"wrong receipt: {receipt}")
     index.close()
     store.close()
     print(f"a receipt among {RECORDS} messages: {ms(times)}")
-    return at_most("a receipt, in ms", statistics.median(times) * 1e3, RECEIPT_TARGET_MS)
+    return at_most("a receipt", statistics.median(times) * 1e3, RECEIPT_TARGET_MS, "ms")
 
 
 def turns(base: Path) -> bool:
     """The end of a turn in which a subagent has read none of its mail, while others go on sending."""
-    place = NodePlace(base, "vm")
-    path = str(Path(place.socket).with_name("agent.sock"))
-    with place.running(), place.connect_to(path) as agents, place.connect_to(path) as others:
-        address = ask(agents, "register", {"harness": "claude", **_own()})["address"]
-        ask(agents, "turn", {"action": "begin", "agent_id": "a1"})
-        parent, _, node = address.partition("@")
+    place = unlimited_place(base, "vm")
+    with place.running() as pid, closing(Sender(place)) as others, closing(Sender(place, others.id)) as own:
+        own.call("turn", action="begin", agent_id="a1")
         for _ in range(LEFT):
-            ask(agents, "send", {"to": f"{parent}/a1@{node}", "text": TEXT})
-        ask(others, "service", {"action": "register", "name": "guard", **_own()})
+            own.send(f"{own.id}/a1")
+        others.call("service", action="register", name="guard", **own.process)
+        until_idle(pid)
         ended = threading.Event()
         meanwhile: list[float] = []
 
         def go_on() -> None:
-            while not ended.is_set():
-                meanwhile.append(timed(lambda: ask(others, "send", {"to": "guard", "text": TEXT})))
+            while not (ended.is_set() and meanwhile):
+                meanwhile.append(timed(lambda: others.send("guard")))
 
-        sender = threading.Thread(target=go_on)
-        sender.start()
-        took_s = timed(lambda: ask(agents, "turn", {"action": "end", "agent_id": "a1"}))
-        ended.set()
-        sender.join()
+        with ThreadPoolExecutor(1) as pool:
+            sending = pool.submit(go_on)
+            try:
+                took_s = timed(lambda: own.call("turn", action="end", agent_id="a1"))
+            finally:
+                ended.set()
+            sending.result()
+    mailbox = Path(StateMail(str(place.base / "state" / "sotbus"), "instance").inbox(own.id))
+    if (count := mailbox.read_bytes().count(b"\n")) != LEFT:
+        raise RuntimeError(f"the session got {count} of its subagent's {LEFT} messages")
     print(f"the end of a turn with {LEFT} unread messages: {took_s:.2f} s; sends to others meanwhile: {ms(meanwhile)}")
-    return at_most("the end of a turn, in s", took_s, TURN_TARGET_S)
+    return at_most("the end of a turn", took_s, TURN_TARGET_S, "s")
 
 
 def _id(number: int) -> str:
     """A message ID that sorts by its time, as a node's do."""
     return f"{number:026}"
-
-
-def _own() -> dict[str, int]:
-    return {"pid": os.getpid(), "start": int(start_ticks(os.getpid()) or 0)}
 
 
 BENCHMARKS = (follows, receipts, turns)

@@ -9,7 +9,7 @@ import time
 from functools import partial
 from pathlib import Path
 
-from benchmarks.harness import at_most, memory_mib, ms, ratio, timed
+from benchmarks.harness import at_most, memory_mib, ms, ratio, sized, timed
 from benchmarks.place import client
 from sotbus.comm import reading
 from sotbus.comm.client import Client
@@ -17,8 +17,8 @@ from sotbus.comm.sending import Outbox
 from sotbus.comm.session import membership
 from sotbus.wire import message
 
-SHORT, LONG = 1_000, 1_000_000
-ROUNDS = 60
+SHORT, LONG = 1_000, sized(1_000_000, 2_000)
+ROUNDS = sized(60, 2)
 
 
 def polls(base: Path) -> bool:
@@ -29,7 +29,7 @@ def polls(base: Path) -> bool:
         line = message.encode("alpha", handle, "alpha", "x" * 60, message.stamp())
         with open(reader.folder.inbox(handle), "wb") as file:
             file.writelines(line * 1000 for _ in range(lines // 1000))
-        first = timed(partial(poll, reader, handle))
+        first = timed(partial(poll, reader, handle, lines))
         print(f"first poll of {lines:,} lines, all of them new: {first * 1e3:.0f} ms")
         readers[lines] = (reader, handle)
     sender = client(base, "writer")
@@ -39,7 +39,7 @@ def polls(base: Path) -> bool:
     def one_new(lines: int) -> float:
         reader, handle = readers[lines]
         outbox.send(handle, "one new message")
-        return timed(lambda: poll(reader, handle))
+        return timed(lambda: poll(reader, handle, 1))
 
     long, short = [], []
     for _ in range(ROUNDS):
@@ -49,11 +49,12 @@ def polls(base: Path) -> bool:
     return at_most("long / short", ratio(long, short), 2.0)
 
 
-def poll(reader: Client, handle: str) -> None:
+def poll(reader: Client, handle: str, expected: int) -> None:
     """What ``sotbus poll`` does but for printing."""
     seen = reading.look_at(reader, handle, print)
     shown = [message.parse(line) for line in seen.lines]
-    assert shown
+    if len(shown) != expected:
+        raise RuntimeError(f"a poll showed {len(shown)} messages instead of {expected}")
     reading.advance(reader, handle, seen)
 
 
@@ -80,12 +81,15 @@ def whole(base: Path) -> bool:
         process = subprocess.Popen(command, env=environ, cwd=base / "reader", stdout=subprocess.DEVNULL)
         while process.poll() is None:
             peak_mb = max(peak_mb, memory_mib(process.pid, "VmHWM"))  # getrusage(2) counts the parent too
-            time.sleep(0.02)
+            time.sleep(0.005)
         took = time.perf_counter() - start
-        assert process.returncode == 0, words
+        if process.returncode:
+            raise subprocess.CalledProcessError(process.returncode, command)
         print(f"{' '.join(words)}: {took:.2f} s, {peak_mb:.0f} MB")
         met = at_most(f"{words[0]} / parsing", took / parsing, most) and met
-        met = at_most(f"{words[0]}, memory / {MAX_MB} MB", peak_mb / MAX_MB, 1.0) and met
+        met = at_most(f"{words[0]}, memory", peak_mb, MAX_MB, "MB") and met
+    if os.path.getsize(reader.folder.inbox(handle)) != LONG - 1 + len(line):
+        raise RuntimeError("the poll and the prune have left more than the last message")
     return met
 
 
