@@ -83,12 +83,11 @@ def is_named(file: os.stat_result, path: str) -> bool:
 
 def open_file(path: str, *, polling: bool = False) -> FileLock:
     """Open a lock file, or make it; it is not locked yet. *Errors*: OSError."""
-    if not polling:
-        try:  # it nearly always exists; for an empty file, O_CREAT makes root look up the folder's owner
-            return FileLock(*open_with_status(path, os.O_RDWR, os.open))
-        except FileNotFoundError:
-            pass
-    return FileLock(*open_with_status(path, os.O_RDWR | os.O_CREAT, file_systems.open_file if polling else os.open))
+    opener = file_systems.open_file if polling else os.open
+    try:  # it nearly always exists; for an empty file, O_CREAT makes root look up the folder's owner
+        return FileLock(*open_with_status(path, os.O_RDWR, opener))
+    except FileNotFoundError:
+        return FileLock(*open_with_status(path, os.O_RDWR | os.O_CREAT, opener))
 
 
 def open_folder(path: str) -> FileLock:
