@@ -10,7 +10,7 @@ import sys
 import time
 from pathlib import Path
 
-from benchmarks.harness import at_most, ms, sized, timed
+from benchmarks.harness import at_most, ms, running, sized, timed, until
 from benchmarks.place import add_copies, client
 from sotbus.comm.lock.registry_lock import RegistryLock
 from sotbus.comm.sending import Outbox, touch
@@ -58,13 +58,17 @@ def big(base: Path) -> bool:
 
 
 def joins(base: Path) -> bool:
-    """400 new sessions, each a process with a project of its own, join while the others start."""
+    """400 new sessions, each a process with a project of its own, join while the others start and a node runs."""
     projects = [base / f"project-{number}" for number in range(JOINS)]
     for project in projects:
         project.mkdir()
     refusals = base / "refusals"
-    start = time.perf_counter()
-    with refusals.open("wb") as errors:
+    (base / "run").mkdir(0o700)
+    command(base, "init")
+    serve = [sys.executable, "-m", "sotbus", "serve"]
+    with running(serve, base / "node.log", env=environ_of(base)), refusals.open("wb") as errors:
+        until(lambda: '"started"' in (base / "node.log").read_text(), "the node starts")
+        start = time.perf_counter()
         processes = [
             subprocess.Popen(
                 [sys.executable, "-m", "sotbus", "join"],
@@ -77,16 +81,22 @@ def joins(base: Path) -> bool:
             for project in projects
         ]
         joined = [process.wait() for process in processes].count(0)
-    took_s = time.perf_counter() - start
+        took_s = time.perf_counter() - start
     listed = len(json.loads((base / "comm" / "registry.json").read_bytes())["agents"])
     print(f"  {joined} of {JOINS} joins at once in {took_s:.1f} s, {listed} listed")
+    print(f"  {refusals.read_text().count('warning: ')} warnings, such as that the node was too busy to answer")
     if not joined == listed == JOINS:
         raise RuntimeError(f"joins failed: {refusals.read_text()[-600:]}")
     return True
 
 
 def environ_of(base: Path) -> dict[str, str]:
-    return {"SOT_COMM_HOME": str(base / "comm"), "HOME": str(base), "PATH": "/usr/bin:/bin"}
+    return {
+        "SOT_COMM_HOME": str(base / "comm"),
+        "XDG_RUNTIME_DIR": str(base / "run"),
+        "HOME": str(base),
+        "PATH": "/usr/bin:/bin",
+    }
 
 
 def command(base: Path, *words: str) -> None:
