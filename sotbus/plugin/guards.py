@@ -139,11 +139,7 @@ class GuardedDelivery(_Guard[Delivery]):
     """A plugin's :class:`Delivery`."""
 
     def reaches(self, destination: Destination) -> bool:
-        try:  # not _ask: this runs for every message
-            return bool(self.inner.reaches(destination))
-        except Exception as error:
-            self._report(self._error("reaches", error))
-            return False
+        return self._ask("reaches", lambda: bool(self.inner.reaches(destination)), False)
 
     async def deliver(self, filing: Filing, deadline_s: float) -> Receipt:
         with self._naming("deliver", acts=True):

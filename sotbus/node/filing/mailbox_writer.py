@@ -103,6 +103,7 @@ class MailboxWriter:
         self.handle = handle
         self._key = (target.known_as or target.folder.root, handle)
         self._receipt = Receipt(DELIVERED, target.folder.inbox(handle))
+        self._now = trio.lowlevel.current_clock().current_time
         self._target = target
         self._workers = workers
         self._on_idle = on_idle
@@ -150,7 +151,7 @@ class MailboxWriter:
             self._enter(waiting)
         withdrawn = False
         if not waiting.done:
-            wait = Wait(trio.current_time() + deadline_s)
+            wait = Wait(self._now() + deadline_s)
             waiting.waits.append(wait)
             if on_filed is not None:
                 waiting.on_filed.append(on_filed)

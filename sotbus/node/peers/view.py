@@ -43,12 +43,20 @@ class View:
         self._links = links
         self._cache: dict[str, tuple[Destination, float]] = {}
         self._cached_for = links.peers
+        self._named: dict[tuple[str, bool], list[str]] = {}
+        self._named_for = links.federated
 
     def select(self, selector: str, *, nicknames: bool = True) -> list[str]:
         """The nodes that a selector matches, among this one and the peers that carry addresses."""
         peers = self._links.federated
-        known = [KnownNode(one.user, one.host, (nicknames and one.nickname) or "") for one in peers.values()]
-        return select(selector, [self._own, *known])
+        if self._named_for is not peers:  # the peers file was read again
+            self._named, self._named_for = {}, peers
+        if (found := self._named.get((selector, nicknames))) is None:
+            known = [KnownNode(one.user, one.host, (nicknames and one.nickname) or "") for one in peers.values()]
+            found = select(selector, [self._own, *known])
+            if found == [selector]:  # a node's whole name, as in every reply; so there are no more keys than nodes
+                self._named[selector, nicknames] = found
+        return [*found]
 
     def unknown(self, selector: str) -> UnknownNode:
         """The error for a selector that matches no node."""

@@ -63,8 +63,8 @@ class Authenticator:
             owner = self._owner(caller)
         else:  # reading a process's command line may block
             owner = await in_thread(partial(self._owner, caller), bound_s, self._threads)
-        snapshot = await self._router.snapshot(trio.current_time() + bound_s)
-        sender = sender_of(owner, self._recipients.node, snapshot.folder.agents)
+        folder = self._router.view.recent() or (await self._router.snapshot(trio.current_time() + bound_s)).folder
+        sender = sender_of(owner, self._recipients.node, folder.agents)
         parent = None if isinstance(owner, str) else owner.instance
         if child:
             named = self._children.named(parent, child) if parent is not None else []

@@ -6,7 +6,7 @@ import hashlib
 import json
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, cast
 
 import trio
 
@@ -54,7 +54,7 @@ class Deliveries:
         self._hand_over = hand_over
         self._threads = trio.CapacityLimiter(THREADS)
         self._root = writers[HANDLE].target.folder.root
-        self._plugins = list(_for_folder(links.deliveries.values(), self._root))
+        self._plugins = list(_for_folder(links.deliveries.values(), self._root, node))
 
     def deliver(self, new: Outgoing, sent: Dispatch, on_filed: OnFiled | None) -> Awaitable[object]:
         """Ends once the message is on disk. :param on_filed: see :meth:`MailboxWriter.write`; it may not be called.
@@ -84,12 +84,12 @@ class Deliveries:
 
     def _to_folder(self, filing: Filing, live: bool, bound_s: float, on_filed: OnFiled | None) -> Awaitable[object]:
         """File through the first plugin that reaches the mailbox."""
-        writer, destination = self._writers[HANDLE], Destination(self._node, filing.to, live)
+        writer = self._writers[HANDLE]
         for delivery, plain in self._plugins:
-            if delivery.reaches(destination):
-                if plain is None:
-                    return self._lending(writer, delivery, filing, bound_s)
+            if plain is not None:
                 return writer.write(filing, bound_s, on_filed, plain.manager)
+            if delivery.reaches(Destination(self._node, filing.to, live)):
+                return self._lending(writer, delivery, filing, bound_s)
         return writer.write(filing, bound_s, on_filed)  # a plugin may provide only the lock manager
 
     async def _lending(self, writer: FolderWriter, delivery: Delivery, filing: Filing, bound_s: float) -> None:
@@ -115,18 +115,22 @@ class Deliveries:
         return await run_in_thread(keep, self._threads)
 
 
-def _for_folder(deliveries: Iterable[Delivery], root: str) -> Iterable[tuple[Delivery, FolderDelivery | None]]:
+def _for_folder(
+    deliveries: Iterable[Delivery], root: str, node: str
+) -> Iterable[tuple[Delivery, FolderDelivery | None]]:
     """The deliveries that may file into a comm folder: all but links, and those that name another folder.
 
-    Each comes with its :class:`FolderDelivery` if its ``deliver`` is the ready-made one, which would only call the
-    node's writer. Any other may act after the sync, so the sender gets no response before it returns.
+    The ready-made one comes with its :class:`FolderDelivery`, which would only call the node's writer. Any other may
+    act after the sync, so the sender gets no response before it returns.
     """
     for delivery in deliveries:
         inner = getattr(delivery, "inner", delivery)
         folder = getattr(inner, "folder", None)
         if not hasattr(delivery, "ask") and not (isinstance(folder, Folder) and folder.root != root):
-            method: Any = getattr(inner, "deliver", None)
-            is_plain = (
-                getattr(method, "__func__", None) is FolderDelivery.deliver and method.__self__.folder.root == root
-            )
-            yield delivery, method.__self__ if is_plain else None
+            is_plain = isinstance(inner, FolderDelivery) and inner.node == node
+            is_plain &= all(_function(inner, name) is vars(FolderDelivery)[name] for name in ("reaches", "deliver"))
+            yield delivery, cast("FolderDelivery", inner) if is_plain else None
+
+
+def _function(delivery: object, method: str) -> object:
+    return getattr(getattr(delivery, method, None), "__func__", None)

@@ -7,6 +7,7 @@ address that may be on another node goes to :class:`sotbus.node.peers.view.View`
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import trio
@@ -42,6 +43,11 @@ if TYPE_CHECKING:
     from sotbus.node.send.outgoing import Hop
 
 STEPS = {HERE: "live", ANY_BOX: "not listed here; a send offers it to the linked boxes"}
+
+SHORT_TARGET = 256
+"""Characters of a target whose parsed form is kept: sessions write to the same few addresses again and again."""
+
+_parse_short = lru_cache(1024)(parse_target)
 
 
 class Snapshot(NamedTuple):
@@ -136,7 +142,7 @@ class Router:
         """Where a message for a target would go."""
         if (recent := self.view.recent()) is not None and (kept := recent.routes.get(to)):
             return kept
-        target = parse_target(to)
+        target = _parse_short(to) if len(to) <= SHORT_TARGET else parse_target(to)
         if isinstance(target, AtHandle):
             if not is_handle(target.name):
                 raise BadHandle(f"not a handle: {quoted(target.name)}")
