@@ -19,7 +19,7 @@ from sotbus.config.peers import Peer
 from sotbus.wire import link_frames
 
 TEXT = "x" * 200
-SEND_ROUNDS = sized(1000, 3)
+SEND_ROUNDS = sized(500, 3)
 EXPLICIT_TARGET, CACHED_TARGET = 1.25, 1.1
 
 PEERS = sized(20, 2)

@@ -25,6 +25,17 @@ STREAMS_PERCENT = 2.0
 IDLE_S = sized(30.0, 0.1)
 
 
+class _Connection(http.client.HTTPConnection):
+    """Connects to the node's socket, also after the server has ended a connection at its limit of requests."""
+
+    def __init__(self, place: NodePlace) -> None:
+        super().__init__("localhost")
+        self._place = place
+
+    def connect(self) -> None:
+        self.sock = _connected(self._place)
+
+
 def posts(base: Path) -> bool:
     """``POST /v1/messages`` on a connection that is kept, beside a send from this process; both durable."""
     place = _place(base)
@@ -34,8 +45,7 @@ def posts(base: Path) -> bool:
     body = json.dumps({"to": "guard", "text": TEXT})
     with place.running() as pid:
         place.sotbus("service", "register", "guard", "--token")
-        connection = http.client.HTTPConnection("localhost")
-        connection.sock = _connected(place)
+        connection = _Connection(place)
 
         def post() -> None:
             connection.request("POST", "/v1/messages", body, {"Content-Type": "application/json"})

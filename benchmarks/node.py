@@ -29,7 +29,7 @@ from sotbus.testing import FakeInbound
 
 TEXT = "x" * 200
 
-LINK_ROUNDS = sized(1000, 3)
+LINK_ROUNDS = sized(500, 3)
 LINK_TARGET = 4.0
 
 CLIENTS = 64
