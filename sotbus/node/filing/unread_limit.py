@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import os
-from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.comm import cursor
 from sotbus.comm.blocks import newlines_between
@@ -29,8 +28,7 @@ class MailboxFull(SotbusError):
     code = "mailbox_full"
 
 
-@dataclass(frozen=True)
-class _Count:
+class _Count(NamedTuple):
     """What was unread up to ``end``, for a reader at byte ``start``; ``files`` are the cursor that says so, and the
     mailbox, which a prune replaces.
     """
@@ -75,7 +73,7 @@ class UnreadLimit:
         before = self._counts.get(path)
         if before is not None:
             end = before.end + sum(map(len, lines))
-            self._counts[path] = replace(before, end=end, lines=before.lines + len(lines))
+            self._counts[path] = _Count(before.files, before.start, end, before.lines + len(lines))
 
     def refusal(self, key: str) -> MailboxFull:
         """Why a message for a full mailbox is not filed."""
@@ -91,7 +89,7 @@ def _counted(folder: Folder, key: str, files: tuple[Signature, int], before: _Co
     fd = open_regular(folder.inbox(key))
     try:
         if before is not None:
-            return replace(before, end=end, lines=before.lines + newlines_between(fd, before.end, end))
+            return before._replace(end=end, lines=before.lines + newlines_between(fd, before.end, end))
         start = position_of(fd, cursor.read(folder.cursor(key))).at if files[0] is not None else 0
         return _Count(files, start, end, newlines_between(fd, start, end))
     finally:
