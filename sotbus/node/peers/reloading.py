@@ -66,7 +66,7 @@ class Reloading:
                 update()
             self._links.replace(peers)
         except trio.TooSlowError:
-            text = f"the peers file or a key file could not be read within {RELOAD_S:g}s: its file system hangs"
+            text = f"the peers file or a key file could not be read within {RELOAD_S:g}s"
             self._log.error("not reloaded", error=text, config=path)
         except (SotbusError, OSError) as error:
             self._log.error("not reloaded", error=str(error), config=path)
