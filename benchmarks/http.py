@@ -41,7 +41,8 @@ def posts(base: Path) -> bool:
     place = _place(base)
     sender = place.client("sender")
     membership.join(sender)
-    outbox, to = Outbox(sender), membership.join(place.client("reader")).handle
+    to = membership.join(place.client("reader")).handle
+    outbox = Outbox(sender)  # after the join: it reads the registry once, and hands other mail to the node
     body = json.dumps({"to": "guard", "text": TEXT})
     with place.running() as pid:
         place.sotbus("service", "register", "guard", "--token")
@@ -53,6 +54,7 @@ def posts(base: Path) -> bool:
             assert response.status == 202, response.read()
             response.read()
 
+        assert outbox.send(to, TEXT), "the baseline went through the node"
         wall = in_blocks({"post": post, "send": partial(outbox.send, to, TEXT)}, SENDS, [pid])
         connection.close()
     posted, sent = wall["post"], wall["send"]
