@@ -24,6 +24,11 @@ _ASCII = rb"[ !#-\[\]-~]*+"
 """What a string holds: nothing escaped; simple escapes too; nothing that a terminal would not show as it is."""
 
 _MORE = rb'(?>,"sotbus":\{"[a-z_]++":"%b"(?>,"[a-z_]++":"%b")*+\})?+' % (_TEXT, _TEXT)
+_FIELD = rb'"[a-z_]++":(?>"%b"|true|false)' % _TEXT
+_ORIGIN = rb'"origin":\{"kind":"%b","id":"%%b%b"(?>,(?!"id")%b)*+\}' % (_TEXT, _ASCII, _FIELD)
+_ATTESTED = rb'(?>,"sotbus":\{%b(?>,(?>%b|%b))*+\})?+' % (_FIELD, _FIELD, _ORIGIN)
+"""As ``_MORE``, with the origin that a node adds. Its ``%b`` takes a condition on the sender's ID."""
+
 _SHOWN = rb'\{"from":"(%b)","to":"%b","repo":"(%b)","msg":"(%b)","ts":"(%b)"' % ((_ASCII,) * 5)
 _SHOWN += _MORE.replace(_TEXT, _ASCII).replace(rb'"[a-z_]++"', rb'(?!"exp")"[a-z_]++"') + rb"\}\n"
 
@@ -55,7 +60,7 @@ def _unread(handle: str) -> Pattern[bytes]:
 
     name = escape(handle.encode())
     line = rb'\{"from":"(?!%b")%b","to":"%b","repo":"%b","msg":"%b","ts":"%b"%b\}\n'
-    line %= (name, _TEXT, name, _TEXT, _ESCAPED, _TEXT, _MORE)
+    line %= (name, _TEXT, name, _TEXT, _ESCAPED, _TEXT, _ATTESTED % (rb'(?!(?i:%b)")' % name))
     return _in_a_row(line)
 
 
@@ -63,7 +68,7 @@ def _older(stamp: str) -> Pattern[bytes]:
     """Lines in a row whose stamp is a calendar time before this one."""
     before = "|".join(f"{stamp[:at]}[0-{int(digit) - 1}]" for at, digit in enumerate(stamp) if digit in "123456789")
     line = rb'\{"from":"%b","to":"%b","repo":"%b","msg":"%b","ts":"(?=%b)(?:%b)%b"%b\}\n'
-    line %= (_TEXT, _TEXT, _TEXT, _ESCAPED, _TIME, before.encode(), _ASCII, _MORE)
+    line %= (_TEXT, _TEXT, _TEXT, _ESCAPED, _TIME, before.encode(), _ASCII, _ATTESTED % b"")
     return _in_a_row(line)
 
 

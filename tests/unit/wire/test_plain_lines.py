@@ -99,3 +99,16 @@ def test_the_lines_that_a_sender_writes_are_read_at_once() -> None:
     sent = line + message.encode("a", "b", "r", "x", "2026-05-29T18:00:00Z", "an id", "jane.lab")
     assert list(plain_lines.runs(sent * 3)) == [(sent * 3, True)]
     assert plain_lines.stamp_of(line[:-1]) == "2026-05-29T18:00:00Z"
+
+
+@pytest.mark.parametrize("via", ["", "jane.lab"])
+@pytest.mark.parametrize("sender", ["a", "bk", "BK", "b\u212a", "bk2", "bk/child", ""])
+def test_lines_with_an_origin_are_counted_at_once_unless_they_may_be_the_readers_own(sender, via, monkeypatch):
+    origin = {"kind": "service", "id": sender, "node": "u.vm", "label": "ключ", "attested": True}
+    more = {"thread": "T", "origin": origin, "quiet": True}
+    line = message.encode("x", "bk", "r", "two\nlines", "2026-05-29T18:00:00Z", "M", via, more=more)
+    expected, parsed, parse = 3 * message.counts(line, "bk"), [], message.parse
+    monkeypatch.setattr(message, "parse", lambda one: parsed.append(one) or parse(one))
+    assert plain_lines.count_unread(line * 3, "bk") == expected
+    assert bool(parsed) == (sender.lower() == "bk")
+    assert list(plain_lines.by_age(line, "2026-05-30T00:00:00Z")) == [(line, sender.isascii())]
