@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 import time
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
@@ -27,10 +28,8 @@ for it within a few passes of its loop."""
 
 _BOOTTIME = getattr(time, "CLOCK_BOOTTIME", None)
 
-
-def elapsed_s() -> float:
-    """Monotonic seconds, which go on while the machine sleeps (clock_gettime(2), CLOCK_BOOTTIME)."""
-    return time.monotonic() if _BOOTTIME is None else time.clock_gettime(_BOOTTIME)
+elapsed_s: Callable[[], float] = time.monotonic if _BOOTTIME is None else partial(time.clock_gettime, _BOOTTIME)
+"""Monotonic seconds, which go on while the machine sleeps (clock_gettime(2), CLOCK_BOOTTIME)."""
 
 
 def asleep_s() -> float:
