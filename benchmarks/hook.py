@@ -6,47 +6,58 @@ import json
 import os
 import resource
 import subprocess
-import sys
+from collections import defaultdict
 from pathlib import Path
 
-from benchmarks.harness import at_most, ms, paired, ratio
+from benchmarks.agent_place import PYTHON, SOTBUS, Agent, Home
+from benchmarks.harness import at_most, ms, ratio, sized, until_idle
 from benchmarks.place import client
 from sotbus.comm.session import membership
 from sotbus.plugin.harnesses import harness_named
 from sotbus.wire import message
 
-ROUNDS = 30
-LINES = 100_000
-LOADED = 1000
+ROUNDS = sized(25, 1)
+LINES = sized(100_000, 100)
+LOADED = sized(1000, 5)
 """Tool uses in a minute."""
 
 SESSION = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 
 
 def cold(base: Path) -> bool:
-    """The whole process of a tool use that finds nothing due, and of a turn's end with a long mailbox."""
-    handle = membership.join(client(base, "alpha")).handle
-    line = message.encode("beta", handle, "beta", "x" * 100, message.stamp(1.8e9))
-    (base / "comm" / "inbox" / f"{handle}.jsonl").write_bytes(line * LINES)
-    environ, given = _environ(base), json.dumps({"session_id": SESSION}).encode()
+    """Whole processes of a registered agent's hooks, each started while the node is idle."""
+    home = Home(base)
+    wall: dict[str, list[float]] = defaultdict(list)
+    with home.running() as node, home.agent("alpha") as alpha, home.agent("beta") as beta:
 
-    def run(*words: str) -> None:
-        subprocess.run(words, check=True, env=environ, cwd=base / "alpha", input=given, stdout=subprocess.DEVNULL)
+        def timed(name: str, agent: Agent, event: str, *, holds: bool = False) -> None:
+            until_idle(node)
+            wall["python"].append(agent.run(*PYTHON).wall_s)
+            until_idle(node)
+            ran = agent.hook(event)
+            if bool(ran.output) != holds:
+                raise RuntimeError(f"hook {event} printed {ran.output!r}")
+            wall[name].append(ran.wall_s)
 
-    def python() -> None:
-        run(sys.executable, "-c", "pass")
-
-    def hook(event: str) -> None:
-        run(str(Path(sys.executable).with_name("sotbus")), "hook", event, "--harness", "claude")
-
-    hook("tool")
-    hook("turn-end")
-    met = True
-    for event, limit in (("tool", 3.0), ("turn-end", 5.0)):
-        hooks, bare = paired(lambda event=event: hook(event), python, ROUNDS)  # type: ignore[misc]
-        print(f"hook {event}: {ms(hooks)}; python -c pass: {ms(bare)}")
-        met = at_most(f"hook {event} / python -c pass", ratio(hooks, bare), limit) and met
-    return met
+        line = message.encode("gamma", beta.handle, "gamma", "x" * 100, message.stamp())
+        (home.comm / "inbox" / f"{beta.handle}.jsonl").write_bytes(line * LINES)
+        beta.hook("turn-end")  # is held once for them
+        for _ in range(ROUNDS):
+            alpha.hook("prompt")
+            timed("tool", alpha, "tool")
+            beta.run(SOTBUS, "send", alpha.address, "x" * 200)
+            timed("turn-end, held for a message", alpha, "turn-end", holds=True)
+            alpha.run(SOTBUS, "poll", expect="x" * 200)
+            alpha.hook("turn-end")
+            alpha.hook("prompt")
+            timed("turn-end without mail", alpha, "turn-end")
+            timed(f"turn-end with {LINES:,} unread lines", beta, "turn-end")
+    bare = wall.pop("python")
+    print(f"python -c pass: {ms(bare)}")
+    for name, times in wall.items():
+        print(f"hook {name}: {ms(times)}")
+    met = [at_most(f"hook {name} / python -c pass", ratio(times, bare), 3.0) for name, times in wall.items()]
+    return all(met)
 
 
 def load(base: Path) -> bool:

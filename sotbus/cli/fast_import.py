@@ -47,7 +47,8 @@ class Loader(SourceFileLoader):
                 os.close(fd)
             if data.startswith(self.header):
                 code: CodeType = marshal.loads(memoryview(data)[HEADER_BYTES:])
-                _imp._fix_co_filename(code, self.path)  # it may have been compiled under another path
+                # It may have been compiled under another path.
+                _imp._fix_co_filename(code, self.path)  # type: ignore[attr-defined]
                 return code
         except (OSError, EOFError, ValueError):
             pass
