@@ -61,5 +61,6 @@ def open_client(*, new_config: bool = False, environ: Mapping[str, str] = os.env
         client.not_joined = _not_joined
     watchdog.bound(client.settings, client.folder.root)
     client.folder.check_owner()
-    client.registry.lock.free_dead()  # sot-comm promises that any command frees the lock of a dead holder
+    if os.path.lexists(client.folder.registry_lock):  # checked here, to save importing the registry
+        client.registry.lock.free_dead()  # sot-comm promises that any command frees the lock of a dead holder
     return client

@@ -1,12 +1,13 @@
-"""A client of one comm folder: the folder, the machine, the session, and who that session is."""
+"""A client of one comm folder: the folder, the machine, the session, and who that session is.
+
+The registry and the locks are imported when they are first used: a send through the node needs neither.
+"""
 
 from __future__ import annotations
 
 import os
 import time
 
-from sotbus.comm.lock.manager_record import WriterGate
-from sotbus.comm.registry import Registry, entry_of, text_of
 from sotbus.comm.session import self_file
 from sotbus.comm.session.key import session_here
 from sotbus.comm.session.project import Project, project_here
@@ -20,13 +21,26 @@ from sotbus.machine import harnesses
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
+    from functools import cached_property
     from typing import Any
 
     from sotbus.comm.folder import Folder
+    from sotbus.comm.lock.manager_record import WriterGate
+    from sotbus.comm.registry import Registry
     from sotbus.comm.session.record import Record
     from sotbus.comm.settings import Settings
     from sotbus.comm.topology import Topology
     from sotbus.machine.box import Box
+else:
+
+    class cached_property:  # noqa: N801
+        """As that of ``functools``, which is slow to import. Threads that race get the same value."""
+
+        def __init__(self, make):
+            self._make = make
+
+        def __get__(self, client, _owner):
+            return self if client is None else vars(client).setdefault(self._make.__name__, self._make(client))
 
 
 def _not_joined(_client: Client) -> NotJoined:
@@ -64,16 +78,28 @@ class Client:
         self.topology = topology
         self.clock = clock
         self.has_others = has_others
-        self.registry = registry or Registry(folder, box)
+        if registry is not None:
+            self.registry = registry
         self.not_joined: Callable[[Client], NotJoined] = _not_joined
         """Makes the error for a session that has no handle here."""
-        self.writer_gate = WriterGate(folder, box, topology)
         self.bus_name = ""
         """The name of a Python program's bus. One process can open several, and each is a session."""
         self.edited: Record | None = None
         """The session's record while :class:`sotbus.comm.own_record.Editing` holds its lock."""
         self._session: Session | None = None
         self._project: Project | None = None
+
+    @cached_property
+    def registry(self) -> Registry:
+        from sotbus.comm.registry import Registry
+
+        return Registry(self.folder, self.box)
+
+    @cached_property
+    def writer_gate(self) -> WriterGate:
+        from sotbus.comm.lock.manager_record import WriterGate
+
+        return WriterGate(self.folder, self.box, self.topology)
 
     def with_folder(self, folder: Folder) -> Client:
         """A client to read the mailboxes of another folder with (:mod:`sotbus.comm.own_mail`)."""
@@ -202,6 +228,8 @@ class Client:
 
         *Errors*: :class:`NotJoined`; :class:`GateRefused`.
         """
+        from sotbus.comm.registry import entry_of
+
         if agents is None:
             try:
                 agents = self.registry.agents()
@@ -248,6 +276,8 @@ class Client:
 
     def _check_still_ours(self, identity: SelfFile, entry: Mapping[str, Any] | None, reads: bool = False) -> None:
         """Refuse a handle that another project, or another live session of this box, has taken since."""
+        from sotbus.comm.registry import text_of
+
         root = text_of(entry, "root")
         elsewhere = root not in ("", identity.root)
         if elsewhere and not reads:
@@ -269,6 +299,7 @@ class Client:
     def _adopt(self, shared: SelfFile) -> bool:
         """Take over a dead session's handle: write this process into its entry, and an own self file."""
         from sotbus.comm.own_record import harness_instance
+        from sotbus.comm.registry import text_of
 
         session = self.session
         adopted: list[bool] = []

@@ -35,7 +35,7 @@ def resolve(
     factories: list[Factory] = []
     for name in names:
         if name in BUNDLED:
-            factories.append(__import__(BUNDLED[name]).lock_manager)
+            factories.append(_bundled(BUNDLED[name]))
         elif offers(name, GROUP, installed) and not offers(name, LOCK_GROUP, installed):
             factories.append(_on_demand(name, report, installed))
         else:
@@ -43,6 +43,10 @@ def resolve(
 
             factories.append(Plugins.load_lock_manager(name, report, installed).lock_manager)
     return tuple(factories)
+
+
+def _bundled(package: str) -> Factory:
+    return lambda mount, machine_id: __import__(package).lock_manager(mount, machine_id)
 
 
 def _on_demand(name: str, report: Callable[[SotbusError], None], installed: list[EntryPoint]) -> Factory:

@@ -111,7 +111,7 @@ def test_the_commands_of_a_conversation_import_nothing_slow(desk: Desk, cold: Co
         assert loaded & {*SLOW - {"zlib"}, *without} == set(), words  # zlib has the checksums of cursors and self files
         return out
 
-    run("send", "sender", TEXT, expect="delivered", without=("sotbus.comm.inbox",))
+    run("send", "sender", TEXT, expect="delivered", without=("sotbus.comm.registry", "sotbus_nfs"))
     run("send", "--quiet", "--expires", "2h", "--json", "sender", "-", expect="delivered")
     run("send", "@sender", TEXT, expect="filed", without=("_socket",))
     run(*TURN_END, without=("sotbus.wire.operations",))
