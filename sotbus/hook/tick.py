@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import time
 
-from sotbus.comm.folder import make_folders, remove_quietly, replace_file
+from sotbus.comm.folder import make_folders, open_regular, remove_quietly, replace_file
 from sotbus.wire.message import stamp
 
 TYPE_CHECKING = False
@@ -13,6 +13,9 @@ if TYPE_CHECKING:
     from sotbus.comm.folder import Folder
 
 MAX_CHARACTERS = 4096
+
+SHORT_BYTES = 64
+"""Texts that are written in place are padded to one length, so that concurrent hooks leave no mixture."""
 
 
 class Tick:
@@ -41,6 +44,17 @@ class Tick:
             return False
         return True
 
+    def overwrite(self, text: str) -> None:
+        """Write a short text in place. Replacing a file makes ext4 start a write to the disk, which takes longer."""
+        try:
+            fd = open_regular(self._path, os.O_WRONLY)
+            try:
+                os.write(fd, f"{text}\n".encode().ljust(max(SHORT_BYTES, os.fstat(fd).st_size), b"\n"))
+            finally:
+                os.close(fd)
+        except OSError:
+            self.write(text)
+
     def remove(self) -> None:
         remove_quietly(self._path)
 
@@ -61,7 +75,7 @@ def remove_old(folder: str, beginnings: tuple[str, ...], before_s: float) -> Non
 
 def note_event(folder: Folder, harness: str, event: str) -> None:
     """Remember the last event of a harness, for ``sotbus hooks status``."""
-    Tick(folder, f"last-{harness}").write(f"{event} at {stamp(time.time())}")
+    Tick(folder, f"last-{harness}").overwrite(f"{event} at {stamp(time.time())}")
 
 
 def last_event(folder: Folder, harness: str) -> str:

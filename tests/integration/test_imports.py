@@ -128,6 +128,14 @@ def test_the_commands_of_a_conversation_import_nothing_slow(desk: Desk, cold: Co
     assert cold.run("list")[1] & SLOW <= {"zlib", "datetime"}
 
 
+def test_a_poll_without_a_cursor_does_not_list_the_state_folder(desk: Desk, cold: Cold) -> None:
+    desk.send(conversation(1), "x")
+    calls = cold.calls("poll")
+    assert any(".cursor" in call and "/mail/instance/" in call and "ENOENT" in call for call in calls)
+    first_write = next(at for at, call in enumerate(calls) if call.startswith("write(1"))
+    assert [call for call in calls[:first_write] if call.startswith("getdents") and "/mail/" in call] == []
+
+
 def synced(calls: list[str]) -> list[str]:
     return [os.path.basename(found[1]) for call in calls if (found := re.match(r"f(?:data)?sync\(\d+<(.*)>", call))]
 

@@ -26,6 +26,7 @@ from sotbus.hook.call import HookCall
 from sotbus.hook.events import handle
 from sotbus.hook.log import HookLog
 from sotbus.hook.presence import KEPT_S, Presence
+from sotbus.hook.tick import last_event
 from sotbus.plugin.harnesses import harness_named, unknown
 from sotbus.plugin.hook_events import BOUNDS_S
 from sotbus.wire import message
@@ -230,6 +231,13 @@ def test_the_mark_is_set_while_the_check_waits_for_the_inbox_lock(session: Sessi
         until(lambda: "stop_at" in session.entry)
     assert answer.result() == ""
     assert "stop_at" not in session.entry
+
+
+def test_a_shorter_last_event_replaces_a_longer_one(session: Session) -> None:
+    for event in ("subagent-start", "prompt"):
+        session.hook(event)
+        noted, _, at = last_event(session.world.folder, "claude").partition(" at ")
+        assert (noted, message.is_stamp(at)) == (event, True)
 
 
 def test_a_session_without_a_row_is_not_held_and_one_with_an_unreadable_registry_is(session: Session) -> None:
