@@ -72,7 +72,7 @@ def interrupt() -> None:
 
 
 def test_an_interrupt_after_filed_changes_neither_the_answer_nor_the_status(sending: Sending) -> None:
-    sending.patch.setattr(send, "touch", lambda *_: interrupt())
+    sending.patch.setattr("sotbus.comm.sending.touch", lambda *_: interrupt())
     assert sending("@b-vm", "x") == (0, ["  filed -> @b-vm"], [])
     assert sending("@nosuch", "x")[0] == 1
 
@@ -178,8 +178,8 @@ def test_a_touch_that_hangs_is_noted_and_the_answer_stands(
     config = tmp_path / "config.toml"
     config.write_text("[comm]\nmount_wait_s = 0.1\n")
     code = (
-        f"import os; import sotbus.cli.{command} as command\n"
-        f"command.touch = lambda *_: os.open({str(tmp_path / 'hangs')!r}, os.O_RDONLY)\n"
+        "import os; from sotbus.cli import poll; from sotbus.comm import sending\n"
+        f"sending.touch = poll.touch = lambda *_: os.open({str(tmp_path / 'hangs')!r}, os.O_RDONLY)\n"
         "os.environ.update(SOT_INBOX_LOCK_WAIT_SECS='0', SOT_INBOX_READ_WAIT_SECS='0')"
     )
     words = ("send", "@b-vm", "x") if command == "send" else ("poll",)
