@@ -142,6 +142,8 @@ async def _received(request: Request) -> bytes:
 
 def _as_utf8(data: bytes, content_type: str) -> bytes:
     """A byte order mark decides the encoding. The declared charset matters only for bytes outside ASCII."""
+    if content_type == JSON and data.isascii():  # as from most clients; parsing the header takes longer than the body
+        return data
     header = Message()
     header["content-type"] = content_type
     if header.get_content_type() != JSON:

@@ -73,11 +73,12 @@ class Draining:
             while not has_ended:
                 await take()
 
-        async with trio.open_nursery() as nursery:
-
-            async def give(message: Message) -> None:
-                if message["type"] == "http.response.body" and not message.get("more_body", False):
-                    nursery.start_soon(drain)  # at the same time: the end of the response waits for it
+        async def give(message: Message) -> None:
+            if has_ended or message["type"] != "http.response.body" or message.get("more_body", False):
+                await send(message)
+                return
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(drain)  # at the same time: the end of the response waits for it
                 await send(message)
 
-            await self._app(scope, take, give)
+        await self._app(scope, take, give)
