@@ -32,7 +32,7 @@ def begin_first_turn(box, kind, *arguments):
     return agent
 
 
-@scenario(Codex, Hermes, Opencode1, Pi, own_command=True)
+@scenario(Codex, Hermes, own_command=True)
 def slow_server_is_awaited(box, kind):
     delay_server(box, kind)
     agent = begin_first_turn(box, kind)
@@ -40,9 +40,9 @@ def slow_server_is_awaited(box, kind):
     assert "delivered" in agent.tool("send", to="person", text="hello")
 
 
-@scenario(Claude, Opencode2, own_command=True)
+@scenario(Claude, Opencode1, Opencode2, Pi, own_command=True)
 def slow_server_is_added_later(box, kind):
-    """These do not wait for a server, and need none for mail."""
+    """These wait for a server briefly or not at all, and need none for mail."""
     delay_server(box, kind)
     agent = begin_first_turn(box, kind)
     agent.expect_joined()
