@@ -110,7 +110,10 @@ async def open_bus_over(
     except OSError as error:
         raise FolderError(f"the comm folder {folder.root} cannot be read: {error.strerror or error}") from error
     entering_s = settings.lock_wait_s + settings.touch_wait_s
-    worker = Worker(limiter, entering_s + DISK_S, entering_s + settings.mount_wait_s)
+    queue_s = 0.0
+    if join is not None:  # it may queue behind other joins, which is no hung mount
+        queue_s = await run_in_thread(partial(sending.registry.lock.extra_wait_s, membership.QUEUE_S), alone)
+    worker = Worker(limiter, entering_s + DISK_S, entering_s + queue_s + settings.mount_wait_s)
     handle = await worker.run(partial(_enter, sending, join, expertise))
     boxes = await worker.run(partial(mailboxes, reading, handle))
     bus = Bus(handle, limiter, sending, boxes, keeping)
