@@ -12,8 +12,8 @@ from uuid import UUID
 
 from benchmarks.harness import at_most, in_blocks, memory_mib, ms, ratio, sized, timed
 from benchmarks.node_place import NodePlace, filing, must, sending
+from benchmarks.recipient import recipient
 from sotbus.address import Instance, Name
-from sotbus.comm.session import membership
 from sotbus.machine.box import Box
 from sotbus.machine.process_id import Processes
 from sotbus.machine.processes import start_ticks
@@ -65,11 +65,10 @@ def resolution(base: Path) -> bool:
 
 
 def sends(base: Path) -> bool:
-    """A send to another session, beside ``comm.file`` at the same node, each on a connection that is kept."""
+    """A send to a session's ID, beside ``comm.file`` to its handle, each on a connection that is kept."""
     place = NodePlace(base, "vm")
     place.configure("vm")
-    with place.running() as pid, place.other_session() as address:
-        reader = membership.join(place.client("reader")).handle
+    with place.running() as pid, recipient(place) as (reader, address):
         place.register()
         with place.connect_agent() as agents, place.connect() as sock:
             sides = {"file": (sock, filing(reader, TEXT)), "send": (agents, sending(address, TEXT))}

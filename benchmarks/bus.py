@@ -19,6 +19,7 @@ from benchmarks.awaited import awaited_in_blocks
 from benchmarks.harness import at_least, at_most, ms, ratio, sized, until_idle
 from benchmarks.node_place import NodePlace
 from benchmarks.place import client
+from benchmarks.recipient import recipient
 from sotbus.bus.bus import open_bus_over
 from sotbus.bus.mail import follow
 from sotbus.bus.workers import Sender
@@ -71,8 +72,8 @@ def by_node(base: Path) -> bool:
         node.configure("hub")
         program = partial(node.client, "program", own)
         membership.join(program())
-        with node.running() as pid:
-            return trio.run(_kept_beside_one_each, program, pid, membership.join(node.client("reader")).handle)
+        with node.running() as pid, recipient(node) as to:
+            return trio.run(_kept_beside_one_each, program, pid, to.handle)
 
 
 async def _kept_beside_one_each(program: Callable[[], Client], pid: int, to: str) -> bool:

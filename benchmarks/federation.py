@@ -12,8 +12,8 @@ import trio
 
 from benchmarks.harness import at_most, in_blocks, ms, ratio, sized
 from benchmarks.node_place import USER, NodePlace, filing, free_address, must, sending
+from benchmarks.recipient import recipient
 from sotbus.client.connection import encode
-from sotbus.comm.session import membership
 from sotbus.config.key_file import KeyPair
 from sotbus.config.peers import Peer
 from sotbus.wire import link_frames
@@ -39,8 +39,7 @@ def sends(base: Path) -> bool:
     linked.trust("hub", hub_key, "hub", address, more=TALK)
     with ExitStack() as stack:
         pids = [stack.enter_context(hub.running()), stack.enter_context(linked.running(links=1))]
-        reader, numbers = membership.join(hub.client("reader")).handle, count()
-        far = hub.register()
+        (reader, far), numbers = stack.enter_context(recipient(hub)), count()
         linked.register()
         agents, sock = stack.enter_context(linked.connect_agent()), stack.enter_context(linked.connect())
         sides = {

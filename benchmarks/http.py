@@ -12,6 +12,7 @@ from pathlib import Path
 
 from benchmarks.harness import at_most, cpu_s, in_blocks, memory_mib, ms, ratio, sized, timed, until_idle
 from benchmarks.node_place import NO_QUOTAS, START_S, NodePlace, filing, must
+from benchmarks.recipient import recipient
 from sotbus.comm.sending import Outbox
 from sotbus.comm.session import membership
 
@@ -112,10 +113,10 @@ HOSTILE_MIB = 100.0
 def hostile(base: Path) -> bool:
     """What 500 clients that keep the node waiting cost others: ``comm.file`` before they come, and from then on."""
     place = _place(base)
-    frame = filing(membership.join(place.client("reader")).handle, TEXT)
     alone: list[float] = []
     beside: list[float] = []
-    with place.running() as pid, place.connect() as sock:
+    with place.running() as pid, recipient(place) as to, place.connect() as sock:
+        frame = filing(to.handle, TEXT)
 
         def file() -> list[float]:
             return [timed(partial(must, sock, frame)) for _ in range(FILINGS)]

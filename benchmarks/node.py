@@ -20,6 +20,7 @@ from benchmarks.awaited import awaited_in_blocks
 from benchmarks.harness import at_least, at_most, ms, ratio, sized, skip, until_idle
 from benchmarks.node_place import START_S, NodePlace, filing, free_address, must, sending
 from benchmarks.place import client
+from benchmarks.recipient import recipient
 from sotbus.comm.sending import Outbox
 from sotbus.comm.session import membership
 from sotbus.config.peers import Peer
@@ -92,8 +93,8 @@ def link(base: Path) -> bool:
                 nursery.cancel_scope.cancel()
         return wall
 
-    with hub.running() as hub_pid, linked.running(links=1) as linked_pid:
-        wall = trio.run(measure, membership.join(hub.client("reader")).handle, (hub_pid, linked_pid))
+    with hub.running() as hub_pid, linked.running(links=1) as linked_pid, recipient(hub) as far:
+        wall = trio.run(measure, far.handle, (hub_pid, linked_pid))
     print(f"Outbox.send: {ms(wall['send'])}; comm.file over the link: {ms(wall['link'])}")
     for side, words in (("with ID", "with a message ID"), ("socket", "by the linked box's socket")):
         print(f"  {words}: {ms(wall[side])}, {ratio(wall[side], wall['send']):.2f} x")
@@ -108,7 +109,7 @@ def many(base: Path) -> bool:
 
     All the clients are one thread of this process, and the brokers' are the same loop (:mod:`benchmarks.brokers`). The
     target is for ``comm.file`` without a message ID, as a broker's message has none. The rates with IDs, and of a
-    session's ``send`` to an address, are stated beside it. The recipients are live, and read nothing.
+    session's ``send`` to an address, are stated beside it.
     """
     node = NodePlace(base, "hub")
     node.configure("hub")
@@ -116,8 +117,8 @@ def many(base: Path) -> bool:
     numbers = count()
     with ExitStack() as stack:
         pid = stack.enter_context(node.running())
-        to = membership.join(node.client("reader")).handle
-        plain, addressed = filing(to, TEXT), sending(stack.enter_context(node.other_session()), TEXT)
+        to, address = stack.enter_context(recipient(node))
+        plain, addressed = filing(to, TEXT), sending(address, TEXT)
         node.register()
         sockets = [stack.enter_context(node.connect()) for _ in range(CLIENTS)]
         agents = [stack.enter_context(node.connect_agent()) for _ in range(CLIENTS)]

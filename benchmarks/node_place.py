@@ -149,18 +149,11 @@ class NodePlace:
         """The same at ``agent.sock``."""
         return self.connect_to(str(Path(self.socket).with_name("agent.sock")))
 
-    def register(self, pid: int | None = None) -> str:
-        """Register this process, or a child of it, as a session, and return its address."""
-        pid = pid or os.getpid()
-        own = {"pid": pid, "start": int(start_ticks(pid) or 0)}
+    def register(self) -> str:
+        """Register this process as a session, and return its address."""
+        own = {"pid": os.getpid(), "start": int(start_ticks(os.getpid()) or 0)}
         with self.connect_agent() as sock:
             return str(must(sock, encode(1, "register", {"harness": "claude", **own}))["address"])
-
-    @contextmanager
-    def other_session(self) -> Iterator[str]:
-        """The address of a live session that is not the sender: mail to oneself would wake nobody."""
-        with running(("sleep", "3600"), self.base / "session.log") as process:
-            yield self.register(process.pid)
 
     def status(self) -> dict[str, Any]:
         """What ``sotbus node`` shows."""
