@@ -21,8 +21,7 @@ from sotbus.machine import harnesses
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
-    from functools import cached_property
-    from typing import Any
+    from typing import Any, TypeVar
 
     from sotbus.comm.folder import Folder
     from sotbus.comm.lock.manager_record import WriterGate
@@ -31,16 +30,38 @@ if TYPE_CHECKING:
     from sotbus.comm.settings import Settings
     from sotbus.comm.topology import Topology
     from sotbus.machine.box import Box
-else:
 
-    class cached_property:  # noqa: N801
-        """As that of ``functools``, which is slow to import. Threads that race get the same value."""
+    T = TypeVar("T")
 
-        def __init__(self, make):
-            self._make = make
 
-        def __get__(self, client, _owner):
-            return self if client is None else vars(client).setdefault(self._make.__name__, self._make(client))
+class _OnFirstUse:
+    """As ``functools.cached_property``, which is slow to import. Threads that race get the same value."""
+
+    def __init__(self, make: Callable[[Client], object]) -> None:
+        self._make = make
+
+    def __set_name__(self, _owner: type, name: str) -> None:
+        self._name = name
+
+    def __get__(self, client: Client | None, _owner: type) -> object:
+        return self if client is None else vars(client).setdefault(self._name, self._make(client))
+
+
+def _on_first_use(make: Callable[[Client], T]) -> T:
+    declared: Any = _OnFirstUse(make)
+    return declared  # type: ignore[no-any-return]
+
+
+def _registry(client: Client) -> Registry:
+    from sotbus.comm.registry import Registry
+
+    return Registry(client.folder, client.box)
+
+
+def _writer_gate(client: Client) -> WriterGate:
+    from sotbus.comm.lock.manager_record import WriterGate
+
+    return WriterGate(client.folder, client.box, client.topology)
 
 
 def _not_joined(_client: Client) -> NotJoined:
@@ -56,6 +77,9 @@ class Client:
     :param clock: seconds since the epoch.
     :param has_others: whether this box's node could ask other boxes; called only where no node runs.
     """
+
+    registry = _on_first_use(_registry)
+    writer_gate = _on_first_use(_writer_gate)
 
     def __init__(
         self,
@@ -88,18 +112,6 @@ class Client:
         """The session's record while :class:`sotbus.comm.own_record.Editing` holds its lock."""
         self._session: Session | None = None
         self._project: Project | None = None
-
-    @cached_property
-    def registry(self) -> Registry:
-        from sotbus.comm.registry import Registry
-
-        return Registry(self.folder, self.box)
-
-    @cached_property
-    def writer_gate(self) -> WriterGate:
-        from sotbus.comm.lock.manager_record import WriterGate
-
-        return WriterGate(self.folder, self.box, self.topology)
 
     def with_folder(self, folder: Folder) -> Client:
         """A client to read the mailboxes of another folder with (:mod:`sotbus.comm.own_mail`)."""

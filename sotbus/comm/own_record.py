@@ -24,12 +24,10 @@ if TYPE_CHECKING:
     class Caller(Located, Protocol):
         """A client whose handle may not be known yet: it needs the record to find that."""
 
+        registry: Registry
         project: Project
         bus_name: str
         edited: Record | None
-
-        @property
-        def registry(self) -> Registry: ...
 
         @property
         def session(self) -> Session: ...

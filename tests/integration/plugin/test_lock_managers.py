@@ -30,7 +30,8 @@ def test_a_command_imports_no_plugin_behind_the_one_that_knows_the_mount(tmp_pat
 
 def test_the_cold_path_loads_neither_pluggy_nor_trio_nor_typing() -> None:
     loaded = loaded_by(
-        "from sotbus.plugin import lock_managers as it; assert len(it.resolve(('filesystem', 'nfs'), print)) == 2"
+        "from sotbus.plugin import lock_managers as it\n"
+        "assert [factory(None, 'abc') for factory in it.resolve(('filesystem', 'nfs'), print)] == [None, None]"
     )
     assert {"sotbus_filesystem", "sotbus_nfs"} <= loaded
     assert loaded.isdisjoint({"pluggy", "trio", "typing", "dataclasses", "importlib.metadata", "sotbus.plugin.manager"})
