@@ -23,7 +23,7 @@ from typing import Any
 
 from benchmarks.agent_place import SOTBUS, Parent
 from benchmarks.node_place import NodePlace, ask
-from sotbus.comm import cursor
+from sotbus.comm import cursor, reading
 from sotbus.machine.processes import start_ticks
 from sotbus.node.messages.ids import ALPHABET
 from sotbus.wire import message
@@ -209,10 +209,9 @@ class Day:
                     aged = [[self._value(*pair, ago) for pair in zip(names, row, strict=True)] for row in rows]
                     database.executemany(f"INSERT OR IGNORE INTO {table} VALUES ({','.join('?' * len(names))})", aged)
         registry.write_text(json.dumps(document, indent=2))
-        for path in map(os.fsdecode, self._lines):  # they were read
-            if lines := Path(path).read_bytes().splitlines():
-                read = self._place.comm / "read" / f"{Path(path).stem}.cursor"
-                read.write_bytes(cursor.written_form(len(lines), lines[-1]))
+        reader = self._place.client("reader")
+        for handle in (Path(os.fsdecode(path)).stem for path in self._lines if self._lines[path]):  # they were read
+            reading.advance(reader, handle, reading.look_at(reader, handle, print))
         upkeep(self._place)
         with closing(sqlite3.connect(_state(self._place) / "node.db")) as database:
             database.execute("VACUUM")  # a real store never holds all those rows at once

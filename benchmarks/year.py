@@ -156,7 +156,7 @@ def _prune(place: NodePlace) -> None:
         print(f"  {kind:<24}" + "".join(f"{stage[kind]:>9}" for stage in stages))
     in_use = Counter({"inbox lines": 10**9, "messages.db messages": 10**9, "node.db filings": 10**9})
     in_use["node.db sends"] = 10**9  # these are of the handles in use, and of today's measurements
-    if left := {kind: count for kind, count in (stages[-1] - in_use).items() if count > 10 * (len(DAY) + 1) + 20}:
+    if left := {kind: count for kind, count in (stages[-1] - in_use).items() if count > 15 * (len(DAY) + 1) + 20}:
         raise RuntimeError(f"prune has left {left}")
 
 

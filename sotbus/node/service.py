@@ -235,9 +235,6 @@ def _of_peers(request: type[R], method: Handler[PeerService, R]) -> Operation[Se
     return _own(request, NODES, lambda service, *arguments: method(service.for_peers, *arguments))
 
 
-PRUNE_S = 60.0
-"""How long a page of a prune may take on a busy disk."""
-
 OPERATIONS: dict[str, Operation[Service, Any]] = {
     operation.name: operation
     for operation in (
@@ -259,7 +256,7 @@ OPERATIONS: dict[str, Operation[Service, Any]] = {
         _of_agents(ops.TurnRequest, AGENTS, AgentService.turn),
         _of_agents(ops.ToolRequest, AGENTS, AgentService.tool),
         _of_agents(ops.ThreadRequest, AGENTS, AgentService.thread),
-        _own(ops.PruneRequest, AGENTS, lambda service, *arguments: service.agents.prune(*arguments), PRUNE_S),
+        _of_agents(ops.PruneRequest, AGENTS, AgentService.prune),
         _of_agents(ops.MuteRequest, AGENTS, AgentService.mute),
         _of_agents(ops.SendRequest, AGENTS | {HTTP}, AgentService.send),
         _of_agents(ops.RecipientsRequest, AGENTS | {HTTP}, AgentService.recipients),

@@ -178,7 +178,7 @@ class Messages:
         self._index.update(*FOLDERS)
         names = [name for name in (one.message_id, one.moved) if name]
         lines = [self._index.line_of(reply) or b"" for reply in self._index.replies_to(*names)]
-        lines += self.receipts.kept_for(names)
+        lines += self.receipts.kept_for(one.thread, names)
         found = [(reply, line) for line in lines if (reply := message_of(line, "")) is not None]
         return sorted(found, key=lambda one: filed_at(one[0].raw))
 

@@ -123,11 +123,11 @@ class Receipts:
         found = self._store.read("SELECT line FROM kept_replies WHERE thread = ? ORDER BY at", (thread,))
         return [line for (line,) in found]
 
-    def kept_for(self, message_ids: Sequence[str]) -> list[bytes]:
+    def kept_for(self, thread: str, message_ids: Sequence[str]) -> list[bytes]:
         """The same of the replies to one message, which may have two IDs."""
         marks = ", ".join("?" * len(message_ids))
-        sql = f"SELECT line FROM kept_replies WHERE re IN ({marks}) ORDER BY at"
-        return [line for (line,) in self._store.read(sql, message_ids)]
+        sql = f"SELECT line FROM kept_replies WHERE thread = ? AND re IN ({marks}) ORDER BY at"
+        return [line for (line,) in self._store.read(sql, [thread, *message_ids])]
 
     def kept_reply(self, message_id: str) -> tuple[str, bytes] | None:
         """Such a reply by its ID: the ID of the message that it is for, and its line."""
@@ -168,7 +168,8 @@ class Receipts:
         names = [name for name in (one.message_id, one.moved) if name]
         marks = ", ".join("?" * len(names))
         acks = self._store.read(f"SELECT at, note FROM acks WHERE message_id IN ({marks})", names)
-        kept = self._store.read(f"SELECT at, message_id FROM kept_replies WHERE re IN ({marks})", names)
+        query = f"SELECT at, message_id FROM kept_replies WHERE thread = ? AND re IN ({marks})"
+        kept = self._store.read(query, [one.thread, *names])
         sent = self.crossings.replies_to(one.message_id) if one.node != self.node else []
         found = [_fact(ACKED, message.stamp(at), note) for at, note in acks]
         replies = (*self.index.replies_to(*names), *(reply.indexed() for reply in sent))

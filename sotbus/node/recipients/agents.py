@@ -47,6 +47,9 @@ if TYPE_CHECKING:
 THREADS = 8
 """Threads that may change the store for agents at a time."""
 
+PRUNE_S = 60.0
+"""How long a page of a prune may take on a busy disk. Its client waits longer than for other requests."""
+
 SEARCHES = 4
 """Threads that may look for messages at a time, which can take long where much is new."""
 
@@ -346,10 +349,10 @@ class AgentService:
             raise NotFound(f"{sender} is not muted", hint="sotbus mutes")
         return results.Mutes(address=sender)
 
-    async def prune(self, request: ops.PruneRequest, _: Caller, bound_s: float) -> results.Pruned:
+    async def prune(self, request: ops.PruneRequest, _: Caller, __: float) -> results.Pruned:
         """One page of :meth:`Pruner.run`. Anybody of this user may ask, since they could remove the files anyway."""
         try:
-            return await in_thread(partial(self._pruner.run, request), bound_s, self._pruning)
+            return await in_thread(partial(self._pruner.run, request), PRUNE_S, self._pruning)
         finally:
             self._router.view.changed()
 

@@ -63,8 +63,14 @@ class Handles(Mapping[str, Handle]):
         self._agents = agents
         self._is_live = is_live
         self._is_known = is_known
+        self._found: dict[str, Handle] = {}  # one search asks several times, and each answer may read /proc
 
     def __getitem__(self, name: str) -> Handle:
+        if name not in self._found:
+            self._found[name] = self._handle(name)
+        return self._found[name]
+
+    def _handle(self, name: str) -> Handle:
         entry = entry_of(self._agents, name)
         if entry is None or not text_of(entry, "host"):
             raise KeyError(name)
