@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 import trio
 
@@ -49,7 +49,8 @@ The daemon forwards a request of its own client, which waits 5 s in all and woul
 """
 
 
-class Caller(NamedTuple):
+@dataclass(slots=True)
+class Caller:
     """Who sent a request: ``kind`` is ``AGENT``, ``HTTP``, one of ``CLIENTS``, or the role of a node over a link.
 
     It gives up ``waits_s`` seconds after the request, and the response must be ready within ``bound_s`` seconds. An

@@ -42,9 +42,9 @@ def parse(data: bytes) -> Any:
         raise JSONError("not JSON: a number is too long") from None
     except RecursionError:
         raise JSONError(TOO_DEEP) from None
-    if data.count(b"{") + data.count(b"[") > MAX_DEPTH and is_deeper(value, MAX_DEPTH):
+    if text.count("{") + text.count("[") > MAX_DEPTH and is_deeper(value, MAX_DEPTH):
         raise JSONError(TOO_DEEP)
-    if b"\\u" in data:
+    if "\\u" in text:
         try:
             json.dumps(value, ensure_ascii=False).encode("utf-8")
         except UnicodeEncodeError:

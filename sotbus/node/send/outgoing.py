@@ -130,16 +130,13 @@ class Outgoing:
 
         :param relays: whether the peer may also attest those of another node.
         """
-        return cls(
-            claimed(request.sender, peer or node),
-            f"@{request.to}",
-            request.text,
-            request.more and request.attested_by(peer or None, relays).more,
-            deadline,
-            request.message_id,
-            broadcast=request.broadcast,
-            hop=Hop(peer, request.forwarded, request.offer),
-        )
+        fields = request.more and request.attested_by(peer or None, relays).more
+        sender = claimed(request.sender, peer or node)
+        new = cls(sender, f"@{request.to}", request.text, fields, deadline, request.message_id)
+        new.broadcast = request.broadcast
+        if peer or request.forwarded or request.offer:
+            new.hop = Hop(peer, request.forwarded, request.offer)
+        return new
 
     def filing(self, sent: Dispatch, node: str = "") -> Filing:
         """What a delivery into a mailbox of this ``node`` gets."""

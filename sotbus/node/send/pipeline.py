@@ -91,10 +91,10 @@ class Pipeline:
         if not is_plain:
             self.admission.count(new.sender)  # first, so that sends to nobody count too
             message_id = message_id or new.assigned_id or new_ulid(time.time(), new.sender.node)
-        dispatch = partial(self._dispatch, new, message_id or "", once, respond, slept_s)
+        message_id = message_id or ""
         if not new.hop.peer and (cached := nodes.cached(new.to)) is not None:
             try:
-                return await dispatch(cached, live_only=True)
+                return await self._dispatch(new, message_id, once, respond, slept_s, cached, live_only=True)
             except SotbusError as error:
                 nodes.forget(new.to)
                 if error.outcome_unknown:  # any other node could file a second copy
@@ -103,7 +103,7 @@ class Pipeline:
         if not found.is_here and (filed := await self.repeats.in_mailbox(new)):
             return filed
         new.unreachable = found.unreachable
-        sent = await dispatch(found.destination())
+        sent = await self._dispatch(new, message_id, once, respond, slept_s, found.destination())
         nodes.remember(new.to, found)
         return sent
 
@@ -130,7 +130,8 @@ class Pipeline:
         sent = Dispatch.to(destination, message_id, new.sender.name)
         if once is not None:
             await self.repeats.record(once, sent)
-        new.deadline -= max(0.0, asleep_s() - slept_s)  # trio's clock stops during a suspend; the sender's does not
+        if (more_s := asleep_s() - slept_s) > 0:  # trio's clock stops during a suspend; the sender's does not
+            new.deadline -= more_s
         try:
             return await self._deliver(new, sent, respond, live_only)
         except SotbusError as error:
