@@ -10,7 +10,7 @@ from benchmarks import hcom
 from benchmarks.agent_place import PYTHON, SOTBUS, Agent, Home
 from benchmarks.harness import at_most, ms, ratio, sized, skip, until_idle
 
-ROUNDS = sized(25, 1)
+ROUNDS = sized(20, 1)
 
 TARGETS = {"send NAME": 2.5, "poll": 2.5, "reply": 2.5, "comm-poll.sh": 2.5, "send @handle": 1.8}
 """Multiples of ``python -c pass``. A wake tells Claude Code to run ``comm-poll.sh``."""

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from typing import Any, TypeVar
 
     from sotbus.comm.client import Client
+    from sotbus.comm.offset_hint import Hint
     from sotbus.comm.reading import History
 
     T = TypeVar("T")
@@ -59,11 +60,11 @@ class Mailbox:
             f"service/{self.key}" if self.owner is None and self.client.folder.root.endswith("/service") else self.key
         )
 
-    def read(self, warn: Callable[[str], None], *, waits: bool = True) -> Snapshot:
+    def read(self, warn: Callable[[str], None], *, waits: bool = True, after: Hint | None = None) -> Snapshot:
         """What is there from its cursor on. Parameters and *Errors* as of :func:`reading.look_at`."""
         if not self.is_ours():
             return Snapshot(Position(0, 0), b"")
-        return reading.look_at(self.client, self.key, warn, waits=waits)
+        return reading.look_at(self.client, self.key, warn, waits=waits, after=after)
 
 
 class Mailboxes(list[Mailbox]):

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
     from sotbus.comm.client import Client
     from sotbus.comm.cursor import Cursor
+    from sotbus.comm.offset_hint import Hint
 
 BACKWARD_BLOCK_BYTES = 1 << 16
 """How much is read at a time from the end: a few screens of lines."""
@@ -77,12 +78,21 @@ def _unreadable(handle: str, error: OSError) -> FolderError:
     return FolderError(f"the inbox of @{handle} cannot be read: {reason_of(error)}")
 
 
-def look_at(client: Client, handle: str, warn: Callable[[str], None], *, waits: bool = True) -> Snapshot:
-    """Count and read an inbox from its cursor on. Parameters and *Errors* as of :class:`ReadLock`."""
+def look_at(
+    client: Client, handle: str, warn: Callable[[str], None], *, waits: bool = True, after: Hint | None = None
+) -> Snapshot:
+    """Count and read an inbox from its cursor on. Other parameters and *Errors* as of :class:`ReadLock`.
+
+    :param after: begin after this line instead, if it is still there and beyond the cursor. Not for :func:`advance`.
+    """
     folder = client.folder
     with locked_for_reading(client, handle, warn, waits=waits):
         refresh_folder(folder.cursors)
         before = cursor.of(folder, handle)
+        if after is not None and not before.stamp and (before.count or 0) < after.count:
+            seen = snapshot_of(folder.inbox(handle), cursor.Cursor(after.count, after.hash, ""), after)
+            if seen.offset == after.count and not seen.cut_back:
+                return seen
         seen = snapshot_of(folder.inbox(handle), before, offset_hint.read(folder, handle))
     seen.cursor = before
     if seen.cut_back:

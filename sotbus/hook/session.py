@@ -111,7 +111,8 @@ def _remove_old_files(client: Client) -> None:
 def clean_up(call: HookCall, client: Client) -> None:
     """Remove the files that the hooks kept for a conversation."""
     Presence(client.environ, call.key, client.clock).forget()
-    Tick(client.folder, f"mail-{call.key}").remove()
+    for name in (f"mail-{call.key}", f"mail-{call.key}.ends"):
+        Tick(client.folder, name).remove()
 
 
 def leave(client: Client) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from sotbus.comm import own_record
 from sotbus.comm.attention import has_news, line_counts
+from sotbus.comm.offset_hint import Hint
 from sotbus.comm.own_mail import own_mailboxes
 from sotbus.errors import InboxBusy, NotJoined, RegistryUnreadable, SotbusError
 from sotbus.hook.tick import Tick
@@ -20,6 +21,9 @@ if TYPE_CHECKING:
 
 MARK_WAIT_S = 1.0
 """How long the mark ``stop_at`` waits for the registry lock (sot-comm v1, The registry lock)."""
+
+LONG_BYTES = 256 << 10
+"""After a turn was held for this much unread mail, later checks begin at its end instead of counting it again."""
 
 
 class TurnEnd:
@@ -81,30 +85,41 @@ class TurnEnd:
         except (SotbusError, OSError):
             return
 
-    def _read(self, box: Mailbox, handle: str | None, warn: Callable[[str], None]) -> Snapshot:
+    def _read(self, box: Mailbox, handle: str | None, warn: Callable[[str], None], after: Hint | None) -> Snapshot:
         """Read a mailbox. The mark costs two syncs, so it is set before the check only if the check has to wait."""
         try:
-            return box.read(warn, waits=False)
+            return box.read(warn, waits=False, after=after)
         except InboxBusy:
             self._mark(handle, is_ending=True)
-            return box.read(warn)
+            return box.read(warn, after=after)
 
     def _unread(self, boxes: Mailboxes, words: str) -> str:
         """The reason by what the mailboxes hold."""
         faults: list[str] = []
         name = boxes[0].key
         tick = Tick(self._client.folder, f"mail-{self._key}")
+        told = _totals(tick.read(), boxes[0].name)
+        ends = Tick(self._client.folder, f"mail-{self._key}.ends")
+        after = _ends(ends.read(), told) if told else {}
         try:
-            several = [self._read(box, boxes[0].owner, faults.append) for box in boxes]
+            several = [self._read(box, boxes[0].owner, faults.append, after.get(box.name)) for box in boxes]
         except InboxBusy:
             self._note(f"the inbox for @{name} is being written; it will be checked again at the next turn end")
             return ""
         boxes.check(faults.append, has_mail=True)
-        waits = has_news(boxes, several, _totals(tick.read(), boxes[0].name))
+        waits = has_news(boxes, several, told)
         counts = enumerate(line_counts(boxes, several).items())
         totals = [f"{total} {box}" if at else str(total) for at, (box, total) in counts]
         fault = self._new_fault(name, " ".join(faults))
         if waits and tick.write("\n".join(totals)):
+            pairs = zip(boxes, several, strict=True)
+            long = {
+                box.name: seen.hint for box, seen in pairs if box.name in after or seen.end - seen.start > LONG_BYTES
+            }
+            if long:
+                ends.write(
+                    "\n".join(f"{h.inode} {h.count} {h.start} {h.end} {h.hash} {box}" for box, h in long.items())
+                )
             return " ".join([*faults, f"New sot-comm mail for @{name} — {words}, act on it, then end the turn."])
         return fault
 
@@ -116,6 +131,16 @@ class TurnEnd:
                 tick.remove()
             return ""
         return fault if tick.read() != fault and tick.write(fault) else ""
+
+
+def _ends(text: str, told: dict[str, int]) -> dict[str, Hint]:
+    """Where the last line of each long mailbox was when the turn was last held, by its key."""
+    try:
+        rows = (line.split(" ", 5) for line in text.splitlines())
+        ends = {box: Hint(int(inode), int(n), int(start), int(end), hash_) for inode, n, start, end, hash_, box in rows}
+    except ValueError:
+        return {}
+    return {box: end for box, end in ends.items() if end.count == told.get(box)}
 
 
 def _totals(text: str, first: str) -> dict[str, int]:

@@ -18,6 +18,7 @@ from support.tools import require_tool
 from support.world import ENTRY, World
 
 import sotbus
+from sotbus.wire import message
 
 __all__ = ["desk"]
 
@@ -144,6 +145,14 @@ def test_a_turn_that_ends_without_mail_does_not_write_the_registry(cold: Cold) -
     calls = cold.calls(*TURN_END)
     assert any("registry.json" in call for call in calls)
     assert [call for call in calls if "registry.json.tmp" in call] == synced(calls) == []
+
+
+def test_a_backlog_that_has_held_a_turn_is_not_read_again(desk: Desk, cold: Cold) -> None:
+    line = message.encode("sender", "project-vm", "sender", "x" * 1000, message.stamp())
+    desk.nodes.inbox("project-vm").write_bytes(line * 1000)
+    assert '"block"' in cold.run(*TURN_END)[0]
+    reads = [call for call in cold.calls(*TURN_END) if call.startswith("pread") and "project-vm.jsonl" in call]
+    assert 0 < sum(int(call.rpartition("= ")[2]) for call in reads) < 20 * len(line)
 
 
 def test_a_send_syncs_its_line_once_and_through_the_node_nothing(cold: Cold) -> None:

@@ -240,6 +240,27 @@ def test_a_shorter_last_event_replaces_a_longer_one(session: Session) -> None:
         assert (noted, message.is_stamp(at)) == (event, True)
 
 
+@pytest.mark.parametrize("meanwhile", ["nothing", "poll", "replaced", "damaged"])
+def test_a_long_backlog_holds_a_turn_once_for_each_batch(session: Session, meanwhile: str) -> None:
+    inbox = session.world.inbox("a-vm")
+    inbox.write_bytes(message.encode("b-vm", "a-vm", "b", "x" * 1000, message.stamp()) * 300)
+    assert session.hook("turn-end") == HOLD % "a-vm"
+    (ends,) = (session.world.home / "state").glob("*.ends.tick")
+    assert session.hook("turn-end") == ""
+    if meanwhile == "poll":
+        assert session.sotbus("poll").stdout.count("\n") == 300
+    elif meanwhile == "replaced":
+        inbox.unlink()
+    elif meanwhile == "damaged":
+        ends.write_text("1 300 x")
+    for _ in range(2):
+        session.world.sotbus("b", "send", "@a-vm", "one more")
+        assert session.hook("turn-end") == HOLD % "a-vm"
+        assert session.hook("turn-end") == ""
+    session.hook("end", reason="prompt_input_exit")
+    assert not ends.exists()
+
+
 def test_a_session_without_a_row_is_not_held_and_one_with_an_unreadable_registry_is(session: Session) -> None:
     session.world.sotbus("b", "send", "@a-vm", "one")
     path = session.world.home / "registry.json"
