@@ -25,6 +25,7 @@ from sotbus.bus import program
 from sotbus.bus.bus import Bus, open_bus_over
 from sotbus.comm.registry import Registry
 from sotbus.comm.session import membership, self_file
+from sotbus.machine import file_systems
 from sotbus.runtime import mount_limits
 from sotbus.runtime.mount_limits import Worker
 from sotbus.wire import message
@@ -205,6 +206,28 @@ async def test_a_bus_does_nothing_for_a_handle_that_another_session_has_taken(wo
 
 def _start_of(pid: int) -> str:
     return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[19]
+
+
+async def test_a_join_that_queues_behind_others_is_not_a_hung_mount(world, mock_clock, monkeypatch):
+    queued, its_turn, join = threading.Event(), threading.Event(), membership.join
+
+    def slow_join(*given, **named):
+        queued.set()
+        its_turn.wait(60)
+        return join(*given, **named)
+
+    async def wait_for_a_minute():
+        await trio.to_thread.run_sync(queued.wait)
+        mock_clock.jump(membership.QUEUE_S)
+        await trio.testing.wait_all_tasks_blocked()
+        its_turn.set()
+
+    monkeypatch.setattr(membership, "join", slow_join)
+    monkeypatch.setattr(file_systems, "of_mount", lambda _: next(one for one in file_systems.known() if one.own_disk))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(wait_for_a_minute)
+        async with open_bus_over(partial(world.client, "a"), join="a") as bus:
+            assert bus.handle == "a"
 
 
 async def test_work_that_hangs_past_its_bound_is_an_error_and_so_is_what_waits_behind_it(
