@@ -18,7 +18,7 @@ from benchmarks.harness import at_most, cpu_s, in_blocks, memory_mib, ratio, run
 from benchmarks.node_place import SOTBUS as MODULE
 from benchmarks.node_place import START_S, NodePlace
 
-AGES = sized(((365, 1.2), (3650, 2.0)), ((20, 1.2),))
+AGES = sized(((365, 1.2), (3650, 2.0)), ((40, 1.2),))
 """Days of use, and the most that anything may cost then, as a multiple of its cost on a fresh node."""
 
 DAY = sized(CONVERSATIONS, ("killed worktree subagent", "unread"))

@@ -7,6 +7,7 @@ events, so a reader that missed one version is up to date again with the next.
 from __future__ import annotations
 
 import os
+import time
 
 from sotbus.comm.folder import make_folders, open_regular, remove_quietly, replace_file
 from sotbus.comm.lock import flock
@@ -21,6 +22,9 @@ if TYPE_CHECKING:
     from sotbus.machine.box import Box
 
 IDLE, WORKING, BLOCKED = "idle", "working", "blocked"
+
+ENDED_KEPT_S = 86_400
+"""Long enough for late hooks, and for the node, to learn that a conversation has ended."""
 
 MAX_KEY_BYTES = 160
 """A longer key is hashed, to leave room in the file name for the suffix of a temporary file."""
@@ -124,14 +128,16 @@ class Records:
         """Remove the records that nobody can use any more. Best effort.
 
         A key that names a process is useless once that process has ended. A pinned key or an ID can be used again,
-        so its record stays unless it was last written before ``before_s``, in seconds since the epoch.
+        so its record stays unless it was last written before ``before_s``, in seconds since the epoch. A process that
+        runs many conversations may live for months, so the record of one that has ended goes after ``ENDED_KEPT_S``.
         """
         here = pid_namespace(os.getpid(), self._box.proc) or ""
         for path in paths_in(self.current) + (paths_in(self.by_id) if before_s else []):
             record = read(path) or Record()
             is_obsolete = record.pidns == here and f"-{record.pid}-{record.start}" in os.path.basename(path)
             try:
-                if (is_obsolete or os.stat(path).st_mtime < before_s) and not self._runs(record):
+                is_over = is_obsolete and record.ended and record.since < time.time() - ENDED_KEPT_S
+                if is_over or ((is_obsolete or os.stat(path).st_mtime < before_s) and not self._runs(record)):
                     os.unlink(path)
                     remove_quietly(f"{path}.lock")
             except OSError:

@@ -86,7 +86,12 @@ class Reconciler:
                 self._apply_file(path)
         with self._mutex:
             self._applied = {path: self._applied[path] for path in paths if path in self._applied}
-            before, self._latest = self._latest, {k: one for k, one in self._latest.items() if one[0] in self._applied}
+            before = self._latest
+            # A file that has gone on to another conversation is no longer the record of a parked one.
+            wanted = {(str(one.instance), one.process) for one in self._instances.running()}
+            by_age = sorted(before.items(), key=lambda item: item[1][1].since)
+            wanted |= set({path: key for key, (path, _) in by_age}.values())
+            self._latest = {key: one for key, one in before.items() if one[0] in self._applied and key in wanted}
             self.version += len(before) - len(self._latest)
         self._hand_over.retry()
         self._listed_at = changed_at if self._client.clock() - changed_at > QUIET_S else 0.0

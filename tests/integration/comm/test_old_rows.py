@@ -81,7 +81,7 @@ def test_the_command_says_what_would_go_and_removes_it_only_with_yes(world: Worl
 @pytest.mark.parametrize(
     ("words", "said"),
     [
-        (["--older", "30"], "--older is for rows, so it needs --rows"),
+        (["--older", "30"], "--older needs --rows or --ended"),
         (["--rows", "--older", "0"], "is not a duration above 0"),
         (["--rows", "--all"], "not allowed with argument --rows"),
     ],

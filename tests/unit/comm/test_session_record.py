@@ -2,6 +2,7 @@
 
 import errno
 import os
+import time
 from pathlib import Path
 
 import pytest
@@ -43,10 +44,12 @@ def test_cleanup_keeps_the_records_that_can_still_be_used(tmp_path):
     sandboxed = store(box.path(f"codex-{pid}-{start + 1}"), **dead | {"pidns": "another"})
     pinned = store(box.path("pin"), **dead)
     recent, old = (store(box.path_of_id(name), **dead) for name in ("recent", "old"))
+    store(box.path(f"codex-{pid}-{start}-over"), **alive, ended=True, since=1.0)
+    just_ended = store(box.path(f"codex-{pid}-{start}-just"), **alive, ended=True, since=time.time())
     for path in (running, pinned, old):
         os.utime(path, (1, 1))
 
     box.remove_old()
-    assert set(tmp_path.rglob("*.json")) == {running, sandboxed, pinned, recent, old}
+    assert set(tmp_path.rglob("*.json")) == {running, sandboxed, pinned, recent, old, just_ended}
     box.remove_old(before_s=2)
-    assert set(tmp_path.rglob("*.json")) == {running, sandboxed, recent}
+    assert set(tmp_path.rglob("*.json")) == {running, sandboxed, recent, just_ended}
