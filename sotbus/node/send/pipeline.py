@@ -137,7 +137,7 @@ class Pipeline:
         except SotbusError as error:
             if once is not None and sent.node != HERE and not error.outcome_unknown:
                 with suppress(SotbusError):  # no other node has it, so a retry may resolve again
-                    await self.repeats.forget(sent)
+                    await self.repeats.forget(once, sent)
             raise
 
     async def _deliver(self, new: Outgoing, sent: Dispatch, respond: Respond, live_only: bool = False) -> Dispatch:

@@ -143,12 +143,13 @@ class Repeats:
 
         await run_in_thread(partial(self._store.change, work), self._threads)
 
-    async def forget(self, sent: Dispatch) -> None:
-        """Free the ID and the keys of a message that no node has. *Durability*: synced when this returns."""
+    async def forget(self, once: Once, sent: Dispatch) -> None:
+        """Free the ID and the key of a message that no node has. *Durability*: synced when this returns."""
 
         def work(database: sqlite3.Connection) -> None:
-            for table in ("sends", "send_keys"):
-                database.execute(f"DELETE FROM {table} WHERE message_id = ?", (sent.message_id,))
+            database.execute("DELETE FROM sends WHERE message_id = ?", (sent.message_id,))
+            values = (once.sender, once.target, once.key)  # no index finds keys by their message
+            database.execute("DELETE FROM send_keys WHERE sender = ? AND target = ? AND key = ?", values)
 
         await run_in_thread(partial(self._store.change, work), self._threads)
 

@@ -111,3 +111,22 @@ async def test_keys_of_the_release_before_are_known(tmp_path: Path) -> None:
     async with sends.claim(Once(U, "design", b"h", "k", None), float("inf")) as earlier:
         assert earlier == first
     store.close()
+
+
+async def test_forgetting_a_message_frees_its_key_at_a_cost_independent_of_other_keys(node: Node) -> None:
+    store, sent = node.store, Dispatch("m1", "remote", "", f"{V}@u.gpu", "", "one")
+    sends, once = Repeats(store, None, None), Once(U, "design", b"h", "k", None)
+
+    async def steps_to_forget() -> int:
+        await sends.record(once, sent)
+        steps = []
+        store.change(lambda database: database.set_progress_handler(lambda: steps.append(1), 1))
+        await sends.forget(once, sent)
+        store.change(lambda database: database.set_progress_handler(None, 1))
+        assert not store.read("SELECT * FROM send_keys WHERE key = 'k'")
+        return len(steps)
+
+    alone = await steps_to_forget()
+    others = [(U, "design", f"k{number}", f"other{number}") for number in range(1000)]
+    store.change(lambda database: database.executemany("INSERT INTO send_keys VALUES (?, ?, ?, ?)", others))
+    assert await steps_to_forget() < 2 * alone
