@@ -56,8 +56,10 @@ def _serve(setup: Setup, sink: Sink | None, level: str, notifier: Notifier) -> i
 
     from sotbus.node.log.log import EventLog, causes
     from sotbus.node.log.repeats import Repeats
+    from sotbus.node.memory import limit_arenas
     from sotbus.node.node import Node
 
+    limit_arenas()
     _allow_open_files()
     with EventLog(sink, level=level, repeats=Repeats()) as log:
         node = Node(setup, log, notifier)

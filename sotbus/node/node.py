@@ -28,6 +28,7 @@ from sotbus.node.filing.mailbox_writer import Workers, WriterStatistics
 from sotbus.node.filing.settling import settle_open
 from sotbus.node.folder_view import FolderView
 from sotbus.node.heartbeat import Heartbeat
+from sotbus.node.memory import release_free_pages
 from sotbus.node.peers.inbound import NodeInbound
 from sotbus.node.peers.links import OFFER_MORE_S, Links
 from sotbus.node.peers.reloading import Reloading
@@ -200,6 +201,7 @@ class Node:
                     self.addresses.reconcile,
                     self.addresses.take_up_messages,
                     self.addresses.wakes.run,
+                    release_free_pages,
                 ):
                     background.start_soon(keep_running, task, partial(self._task_ended, task.__qualname__))
                 for name, delivery in self.links.deliveries.items():
