@@ -12,7 +12,7 @@ KILL_TESTS := tests/faults/test_kill.py $(wildcard tests/faults/test_kill_*.py)
 
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo test compat faults lab harness bench bench-tiny spec-map versions lint types clean
+.PHONY: demo test compat faults lab soak harness bench bench-tiny spec-map versions lint types clean
 
 demo: $(VENV)/.run        ## sessions ask, wake and reply, on one node and across two
 	@$(BIN)/python demo/demo.py
@@ -28,7 +28,11 @@ faults: $(VENV)/.dev      ## SIGKILL between each pair of system calls; prints p
 	$(PYTEST) -m "faults and not lab" -q -s $(addprefix --ignore=,$(KILL_TESTS)) tests
 
 lab: $(VENV)/.dev         ## many boxes in a guest kernel
-	$(PYTEST) -m "lab and not slow" -q -n 2 --dist loadfile tests/lab tests/netns tests/faults
+	$(PYTEST) -m "lab and not slow" -q -n 2 --dist loadfile tests/lab tests/netns tests/faults tests/soak
+
+soak: $(VENV)/.dev        ## a million messages among three nodes with faults, then 200 power cuts; MESSAGES=, CUTS=, SEED=
+	@PYTHONPATH=tests $(BIN)/python -m soak $(MESSAGES:%=--messages %) $(CUTS:%=--cuts %) $(SEED:%=--seed %) \
+		$(SURVIVOR:%=--survivor %) $(FOLDER:%=--folder %)
 
 harness: $(VENV)/.dev     ## the real agents, installed by npm and pip; PROGRAMS=DIR keeps them in DIR
 	@PROGRAMS="$(PROGRAMS)" PYTHONPATH=tests $(BIN)/python -m harness

@@ -48,7 +48,7 @@ class NodeProcess:
             )
         self.pid = self.process.pid
 
-    def until_said(self, word: str) -> str:
+    def until_said(self, word: str, wait_s: float = WAIT_S) -> str:
         """The first datagram, of those not asked for yet, that has this line."""
 
         def heard() -> str:
@@ -62,7 +62,7 @@ class NodeProcess:
             assert self.process.poll() is None, self.text()
             return ""
 
-        return str(until(heard))
+        return str(until(heard, wait_s))
 
     def text(self) -> str:
         """What it wrote to standard error so far."""

@@ -21,10 +21,14 @@ def here(*arguments: object) -> Box:
     return box
 
 
-if __name__ == "__main__":
+def use_test_machine() -> None:
     runtime_folder.RUN_USER = os.environ["TEST_RUN_USER"]
     runtime_folder.TMP = os.environ["TEST_TMP"]
     Box.here = here  # type: ignore[method-assign,assignment]
+
+
+if __name__ == "__main__":
+    use_test_machine()
     if {"TEST_HANGS", "TEST_NO_THREADS", "TEST_LOOK_S"} & os.environ.keys():
         import node_trouble
 
