@@ -7,7 +7,6 @@ import socket
 import statistics
 import time
 import uuid
-from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -40,7 +39,6 @@ def years(base: Path) -> bool:
         reached = days
         print(f"after {days} days:")
         met = _compare(fresh, old, most) and met
-    _prune(old)
     return met
 
 
@@ -143,21 +141,24 @@ def _start_s(place: NodePlace) -> float:
             return time.perf_counter() - begun
 
 
-def _prune(place: NodePlace) -> None:
-    """Show what is left after each kind of prune. With the unread mail, only the last week may be."""
+def prune(base: Path) -> bool:
+    """What is left of a year after each kind of prune. With the unread mail, only the last week may be."""
+    place = unlimited_place(base, "vm")
+    Day(place, live_a_day(place, DAY)).repeat(range(1, AGES[0][0]))
     stages = [census(place)]
     with place.running():
         for more in ((), ("--unread",)):
             took_s = timed(lambda more=more: place.sotbus("prune", "--ended", "--yes", *more))  # type: ignore[misc]
-            print(f"prune --ended {' '.join(more)}: {took_s:.1f} s")
+            print(f"{' '.join(('prune --ended', *more))}: {took_s:.1f} s")
             stages.append(census(place))
     print(f"  {'':<24}{'before':>9}{'--ended':>9}{'--unread':>9}")
     for kind in sorted(stages[0]):
         print(f"  {kind:<24}" + "".join(f"{stage[kind]:>9}" for stage in stages))
-    in_use = Counter({"inbox lines": 10**9, "messages.db messages": 10**9, "node.db filings": 10**9})
-    in_use["node.db sends"] = 10**9  # these are of the handles in use, and of today's measurements
-    if left := {kind: count for kind, count in (stages[-1] - in_use).items() if count > 15 * (len(DAY) + 1) + 20}:
+    of_listed_handles = ("inbox lines", "messages.db messages")  # a plain prune removes those
+    left = {kind: count for kind, count in stages[-1].items() if count > 15 * (len(DAY) + 1)}
+    if left.keys() - of_listed_handles or left.get("messages.db messages", 0) > stages[0]["messages.db messages"] / 2:
         raise RuntimeError(f"prune has left {left}")
+    return True
 
 
-BENCHMARKS = (years,)
+BENCHMARKS = (years, prune)
