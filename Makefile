@@ -31,6 +31,7 @@ lab: $(VENV)/.dev         ## many boxes in a guest kernel
 	$(PYTEST) -m "lab and not slow" -q -n 2 --dist loadfile tests/lab tests/netns tests/faults tests/soak
 
 soak: $(VENV)/.dev        ## a million messages among three nodes with faults, then 200 power cuts; MESSAGES=, CUTS=, SEED=
+	@$(BIN)/python -m compileall -q sotbus plugins tests/lab tests/support  # a guest cannot cache bytecode
 	@PYTHONPATH=tests $(BIN)/python -m soak $(MESSAGES:%=--messages %) $(CUTS:%=--cuts %) $(SEED:%=--seed %) \
 		$(SURVIVOR:%=--survivor %) $(FOLDER:%=--folder %)
 

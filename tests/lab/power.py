@@ -18,7 +18,6 @@ from typing import Self
 from lab.box import Box
 from lab.machine import Machine, Message, make_disk
 
-PRELOAD = ["sotbus.comm.client"]
 DISK_BYTES = 64 << 20
 
 
@@ -27,13 +26,15 @@ class PowerBox:
 
     The machine id stays over boots; the kernel gives each boot its boot id.
 
+    :param preload: a module that the guest imports once at boot, so that its calls need not.
+
     *Durability*: `pull_plug` kills the guest's kernel with all that its page cache held. What it had synced, or written
     back by itself, stands in the host's file: a disk whose cache loses nothing that reached it. A disk that loses
     what it has not flushed is not shown.
     """
 
-    def __init__(self, disk: Path, *, memory_mib: int = 256) -> None:
-        self.disk, self.memory_mib = disk, memory_mib
+    def __init__(self, disk: Path, *, memory_mib: int = 256, preload: str = "sotbus.comm.client") -> None:
+        self.disk, self.memory_mib, self.preload = disk, memory_mib, preload
         self.box = Box("power", uuid.uuid4().hex)
         self._machine: Machine | None = None
 
@@ -43,7 +44,7 @@ class PowerBox:
             make_disk(self.disk, DISK_BYTES)
         machine = Machine(self.disk, self.memory_mib, self._heard, self.box.lost)
         with machine.booting():
-            machine.boot(["overlay"], PRELOAD, timeout_s)
+            machine.boot(["overlay"], [self.preload], timeout_s)
             self.box.make(machine, "disk")
             self.box.wait_until_up(timeout_s)
         self._machine = machine

@@ -115,7 +115,7 @@ def rounds(disk: Path, count: int, mutant: str = "", seed: int | None = None) ->
     told, begun, again = Told(), time.monotonic(), []
     chance = random.Random(count if seed is None else seed)
     more = torn = 0
-    with PowerBox(disk) as power:
+    with PowerBox(disk, preload=in_box_power.__name__) as power:
         for number in range(count):
             work_until_the_plug_is_pulled(power, told, number, chance.uniform(*WORK_S), mutant)
             power.boot()

@@ -33,11 +33,15 @@ TURN_S = 0.5
 READ_S = {"talk": 0.3, "guard": 0.3, "review": 6}
 """Between two reads. A command costs more than a call."""
 
-NO_NODE = (b'{"error": "unavailable"', b'{"error": "internal", "detail": "the daemon did not answer')
+NO_NODE = (
+    b'{"error": "unavailable"',
+    b'{"error": "file_failed"',
+    b'{"error": "internal", "detail": "the daemon did not answer',
+)
 
 
 def sotbus(*words: str) -> str:
-    """The output of a command; ``""`` if it asks to try again, or its node was killed."""
+    """The output of a command; ``""`` if it asks to try again, or its node is down or too slow."""
     command = [sys.executable, sotbus_command.__file__, *words]
     done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=False)
     if done.returncode == os.EX_TEMPFAIL or done.stdout.startswith(NO_NODE):

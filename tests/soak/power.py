@@ -60,7 +60,7 @@ def with_node(folder: Path, cuts: int, seed: int) -> list[str]:
     journal: dict[str, dict[str, Any]] = {}
     again: list[dict[str, Any]] = []
     refusals = []
-    with PowerBox(folder / "disk") as power:
+    with PowerBox(folder / "disk", preload=in_box_node_power.__name__) as power:
         for number in range(cuts + 1):
             orders = again + [_order(f"{number}:{serial}", chance, journal) for serial in range(ORDERS)]
             job = power.box.start(in_box_node_power.serve_and_send, orders=orders, first=not number)
@@ -98,6 +98,8 @@ def with_node(folder: Path, cuts: int, seed: int) -> list[str]:
         f"{len(verdict.faults)} faults",
         flush=True,
     )
+    if counts[checker.ACCEPTED, True] < ORDERS // 2 + cuts:
+        refusals.insert(0, "the node accepted too few messages")
     return refusals[:5] + [" ".join(fault) for fault in verdict.faults[:5]]
 
 
