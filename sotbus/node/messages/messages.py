@@ -147,7 +147,7 @@ class Messages:
 
         :param after: the ID of the last one that it has, or ``""``.
         """
-        found = [reply for reply, _ in self._replies(party, message_id)]
+        found = [reply for reply, _ in _parsed(self._reply_lines(party, message_id))]
         ids = [reply.id for reply in found]
         after = canonical_id(after, ids.__contains__)
         if after and after not in ids:
@@ -155,20 +155,21 @@ class Messages:
         now = message.stamp(time.time())
         return [Message(**as_data(reply, now)) for reply in found[ids.index(after) + 1 if after else 0 :]]
 
-    def first_reply(self, party: Party, message_id: str) -> str:
-        """The line of the first reply to a message of this party, or ``""``."""
+    def first_reply(self, party: Party, message_id: str) -> str | None:
+        """The line of the first reply to a message of this party: None without one, ``""`` if all were pruned."""
         one = self.receipts.recent.get(message_id)
         if one and party.has_sent(one) and (line := self._first_replies.line_of(message_id, self._index.clients)):
             return _text_of(line)
-        return next((_text_of(line) for _, line in self._replies(party, message_id)), "")
+        lines = self._reply_lines(party, message_id)
+        return next((_text_of(line) for _, line in _parsed(lines)), "" if lines else None)
 
     def is_unanswered(self, party: Party, message_id: str) -> bool:
         """Whether this party has sent a message recently, and this node has filed no reply since. No I/O."""
         one = self.receipts.recent.get(message_id)
         return one is not None and party.has_sent(one) and self._first_replies.is_unanswered(message_id)
 
-    def _replies(self, party: Party, message_id: str) -> list[tuple[Reply, bytes]]:
-        """The replies that are still stored, oldest first, each with its line."""
+    def _reply_lines(self, party: Party, message_id: str) -> list[bytes]:
+        """The line of each reply; empty for one that was pruned."""
         sent = self._crossings.own(message_id)
         one = sent.indexed() if sent else self.find(message_id)
         if one is None:
@@ -178,9 +179,7 @@ class Messages:
         self._index.update(*FOLDERS)
         names = [name for name in (one.message_id, one.moved) if name]
         lines = [self._index.line_of(reply) or b"" for reply in self._index.replies_to(*names)]
-        lines += self.receipts.kept_for(one.thread, names)
-        found = [(reply, line) for line in lines if (reply := message_of(line, "")) is not None]
-        return sorted(found, key=lambda one: filed_at(one[0].raw))
+        return lines + self.receipts.kept_for(one.thread, names)
 
     def thread(self, party: Party, message_id: str, skip: int) -> Thread:
         """The lines of a message's thread from the ``skip``-th on, oldest first; ``""`` for one that was pruned.
@@ -224,6 +223,12 @@ class Messages:
             copies |= {copy.message_id: f"the mailbox of {copy.mailbox}" for copy in self._index.copies_of(one)}
         more = skip + len(lines) < len(several) + len(kept)
         return Thread(thread=thread, lines=lines, more=more, copies=copies)
+
+
+def _parsed(lines: list[bytes]) -> list[tuple[Reply, bytes]]:
+    """The messages in these lines, oldest first, each with its line."""
+    found = [(reply, line) for line in lines if (reply := message_of(line, "")) is not None]
+    return sorted(found, key=lambda one: filed_at(one[0].raw))
 
 
 def _in_order(here: list[Indexed], away: Iterable[Crossing]) -> list[Indexed]:

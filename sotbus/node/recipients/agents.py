@@ -286,13 +286,14 @@ class AgentService:
         party = self._auth.party(await self._auth.sender(caller, bound_s), caller)
         message_id = await self._canonical(request.id, bound_s)
 
-        async def look() -> str:
+        async def look() -> str | None:
             if self.messages.is_unanswered(party, message_id) and not self._waiters.may_miss:
-                return ""
+                return None
             return await in_thread(partial(self.messages.first_reply, party, message_id), bound_s, self._searching)
 
-        line = await self._waiters.long_poll((REPLY, request.id), look, bool, request.wait_s, caller.disconnected)
-        return results.FirstReply(line=line)
+        topic, wait_s = (REPLY, request.id), request.wait_s
+        line = await self._waiters.long_poll(topic, look, lambda found: found is not None, wait_s, caller.disconnected)
+        return results.FirstReply(line=line or "")
 
     async def mail(self, request: ops.MailRequest, caller: Caller, bound_s: float) -> results.Messages:
         """The next messages in the mailbox of a service, after the one that it names, up to which it has read all.

@@ -256,6 +256,7 @@ def test_ask_passes_over_its_reply_alone(bench: Bench, one: Parent, two: Parent)
     two.run("send", "@one", "important")
     assert one.run("ask", "--id", "q1", V, "may I?") == (0, "(a message that was pruned)\n", "")
     assert "replies" not in bench.nodes.state()["requests"], "it waited for a reply that had come"
+    assert one.ask("first_reply", id="q1", wait_s=60)["line"] == ""
     assert "important" in poll(one)
 
 

@@ -56,7 +56,7 @@ def first_code(cell: str) -> str:
     return "`".join(cell.split("`")[:3])
 
 
-@fault("The comm folder hangs")
+@fault("The comm folder hangs, or the machine is overloaded")
 def hangs(nodes: NodeWorld) -> Iterator[NodeProcess]:
     nodes.join("a")
     node = nodes.serve(env={"TEST_HANGS": str(nodes.hangs)})
