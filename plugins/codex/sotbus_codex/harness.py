@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from sotbus.api import BaseHarness
+from sotbus.api import BaseHarness, encode_json
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -113,11 +113,9 @@ class Codex(BaseHarness):
         """As Claude Code's. Codex refuses an output with a key that its schema lacks."""
         if not text or event not in ("start", "tool", "turn-end"):
             return ""
-        import json
-
         context = {"hookEventName": "SessionStart" if event == "start" else "PostToolUse", "additionalContext": text}
         output = {"hookSpecificOutput": context} if event != "turn-end" else {"decision": "block", "reason": text}
-        return json.dumps(output, ensure_ascii=False, separators=(",", ":")).encode("utf-8", "replace").decode()
+        return encode_json(output).encode("utf-8", "replace").decode()
 
 
 def make() -> Codex:
