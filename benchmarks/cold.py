@@ -54,9 +54,14 @@ def commands(base: Path) -> bool:
             if other:
                 until_idle(node, other.listen())
                 wall["hcom send"].append(other.send(text).wall_s)
+        for _ in range(ROUNDS):  # the sender's last_seen is written once a second, so most of these skip its two syncs
+            wall["python, repeated"].append(alpha.run(*PYTHON).wall_s)
+            wall["repeated"].append(alpha.run(SOTBUS, "send", f"@{beta.handle}", text, expect="filed").wall_s)
     for name, times in wall.items():
         print(f"{name}: {ms(times)}")
     met = [at_most(f"{name} / python -c pass", ratio(wall[name], wall["python"]), TARGETS[name]) for name in TARGETS]
+    repeated = ratio(wall["repeated"], wall["python, repeated"])
+    met.append(at_most("send @handle, in quick succession / python -c pass", repeated, TARGETS["send @handle"]))
     for name in ("send @handle", "send NAME") if other else ():
         print(f"  {name} / hcom send: {ratio(wall[name], wall['hcom send']):.2f} x")
     return all(met)
