@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from sotbus.comm import pruning
 from sotbus.comm.session import old_rows
+from sotbus.comm.session import record as records
 from sotbus.comm.session.handles import is_handle
 from sotbus.comm.session.record import paths_in
 from sotbus.errors import BadRequest, FolderError, SotbusError
@@ -120,6 +121,7 @@ class _Page:
         self._before_s = self._now_s - request.older_s
         self._counts: Counter[str] = Counter()
         self._mailboxes: list[PrunedMailbox] = []
+        self._inboxes: dict[str, Found] = {}
         self._old = old_entries(client, client.entries(), request.older_s)
         if self._old and request.apply:
             self._old = old_rows.remove(client, request.older_s, old_entries)
@@ -173,7 +175,7 @@ class _Page:
             # Again under the locks: a session announces itself before it reads, so it never sees half of a removal.
             going = [found[key] for key in self._ended(kind, keys) if self._may_go(kind, found[key])]
             if kind == INSTANCE:
-                going = self._forget(going)
+                going = self._forget([one for one in going if not self._has_unread_handle(one.key)])
             if kind != SUBAGENT:  # those rows lead to the copies that the session got, and go with it
                 self._drop_messages(kind, [one.key for one in going])
             if request.apply:
@@ -212,6 +214,20 @@ class _Page:
             self._mailboxes.append(stays)
             return False
         return True
+
+    def _has_unread_handle(self, instance: str) -> bool:
+        """Whether unread mail waits for a free handle that this session would get back if it were resumed."""
+        record = None if self._request.unread else records.read(self._leftovers.records.path_of_id(instance))
+        if record is None:
+            return False
+        for handle in set(filter(is_handle, record.handles.values())):
+            if handle not in self._inboxes:
+                with ExitStack() as opened:
+                    self._inboxes[handle] = mailboxes.examine(self._client.folder, handle, None, opened)
+            inbox = self._inboxes[handle]
+            if inbox.unread and handle not in self._leftovers.in_use and inbox.read_at <= record.since:
+                return True  # a later read would show that another session has had the handle since
+        return False
 
     def _forget(self, going: list[Found]) -> list[Found]:
         """Drop the addresses; returns the mailboxes of those that were not resumed meanwhile."""
