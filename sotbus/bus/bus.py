@@ -323,6 +323,7 @@ class Bus(Replies):
         *Errors*: NeedsNode; Refused; BadRequest for an unknown status.
         """
         self._check_open()
+        _check_texts(status=status, name=name)
         listed = await self._read_worker.run(lambda: self._node.recipients("", status, name))
         return tuple(Recipient(one.kind, one.address, one.live, one.label) for one in listed)
 
@@ -432,6 +433,7 @@ class Bus(Replies):
         *Cancellation*: changes nothing.
         """
         self._check_open()
+        _check_texts(status=status, name=name)
         registry, clock = self._reading.registry, self._reading.clock
 
         def entries() -> Agents:

@@ -103,6 +103,8 @@ def run_recipients(given: Namespace) -> int:
         output.out(output.shown(line))
     if listing.omitted and not given.json:
         output.out(layout.omitted_note(listing.omitted, status))
+    elif given.name and not (listing.recipients or given.json):
+        output.out("(none)")
     for node in listing.nodes:
         if node.status != "ok":
             output.err(output.shown(f"{node.node} is not listed: {node.status} ({node.detail})"))
@@ -125,6 +127,7 @@ def _rows(found: list[Listed]) -> Iterator[str]:
         held = handles.get(one.address.partition("@")[0], []) if one.kind == "instance" else []
         names = [handle.address.partition("@")[0] for handle in held]
         called = "  ".join([*([one.label] if one.label and one.label not in names else []), *(f"@{n}" for n in names)])
+        called = called or (one.project and f"(in {one.project})")
         waiting = [box for box in (one, *held) if box.unread]
         since = min((box.unread_since for box in waiting), default="")
         waits = f"  ({sum(box.unread for box in waiting)} unread since {since})" if waiting else ""

@@ -995,7 +995,7 @@ def _plugins(parser: Parser) -> None:
     parser.flag("--all", "also the installed plugins that the config does not name")
 
 
-@command(ADMINISTRATION, "prune", "delete read messages to free space")
+@command(ADMINISTRATION, "prune", "delete read messages, or with --ended what ended sessions left")
 def _prune(parser: Parser) -> None:
     parser.describe(
         "Make inboxes smaller: messages that have been read and are older than a day become empty lines. Without --yes "

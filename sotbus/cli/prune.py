@@ -84,6 +84,8 @@ def run_prune(given: Namespace) -> int:
         report(json.dumps(rows, ensure_ascii=True))
     elif not given.yes and any(row.get("freed_bytes") for row in rows):
         report("Nothing was changed; --yes does it.")
+    if given.all and names and not (given.json or given.yes):
+        report("To see what ended sessions have left, run 'sotbus prune --ended'.")
     return EX_FAILED if EX_FAILED in statuses else max(statuses)
 
 

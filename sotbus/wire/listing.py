@@ -18,7 +18,7 @@ def status_of(row: Listed) -> str:
 
 
 class Filter:
-    """Selects recipients by status, and by a part of their name, ID or label in any case. ``""`` selects all.
+    """Selects recipients by status, and by a part of their name, ID, label or project in any case. ``""`` selects all.
 
     *Errors*: BadRequest for an unknown status.
     """
@@ -60,4 +60,4 @@ def _owner(row: Listed) -> str:
 
 def _is_named(row: Listed, wanted: str) -> bool:
     address = row.address if "@" in wanted else row.address.partition("@")[0]
-    return wanted in address.casefold() or wanted in row.label.casefold()
+    return any(wanted in text.casefold() for text in (address, row.label, row.project))

@@ -169,7 +169,7 @@ class SendResult(Result):
 
 
 class Listed(Addressed):
-    """``instance`` is the ID of the session that holds a handle."""
+    """``instance`` is the ID of the session that holds a handle. ``project`` names a parked session's last folder."""
 
     label: str
     parked: bool
@@ -178,6 +178,7 @@ class Listed(Addressed):
     unread: int = 0
     unread_since: str = ""
     instance: str = ""
+    project: str = ""
 
 
 class NodeAnswer(Result):

@@ -119,6 +119,8 @@ def _checked(one: Listed, node: str) -> Listed | None:
     )
     if one.kind == HANDLE and 0 < len(one.instance) <= MAX_DETAIL:
         row["instance"] = one.instance
+    if row.parked and (project := clean(one.project)):
+        row["project"] = project
     return row
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
@@ -205,6 +206,8 @@ class Recipients:
                 waits, label = bool(outcome.waits), label_of(one, agents)
                 works = busy.get((one.process.pid, one.instance.uuid)) if one.process is not None else None
                 found.append(_listed(INSTANCE, outcome.address, label, waits, one.since, works))
+                if waits and (project := clean(os.path.basename(one.cwd))):
+                    found[-1]["project"] = project
                 found += map(self._listed_child, self.children.get(one.instance, ()) if not waits else ())
         return [one for one in found if parked or not one.parked]
 

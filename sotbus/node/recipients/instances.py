@@ -206,6 +206,7 @@ class Instances:
                 if runs == is_live and (not runs or before.handle == new.handle):
                     return
                 new = replace(new, label=before.label, native=before.native or new.native, since=before.since)
+                new = replace(new, cwd=new.cwd or before.cwd)
             parked = displaced if runs else [new]
             self._save([*([new] if runs else []), *(replace(one, process=None) for one in parked)])
 

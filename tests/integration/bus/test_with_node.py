@@ -119,3 +119,9 @@ def test_ask_works_with_a_node_that_does_not_know_first_reply(monkeypatch):
         reply = threads.submit(asker.ask, "@old2", "ready?", WAIT_S)
         next(other.messages()).reply("yes")
         assert reply.result().text == "yes"
+
+
+@pytest.mark.parametrize("method", ["list", "recipients"])
+def test_a_filter_must_be_text(method):
+    with open_bus("a") as a, pytest.raises(TypeError):
+        getattr(a, method)(name=None)

@@ -289,6 +289,32 @@ def test_the_command_clears_up_after_real_sessions(bench: Bench, node_runs: bool
     assert "again" in resumed.run("poll", CLAUDE_CODE_SESSION_ID=U)[1]
 
 
+def test_an_ended_session_is_found_by_its_project_and_stays_for_its_handles_unread_mail(bench: Bench) -> None:
+    def hook(agent: Agent, event: str, conversation: str) -> None:
+        agent.hook(event, "claude", {"session_id": conversation}, CLAUDE_CODE_SESSION_ID=conversation)
+
+    def run(*words: str) -> str:
+        status, out, errors = live.run(*words, CLAUDE_CODE_SESSION_ID=V)
+        assert status == 0, errors
+        return out
+
+    live, ended = bench.agent(folder="live"), bench.agent(folder="paper")
+    hook(live, "start", V)
+    hook(ended, "start", U)
+    run("send", "@paper-vm", "important")
+    hook(ended, "end", U)
+    ended.end()
+    bench.agents.remove(ended)
+    age(bench.nodes.base)
+    assert run("recipients", "--name", "nobody") == "(none)\n"
+    run("prune", "--ended", "--older", MOMENT, "--yes")
+    (row,) = map(json.loads, run("recipients", "--name", "PAPER", "--json").splitlines())
+    assert (row["address"].partition("@")[0], row["project"]) == (U, "paper")
+    assert "(in paper)" in run("recipients")
+    run("prune", "--ended", "--older", MOMENT, "--yes", "--unread")
+    assert run("recipients", "--name", "paper") == "(none)\n"
+
+
 def test_the_node_forgets_an_old_session_but_keeps_its_mail(past: Past) -> None:
     past.ended(U, unread=1)
     past.mutes.add(U, "guard")
