@@ -105,7 +105,7 @@ class Service:
             operation = operation_for(name, caller.kind)
             if self.draining:
                 raise Busy("this node is ending and takes nothing new; nothing was done")
-            if age_s >= caller.waits_s and operation.bound_s < math.inf:
+            if age_s >= caller.waits_s and operation.bound_s < math.inf and name != ops.StatusRequest.op:
                 raise FilingFailed(
                     f"too late: the request may be {age_s:.0f}s old, since this node did not run or had too much to "
                     f"do, and its sender waits {seconds(caller.waits_s)}; nothing was filed"

@@ -93,3 +93,14 @@ def test_a_client_that_has_gone_before_its_request_is_begun_gets_nothing_filed(n
         assert heard["payload"] == {"ok": True}
         assert stays.ask("sotbus.status", {})["status"]["clients"] == 1
     assert [line["msg"] for line in nodes.lines("far")] == ["stays"]
+
+
+async def test_the_status_is_answered_just_after_a_standstill():
+    clock = Clock()
+    asked = Asked(clock)
+    async with asked.near, asked.far, trio.open_nursery() as nursery:
+        nursery.start_soon(asked.connection.run)
+        await asked.ask(HELLO)
+        clock.now += 40.0
+        assert (await asked.ask(request(1, "sotbus.status", {}))).get("ok")
+        nursery.cancel_scope.cancel()
