@@ -76,7 +76,7 @@ def load(base: Path) -> bool:
 
     hooks_s, shells_s = used_s(command), used_s(":")
     print(f"{LOADED} hooks: {hooks_s:.2f} s of a processor; as many shells that do nothing: {shells_s:.2f} s")
-    return at_most("share of a core that the hooks add, in percent", (hooks_s - shells_s) / 60 * 100, 1.0)
+    return at_most("the hooks add", (hooks_s - shells_s) / 60 * 100, 1.0, "% of a core")
 
 
 def _environ(base: Path) -> dict[str, str]:
