@@ -195,6 +195,8 @@ def stopped_node(box, kind):
     os.kill(node, signal.SIGSTOP)
     agent.take_turn()
     os.kill(node, signal.SIGCONT)
+    # For a moment it refuses requests, which may have been sent while it was stopped.
+    wait_until(lambda: box.run("sotbus", "recipients", status=None).returncode == 0, "the node takes requests again")
     agent.check_wake()
 
 
