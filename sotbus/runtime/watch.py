@@ -151,6 +151,7 @@ class Watches:
     def closed(self) -> bool:
         return any(watch.closed for watch in self._several)
 
+    @trio.lowlevel.enable_ki_protection  # Ctrl-C inside start_soon would leave a coroutine that never runs
     async def wait(self) -> None:
         """Return when any of them may have grown. *Errors* and *Cancellation*: as of :meth:`MailWatch.wait`."""
         if len(self._several) == 1:

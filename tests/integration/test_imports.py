@@ -109,7 +109,10 @@ def test_the_commands_of_a_conversation_import_nothing_slow(desk: Desk, cold: Co
     def run(*words: str, expect: str = "", without: tuple[str, ...] = ()) -> str:
         out, loaded = cold.run(*words)
         assert expect in out
-        assert loaded & {*SLOW - {"zlib"}, *without} == set(), words  # zlib has the checksums of cursors and self files
+        allowed = {"zlib"}  # for the checksums of cursors and self files
+        if "sotbus.comm.lock.waiter" in loaded:  # the node held a lock, so the command had to wait anyway
+            allowed |= {"collections", "functools", "threading"}
+        assert loaded & {*SLOW - allowed, *without} == set(), words
         return out
 
     run("send", "sender", TEXT, expect="delivered", without=("sotbus.comm.registry", "sotbus_nfs"))
