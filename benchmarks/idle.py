@@ -16,7 +16,8 @@ from sotbus.testing import FakeInbound
 
 SESSIONS = sized(1000, 3)
 LINKS = sized(20, 2)
-SETTLE_S = sized(10.0, 0.0)
+SETTLE_S = sized(65.0, 0.0)
+"""Within a minute the node has saved and indexed what the arrival of the sessions left to do."""
 IDLE_S = sized(60.0, 0.1)
 """Long enough to include the tasks that run once a minute."""
 

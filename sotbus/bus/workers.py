@@ -20,6 +20,7 @@ from sotbus.comm.registry_file import RegistryFile
 from sotbus.comm.sending import Outbox, touch
 from sotbus.comm.snapshot import Position, Snapshot, snapshot_of
 from sotbus.errors import FilingFailed, NotJoined, RegistryUnreadable, SotbusError
+from sotbus.runtime.watch import Signature, signature_of
 from sotbus.wire import message
 
 if TYPE_CHECKING:
@@ -126,10 +127,12 @@ class Reader:
         self.queue: deque[Part] = deque()
         self.shown: Part | None = None
         self._registry = RegistryFile(mailbox.client)
+        self._read_whole: Signature | None = None  # of the file, when the last step had read all of it
 
     def read(self) -> tuple[Snapshot, list[Message]]:
         """What is new. *Errors*: NotJoined, InboxBusy, SotbusError; the cursor does not move."""
-        seen = self._snapshot()
+        self._check_owner()
+        seen = self._mailbox.read(self.client.notify)
         return seen, [shown for line in seen.lines if (shown := message_of(line, self.key)) is not None]
 
     def advance(self, seen: Snapshot) -> None:
@@ -148,14 +151,20 @@ class Reader:
         *Errors*: as :meth:`read` and :meth:`advance`; the next step begins where this one failed.
         """
         self.confirm()
+        if self.queue:
+            return
+        self._check_owner()
+        now = signature_of(self._mailbox.path)
+        if now is not None and now == self._read_whole and self._mailbox.is_ours():
+            return
+        seen = self._mailbox.read(self.client.notify)
+        self.queue.extend(parts(seen, self.key))
         if not self.queue:
-            seen = self._snapshot()
-            self.queue.extend(parts(seen, self.key))
-            if not self.queue:
-                self.advance(seen)  # lines that nobody is ever shown
+            self.advance(seen)  # lines that nobody is ever shown
+        self._read_whole = now if now is not None and now.size == seen.end else None
 
-    def _snapshot(self) -> Snapshot:
-        """The inbox from the cursor on, where the handle is still this session's. *Errors*: as :meth:`read`."""
+    def _check_owner(self) -> None:
+        """*Errors*: NotJoined where the handle is no longer this session's."""
         if self.owner is not None and self._registry.changed():
             try:
                 agents: dict[str, Any] = self.client.registry.agents()
@@ -166,7 +175,6 @@ class Reader:
             except SotbusError:
                 self._registry.forget()
                 raise
-        return self._mailbox.read(self.client.notify)
 
 
 def parts(seen: Snapshot, handle: str) -> Iterator[Part]:
@@ -179,7 +187,7 @@ def parts(seen: Snapshot, handle: str) -> Iterator[Part]:
     def part(last: Message) -> Part:
         nonlocal begin, before
         piece = Snapshot(begin, b"".join(line + b"\n" for line in group))
-        piece.cursor = before
+        piece.cursor, piece.inode = before, seen.inode
         begin = Position(piece.total, piece.end, piece.last)
         before = Cursor(piece.total, cursor.cksum(piece.last), "")
         return Part(last, piece)

@@ -66,8 +66,7 @@ def write(folder: Folder, handle: str, hint: Hint) -> None:
             make_folder(folder.state)
         fd = open_regular(path, os.O_WRONLY | os.O_CREAT)
         try:
-            os.ftruncate(fd, 0)
-            os.write(fd, text.encode())
+            os.ftruncate(fd, os.write(fd, text.encode()))  # ext4 flushes a file that was cut to nothing and rewritten
         finally:
             os.close(fd)
     except OSError:

@@ -174,6 +174,8 @@ class Snapshot:
         handles, kept = list(agents), [handle for handle in before if handle in agents]
         if not kept or handles[: len(kept)] != kept or top != self._top:
             return None
+        if sum(now[handle] != before[handle] for handle in kept) > max(8, len(kept) // 2):
+            return None  # finding them takes longer than encoding the others
         added = handles[len(kept) :]
         last = next(reversed(before)) if added else None
         data, done, out, is_plain = memoryview(self._text.data), 0, bytearray(), True

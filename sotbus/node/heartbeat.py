@@ -17,6 +17,7 @@ from sotbus.comm.registry_file import RegistryFile
 from sotbus.errors import FolderError, SotbusError
 from sotbus.files import is_there
 from sotbus.runtime.threads import run_in_thread
+from sotbus.runtime.ticks import tick
 from sotbus.wire import message
 
 if TYPE_CHECKING:
@@ -84,7 +85,7 @@ class Heartbeat:
         """Log when the folder hangs, and when it answers again, until cancelled."""
         root, since = self._client.folder.root, math.inf
         while True:
-            await trio.sleep(LOOK_S)
+            await tick(LOOK_S)
             now = trio.current_time()
             if since == math.inf and now - self._looks_since >= HANG_S:
                 since = self._looks_since
@@ -97,7 +98,8 @@ class Heartbeat:
         """Check and stamp until cancelled. A mount that hangs holds up nothing but this task."""
         while True:
             await self.look()
-            await trio.sleep(min(LOOK_MAX_S, max(LOOK_S, self._look_took_s / LOOK_SHARE)))
+            for _ in range(math.ceil(min(LOOK_MAX_S, self._look_took_s / LOOK_SHARE) / LOOK_S) or 1):
+                await tick(LOOK_S)
 
     async def look(self) -> None:
         """Check the rows once, and stamp them where that is due."""
@@ -119,7 +121,7 @@ class Heartbeat:
         self._alive = held
         clock_s = self._client.clock()
         due = began >= self._stamped_at + STAMP_S or abs(clock_s - self._stamped_clock_s) >= STAMP_S
-        if held == self._stamped and not due:
+        if not due and (held is self._stamped or held == self._stamped):
             return
         if held:
             await run_in_thread(lambda: self._stamp(held), self._limiter)
@@ -139,12 +141,13 @@ class Heartbeat:
             raise FolderError(f"the comm folder {root} is gone: it was moved away, removed or unmounted")
         self._client.registry.lock.free_dead()
         if self._registry.changed():
-            self._found = None
             try:
-                self._agents = self._client.registry.agents()
+                agents = self._client.registry.agents()
             except SotbusError:
                 self._registry.forget()
                 raise
+            if agents != self._agents:
+                self._agents, self._found = agents, None
         version = self._rows.version()
         if self._found is None or self._found[0] != version:
             self._found = version, self._rows.held(self._agents)
@@ -153,13 +156,14 @@ class Heartbeat:
     def _stamp(self, held: frozenset[str]) -> None:
         now = message.stamp(self._client.clock())
 
-        def change(document: dict[str, Any]) -> bool:
+        def change(agents: dict[str, Any]) -> bool:
             changed = False
             for handle in held:
-                entry = entry_of(document["agents"], handle)
+                entry = entry_of(agents, handle)
                 if entry is not None and entry.get("last_seen") != now:
                     entry["last_seen"] = now
                     changed = True
             return changed
 
-        self._client.registry.update(change, LOCK_S)
+        self._client.registry.update(lambda document: change(document["agents"]), LOCK_S)
+        change(self._agents)  # so that the next check finds nothing new in this write

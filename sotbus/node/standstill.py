@@ -11,16 +11,16 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING
 
-import trio
+from sotbus.runtime.ticks import tick
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-TICK_S = 0.25
+TICK_S = 0.5
 """How often the process notes that it runs, in seconds."""
 
-LEAST_S = 1.0
-"""A shorter gap is a busy machine and no standstill: every sender waits longer."""
+LEAST_S = 0.75
+"""A shorter delay of a tick is a busy machine and no standstill: every sender waits longer."""
 
 DRAIN_S = 0.5
 """How long after a standstill a request that is read may have come during it. The process reads what the kernel holds
@@ -57,7 +57,7 @@ class Standstill:
         """Watch until cancelled."""
         while True:
             self._note()
-            await trio.sleep(TICK_S)
+            await tick(TICK_S)
 
     def _note(self) -> float:
         now = self._clock()

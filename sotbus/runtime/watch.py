@@ -12,7 +12,7 @@ import ctypes
 import functools
 import os
 import struct
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import trio
 
@@ -22,7 +22,7 @@ from sotbus.machine import file_systems
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from sotbus.comm.folder import Folder, fresh_stat
+    from sotbus.comm.folder import Folder
     from sotbus.machine.box import Box
     from sotbus.runtime.mount_limits import Worker
 
@@ -36,7 +36,20 @@ _EVENT = struct.Struct("iIII")
 
 READ_BYTES = 1 << 16
 
-Signature = tuple[int, int, int, int] | None
+
+class Signature(NamedTuple):
+    """What changes when a mailbox grows or is replaced."""
+
+    device: int
+    inode: int
+    size: int
+    changed_ns: int
+
+
+def signature_of(path: str) -> Signature | None:
+    """None if the file cannot be opened. It may block."""
+    there = fresh_stat(path)
+    return there and Signature(there.st_dev, there.st_ino, there.st_size, there.st_mtime_ns)
 
 
 class MailWatch:
@@ -56,7 +69,7 @@ class MailWatch:
         self._every_s = file_systems.UNKNOWN.watch_interval_s
         self._fd = -1
         self._wd = -1
-        self._seen: Signature = None
+        self._seen: Signature | None = None
         self._next_check: float | None = None
         self.closed = False
 
@@ -99,7 +112,7 @@ class MailWatch:
             await trio.sleep_until(self._next_check)
         return False
 
-    def _note(self, seen: Signature) -> None:
+    def _note(self, seen: Signature | None) -> None:
         self._seen = seen
         self._next_check = trio.current_time() + (SLOW_POLL_S if self._wd >= 0 else self._every_s)
 
@@ -110,13 +123,13 @@ class MailWatch:
             trio.lowlevel.notify_closing(fd)
             os.close(fd)
 
-    def _arm(self) -> Signature:
+    def _arm(self) -> Signature | None:
         """In a thread: watch the folder that has the inbox's name now, then check the inbox: so no change is missed."""
         kind = file_systems.of_mount(self._box.mount_of(self._folder))
         self._every_s = kind.watch_interval_s
         if not kind.coherent or os.path.islink(self.path) or not self._add_watch():
             self._wd = -1
-        return self._signature()
+        return signature_of(self.path)
 
     def _add_watch(self) -> bool:
         """Watch the folder; returns whether that is possible."""
@@ -134,11 +147,6 @@ class MailWatch:
             elif wd == self._wd and mask & (IN_IGNORED | IN_MOVE_SELF):  # another folder may have the name
                 about, self._wd, self._next_check = True, -1, trio.current_time()
         return about
-
-    def _signature(self) -> Signature:
-        """What changes when the inbox grows."""
-        there = fresh_stat(self.path)
-        return there and (there.st_dev, there.st_ino, there.st_size, there.st_mtime_ns)
 
 
 class Watches:

@@ -11,6 +11,7 @@ from sotbus.bus.values import message_of
 from sotbus.comm.blocks import end_of_last_line, line_before
 from sotbus.comm.folder import open_regular
 from sotbus.comm.state_mail import FOLDERS
+from sotbus.resolve.local import HERE, SUBAGENT
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -27,16 +28,17 @@ class FirstReplies:
     def __init__(self) -> None:
         self._first: OrderedDict[str, Dispatch | None] = OrderedDict()
 
+    def begun(self, new: Outgoing, sent: Dispatch) -> None:
+        """Note a message for this node before it is filed: its sender and its reader may be faster than the event."""
+        if sent.message_id and not new.is_repeatable and sent.node == HERE and sent.kind != SUBAGENT:
+            self._first[sent.message_id] = None
+            if len(self._first) > MAX_MESSAGES:
+                self._first.popitem(last=False)
+
     def filed(self, new: Outgoing, sent: Dispatch) -> None:
-        """Note a message, and that it is a reply. For the trio thread."""
+        """Note a reply. For the trio thread, as :meth:`begun`."""
         if new.replied_to is not None and self.is_unanswered(new.replied_to.message_id):
             self._first[new.replied_to.message_id] = sent
-        elif new.replied_to is not None and new.replied_to.message_id not in self._first:
-            self._first[new.replied_to.message_id] = sent._replace(kind="")  # it may have overtaken its message
-        if sent.message_id and not new.is_repeatable:
-            self._first.setdefault(sent.message_id)
-        while len(self._first) > MAX_MESSAGES:
-            self._first.popitem(last=False)
 
     def is_unanswered(self, message_id: str) -> bool:
         """Whether a message is known to have no reply. No I/O."""

@@ -165,8 +165,8 @@ class Messages:
 
     def is_unanswered(self, party: Party, message_id: str) -> bool:
         """Whether this party has sent a message recently, and this node has filed no reply since. No I/O."""
-        one = self.receipts.recent.get(message_id)
-        return one is not None and party.has_sent(one) and self._first_replies.is_unanswered(message_id)
+        one = self.receipts.recent.get(message_id)  # None until the send has ended
+        return (one is None or party.has_sent(one)) and self._first_replies.is_unanswered(message_id)
 
     def _reply_lines(self, party: Party, message_id: str) -> list[bytes]:
         """The line of each reply; empty for one that was pruned."""

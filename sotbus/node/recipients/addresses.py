@@ -49,6 +49,7 @@ from sotbus.node.wake.records import Wakes
 from sotbus.node.wake.watchers import Watchers
 from sotbus.resolve.local import HANDLE, INSTANCE, SUBAGENT
 from sotbus.runtime.threads import run_in_thread
+from sotbus.runtime.ticks import tick
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -166,6 +167,7 @@ class Addresses:
             Deliveries(self.recipients.node, router.links, self.writers, receipts, self._hand_over),
             on_filed=(self.counters.filed, receipts.filed, self.waiters.filed, self.wakes.filed),
             on_failed=(self.counters.failed, self.waiters.failed),
+            on_begun=receipts.first_replies.begun,
         )
         auth = Authenticator(self._callers, router)
         return AgentService(
@@ -195,7 +197,7 @@ class Addresses:
         """Apply changed session records until cancelled."""
         thread = trio.CapacityLimiter(1)  # its own, since the comm folder may hang
         while True:
-            await trio.sleep(LOOK_S)
+            await tick(LOOK_S)
             with suppress(SotbusError):  # a full disk, say: hooks report it, and the next pass retries
                 await run_in_thread(self._reconciler.run, thread)
 

@@ -107,6 +107,7 @@ class Instances:
         self._natives: dict[tuple[str, str], str] = {}
         self._last_in: Counter[str] = Counter()  # by harness, the conversations that it ran last and has not closed
         self._called: dict[tuple[Instance, str], float] = {}  # later than the store has it
+        self._parked_at: object = None
 
     def __repr__(self) -> str:
         return f"<Instances, {sum(map(len, self.sessions.values()))} known>"
@@ -218,11 +219,16 @@ class Instances:
     def park_dead(self) -> None:
         """Park the sessions whose process has certainly ended. The others count as seen once a day."""
         with self._mutex:
+            now = self._clock()
+            version = self.version, self.processes.version(), now // 3600
+            if version == self._parked_at:
+                return
             for one in self.running():
-                if self.seen(one) < self._clock() - 86_400 and self.is_live(one):
+                if self.seen(one) < now - 86_400 and self.is_live(one):
                     self.note_call(one)
             dead = [one for one in self.running() if one.process and self._has_exited(one.process)]
             self._save([replace(one, process=None) for one in sorted(dead, key=lambda one: one.seen)])
+            self._parked_at = version
 
     def _has_exited(self, process: ProcessId) -> bool:
         """False if that is unknown: in another pid namespace, or while this process has no descriptor to spare."""

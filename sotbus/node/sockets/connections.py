@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.node.sockets.connection import Connection
+from sotbus.runtime.ticks import tick
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
 MOST = 512
 """Connections at a time, without the watchers of sessions. A command makes one and ends it."""
 
-LOOK_S = 5.0
+LOOK_S = 10.0
 """How often the connections are checked for one that is past its deadline."""
 
 
@@ -66,7 +67,7 @@ class Connections:
     async def run(self) -> None:
         """End those that are past a deadline, until cancelled."""
         while True:
-            await trio.sleep(LOOK_S)
+            await tick(LOOK_S)
             now = trio.current_time()
             for connection in tuple(self._open):
                 if why := connection.overdue(now):

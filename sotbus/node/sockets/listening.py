@@ -18,6 +18,7 @@ from sotbus.machine.runtime_folder import runtime_folder
 from sotbus.node.setup import listening_path
 from sotbus.node.sockets.unix_listener import open_unix_listener
 from sotbus.runtime.threads import run_in_thread
+from sotbus.runtime.ticks import tick
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -89,10 +90,10 @@ class Listening:
     async def _until_moved(self, listener: UnixListener) -> UnixListener:
         """Return a new listener once the socket of this one was removed. Makes removed lock files again, too."""
         while True:
-            await trio.sleep(LOOK_S)
+            await tick(LOOK_S)
             try:
-                lost = await self._in_thread(lambda: listener.lost_name)
-                if lost or await self._in_thread(self._has_lost_locks):
+                lost, lost_locks = await self._in_thread(lambda: (listener.lost_name, self._has_lost_locks()))
+                if lost or lost_locks:
                     await self._in_thread(self._claim_again)
                     newer = await self._open() if lost else None
                     self._log.warning("listens again", socket=self.path)

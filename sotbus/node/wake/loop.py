@@ -20,6 +20,7 @@ from sotbus.node.wake.watchers import key_of, watcher_key
 from sotbus.plugin.protocols import WakeOutcome
 from sotbus.resolve.local import HERE
 from sotbus.runtime.threads import run_in_thread
+from sotbus.runtime.ticks import next_tick
 from sotbus.wire.results import WakeCheck
 
 if TYPE_CHECKING:
@@ -125,11 +126,12 @@ class WakeLoop:
                     self.watchers.end_without(self._instances.is_live)
                     checked_at = now
                 if is_full := now >= self._look_at:
-                    self._look_at = now + LOOK_S
+                    self._look_at = next_tick(LOOK_S)
                 for session in await run_in_thread(partial(self._to_consider, filed, is_full), self._threads):
                     self._under_way.add(key_of(session))
                     nursery.start_soon(self._consider, session)
-                await trio.sleep(pause_s)
+                if pause_s:
+                    await trio.sleep(pause_s)
                 with trio.move_on_at(self._look_at):
                     await self._due.wait()
 

@@ -23,6 +23,7 @@ from sotbus import errors
 from sotbus.bus import bus as bus_module
 from sotbus.bus import program
 from sotbus.bus.bus import Bus, open_bus_over
+from sotbus.comm import offset_hint, snapshot
 from sotbus.comm.registry import Registry
 from sotbus.comm.session import membership, self_file
 from sotbus.machine import file_systems
@@ -101,6 +102,20 @@ async def test_a_hundred_messages_arrive_once_and_in_order(world: World) -> None
         assert got == [str(number) for number in range(100)]
         assert await polled(b) == ["99"]  # it was handed out, and nobody asked for the next
         assert await polled(b) == []
+
+
+async def test_the_next_message_of_a_large_mailbox_is_found_without_counting_from_the_start(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    starts, count = [], snapshot._count
+    monkeypatch.setattr(snapshot, "_count", lambda *given: starts.append(given[-1]) or count(*given))
+    async with two_buses(world) as (a, b):
+        mail = b.messages(0)
+        for text in ("x" * offset_hint.WORTH_BYTES, "second", "third"):
+            await a.send("@b", text)
+            assert (await anext(mail)).text == text
+    assert len(starts) == 2
+    assert min(starts) > offset_hint.WORTH_BYTES
 
 
 async def test_a_restart_between_messages_shows_only_the_unfinished_one_again(world: World) -> None:
