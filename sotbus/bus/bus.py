@@ -34,7 +34,7 @@ from sotbus.comm.session.selection import select
 from sotbus.errors import BadRequest, FolderError, MountHung, SotbusError
 from sotbus.runtime.mount_limits import DISK_S, Worker, limiter_of
 from sotbus.runtime.threads import run_in_thread
-from sotbus.runtime.watch import MailWatch, Watches
+from sotbus.runtime.watch import MailWatch
 from sotbus.times import MAX_WHOLE_S
 from sotbus.wire.message import check_text, stamp
 from sotbus.wire.operations import AckRequest, FileRequest, MessageRequest, SendRequest
@@ -415,7 +415,7 @@ class Bus(Replies):
         _check_wait(wait_s)
         self._boxes.check(self._reading.notify, has_mail=True)
         worker = self._read_worker
-        watch = Watches([MailWatch(box.client.folder, box.key, box.client.box, worker) for box in self._boxes])
+        watch = MailWatch(self._boxes, worker)
         mail = Mail(self, self._readers(), worker, watch, lambda: self._used.set(), wait_s)
         self._mail.add(mail)
         return mail

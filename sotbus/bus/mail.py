@@ -12,7 +12,7 @@ from sotbus.bus.workers import Follower
 from sotbus.comm.own_mail import merged, merged_lines
 from sotbus.errors import InboxBusy
 from sotbus.runtime.mount_limits import DISK_S, Worker, limiter_of
-from sotbus.runtime.watch import MailWatch, Watches
+from sotbus.runtime.watch import MailWatch
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -39,7 +39,7 @@ class Mail:
         bus: Replies,
         readers: Sequence[Reader],
         worker: Worker,
-        watch: Watches,
+        watch: MailWatch,
         used: Callable[[], None],
         wait_s: float,
     ) -> None:
@@ -112,7 +112,7 @@ async def follow(
     """
     worker = worker or await worker_of(boxes[0].client)
     followers = [Follower(box.client, box.key, unread=unread, is_ours=box.is_ours) for box in boxes]
-    watch = Watches([MailWatch(box.client.folder, box.key, box.client.box, worker) for box in boxes])
+    watch = MailWatch(boxes, worker)
     try:
         while True:
             with trio.move_on_after(IDLE_S) as pause:

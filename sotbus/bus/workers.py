@@ -20,6 +20,7 @@ from sotbus.comm.registry_file import RegistryFile
 from sotbus.comm.sending import Outbox, touch
 from sotbus.comm.snapshot import Position, Snapshot, snapshot_of
 from sotbus.errors import FilingFailed, NotJoined, RegistryUnreadable, SotbusError
+from sotbus.files import is_there
 from sotbus.runtime.watch import Signature, signature_of
 from sotbus.wire import message
 
@@ -155,7 +156,8 @@ class Reader:
             return
         self._check_owner()
         now = signature_of(self._mailbox.path)
-        if now is not None and now == self._read_whole and self._mailbox.is_ours():
+        is_absent = now is None and _is_absent(self._mailbox.path)
+        if (is_absent or (now is not None and now == self._read_whole)) and self._mailbox.is_ours():
             return
         seen = self._mailbox.read(self.client.notify)
         self.queue.extend(parts(seen, self.key))
@@ -175,6 +177,13 @@ class Reader:
             except SotbusError:
                 self._registry.forget()
                 raise
+
+
+def _is_absent(path: str) -> bool:
+    try:
+        return not is_there(path)
+    except OSError:  # a read reports it
+        return False
 
 
 def parts(seen: Snapshot, handle: str) -> Iterator[Part]:

@@ -24,7 +24,7 @@ from sotbus.comm.own_mail import Mailbox
 from sotbus.comm.snapshot import Snapshot
 from sotbus.config.nicknames import Nicknames
 from sotbus.runtime.mount_limits import DISK_S, Worker, limiter_of
-from sotbus.runtime.watch import MailWatch, Watches
+from sotbus.runtime.watch import MailWatch
 from sotbus.wire import message
 
 SILENT_S = 10.0
@@ -116,7 +116,7 @@ async def wait_for_mail(boxes: Sequence[Mailbox], wait_s: float = math.inf) -> l
         limiter = await limiter_of(client.folder.root)
         worker = Worker(limiter, longest_s + DISK_S, longest_s + settings.mount_wait_s)
         readers = [Reader(box, handle if box is boxes[0] else None) for box in boxes]
-        watch = Watches([MailWatch(box.client.folder, box.key, client.box, worker) for box in boxes])
+        watch = MailWatch(boxes, worker)
         try:
             while True:
                 if handle is not None:

@@ -22,7 +22,7 @@ from sotbus.machine import file_systems
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from sotbus.comm.folder import Folder
+    from sotbus.comm.own_mail import Mailbox
     from sotbus.machine.box import Box
     from sotbus.runtime.mount_limits import Worker
 
@@ -53,36 +53,34 @@ def signature_of(path: str) -> Signature | None:
 
 
 class MailWatch:
-    """One handle's inbox, watched. :meth:`wait` returns when it may have grown since the wait before.
+    """Watches a reader's mailboxes. :meth:`wait` returns when any may have grown since the wait before.
 
-    The inbox may be absent, may be made later, and may be replaced by a rename; so may its folder.
+    A mailbox may be absent, may be made later, and may be replaced by a rename; so may its folder.
 
     :param worker: does the checks, which may block.
     """
 
-    def __init__(self, folder: Folder, handle: str, box: Box, worker: Worker) -> None:
-        self.path = folder.inbox(handle)
-        self._folder = folder.inboxes
-        self._name = os.fsencode(os.path.basename(self.path))
-        self._box = box
+    def __init__(self, boxes: Sequence[Mailbox], worker: Worker) -> None:
+        self._boxes = boxes
         self._worker = worker
-        self._every_s = file_systems.UNKNOWN.watch_interval_s
         self._fd = -1
-        self._wd = -1
-        self._seen: Signature | None = None
+        self._wds = [-1] * len(boxes)
+        self._names = [os.fsencode(os.path.basename(box.path)) for box in boxes]
+        self._every_s = file_systems.UNKNOWN.watch_interval_s
+        self._seen: list[Signature | None] = []
         self._next_check: float | None = None
         self.closed = False
 
     def __repr__(self) -> str:
-        how = "closed" if self.closed else "inotify" if self._wd >= 0 else f"a check every {self._every_s:g} s"
-        return f"<MailWatch {self.path} by {how}>"
+        how = "closed" if self.closed else "inotify" if -1 not in self._wds else f"a check every {self._every_s:g} s"
+        return f"<MailWatch {', '.join(box.path for box in self._boxes)} by {how}>"
 
     def __del__(self) -> None:
         if self._fd >= 0:
             os.close(self._fd)
 
     async def wait(self) -> None:
-        """Return at once the first time, later when the inbox may have grown since this last returned.
+        """Return at once the first time, later when a mailbox may have grown since this last returned.
 
         It may return without a new line; it never misses one that was filed after it last returned.
 
@@ -90,101 +88,61 @@ class MailWatch:
         *Cancellation*: changes nothing.
         """
         if self._next_check is None:
-            self._note(await self._worker.run(self._arm))
+            await self._check()
             return
         while not self.closed:
-            if await self._event():
-                return
-            before = self._seen
-            self._note(await self._worker.run(self._arm))
-            if self._seen != before:
+            if await self._event() or await self._check():
                 return
         raise trio.ClosedResourceError("this watch is closed")
 
     async def _event(self) -> bool:
-        """Wait for an event about the inbox (True), or until the next check is due (False)."""
+        """Wait for an event about a mailbox (True), or until the next check is due (False)."""
         assert self._next_check is not None
         with trio.move_on_at(self._next_check):
-            while self._wd >= 0:
+            while self._fd >= 0:
                 await trio.lowlevel.wait_readable(self._fd)
                 if self._drain():
                     return True
             await trio.sleep_until(self._next_check)
         return False
 
-    def _note(self, seen: Signature | None) -> None:
-        self._seen = seen
-        self._next_check = trio.current_time() + (SLOW_POLL_S if self._wd >= 0 else self._every_s)
+    async def _check(self) -> bool:
+        """Whether a mailbox has changed since the last check."""
+        before, self._seen = self._seen, await self._worker.run(self._arm)
+        self._next_check = trio.current_time() + self._every_s
+        return self._seen != before
 
     def close(self) -> None:
         """Close the descriptor; a wait that is under way ends with ClosedResourceError."""
-        fd, self._fd, self._wd, self.closed = self._fd, -1, -1, True
+        fd, self._fd, self.closed = self._fd, -1, True
         if fd >= 0:
             trio.lowlevel.notify_closing(fd)
             os.close(fd)
 
-    def _arm(self) -> Signature | None:
-        """In a thread: watch the folder that has the inbox's name now, then check the inbox: so no change is missed."""
-        kind = file_systems.of_mount(self._box.mount_of(self._folder))
-        self._every_s = kind.watch_interval_s
-        if not kind.coherent or os.path.islink(self.path) or not self._add_watch():
-            self._wd = -1
-        return signature_of(self.path)
-
-    def _add_watch(self) -> bool:
-        """Watch the folder; returns whether that is possible."""
-        if self.closed:
-            return False
-        self._fd, self._wd = _watch_folder(self._fd, self._wd, self._folder)
-        return self._wd >= 0
+    def _arm(self) -> list[Signature | None]:
+        """In a thread: watch the folders that have the names now, then check the mailboxes: so no change is missed."""
+        every_s = SLOW_POLL_S
+        for at, box in enumerate(self._boxes):
+            folder, wd = box.client.folder.inboxes, -1
+            kind = file_systems.of_mount(box.client.box.mount_of(folder))
+            if kind.coherent and not os.path.islink(box.path) and not self.closed:
+                self._fd, wd = _watch_folder(self._fd, self._wds[at], folder)
+            self._wds[at] = wd
+            if wd < 0:
+                every_s = min(every_s, kind.watch_interval_s)
+        self._every_s = every_s
+        return [signature_of(box.path) for box in self._boxes]
 
     def _drain(self) -> bool:
-        """Read all events; returns whether any can be about the inbox."""
+        """Read all events; returns whether any can be about a mailbox."""
         about = False
         for wd, mask, name in _events(self._fd):
-            if mask & IN_Q_OVERFLOW or (wd == self._wd and name == self._name):
+            if mask & IN_Q_OVERFLOW or (wd, name) in zip(self._wds, self._names, strict=True):
                 about = True
-            elif wd == self._wd and mask & (IN_IGNORED | IN_MOVE_SELF):  # another folder may have the name
-                about, self._wd, self._next_check = True, -1, trio.current_time()
+            elif wd in self._wds and mask & (IN_IGNORED | IN_MOVE_SELF):  # another folder may have the name
+                about, self._next_check = True, trio.current_time()
+                self._wds = [-1 if one == wd else one for one in self._wds]
         return about
-
-
-class Watches:
-    """Several mailboxes, watched as one; as :class:`MailWatch`."""
-
-    def __init__(self, several: Sequence[MailWatch]) -> None:
-        self._several = several
-
-    @property
-    def closed(self) -> bool:
-        return any(watch.closed for watch in self._several)
-
-    @trio.lowlevel.enable_ki_protection  # Ctrl-C inside start_soon would leave a coroutine that never runs
-    async def wait(self) -> None:
-        """Return when any of them may have grown. *Errors* and *Cancellation*: as of :meth:`MailWatch.wait`."""
-        if len(self._several) == 1:
-            await self._several[0].wait()
-            return
-
-        async def wait_for(watch: MailWatch) -> None:
-            with contextlib.suppress(trio.ClosedResourceError):
-                await watch.wait()
-            any_of_them.cancel_scope.cancel()
-
-        try:
-            async with trio.open_nursery() as any_of_them:
-                for watch in self._several:
-                    any_of_them.start_soon(wait_for, watch)
-        except BaseExceptionGroup as group:  # callers expect one error, and Ctrl-C is KeyboardInterrupt itself
-            errors = [one for one in group.exceptions if not isinstance(one, trio.Cancelled)]
-            raise (errors or group.exceptions)[0] from None
-        if self.closed:
-            raise trio.ClosedResourceError("this watch is closed")
-
-    def close(self) -> None:
-        """Close all of them."""
-        for watch in self._several:
-            watch.close()
 
 
 class FolderWatch:

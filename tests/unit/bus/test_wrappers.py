@@ -14,7 +14,7 @@ from support.world import WAIT_S, until
 import sotbus
 from sotbus import aio, errors, sync
 from sotbus.bus import Mail
-from sotbus.runtime.watch import Watches
+from sotbus.runtime.watch import MailWatch
 
 __all__ = ["here"]
 
@@ -24,8 +24,8 @@ pytestmark = pytest.mark.usefixtures("here")
 @pytest.fixture
 def waiting(monkeypatch):
     """Set once a bus waits for mail."""
-    event, wait = threading.Event(), Watches.wait
-    monkeypatch.setattr(Watches, "wait", lambda self: event.set() or wait(self))
+    event, wait = threading.Event(), MailWatch.wait
+    monkeypatch.setattr(MailWatch, "wait", lambda self: event.set() or wait(self))
     return event
 
 

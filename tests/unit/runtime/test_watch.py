@@ -38,8 +38,8 @@ def inbox(world: World) -> Path:
     return world.inbox("b")
 
 
-def watch_of(world: World) -> MailWatch:
-    return MailWatch(world.folder, "b", world.box(), Worker(trio.CapacityLimiter(1), 5))
+def watch_of(world: World, handles: str = "b") -> MailWatch:
+    return MailWatch([Mailbox(world.client("b"), handle) for handle in handles], Worker(trio.CapacityLimiter(1), 5))
 
 
 def append(path: Path, data: bytes = b"x\n") -> None:
@@ -115,6 +115,22 @@ async def test_an_append_and_a_rename_into_place_wake_and_another_mailbox_does_n
             append(inbox)
             await again.woken()
         assert "inotify" in repr(watch)
+
+
+async def test_several_mailboxes_share_one_descriptor_and_each_wakes(
+    world: World, inbox: Path, mock_clock: trio.testing.MockClock
+) -> None:
+    before = open_files()
+    with started(watch_of(world, "bc")) as watch:
+        await watch.wait()
+        assert len(open_files()) == len(before) + 1
+        async with trio.open_nursery() as nursery:
+            for handle in "cb":
+                waiting = Waiting(watch, nursery)
+                append(world.inbox("d"))
+                assert not await waiting.settled()
+                append(world.inbox(handle))
+                await waiting.woken()
 
 
 async def test_what_is_filed_between_two_waits_is_not_slept_through(
