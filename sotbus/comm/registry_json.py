@@ -232,7 +232,10 @@ def _text_of(value: Any, newline: str) -> str:
         return encode_string(value)
     if isinstance(value, dict):
         inner = newline + "  "
-        members = [f"{encode_string(key)}: {_text_of(item, inner)}" for key, item in value.items()]
+        members = [
+            f"{encode_string(key)}: {encode_string(item) if type(item) is str else _text_of(item, inner)}"
+            for key, item in value.items()
+        ]
         return "{" + inner + ("," + inner).join(members) + newline + "}" if members else "{}"
     if isinstance(value, list):
         inner = newline + "  "
