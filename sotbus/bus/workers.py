@@ -18,10 +18,10 @@ from sotbus.comm.offset_hint import Hint
 from sotbus.comm.own_mail import own_mailboxes
 from sotbus.comm.registry_file import RegistryFile
 from sotbus.comm.sending import Outbox, touch
+from sotbus.comm.signature import Signature, signature_of
 from sotbus.comm.snapshot import Position, Snapshot, snapshot_of
 from sotbus.errors import FilingFailed, NotJoined, RegistryUnreadable, SotbusError
 from sotbus.files import is_there
-from sotbus.runtime.watch import Signature, signature_of
 from sotbus.wire import message
 
 if TYPE_CHECKING:

@@ -12,11 +12,11 @@ import ctypes
 import functools
 import os
 import struct
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.comm.folder import fresh_stat
+from sotbus.comm.signature import Signature, signature_of
 from sotbus.machine import file_systems
 
 if TYPE_CHECKING:
@@ -35,21 +35,6 @@ _EVENT = struct.Struct("iIII")
 """wd, mask, cookie, and the length of the name that follows (inotify(7))."""
 
 READ_BYTES = 1 << 16
-
-
-class Signature(NamedTuple):
-    """What changes when a mailbox grows or is replaced."""
-
-    device: int
-    inode: int
-    size: int
-    changed_ns: int
-
-
-def signature_of(path: str) -> Signature | None:
-    """None if the file cannot be opened. It may block."""
-    there = fresh_stat(path)
-    return there and Signature(there.st_dev, there.st_ino, there.st_size, there.st_mtime_ns)
 
 
 class MailWatch:

@@ -132,6 +132,11 @@ def test_the_commands_of_a_conversation_import_nothing_slow(desk: Desk, cold: Co
     assert cold.run("list")[1] & SLOW <= {"zlib", "datetime"}
 
 
+def test_what_ask_needs_to_show_a_reply_does_not_import_trio() -> None:
+    program = "import sys, sotbus.bus.workers, sotbus.client.waiting; print('trio' in sys.modules)"
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "False\n"
+
+
 def test_a_poll_without_a_cursor_does_not_list_the_state_folder(desk: Desk, cold: Cold) -> None:
     desk.send(conversation(1), "x")
     calls = cold.calls("poll")
