@@ -21,7 +21,7 @@ AGES = sized(((365, 1.2), (3650, 2.0)), ((40, 1.2),))
 """Days of use, and the most that anything may cost then, as a multiple of its cost on a fresh node."""
 
 DAY = sized(CONVERSATIONS, ("killed worktree subagent", "unread"))
-CALLS, COMMANDS, STARTS = sized(200, 2), sized(12, 1), sized(5, 1)
+CALLS, COMMANDS, STARTS = sized(200, 2), sized(30, 1), sized(5, 1)
 IDLE_S = sized(4.0, 0.0)
 MAX_LIST = 2000
 """Characters of a list that an agent gets."""
