@@ -9,9 +9,8 @@ import trio
 
 def next_tick(every_s: float) -> float:
     """Return the next multiple of ``every_s`` on trio's clock."""
-    now = trio.current_time()
-    at = (math.floor(now / every_s) + 1) * every_s
-    return at if at > now else at + every_s  # rounding
+    passed = math.floor(trio.current_time() / every_s + 1e-6)  # the division may round a tick down to the one before
+    return (passed + 1) * every_s
 
 
 async def tick(every_s: float) -> None:
