@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import os
-import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
 from unittest.mock import patch
@@ -14,9 +13,11 @@ from unittest.mock import patch
 import trio
 
 import sotbus
+from benchmarks.agent_place import SOTBUS
+from benchmarks.aging import Agent
 from benchmarks.awaited import awaited_in_blocks
 from benchmarks.harness import at_most, in_blocks, ms, ratio, running, sized, until
-from benchmarks.node_place import SOTBUS, NodePlace
+from benchmarks.node_place import NodePlace
 
 ROUNDS = sized(600, 2)
 COMMANDS = sized(30, 1)
@@ -64,16 +65,11 @@ def python(base: Path) -> bool:
 
 
 def command(base: Path) -> bool:
-    """``sotbus ask`` beside ``sotbus send``, as whole processes."""
-    with responder(base) as (place, pids):
-
-        def run(*words: str, expect: str = "") -> None:
-            shown = subprocess.check_output((*SOTBUS, *words), env=place.environ, cwd=place.base, text=True)
-            assert expect in shown, shown
-
-        run("join", "--name", "asker")
-        ask = partial(run, "ask", "echo", TEXT + "?", expect="yes")
-        wall = in_blocks({"ask": ask, "send": partial(run, "send", "echo", TEXT, expect="delivered")}, COMMANDS, pids)
+    """``sotbus ask`` beside ``sotbus send``, as whole processes of an agent."""
+    with responder(base) as (place, pids), closing(Agent(place, "asker")) as agent:
+        ask = partial(agent.run, SOTBUS, "ask", "echo", TEXT + "?", expect="yes")
+        send = partial(agent.run, SOTBUS, "send", "echo", TEXT, expect="delivered")
+        wall = in_blocks({"ask": ask, "send": send}, COMMANDS, pids)
     print(f"sotbus ask: {ms(wall['ask'])}; sotbus send: {ms(wall['send'])}")
     return at_most("sotbus ask / sotbus send", ratio(wall["ask"], wall["send"]), TARGET)
 
