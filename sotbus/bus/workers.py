@@ -160,7 +160,7 @@ class Reader:
         if (is_absent or (now is not None and now == self._read_whole)) and self._mailbox.is_ours():
             return
         seen = self._mailbox.read(self.client.notify)
-        self.queue.extend(parts(seen, self.key))
+        self.queue = deque(parts(seen, self.key))
         if not self.queue:
             self.advance(seen)  # lines that nobody is ever shown
         self._read_whole = now if now is not None and now.size == seen.end else None
@@ -201,7 +201,7 @@ def parts(seen: Snapshot, handle: str) -> Iterator[Part]:
         before = Cursor(piece.total, cursor.cksum(piece.last), "")
         return Part(last, piece)
 
-    for line in seen.lines:
+    for line in seen.each_line():
         found = message_of(line, handle)
         if found is not None:
             if shown is not None:

@@ -142,7 +142,12 @@ class Snapshot:
     @property
     def lines(self) -> list[bytes]:
         """All lines after the position, without their newlines. *Errors*: as of :meth:`blocks`."""
-        return [line for block in self.blocks() for line in block[:-1].split(b"\n")]
+        return list(self.each_line())
+
+    def each_line(self) -> Iterator[bytes]:
+        """As :attr:`lines`, with one block in memory at a time."""
+        for block in self.blocks():
+            yield from block[:-1].split(b"\n")
 
     @property
     def hint(self) -> Hint:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.comm import cursor
+from sotbus.comm import cursor, offset_hint
 from sotbus.comm.blocks import newlines_between
 from sotbus.comm.folder import open_regular
 from sotbus.comm.snapshot import position_of
@@ -90,7 +90,9 @@ def _counted(folder: Folder, key: str, files: tuple[Signature, int], before: _Co
     try:
         if before is not None:
             return before._replace(end=end, lines=before.lines + newlines_between(fd, before.end, end))
-        start = position_of(fd, cursor.read(folder.cursor(key))).at if files[0] is not None else 0
+        start = 0
+        if files[0] is not None:
+            start = position_of(fd, cursor.read(folder.cursor(key)), offset_hint.read(folder, key)).at
         return _Count(files, start, end, newlines_between(fd, start, end))
     finally:
         os.close(fd)

@@ -103,7 +103,7 @@ class Roster:
             with suppress(SotbusError):
                 seen = reading.look_at(self._clients[one.kind], key, lambda _warning: None)
                 if count := reading.unread(seen, key):
-                    first = parse(next((line for line in seen.lines if counts(line, key)), b"")) or {}
+                    first = parse(next((line for line in seen.each_line() if counts(line, key)), b"")) or {}
                     one.update(unread=count, unread_since=str(first.get("ts", "")))
 
 

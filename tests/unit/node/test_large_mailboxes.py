@@ -1,0 +1,44 @@
+"""What the node reads of a large mailbox."""
+
+import os
+
+import pytest
+
+from sotbus.comm import blocks, reading
+from sotbus.node.filing.unread_limit import UnreadLimit
+from sotbus.node.messages.service_mailbox import ServiceMailbox
+from sotbus.wire import message
+
+LINE = message.encode("a", "b", "a", "x" * 1000, message.stamp())
+COUNT = 8 * blocks.BLOCK_BYTES // len(LINE)
+
+
+@pytest.fixture
+def client(world):
+    world.folder.ensure()
+    world.inbox("b").write_bytes(LINE * COUNT)
+    return world.client("b")
+
+
+def bytes_read(monkeypatch, work):
+    sizes, pread = [], os.pread
+
+    def counted(*given):
+        sizes.append(len(data := pread(*given)))
+        return data
+
+    monkeypatch.setattr(os, "pread", counted)
+    return work(), sum(sizes)
+
+
+def test_the_unread_limit_does_not_count_what_was_read(client, monkeypatch):
+    reading.advance(client, "b", reading.look_at(client, "b", print))
+    room, size = bytes_read(monkeypatch, lambda: UnreadLimit(5, 5000).room(client.folder, "b", len(LINE) * COUNT))
+    assert room == (5, 5000)
+    assert size < 20 * len(LINE)
+
+
+def test_a_page_of_a_backlog_is_taken_from_the_first_block(client, monkeypatch):
+    page, size = bytes_read(monkeypatch, lambda: ServiceMailbox(client, "b").read(""))
+    assert page.more
+    assert size <= len(LINE) * COUNT + 2 * blocks.BLOCK_BYTES  # one pass counts the lines
