@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from sotbus.plugin.protocols import Filing as Filing
     from sotbus.plugin.protocols import Harness as Harness
     from sotbus.plugin.protocols import HarnessSession as HarnessSession
+    from sotbus.plugin.protocols import Identity as Identity
     from sotbus.plugin.protocols import Inbound as Inbound
     from sotbus.plugin.protocols import LockManager as LockManager
     from sotbus.plugin.protocols import NotSentError as NotSentError
@@ -85,8 +86,8 @@ __all__, __getattr__, __dir__ = public_names(
         "sotbus.machine.installation": "install_hint",
         "sotbus.plugin.base_harness": "BaseHarness",
         "sotbus.plugin.installer": "Installer Rules",
-        "sotbus.plugin.protocols": "Addresses BoxFacts Delivery Destination Filing Harness HarnessSession Inbound "
-        "LockManager NotSentError OutcomeUnknownError Prompt Receipt Screen Transport WakeOutcome Waker",
+        "sotbus.plugin.protocols": "Addresses BoxFacts Delivery Destination Filing Harness HarnessSession Identity "
+        "Inbound LockManager NotSentError OutcomeUnknownError Prompt Receipt Screen Transport WakeOutcome Waker",
         "sotbus.comm.folder": "Folder",
         "sotbus.comm.session.handles": "is_handle",
         "sotbus.errors": "BadHandle BadRequest FilingFailed NoLiveSession NoThread NotHere SotbusError TooLarge",

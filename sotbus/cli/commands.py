@@ -801,10 +801,11 @@ def _config(parser: Parser) -> None:
         "  sotbus config check conf/*.toml        the same for files that are not in use yet\n"
         "  sotbus config show                     every setting, its value, and where that comes from\n"
         "  sotbus config show --json | jq .config\n"
-        "  sotbus config path --all               where a file is looked for, in order\n\n"
+        "  sotbus config path --all               where a file is looked for, in order\n"
+        "  sotbus config server > nats.conf       the NATS servers' config for this node and its peers\n\n"
         "exit status: 0 done, 1 the file cannot be used, 2 usage",
     )
-    actions = parser.add_subparsers(dest="action", required=True, metavar="{check,show,path}")
+    actions = parser.add_subparsers(dest="action", required=True, metavar="{check,show,path,server}")
     check = actions.add_parser(
         "check", allow_abbrev=True, help="validate the file and its plugins' tables; files that it names are not read"
     )
@@ -816,6 +817,10 @@ def _config(parser: Parser) -> None:
     path.flag("--all", "every place where a file is looked for, in order")
     for one, form in ((check, "one array"), (show, "one object"), (path, "one array")):
         one.flag("--json", f"print {form}")
+    server = actions.add_parser("server", help="print the config for the servers of a transport, such as NATS")
+    server.add("file", "peers files with the nodes to admit, instead of this box's", "file", nargs="*", default=())
+    server.add("--server", "the server that it is for, if their ports differ", metavar="HOST:PORT", default="")
+    server.add("--folder", "where a server has its certificate files (/etc/nats)", metavar="DIR", default="")
 
 
 class _Agents(tuple[str, ...]):
@@ -952,6 +957,7 @@ def _keys(parser: Parser) -> None:
         "  sotbus keys trust bob.box2 'KEY' --allow send,reply,list    a peer that dials this box\n"
         "  sotbus keys trust bob.box2 --nickname bob  change an entry; '' removes a value\n"
         "  sotbus keys trust ann.labhost 'KEY' --role hub --address tcp://labhost:7710\n"
+        "  sotbus keys trust bob.lab --address nats:spiffe://DOMAIN/host/lab/user/bob --allow send,reply,list\n"
         "  sotbus keys trust a.b.box3 'KEY' --user a.b    which part of the name is the user\n"
         "  sotbus keys trust bob.box2 --remove        stop trusting it\n\n"
         "A node that runs takes changes on when it reloads (SIGHUP).\n\n"

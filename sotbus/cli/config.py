@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from sotbus.config.loader import Config
+    from sotbus.config.peers import Peer
     from sotbus.machine.box import Box
 
 HIDDEN = "(not shown)"
@@ -87,7 +88,7 @@ class Row:
 
 def run_config(given: Namespace) -> int:
     here = this_box()
-    run = {"check": _check, "show": _show, "path": _path}[given.action]
+    run = {"check": _check, "show": _show, "path": _path, "server": _server}[given.action]
     return run(given, here)
 
 
@@ -115,6 +116,26 @@ def _check(given: Namespace, here: Box) -> int:
     if given.json:
         output.out(json.dumps(results))
     return 0 if all(result["ok"] for result in results) else EX_FAILED
+
+
+def _server(given: Namespace, here: Box) -> int:
+    """Print the servers' config for this node and the peers in some files. *Errors*: SotbusError."""
+    from sotbus.node.setup import read
+
+    setup = read(os.environ, given.config, [])
+    peers: list[Peer] = []
+    for file in given.file:
+        if not os.path.exists(file):
+            raise ConfigError(f"{file}: no such peers file")
+        peers += setup.own.read_peers(file, setup.plugins)
+    box = setup.facts(tuple(peers) if given.file else None)
+    configs = setup.plugins.server_configs(box, given.server, given.folder)
+    if not configs:
+        where = setup.config.path or "a config file"
+        raise ConfigError("no loaded plugin uses a server", hint=f'for NATS, add "nats" and [plugin.nats] to {where}')
+    for line in "\n".join(configs).splitlines():
+        output.out(line)
+    return 0
 
 
 def _problems(file: str) -> list[Problem]:

@@ -14,12 +14,12 @@ from sotbus.comm.lock.managers import identity_of
 from sotbus.comm.topology import GUEST, HUB, LINKED, PEER, Topology
 from sotbus.config import key_file, peers, peers_edit
 from sotbus.config import loader as configuration
-from sotbus.config.node_name import own_user
 from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest, FolderError, SotbusError, UsageError
 from sotbus.link.config_edit import DEFAULT
 from sotbus.link.planning import GRANTS
 from sotbus.machine.mounts import mount_of
+from sotbus.plugin.own_node import OwnNode
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -38,25 +38,22 @@ class Here:
         self.config = config = configuration.load(path)
         self.box = box
         self.host = box.declared_host
-        self.user = own_user(config, self.host)
+        self.own = OwnNode.of(config, self.host)
+        self.user, self.name = self.own.user, self.own.name
         folder = configuration.config_folder(os.environ)
         self.key_file = key_file.key_path(config.node_key_file, folder, self.host)
         self.peers_file = peers.peers_file(folder, self.host)
         self._plugins: Plugins | None = None
 
-    @property
-    def name(self) -> str:
-        return f"{self.user}.{self.host}"
-
     def trust_words(self, public_key: str) -> list[str]:
-        """The command with which another box trusts this node."""
-        words = ["sotbus", "keys", "trust", self.name, public_key]
+        """The command with which another box trusts this node: by this key, or for ``""`` by its identity."""
+        words = ["sotbus", "keys", "trust", self.name, *filter(None, [public_key])]
         if self.name.count(".") > 1:
             words += ["--user", self.user]
         role = self.role()
         if role is not None:
             words += ["--role", role]
-        address = self.address()
+        address = self.own.identity.address if self.own.identity and not public_key else self.address()
         if address is not None:
             words += ["--address", address]
         return words
@@ -88,6 +85,10 @@ class Here:
 
         plugins = self.plugins() if self.dials() else Plugins.load([DEFAULT], output.report)
         return plugins.address_problem(self.host, address)
+
+    def is_identity(self, address: str | None) -> bool:
+        """Whether an address names an identity, so that its peer needs no key. *Errors*: as :meth:`plugins`."""
+        return self.plugins().identify(self.host, address) is not None
 
     def role(self) -> str | None:
         """This box's role in its topology, by its folder's mount; None without a topology or a usable folder."""
@@ -125,16 +126,19 @@ def _new(given: Namespace, here: Here) -> int:
 def _show(given: Namespace, here: Here) -> int:
     """Print what others need. *Errors*: KeyFileError, ConfigError."""
     say = output.answer if given.action == "new" else output.out
-    public = key_file.load_key_pair(here.key_file).public
+    identity = here.own.identity
+    public = "" if identity and not os.path.lexists(here.key_file) else key_file.load_key_pair(here.key_file).public
+    fingerprint = key_file.fingerprint(public) if public else ""
     trusted = peers.read(here.peers_file)
     words = here.trust_words(public)
     if getattr(given, "json", False):
         document = {
             "node": here.name,
             "user": here.user,
-            "host": here.host,
-            "public_key": public,
-            "fingerprint": key_file.fingerprint(public),
+            "host": here.own.host,
+            "identity": identity.address if identity else None,
+            "public_key": public or None,
+            "fingerprint": fingerprint or None,
             "key_file": here.key_file,
             "peers_file": here.peers_file,
             "address": here.address(),
@@ -148,16 +152,22 @@ def _show(given: Namespace, here: Here) -> int:
         return 0
     rows = [
         ("node", here.name),
+        ("identity", identity.address if identity else ""),
         ("public key", public),
-        ("fingerprint", key_file.fingerprint(public)),
-        ("key file", here.key_file),
+        ("fingerprint", fingerprint),
+        ("key file", here.key_file if public else ""),
         ("peers file", f"{here.peers_file} ({len(trusted) or 'no'} peer{'' if len(trusted) == 1 else 's'})"),
     ]
     for title, value in rows:
-        say(f"{title:<11} {output.shown(value)}")
-    say("to link two boxes in one step: sotbus link [USER@]HOST, or sotbus link --invite")
-    say("to trust this node by hand, run on the other box:")
-    say(f"  {output.shown(shlex.join([*words, *here.grant_words()]))}")
+        if value:
+            say(f"{title:<11} {output.shown(value)}")
+    if identity:
+        say("to trust this node by its identity, run on the other box:")
+        say(f"  {output.shown(shlex.join([*here.trust_words(''), *here.grant_words()]))}")
+    if public:
+        say("to link two boxes in one step: sotbus link [USER@]HOST, or sotbus link --invite")
+        say("to trust this node by hand, run on the other box:")
+        say(f"  {output.shown(shlex.join([*words, *here.grant_words()]))}")
     _hint(here)
     return 0
 
@@ -183,18 +193,14 @@ def _trust(given: Namespace, here: Here) -> int:
             raise BadRequest(f"{given.name} is not in {here.peers_file}; nothing was changed")
         output.answer(f"removed     {old.name}")
         return _done(here)
-    if given.public_key is None:
-        known = next((peer for peer in peers.read(here.peers_file) if peer.is_called(given.name)), None)
-        if known is None or not values:
-            raise UsageError("sotbus keys trust: a PUBLIC_KEY is needed, or --remove")
-        given.public_key = known.public_key
     old, peer = _wanted(given, here, values)
     peers_edit.put(here.peers_file, peer)
-    way = f"dialled at {peer.address}" if peer.address else "it dials this box"
+    way = f"{'dialled' if peer.public_key else 'reached'} at {peer.address}" if peer.address else "it dials this box"
     output.answer(f"trusted     {peer.name} ({peer.role}; {way})")
-    if old is not None and old.public_key != peer.public_key:
+    if old is not None and old.public_key not in ("", peer.public_key):
         output.answer(f"old key     {_fingerprint(old)}")
-    output.answer(f"fingerprint {_fingerprint(peer)}")
+    if peer.public_key:
+        output.answer(f"fingerprint {_fingerprint(peer)}")
     if peer.allow:
         output.answer(f"allow       {', '.join(peer.allow)}")
     elif peer.role == PEER:
@@ -212,7 +218,7 @@ def _trust(given: Namespace, here: Here) -> int:
 def _wanted(given: Namespace, here: Here, values: dict[str, Any]) -> tuple[Peer | None, Peer]:
     """The present peer of this name, if any, and the new one. *Errors*: BadRequest, ConfigError."""
     key = given.public_key
-    if not peers.is_public_key(key):
+    if key is not None and not peers.is_public_key(key):
         raise BadRequest(f"that is no public key; expected {peers.EXPECTED_KEY}", hint="put it into single quotes")
     if given.address:
         malformed = "" if peers.is_address(given.address) else f"expected {peers.EXPECTED_ADDRESS}"
@@ -221,20 +227,30 @@ def _wanted(given: Namespace, here: Here, values: dict[str, Any]) -> tuple[Peer 
             raise BadRequest(f"the address {given.address!r} cannot be dialled: {problem}")
     trusted = peers.read(here.peers_file)
     old = next((peer for peer in trusted if peer.is_called(given.name)), None)
+    address = given.address if given.address is not None or old is None else old.address
+    by_identity = bool(address) and (given.address or not (old and old.public_key)) and here.is_identity(address)
+    if key is None:
+        key = old.public_key if old and not by_identity else ""
+        if not values or not (key or by_identity):
+            raise UsageError("sotbus keys trust: a PUBLIC_KEY is needed, an --address with an identity, or --remove")
     user, host = peers.name_of(given.name, given.user or (old.user if old else None))
     changed: dict[str, Any] = {name: None if value == "" else value for name, value in values.items()}
     changed |= {"user": user, "host": host, "public_key": key}
     peer = Peer(**(asdict(old) if old else {}) | changed)
-    if peer.is_called(here.name):
+    if by_identity:
+        if problem := here.own.peer_problem(peer, here.plugins()):
+            raise BadRequest(f"{given.name} {problem}; nothing was changed")
+    elif peer.is_called(here.name):
         raise BadRequest(f"{given.name} is this node itself; nothing was changed")
     if key == _own_public(here):
         raise BadRequest(f"that is this node's own public key, not {given.name}'s; nothing was changed")
-    holder = next((other for other in trusted if other.public_key == key and other is not old), None)
+    holder = next((other for other in trusted if key and other.public_key == key and other is not old), None)
     if holder is not None:
         raise BadRequest(f"{holder.name} has that public key already; nothing was changed")
-    if old is not None and old.public_key != key and not given.replace:
+    if old is not None and (old.public_key or old.address) != (key or peer.address) and not given.replace:
+        was = f"key (fingerprint {_fingerprint(old)})" if old.public_key else f"identity ({old.address})"
         raise BadRequest(
-            f"{old.name} is trusted already, with another key (fingerprint {_fingerprint(old)}); nothing was changed",
+            f"{old.name} is trusted already, with another {was}; nothing was changed",
             hint="ask its owner whether the key is new; --replace takes it",
         )
     return old, peer

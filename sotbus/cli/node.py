@@ -10,7 +10,7 @@ from sotbus.cli.bridge import own_node
 from sotbus.cli.context import this_box
 from sotbus.client.connection import RESTART_HINT, NoDaemonError, version_problem
 from sotbus.comm.autostart import start_hint
-from sotbus.config.loader import config_folder, setup_record
+from sotbus.config.loader import setup_record
 from sotbus.errors import NeedsNode, SotbusError, UsageError
 from sotbus.machine import HAS_NODE, NO_NODE
 from sotbus.wire.operations import StatusRequest
@@ -63,10 +63,10 @@ def _control(action: str, box: Box) -> int:
             "no node is set up for this config and comm folder; nothing was stopped",
             hint="run 'sotbus setup'; or 'sotbus node stop', then 'sotbus serve'",
         )
-    if action == "restart":  # a running node has kept the last valid file, and could not start again
-        from sotbus.config import peers
+    if action == "restart":  # a running node keeps its last valid files, and could not start again with invalid ones
+        from sotbus.node.setup import read
 
-        peers.read(peers.peers_file(config_folder(os.environ), box.declared_host))
+        read(node.record.node["environ"], None, [])
     pid = node.stop()
     output.out(f"Stopped the node (pid {pid})." if pid else "No node was running.")
     if action == "restart":

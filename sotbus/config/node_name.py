@@ -14,14 +14,8 @@ if TYPE_CHECKING:
     from sotbus.config.loader import Config
 
 
-def own_user(config: Config, host: str) -> str:
-    """The user in this node's name, ``<user>.<host>``: the configured one, else the operating system's.
-
-    :param host: this box's declared host.
-
-    *Errors*: ConfigError where that user has no name, or one that cannot be part of a node's; and where the config
-    names this box as the hub by its full name, which would make the box a guest of itself.
-    """
+def check_hub(config: Config, host: str) -> None:
+    """*Errors*: ConfigError if the config names this box as the hub by its full name: it would be its own guest."""
     hub = config.hub or ""
     if "." in hub and "." not in host and hub.partition(".")[0].lower() == host.lower():
         raise ConfigError(
@@ -29,6 +23,16 @@ def own_user(config: Config, host: str) -> str:
             f"box.host, and that is {quoted(host)}",
             hint=f'set hub = "{host}" in the table [topology] of the config of every box',
         )
+
+
+def own_user(config: Config, host: str) -> str:
+    """The user in the name of a node without an identity: the configured one, else the operating system's.
+
+    :param host: this box's declared host.
+
+    *Errors*: ConfigError where that user has no name, or one that cannot be part of a node's; as of :func:`check_hub`.
+    """
+    check_hub(config, host)
     if config.node_user is not None:
         return config.node_user
     uid = os.geteuid()

@@ -2,7 +2,7 @@
 
     [peers."ann.labhost"]                 # the node's name, <user>.<host>, in quotes
     user = "ann"                          # which part of the name is the user; may be left out where there is one dot
-    public_key = "..."                    # 40 characters
+    public_key = "..."                    # 40 characters; not needed with an address that names an identity
     role = "hub"                          # hub: the hub of ours; linked, guest: a box or guest of ours; peer: a peer
     address = "tcp://labhost:7710"        # of a form that a plugin dials; absent: it dials us
     allow = ["send", "reply", "list"]     # what it may do here; absent: addresses do not cross this link
@@ -14,7 +14,7 @@ file, also where several boxes share a home. docs/federation.md describes the ot
 from __future__ import annotations
 
 import os
-from dataclasses import MISSING, dataclass, field, fields
+from dataclasses import dataclass, field, fields
 
 from sotbus.address import UUID, Instance, is_service
 from sotbus.address import parse as parse_address
@@ -64,6 +64,7 @@ OTHERS_WRITE = 0o022
 
 
 EXPECTED_KEY = "40 characters of Z85, as 'sotbus keys show' prints them on that box"
+LACKS_KEY = f"lacks the key 'public_key'; expected {EXPECTED_KEY}"
 EXPECTED_ADDRESS = "SCHEME:REST without blanks, such as tcp://HOST:PORT; without the key it dials this box"
 
 
@@ -135,7 +136,7 @@ class Peer:
 
     user: str
     host: str
-    public_key: str = field(metadata=_key(_public_key, "its public key, in single quotes"))
+    public_key: str = field(default="", metadata=_key(_public_key, "its public key, in single quotes"))
     role: str = field(default=PEER, metadata=_key(_role, "what it is to this box (peer); hub: the hub of this one"))
     address: str | None = field(
         default=None, metadata=_key(_address, "where it is dialled, such as tcp://HOST:PORT; '' takes it away")
@@ -148,6 +149,8 @@ class Peer:
     same_user: bool = field(default=False, metadata=_key(_flag, "it belongs to the user of this node"))
     view: bool = field(default=True, metadata=_key(_flag, "bare names and IDs are looked up there too"))
     default_route: bool = field(default=False, metadata=_key(_flag, "it forwards mail for unknown nodes"))
+    owner: str = ""
+    """From the identity that its address names: equal for the nodes of one user. ``""`` for a node known by its key."""
 
     @property
     def name(self) -> str:
@@ -174,9 +177,7 @@ class Peer:
 
 
 KEYS = {"user": Key("user", text, "the user in NAME, where NAME has more than one dot")} | {
-    one.name: Key(one.name, one.metadata["read"], one.metadata["about"], required=one.default is MISSING)
-    for one in fields(Peer)
-    if one.metadata
+    one.name: Key(one.name, one.metadata["read"], one.metadata["about"]) for one in fields(Peer) if one.metadata
 }
 """The keys of a peer's table, in the order in which they are written."""
 
@@ -238,15 +239,15 @@ def is_address(text: str) -> bool:
     return good_scheme and good_rest and len(text) <= MAX_ADDRESS
 
 
-def read(path: str, address_problem: Callable[[str], str] = lambda _: "") -> tuple[Peer, ...]:
+def read(path: str, problem: Callable[[Peer], str] = lambda _: "") -> tuple[Peer, ...]:
     """The peers of a file, in its order; none where there is no file.
 
-    :param address_problem: what is wrong with an address for the loaded plugins, or ``""``.
+    :param problem: what the loaded plugins find wrong with a peer that has an address, or ``""``.
 
     *Errors*: :class:`ConfigError` for the first thing that is wrong, with file and line: no peer of such a file counts.
     """
     data = read_bytes(path)
-    peers, problems = validate(path, data, address_problem) if data else ((), [])
+    peers, problems = validate(path, data, problem) if data else ((), [])
     if problems:
         raise ConfigError(str(problems[0]))
     return peers
@@ -270,7 +271,7 @@ def read_bytes(path: str) -> bytes:
 
 
 def validate(
-    path: str, data: bytes, address_problem: Callable[[str], str] = lambda _: ""
+    path: str, data: bytes, problem: Callable[[Peer], str] = lambda _: ""
 ) -> tuple[tuple[Peer, ...], list[Problem]]:
     """The peers in a file's bytes, or none of them and everything that is wrong, by line."""
     parsed = parse(path, data)
@@ -296,10 +297,8 @@ def validate(
     peers = [peer for name, table in tables.items() if (peer := _peer(name, table, reader)) is not None]
     _validate_together(peers, reader)
     for peer in () if reader.problems else peers:
-        why = address_problem(peer.address) if peer.address is not None else ""
-        if why:
-            at = (TABLE, peer.name, "address")
-            reader.wrong(at, f"{header(peer.name)} address is {quoted(peer.address or '')}; {why}")
+        if peer.address is not None and (why := problem(peer)):
+            reader.wrong((TABLE, peer.name, "address"), f"{header(peer.name)} {why}")
     return () if reader.problems else tuple(peers), reader.by_line()
 
 
@@ -316,6 +315,8 @@ def _peer(name: str, table: Any, reader: Reader) -> Peer | None:
         return None
     before = len(reader.problems)
     values = reader.table(at, header(name), table, KEYS)
+    if isinstance(table, dict) and table.keys() <= KEYS.keys() - {"public_key", "address"}:
+        reader.wrong(at, f"{header(name)} {LACKS_KEY}")
     if isinstance(table, dict) and ("user" in values or "user" not in table):
         try:
             values["user"], values["host"] = name_of(name, values.get("user"))
@@ -335,7 +336,7 @@ def _validate_together(peers: list[Peer], reader: Reader) -> None:
         for other in peers[:place]:
             if peer.is_called(other.name):
                 reader.wrong(at, f"{header(peer.name)} is {header(other.name)} too: hosts compare without case")
-            elif peer.public_key == other.public_key:
+            elif peer.public_key and peer.public_key == other.public_key:
                 reader.wrong((*at, "public_key"), f"{header(peer.name)} has the public key of {header(other.name)}")
             if peer.nickname and peer.nickname.lower() == (other.nickname or "").lower():
                 reader.wrong((*at, "nickname"), f"{header(peer.name)} has the nickname of {header(other.name)}")

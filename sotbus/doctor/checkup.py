@@ -32,6 +32,7 @@ def all_checks() -> Sequence[tuple[str, Callable[[Place], Check]]]:
         ("config", box_checks.config),
         ("plugins", box_checks.plugins),
         ("host-name", box_checks.host_name),
+        ("identity", box_checks.identity),
         ("machine-id", box_checks.machine_id),
         ("folder", folder_checks.folder),
         ("folder-parts", folder_checks.folder_parts),

@@ -22,6 +22,8 @@ from sotbus.errors import RegistryUnreadable, SotbusError
 from sotbus.machine.box import Box
 from sotbus.machine.mounts import Mount
 from sotbus.plugin import harnesses
+from sotbus.plugin.manager import Plugins
+from sotbus.plugin.own_node import OwnNode
 
 if TYPE_CHECKING:
     from sotbus.comm.lock.protocol import LockManager
@@ -156,7 +158,15 @@ class Place:
         """The nodes that this box's peers file names; none without a file. *Errors*: ConfigError."""
         from sotbus.config.peers import peers_file, read
 
-        return read(peers_file(configuration.config_folder(self.environ), self.box.declared_host))
+        path = peers_file(configuration.config_folder(self.environ), self.box.declared_host)
+        if all(peer.public_key for peer in read(path)):  # then a plugin that fails to load does not hide them
+            return read(path)
+        return self.own_node.read_peers(path, Plugins.configured(self.config, lambda _: None))
+
+    @cached_property
+    def own_node(self) -> OwnNode:
+        """This box's node. *Errors*: as :attr:`config`; SotbusError for a credential that cannot be used."""
+        return OwnNode.of(self.config, self.box.declared_host)
 
     @cached_property
     def state_folder(self) -> str | None:

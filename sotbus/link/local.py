@@ -20,7 +20,6 @@ from sotbus.comm.lock.flock import LockTimeoutError
 from sotbus.comm.lock.lock_file import acquire
 from sotbus.comm.topology import PEER
 from sotbus.config import documents, key_file, loader, peers, peers_edit
-from sotbus.config.node_name import own_user
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.link import config_edit, endpoints, probes
 from sotbus.link.facts import Facts, read_peers
@@ -29,6 +28,7 @@ from sotbus.machine import HAS_NODE, NO_NODE, file_systems, installation
 from sotbus.machine.box import Box
 from sotbus.machine.terminals import wait_until
 from sotbus.node.setup import read as read_node_setup
+from sotbus.plugin.own_node import OwnNode
 from sotbus.setup import node_steps, systemd
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import Plan
@@ -87,10 +87,11 @@ class LocalBox:
     def facts(self) -> dict[str, object]:
         config, box, folder = self.node.config, self.node.box, self.node.client.folder
         identity, record = manager_record.own_identity(folder, box), manager_record.read(folder)
+        own = OwnNode.of(config, box.declared_host)
         try:
             return Facts(
-                own_user(config, box.declared_host),
-                box.declared_host,
+                own.user,
+                own.host,
                 self._key.public,
                 hub=config.hub or "",
                 listen=self._listen,
@@ -178,6 +179,12 @@ class LocalBox:
     def add(self, entry: str, hub: str, listen: str, ssh: list[str]) -> None:
         """Write a :class:`Change`. The config is last, because a node cannot listen without a key and a peer."""
         [peer] = read_peers(entry)
+        own, host = OwnNode.of(self.node.config, self.node.box.declared_host), self.node.box.declared_host
+        if hub.lower() == own.host.lower() != host.lower():
+            raise ConfigError(
+                f"the node {own.name} cannot be a hub on the box {host}: a hub is known by its box's host name",
+                hint=f"set SOT_SELF_HOST={own.host} on that box, or link with --peer",
+            )
         if not self._was_set_up:
             # Its exit status is ignored: a guest cannot claim the folder, and has no hub in its config yet.
             init = [*installation.command(), "init"]

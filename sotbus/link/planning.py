@@ -167,6 +167,11 @@ def _choose_listener(first: Facts, second: Facts, routes: Mapping[str, Route], h
 def _entry(box: Facts, other: Facts, role: str, options: Options, *, same_user: bool) -> Peer:
     """An entry that has rights is kept as the user left it; any other gets the defaults of its role."""
     old = box.entry_for(other)
+    if old and not old.public_key:
+        raise BadRequest(
+            f"{box.name} already reaches {old.name} at {old.address}; nothing was changed",
+            hint=f"to link the two directly instead, first run on {box.host}: sotbus keys trust {old.name} --remove",
+        )
     if old and old.public_key != other.public_key and not options.replace:
         raise BadRequest(
             f"{box.name} knows {old.name} by another key (fingerprint {fingerprint(old.public_key)}, "

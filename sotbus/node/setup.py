@@ -14,9 +14,7 @@ from sotbus.comm.lock import manager_record
 from sotbus.comm.lock.holder import name_in_record
 from sotbus.config import loader as configuration
 from sotbus.config.key_file import key_path
-from sotbus.config.node_name import own_user
 from sotbus.config.peers import Peer, peers_file
-from sotbus.config.peers import read as read_peers
 from sotbus.errors import ConfigError, FolderError
 from sotbus.machine import file_systems
 from sotbus.machine.box import Box, host_problem
@@ -24,6 +22,7 @@ from sotbus.machine.runtime_folder import NODE_LOCK, runtime_folder
 from sotbus.node.store.database import state_folder
 from sotbus.plugin.assembly import assemble
 from sotbus.plugin.manager import Plugins
+from sotbus.plugin.own_node import OwnNode
 from sotbus.plugin.protocols import BoxFacts
 
 if TYPE_CHECKING:
@@ -40,7 +39,7 @@ DATABASE = "node.db"
 class Setup:
     """One node's box, folder, plugins, peers and paths.
 
-    :param user: the user in the node's name, ``<user>.<host>``.
+    :param own: the node's name and identity.
     :param make_client: makes a client of the comm folder for one thread.
     :param troubles: the errors of plugins without which the others were loaded.
     """
@@ -48,7 +47,7 @@ class Setup:
     environ: Mapping[str, str]
     config: Config
     box: Box
-    user: str
+    own: OwnNode
     make_client: Callable[[], Client]
     plugins: Plugins
     peers: tuple[Peer, ...]
@@ -61,14 +60,14 @@ class Setup:
     @property
     def name(self) -> str:
         """The node's name."""
-        return f"{self.user}.{self.box.declared_host}"
+        return self.own.name
 
     def facts(self, peers: tuple[Peer, ...] | None = None) -> BoxFacts:
         """The box as a plugin's hooks get it."""
         client, folder = self.make_client(), configuration.config_folder(self.environ)
         return BoxFacts(
             self.box.declared_host,
-            self.user,
+            self.own.user,
             self.box.machine_id,
             client.folder.root,
             peers=self.peers if peers is None else peers,
@@ -76,11 +75,12 @@ class Setup:
             key_file=key_path(self.config.node_key_file, folder, self.box.declared_host),
             topology=client.topology,
             lock_managers=client.box.lock_managers,
+            identity=self.own.identity,
         )
 
     def read_peers(self) -> tuple[Peer, ...]:
         """The peers file as it is now. *Errors*: ConfigError."""
-        return read_peers(self.peers_path, partial(self.plugins.address_problem, self.box.declared_host))
+        return self.own.read_peers(self.peers_path, self.plugins)
 
 
 def read(
@@ -105,15 +105,17 @@ def read(
         raise FolderError(f"{problem}, so it cannot name a node", hint="set SOT_SELF_HOST to a plain host name")
     step("config")
     config = configuration.load(configuration.find(environ, box.declared_host, option))
-    user = own_user(config, box.declared_host)
     step("plugins")
     plugins = Plugins.configured(config, troubles.append)
+    identity = plugins.identity()
+    step("config")
+    own = OwnNode(config, box.declared_host, identity)
     step("folder")
     make = partial(_client, environ, config)
     client = make()
     step("peers")
     peers_path = peers_file(configuration.config_folder(environ), box.declared_host)
-    peers = read_peers(peers_path, partial(plugins.address_problem, box.declared_host))
+    peers = own.read_peers(peers_path, plugins)
     step("state")
     state = state_folder(environ, config.node_state, box.mountinfo())
     step("socket")
@@ -122,7 +124,7 @@ def read(
         environ,
         config,
         client.box,
-        user,
+        own,
         make,
         plugins,
         peers,

@@ -21,7 +21,7 @@ GROUP = "sotbus"
 LOCK_GROUP = "sotbus.lock_managers"
 """The group of the plugins with the hook ``sotbus_lock_manager``, under the same names."""
 
-WITHOUT = frozenset([*BUNDLED, "tmux", "zmq"])
+WITHOUT = frozenset([*BUNDLED, "tmux", "zmq", "nats"])
 """The bundled plugins without a lock manager; naming them costs a command nothing."""
 
 

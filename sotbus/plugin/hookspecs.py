@@ -11,7 +11,7 @@ import pluggy
 
 from sotbus.machine.file_systems import FileSystem
 from sotbus.machine.mounts import Mount
-from sotbus.plugin.protocols import Addresses, BoxFacts, Delivery, Harness, LockManager, Waker
+from sotbus.plugin.protocols import Addresses, BoxFacts, Delivery, Harness, Identity, LockManager, Waker
 
 PROJECT = "sotbus"
 
@@ -50,6 +50,24 @@ def sotbus_addresses(host: str, settings: object) -> Addresses | None:
 
     :param host: this box's host name.
     :param settings: the plugin's own settings.
+    """
+
+
+@hookspec
+def sotbus_identity(settings: object) -> Identity | None:
+    """This node's identity, which names it, or None. Called when a node starts, and by commands that show its name.
+
+    :param settings: the plugin's own settings.
+    """
+
+
+@hookspec
+def sotbus_server_config(box: BoxFacts, server: str, folder: str) -> str | None:
+    """The config for the servers that carry the plugin's transport, or None. Called by ``sotbus config server``.
+
+    :param box: the box that asks, with the peers that the servers are to admit.
+    :param server: which server it is for; ``""`` if the user has not chosen one.
+    :param folder: where the server keeps its own credentials; ``""`` for the plugin's default.
     """
 
 

@@ -22,11 +22,12 @@ from sotbus.machine.mounts import Mount
 from sotbus.plugin import hookspecs
 from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, EntryPoint, described, entry_points, offers
 from sotbus.plugin.guards import GuardedDelivery, GuardedHarness, GuardedLockManager, GuardedTransport, GuardedWaker
-from sotbus.plugin.protocols import Addresses, BoxFacts, Delivery, LockManager, Waker
+from sotbus.plugin.protocols import Addresses, BoxFacts, Delivery, Identity, LockManager, Waker
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from sotbus.config.loader import Config
+    from sotbus.config.peers import Peer
 
 LOCK_MANAGER_HOOK = "sotbus_lock_manager"
 FILE_SYSTEMS_HOOK = "sotbus_file_systems"
@@ -228,6 +229,25 @@ class Plugins:
             return ""
         return f"expected {' or '.join(one.form for one in known)}, which the loaded plugins dial"
 
+    def identify(self, host: str, address: str | None) -> Identity | None:
+        """The identity that a peer's valid address names; None if such a peer is known by its public key."""
+        known = self.addresses(host).values()
+        return next((one.identify(address) for one in known if address and one.identify and one.has(address)), None)
+
+    def identity(self) -> Identity | None:
+        """This node's identity, from the first plugin that has one. *Errors*: the plugin's SotbusError; PluginError."""
+        for one, found in self._each("sotbus_identity", lambda name: {"settings": self.settings.get(name)}, _fail):
+            if not isinstance(found, Identity):
+                raise PluginError(f"{one.described}: sotbus_identity returned {found!r}, which is no Identity")
+            return found
+        return None
+
+    def server_configs(self, box: BoxFacts, server: str, folder: str) -> list[str]:
+        """Each plugin's config for its servers. *Errors*: as of :meth:`identity`."""
+        asked = {"server": server, "folder": folder}
+        found = self._each("sotbus_server_config", lambda name: {"box": self.facts_of(box, name), **asked}, _fail)
+        return [str(text) for _, text in found]
+
     def deliveries(self, box: BoxFacts) -> list[tuple[str, Delivery]]:
         """Every plugin's way to reach mailboxes, by plugin name, in the config's order."""
         from sotbus.plugin.link_delivery import LinkDelivery
@@ -254,27 +274,33 @@ class Plugins:
     def facts_of(self, box: BoxFacts, name: str) -> BoxFacts:
         """The facts for one plugin: with that plugin's settings, and without the peers that others dial."""
         own = self.addresses(box.host).get(name)
-        peers = tuple(peer for peer in box.peers if own is None or peer.address is None or own.has(peer.address))
-        return dataclasses.replace(box, settings=self.settings.get(name), peers=peers)
 
-    def _each(self, hook: str, arguments: Callable[[str], dict[str, Any]]) -> Iterator[tuple[Loaded, Any]]:
+        def is_for_it(peer: Peer) -> bool:
+            return bool(peer.public_key) if own is None else peer.address is None or own.has(peer.address)
+
+        return dataclasses.replace(box, settings=self.settings.get(name), peers=tuple(filter(is_for_it, box.peers)))
+
+    def _each(
+        self, hook: str, arguments: Callable[[str], dict[str, Any]], report: Report | None = None
+    ) -> Iterator[tuple[Loaded, Any]]:
         """Each plugin with its result of a hook, in order; None is left out, and an exception is reported."""
+        report = report or self._report
         for one in self.loaded:
             if hook not in one.hooks:
                 continue
             try:
                 answer = self._caller(hook, one.name)(**arguments(one.name))
             except SotbusError as error:  # what is wrong is the person's own setting or file, which it names
-                self._report(error)
+                report(error)
                 continue
             except Exception as error:
-                self._report(PluginError(f"{one.described}: {hook} raised {_cause(error)}"))
+                report(PluginError(f"{one.described}: {hook} raised {_cause(error)}"))
                 continue
             if isinstance(answer, list):  # a hook without firstresult answers a list of what is not None
                 answer = answer[0] if answer else None
             if isinstance(answer, Coroutine):
                 answer.close()
-                self._report(PluginError(f"{one.described}: {hook} is async; a hook is a plain function"))
+                report(PluginError(f"{one.described}: {hook} is async; a hook is a plain function"))
             elif answer is not None:
                 yield one, answer
 
@@ -312,6 +338,10 @@ def _imported(name: str, point: EntryPoint) -> object:
         raise PluginError(
             f"plugin {name!r} ({described(point)}) cannot be imported from {point.value}: {_cause(error)}"
         ) from error
+
+
+def _fail(error: SotbusError) -> None:
+    raise error
 
 
 def _cause(error: BaseException) -> str:

@@ -24,6 +24,28 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True)
+class Identity:
+    """A node as its credential, such as a certificate, names it.
+
+    :param user, host: the parts of the node's name.
+    :param owner: equal for exactly the nodes that belong to one user.
+    :param address: the address that names this identity in a peers file.
+    :param check: for this node's own identity, describes the credential for ``sotbus doctor``. It raises SotbusError,
+        with a hint, if the credential needs attention.
+    """
+
+    user: str
+    host: str
+    owner: str
+    address: str
+    check: Callable[[], str] | None = field(default=None, compare=False, repr=False)
+
+    @property
+    def name(self) -> str:
+        return f"{self.user}.{self.host}"
+
+
+@dataclass(frozen=True)
 class BoxFacts:
     """The box that asks: its declared host, the user's name, its machine id (None where it has none), its comm folder.
 
@@ -45,11 +67,13 @@ class BoxFacts:
     topology: Topology = NO_TOPOLOGY
     lock_managers: Sequence[Any] | None = field(default=None, compare=False, repr=False)
     """The configured plugins' lock managers, for ``FolderDelivery.of``; None for the bundled ones."""
+    identity: Identity | None = None
+    """The node's identity, if a plugin gives it one. Its host may differ from the box's."""
 
     @property
     def name(self) -> str:
         """The name of this box's node, ``<user>.<host>``, under which its peers know it."""
-        return f"{self.user}.{self.host}"
+        return self.identity.name if self.identity else f"{self.user}.{self.host}"
 
 
 @dataclass(frozen=True)
@@ -58,12 +82,14 @@ class Addresses:
 
     ``form`` is what a person is to write, such as ``tcp://HOST:PORT``. ``check`` raises ValueError with what is
     expected instead of an address; it does no I/O. ``own`` is where others dial this node, None where nothing listens.
+    ``identify`` is for addresses that name an identity, so that a peer needs no public key; it gets a checked address.
     """
 
     scheme: str
     form: str
     check: Callable[[str], object]
     own: str | None = None
+    identify: Callable[[str], Identity] | None = None
 
     def has(self, address: str) -> bool:
         """Whether an address has this scheme."""

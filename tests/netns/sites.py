@@ -7,6 +7,8 @@ from contextlib import ExitStack, closing
 
 from netns.boxes import PORT, Namespace
 from support.federation import Site
+from support.nats_cluster import Cluster, address
+from support.nats_site import NatsSite
 
 NO_INBOUND = """
 table ip firewall {
@@ -21,11 +23,6 @@ table ip firewall {
 
 class NetSite(Site):
     """:param address: where its node listens; None if it only dials out."""
-
-    def __init__(self, base, name, address, net):
-        super().__init__(base, name, address)
-        self.net = net
-        self.node_program = tuple(net.words(*self.node_program))
 
     def start(self):
         """Links outlast any silence that a test causes, so that a silent node is asked and does not answer."""
@@ -42,14 +39,24 @@ class Network(ExitStack):
 
     def __init__(self, base):
         super().__init__()
-        self.base, self.sites = base, []
+        self.base, self.sites, self.cluster = base, [], None
         self.switch = self.enter_context(closing(Namespace()))
         self.switch.run("ip", "link", "add", "switch", "type", "bridge")
         self.switch.run("ip", "link", "set", "switch", "up")
 
+    def use_nats(self, program, names):
+        """Link these nodes through three servers on the switch. As in ``NetSite``, links outlast a silence."""
+        self.switch.run("ip", "address", "add", "10.77.0.254/24", "dev", "switch")
+        self.cluster = self.enter_context(Cluster(self.base / "nats", self.switch.words(program), host="10.77.0.254"))
+        self.cluster.start([*map(address, names)], lambda text: text.replace('"5s"', '"60s"'))
+
     def site(self, name, *, listens=True):
         net, ip = self.enter_context(closing(Namespace())), f"10.77.0.{len(self.sites) + 1}"
-        site = NetSite(self.base / name, name, f"tcp://{ip}:{PORT}" if listens else None, net)
+        if self.cluster:
+            site = NatsSite(self.base / name, name, self.cluster)
+        else:
+            site = NetSite(self.base / name, name, f"tcp://{ip}:{PORT}" if listens else None)
+        site.net, site.node_program = net, tuple(net.words(*site.node_program))
         self.sites.append(self.enter_context(closing(site)))
         self.switch.run("ip", "link", "add", "name", site.host, "type", "veth", "peer", "eth0", "netns", str(net.pid))
         self.switch.run("ip", "link", "set", "dev", site.host, "master", "switch", "up")

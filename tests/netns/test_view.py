@@ -2,7 +2,8 @@
 
 The sender is on ann.desk. Its view also has Ann's ann.lab and ann.nas, bob.tower, and cy.laptop, which only dials out.
 A pinned node of another user counts as a user of its own, so "one other user" is always one node here. All tests share
-the nodes, and each uses IDs and names of its own.
+the nodes, and each uses IDs and names of its own. They run over ZeroMQ, and over NATS, where only the
+certificates say which nodes are Ann's.
 """
 
 import signal
@@ -13,6 +14,7 @@ from contextlib import contextmanager
 import pytest
 from netns.sites import Network
 from support.federation import TALK
+from support.tools import require_tool
 from support.world import until
 
 pytestmark = pytest.mark.lab
@@ -141,9 +143,11 @@ class View:
                     agent.end()
 
 
-@pytest.fixture(scope="module")
-def shared_view(namespaces, tmp_path_factory):
+@pytest.fixture(scope="module", params=["zmq", "nats"])
+def shared_view(namespaces, tmp_path_factory, request):
     with Network(tmp_path_factory.mktemp("view")) as network:
+        if request.param == "nats":
+            network.use_nats(require_tool("nats-server", "nats-server"), (DESK, LAB, NAS, BOB, CY))
         yield View(network)
 
 

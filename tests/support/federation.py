@@ -121,6 +121,34 @@ class Member(Agent):
         return [json.loads(line) for line in self.ok("poll", "--json").splitlines()]
 
 
+def converse(asker, to, responder):
+    """A question, its acknowledgement and reply, and a reply to that; checks what both ends see."""
+    sent = asker.send(to, "question", "--key", f"k{to}")
+    assert sent.get("outcome") == "delivered", sent
+    assert asker.json("message", sent["id"])["state"] == "filed"
+    (line,) = responder.mail()
+    assert "{id}@{node}".format(**line["sotbus"]["origin"]) == asker.address
+    assert line["sotbus"]["id"] == sent["id"]
+    assert asker.json("message", sent["id"])["state"] == "shown"
+    responder.ok("ack", sent["id"], "on it")
+    receipt = asker.json("message", sent["id"])
+    assert [fact["by"] for fact in receipt["facts"] if fact["state"] == "acked"] == ["on it"]
+    reply = responder.json("reply", sent["id"], "answer")
+    assert reply.get("to", {}).get("address") == asker.address, reply
+    assert asker.json("message", sent["id"])["state"] == responder.json("message", sent["id"])["state"] == "replied"
+    (line,) = asker.mail()
+    assert "{id}@{node}".format(**line["sotbus"]["origin"]) == responder.address
+    assert (line["sotbus"]["re"], line["sotbus"]["thread"]) == (sent["id"], sent["id"])
+    assert responder.json("message", reply["id"])["state"] == "shown"
+    asker.ok("reply", reply["id"], "thanks")
+    assert [line["msg"] for line in responder.mail()] == ["thanks"]
+    for party in (asker, responder):
+        thread = party.ok("thread", "--json", sent["id"]).splitlines()
+        assert [json.loads(line)["msg"] for line in thread] == ["question", "answer", "thanks"]
+    assert asker.send(to, "question", "--key", f"k{to}") == sent
+    assert responder.mail() == []
+
+
 class Federation:
     def __init__(self, base: Path, stack: ExitStack) -> None:
         self._base = base

@@ -8,11 +8,12 @@ import shlex
 from sotbus.comm.lock.boots import ALIVE_S, PREFIX, REMEDY
 from sotbus.comm.session.former_hosts import former_hosts
 from sotbus.config import loader as configuration
-from sotbus.doctor.check import Check, fault, ok, some
+from sotbus.doctor.check import Check, NotChecked, fault, ok, some
 from sotbus.doctor.place import Place
 from sotbus.errors import SotbusError
 from sotbus.machine.box import host_problem
 from sotbus.plugin.manager import Plugins
+from sotbus.plugin.own_node import WITHOUT_IDENTITY
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -45,6 +46,14 @@ def loadable(config: Config) -> str:
     if reported:
         raise reported[0]
     return f"can be loaded: {some(config.plugins)}" if config.plugins else "the config names none"
+
+
+def identity(place: Place) -> Check:
+    """The credential that names this node can be used, and does not expire soon. *Errors*: its plugin's SotbusError."""
+    found = None if WITHOUT_IDENTITY.issuperset(place.config.plugins) else place.own_node.identity
+    if found is None:
+        raise NotChecked("no plugin gives this node a certificate")
+    return ok(f"{found.name}: {found.check()}" if found.check else found.name)
 
 
 def host_name(place: Place) -> Check:

@@ -115,7 +115,9 @@ class View:
         :param is_guest: the hub's handles are those of this node's own comm folder.
         """
         here, links = self._own.name, self._links
-        users = {name: OWN_USER if one.same_user else one.public_key for name, one in links.in_view.items()}
+        users = {
+            name: OWN_USER if one.same_user else one.owner or one.public_key for name, one in links.in_view.items()
+        }
         own = {name for name, user in users.items() if user == OWN_USER}
 
         def answers(found: dict[str, Listing]) -> list[Answer]:

@@ -90,12 +90,13 @@ class Addresses:
         register(map(kind_of, harnesses))
         self._activity = Activity(harnesses, setup.environ, setup.box.proc)
         self.recipients = Recipients(
-            setup.user,
-            setup.box.declared_host,
+            setup.own.user,
+            setup.own.host,
             self.instances,
             self.services,
             self.children,
             lambda: [session for harness in harnesses for session in harness.sessions(setup.environ)],
+            setup.box.declared_host,
         )
         self._callers = Callers(processes, self.instances, self.services, self.children)
         self._limit = UnreadLimit(config.max_unread, config.max_unread_bytes)

@@ -106,6 +106,7 @@ class Recipients:
 
     :param shown: the live sessions that the harnesses' own files show; it blocks. Those that nobody registered have no
         address, and are not listed.
+    :param box_host: the host that the registry records for this box, if it is not the node's.
     """
 
     def __init__(
@@ -116,10 +117,11 @@ class Recipients:
         services: Services,
         children: Children,
         shown: Callable[[], Iterable[HarnessSession]] = tuple,
+        box_host: str = "",
     ) -> None:
         self.node = f"{user}.{host}"
         self.own = KnownNode(user, host)
-        self._host = host
+        self._host = box_host or host
         self.instances = instances
         self.services = services
         self.children = children

@@ -5,7 +5,7 @@ import signal
 
 import pytest
 from support.agents import U
-from support.federation import TALK
+from support.federation import TALK, converse
 from support.http_client import HttpClient
 from support.world import until
 
@@ -25,34 +25,6 @@ def star(federation):
     federation.star(hub, left, right)
     federation.start()
     return hub, left, right
-
-
-def converse(asker, to, responder):
-    """A question, its acknowledgement and reply, and a reply to that; checks what both ends see."""
-    sent = asker.send(to, "question", "--key", f"k{to}")
-    assert sent.get("outcome") == "delivered", sent
-    assert asker.json("message", sent["id"])["state"] == "filed"
-    (line,) = responder.mail()
-    assert "{id}@{node}".format(**line["sotbus"]["origin"]) == asker.address
-    assert line["sotbus"]["id"] == sent["id"]
-    assert asker.json("message", sent["id"])["state"] == "shown"
-    responder.ok("ack", sent["id"], "on it")
-    receipt = asker.json("message", sent["id"])
-    assert [fact["by"] for fact in receipt["facts"] if fact["state"] == "acked"] == ["on it"]
-    reply = responder.json("reply", sent["id"], "answer")
-    assert reply.get("to", {}).get("address") == asker.address, reply
-    assert asker.json("message", sent["id"])["state"] == responder.json("message", sent["id"])["state"] == "replied"
-    (line,) = asker.mail()
-    assert "{id}@{node}".format(**line["sotbus"]["origin"]) == responder.address
-    assert (line["sotbus"]["re"], line["sotbus"]["thread"]) == (sent["id"], sent["id"])
-    assert responder.json("message", reply["id"])["state"] == "shown"
-    asker.ok("reply", reply["id"], "thanks")
-    assert [line["msg"] for line in responder.mail()] == ["thanks"]
-    for party in (asker, responder):
-        thread = party.ok("thread", "--json", sent["id"]).splitlines()
-        assert [json.loads(line)["msg"] for line in thread] == ["question", "answer", "thanks"]
-    assert asker.send(to, "question", "--key", f"k{to}") == sent
-    assert responder.mail() == []
 
 
 @pytest.mark.spec("X18", "X33", "X42", "X43", "X45")

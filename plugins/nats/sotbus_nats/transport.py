@@ -1,0 +1,275 @@
+"""The transport: requests and responses between nodes through NATS, and which peers are there."""
+
+from __future__ import annotations
+
+import math
+import os
+from collections import deque
+from dataclasses import dataclass, field
+from itertools import count
+from typing import TYPE_CHECKING
+
+import trio
+
+from sotbus.api import NotSentError, OutcomeUnknownError
+from sotbus_nats import spiffe
+from sotbus_nats.cluster import Cluster
+from sotbus_nats.connection import is_no_responder
+from sotbus_nats.credentials import stamp
+from sotbus_nats.subjects import token_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from nats.aio.msg import Msg
+
+    from sotbus.api import BoxFacts, Inbound, Peer
+    from sotbus_nats.connection import Connection
+    from sotbus_nats.settings import Settings
+
+HEADER = "Sotbus"
+"""Marks a message that is for the transport itself, and has one of the values below."""
+
+PING, BYE, UNKNOWN, TOO_LARGE = "ping", "bye", "unknown", "too-large"
+
+PINGS_PER_BEAT = 4
+"""Peers are pinged in turn, so that an idle node costs the same in a cluster of any size."""
+
+ABSENT = "it is not connected to the NATS cluster"
+NOT_LISTED = "its peers file does not name this node's identity"
+
+
+@dataclass
+class PeerState:
+    """A peer is up from its last message until it is found absent or silent. Requests are sent either way."""
+
+    name: str
+    token: str
+    up: bool = False
+    why: str = "it has not answered yet"
+    heard_at: float = -math.inf
+    pinged_at: float | None = None
+
+
+@dataclass
+class Pending:
+    """A request that waits. Its ``outcome`` is the response, or the error to raise."""
+
+    peer: PeerState
+    done: trio.Event = field(default_factory=trio.Event)
+    outcome: bytes | Exception | None = None
+
+    def finish(self, outcome: bytes | Exception) -> None:
+        if self.outcome is None:
+            self.outcome = outcome
+            self.done.set()
+
+
+class NatsTransport:
+    """Reaches the peers that have a ``nats:`` address. *Errors*: BadRequest if the certificate files cannot be used."""
+
+    def __init__(self, settings: Settings, peers: Iterable[Peer]) -> None:
+        self._cluster = Cluster(settings, self)
+        self._subjects = self._cluster.subjects
+        self._by_name: dict[str, PeerState] = {}
+        self._by_token: dict[str, PeerState] = {}
+        self._turns: deque[PeerState] = deque()
+        self._pending: dict[str, Pending] = {}
+        run = os.urandom(6).hex()  # a response to the node's previous run matches no request
+        self._ids = (f"{run}{number:x}" for number in count())
+        self._serving: tuple[Inbound, trio.Nursery] | None = None
+        self._set_peers(peers)
+
+    def reaches(self, node: str) -> bool:
+        return node in self._by_name
+
+    def prepare(self, box: BoxFacts) -> Callable[[], None]:
+        """Take new peers and certificate files; the other settings need a restart. *Errors*: BadRequest."""
+        use_files = self._cluster.read_files()
+
+        def commit() -> None:
+            use_files()
+            self._set_peers(box.peers)
+
+        return commit
+
+    async def request(self, node: str, request: bytes, deadline_s: float) -> bytes:
+        """One request, one response.
+
+        *Errors*: NotSentError without a connection, for a node that is absent or does not know this one, and for a
+        request that is larger than the server allows. OutcomeUnknownError if it was sent and not answered.
+        """
+        deadline = trio.current_time() + deadline_s
+        await trio.lowlevel.checkpoint_if_cancelled()
+        connection, peer = await self._cluster.connected(deadline_s / 2), self._by_name.get(node)
+        if peer is None:
+            why = "it is not one of this node's NATS peers"
+        elif connection is None:
+            why = self._cluster.why or "the connection to NATS has just ended"
+        elif len(request) > connection.max_payload:
+            why = f"the request has {len(request)} bytes, and the server's max_payload is {connection.max_payload}"
+        elif deadline <= trio.current_time():
+            why = "no time is left"
+        else:
+            return await self._ask(connection, peer, request, deadline)
+        await trio.lowlevel.cancel_shielded_checkpoint()
+        raise _not_sent(node, why)
+
+    async def _ask(self, connection: Connection, peer: PeerState, request: bytes, deadline: float) -> bytes:
+        request_id, began = next(self._ids), trio.current_time()
+        pending = self._pending[request_id] = Pending(peer)
+        try:
+            reply = self._subjects.response_from(peer.token, request_id)
+            connection.publish(self._subjects.request_to(peer.token), request, reply)
+            with trio.move_on_at(deadline):
+                await pending.done.wait()
+        finally:
+            del self._pending[request_id]
+        if isinstance(pending.outcome, bytes):
+            return pending.outcome
+        raise pending.outcome or _unknown(peer, f"no response within {round(deadline - began, 1):g}s")
+
+    async def serve(self, inbound: Inbound) -> None:
+        """Stay connected, and hand the peers' requests to ``inbound``, until cancelled."""
+        if self._serving is not None:
+            raise RuntimeError("this transport is serving already")
+        try:
+            async with trio.open_nursery() as nursery:
+                self._serving = inbound, nursery
+                await self._cluster.run()
+        finally:
+            self._serving = None
+
+    def statistics(self) -> dict[str, object]:
+        cluster = self._cluster
+        fault = "; ".join(filter(None, (cluster.why, cluster.fault)))
+        return {
+            "identity": cluster.certificate.identity.address,
+            "certificate_expires": stamp(cluster.certificate.expires),
+            "server": cluster.connection.server if cluster.connection else None,
+            "connects": cluster.connects,
+            "fault": fault,
+            "peers": [
+                {"name": one.name, "why": "" if one.up else cluster.why or one.why, "fault": fault}
+                for one in self._by_name.values()
+            ],
+        }
+
+    # What the cluster calls
+
+    def foreign(self) -> str:
+        own = self._cluster.certificate.identity.address
+        return self._foreign or spiffe.address_of(f"spiffe://{spiffe.domain_of(own)}/host/other/user/{next(self._ids)}")
+
+    def connected(self, connection: Connection) -> None:
+        for peer in self._by_name.values():
+            self._ping(connection, peer)
+
+    def beat(self, connection: Connection) -> None:
+        recently = trio.current_time() - 2 * self._cluster.settings.heartbeat_s
+        for _ in range(min(PINGS_PER_BEAT, len(self._turns))):
+            self._turns.rotate()
+            if not self._turns[0].up or self._turns[0].heard_at < recently:
+                self._ping(connection, self._turns[0])
+
+    def disconnected(self, connection: Connection) -> None:
+        for peer in self._by_name.values():
+            if peer.up:
+                connection.publish(self._subjects.request_to(peer.token), headers={HEADER: BYE})
+            self._down(peer, "it has not answered yet")
+        for pending in self._pending.values():
+            pending.finish(_unknown(pending.peer, self._cluster.why))
+
+    def receive(self, connection: Connection, sender: str, request_id: str | None, message: Msg) -> None:
+        peer, kind = self._by_token.get(sender), (message.headers or {}).get(HEADER)
+        if request_id is not None:
+            if peer is not None and (request_id != PING or peer.pinged_at is not None):  # else newer news has come
+                self._take_response(peer, self._pending.get(request_id), kind, message)
+        elif peer is not None and kind == BYE:
+            self._leave(peer, "it has stopped")
+        elif not self._subjects.may_respond(sender, message.reply) or self._serving is None:
+            return
+        elif peer is None:
+            connection.publish(message.reply, headers={HEADER: UNKNOWN})
+        elif kind is not None:
+            connection.publish(message.reply)
+            self._up(peer)
+        else:
+            self._up(peer)
+            inbound, nursery = self._serving
+            nursery.start_soon(self._respond, inbound, connection, peer, message)
+
+    def _take_response(self, peer: PeerState, pending: Pending | None, kind: str | None, message: Msg) -> None:
+        outcome: bytes | Exception = message.data
+        if why := ABSENT if is_no_responder(message) else NOT_LISTED if kind == UNKNOWN else "":
+            self._down(peer, why)
+            outcome = _not_sent(peer.name, why)
+        else:
+            self._up(peer)
+        if kind == TOO_LARGE:
+            outcome = _unknown(peer, "its response is larger than the NATS server's max_payload")
+        if pending is not None and pending.peer is peer:
+            pending.finish(outcome)
+
+    async def _respond(self, inbound: Inbound, connection: Connection, peer: PeerState, request: Msg) -> None:
+        """The response may take a newer connection than the request did, since its sender is still waiting."""
+        response = await inbound.answer(peer.name, request.data)
+        if not connection.is_open:
+            connection = await self._cluster.connected() or connection
+        if len(response) > connection.max_payload:
+            connection.publish(request.reply, headers={HEADER: TOO_LARGE})
+        else:
+            connection.publish(request.reply, response)
+
+    def _set_peers(self, peers: Iterable[Peer]) -> None:
+        addresses = {one.name: one.address for one in peers if one.address}
+        self._foreign = next(iter(addresses.values()), "")
+        wanted = {name: token_of(address) for name, address in addresses.items()}
+        connection = self._cluster.connection
+        for peer in [one for one in self._by_name.values() if wanted.get(one.name) != one.token]:
+            if connection is not None and peer.up:
+                connection.publish(self._subjects.request_to(peer.token), headers={HEADER: BYE})
+            self._leave(peer, "it was removed from the peers file")
+            del self._by_name[peer.name]
+        new = [PeerState(name, token) for name, token in wanted.items() if name not in self._by_name]
+        self._by_name |= {one.name: one for one in new}
+        self._by_token = {one.token: one for one in self._by_name.values()}
+        self._turns = deque(self._by_name.values())
+        if connection is not None:
+            for peer in new:
+                self._ping(connection, peer)
+
+    def _ping(self, connection: Connection, peer: PeerState) -> None:
+        now = trio.current_time()
+        if peer.pinged_at is None:
+            peer.pinged_at = now
+        elif now - peer.pinged_at >= self._cluster.settings.dead_after_s:
+            self._down(peer, "it does not respond")
+        reply = self._subjects.response_from(peer.token, PING)
+        connection.publish(self._subjects.request_to(peer.token), reply=reply, headers={HEADER: PING})
+
+    def _up(self, peer: PeerState) -> None:
+        peer.heard_at, peer.pinged_at = trio.current_time(), None
+        if not peer.up and self._serving is not None and self._cluster.connection is not None:
+            peer.up = True
+            self._serving[0].up(peer.name)
+
+    def _down(self, peer: PeerState, why: str) -> None:
+        was_up, peer.up, peer.why, peer.pinged_at = peer.up, False, why, None
+        if was_up and self._serving is not None:
+            self._serving[0].down(peer.name)
+
+    def _leave(self, peer: PeerState, why: str) -> None:
+        """No more responses will come from this peer."""
+        self._down(peer, why)
+        for pending in self._pending.values():
+            if pending.peer is peer:
+                pending.finish(_unknown(peer, why))
+
+
+def _not_sent(node: str, why: str) -> NotSentError:
+    return NotSentError(f"{node} is not reachable: {why}; nothing was sent")
+
+
+def _unknown(peer: PeerState, why: str) -> OutcomeUnknownError:
+    return OutcomeUnknownError(f"{peer.name} did not answer: {why}; the outcome is unknown")

@@ -1,0 +1,88 @@
+"""This node's name, and its peers as it sees them. A plugin's identity decides both, if there is one."""
+
+from __future__ import annotations
+
+from sotbus.config.loader import DEFAULT_PLUGINS
+from sotbus.config.node_name import check_hub, own_user
+from sotbus.errors import ConfigError, PluginError
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from sotbus.config.loader import Config
+    from sotbus.config.peers import Peer
+    from sotbus.plugin.manager import Plugins
+    from sotbus.plugin.protocols import Identity
+
+WITHOUT_IDENTITY = frozenset([*DEFAULT_PLUGINS, "tmux", "zmq"])
+"""Bundled plugins that never name the node, so that a hook need not load them to find its name."""
+
+
+class OwnNode:
+    """The node of a box. *Errors*: ConfigError if it has no valid name, or the config contradicts its identity."""
+
+    def __init__(self, config: Config, declared_host: str, identity: Identity | None) -> None:
+        self.identity = identity
+        self._declared_host = declared_host
+        if identity is None:
+            self.user, self.host = own_user(config, declared_host), declared_host
+            return
+        check_hub(config, declared_host)
+        if config.node_user not in (None, identity.user):
+            raise ConfigError(
+                f"{config.path}: [node] user is {config.node_user}, but this node's identity is {identity.name}",
+                hint="remove that key",
+            )
+        self.user, self.host = identity.user, identity.host
+
+    @classmethod
+    def of(cls, config: Config, declared_host: str) -> OwnNode:
+        """For a caller that has not loaded the plugins. *Errors*: also SotbusError for an unusable credential."""
+        if WITHOUT_IDENTITY.issuperset(config.plugins):
+            return cls(config, declared_host, None)
+        from sotbus.plugin.manager import Plugins
+
+        try:
+            plugins = Plugins.configured(config, lambda _: None)
+        except (ConfigError, PluginError):  # no node starts with these plugins, and whatever needs them reports why
+            return cls(config, declared_host, None)
+        return cls(config, declared_host, plugins.identity())
+
+    @property
+    def name(self) -> str:
+        return f"{self.user}.{self.host}"
+
+    def read_peers(self, path: str, plugins: Plugins) -> tuple[Peer, ...]:
+        """The peers in a file, each with its ``owner`` if it has an identity. *Errors*: ConfigError.
+
+        An entry with this node's own identity is left out, so that all nodes can use copies of one file.
+        """
+        from dataclasses import replace
+
+        from sotbus.config import peers
+
+        found, own = [], self.identity
+        for peer in peers.read(path, lambda peer: self.peer_problem(peer, plugins)):
+            identity = plugins.identify(self._declared_host, peer.address)
+            if identity is None:
+                found.append(peer)
+            elif identity != own:
+                same_user = peer.same_user or (own is not None and identity.owner == own.owner)
+                found.append(replace(peer, owner=identity.owner, same_user=same_user))
+        return tuple(found)
+
+    def peer_problem(self, peer: Peer, plugins: Plugins) -> str:
+        """What is wrong with an entry that has an address, as the rest of a sentence about it; or ``""``."""
+        from sotbus.config.peers import LACKS_KEY
+        from sotbus.config.table import quoted
+
+        address = peer.address or ""
+        if why := plugins.address_problem(self._declared_host, address):
+            return f"address is {quoted(address)}; {why}"
+        identity = plugins.identify(self._declared_host, address)
+        if identity is None:
+            return "" if peer.public_key else LACKS_KEY
+        if not peer.is_called(identity.name):
+            return f"has the address of the node {identity.name}; an entry must have the name of its identity"
+        if peer.is_called(self.name) and identity != self.identity:
+            return "has this node's name and another identity; two nodes cannot share a name"
+        return ""

@@ -1,0 +1,353 @@
+"""The NATS transport with real servers: certificates, permissions, and what each failure means for a request."""
+
+import asyncio
+import json
+import re
+import shutil
+import signal
+import socket
+import time
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from pathlib import Path
+
+import nats
+import pytest
+import trio
+from sotbus_nats.credentials import tls_context
+from sotbus_nats.server_config import ROUTE_PORT_OFFSET
+from sotbus_nats.subjects import Subjects
+from sotbus_nats.transport import NatsTransport
+from support.nats_cluster import DAY_S, DOMAIN, Authority, address, peer
+from support.zmq_ends import PATIENT_S, eventually
+
+from sotbus.api import BadRequest, BoxFacts, NotSentError, OutcomeUnknownError
+from sotbus.testing import FakeInbound
+
+ANN, BOB, EVE = peer("ann.desk"), peer("bob.lab"), peer("eve.attic")
+ALL = [one.address for one in (ANN, BOB, EVE)]
+PATIENT = {"heartbeat_s": 0.1, "dead_after_s": PATIENT_S}
+
+
+def node(cluster, own, *peers, **settings):
+    return NatsTransport(cluster.settings(own.address, **PATIENT | settings), peers)
+
+
+@asynccontextmanager
+async def serving(transport, answer=None):
+    inbound = FakeInbound(answer) if answer else FakeInbound()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(transport.serve, inbound)
+        yield inbound
+        nursery.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def linked(ann, bob, answer=None):
+    """Both serve and see each other; yields what Bob's node is handed."""
+    async with serving(ann) as at_ann, serving(bob, answer) as at_bob:
+        await eventually(lambda: at_ann.peers and at_bob.peers)
+        yield at_bob
+
+
+async def refused(transport, why):
+    """The transport finds this fault, does not serve, and certainly sends nothing."""
+    async with serving(transport):
+        await eventually(lambda: why in transport.statistics()["fault"])
+        with pytest.raises(NotSentError):
+            await transport.request(BOB.name, b"hello", PATIENT_S)
+        assert transport.statistics()["connects"] == 0
+
+
+async def as_client(settings, work):
+    """Run ``work(client, errors)`` with a plain NATS client, which is not held back by the plugin."""
+
+    async def main():
+        errors = []
+
+        async def note(error):
+            errors.append(str(error))
+
+        client = await nats.connect(settings.servers[0], tls=tls_context(settings), error_cb=note)
+        try:
+            return await asyncio.wait_for(work(client, errors), PATIENT_S)
+        finally:
+            await client.close()
+
+    return await trio.to_thread.run_sync(lambda: asyncio.run(main()))
+
+
+def box(*peers):
+    return BoxFacts("desk", "ann", None, "/comm", peers=peers)
+
+
+def replace_files(settings, new):
+    shutil.copy(new.key_file, settings.key_file)
+    shutil.copy(new.cert_file, settings.cert_file)
+
+
+# ---- certificates
+
+
+@pytest.mark.parametrize(("valid_s", "why"), [((-2 * DAY_S, -DAY_S), "expired on"), ((DAY_S, 2 * DAY_S), "not valid")])
+async def test_a_certificate_outside_its_validity_is_not_used(single, valid_s, why):
+    await refused(node(single.start(ALL), ANN, BOB, valid_s=valid_s), why)
+
+
+async def test_the_server_refuses_an_expired_certificate_too(single, monkeypatch):
+    monkeypatch.setattr("sotbus_nats.credentials.Certificate.invalid", lambda _: "")
+    await refused(node(single.start(ALL), ANN, BOB, valid_s=(-2 * DAY_S, -DAY_S)), "this node's certificate")
+
+
+async def test_the_server_refuses_a_certificate_of_another_authority(single):
+    await refused(node(single.start(ALL), ANN, BOB, authority=Authority()), "this node's certificate")
+
+
+async def test_a_server_of_another_authority_is_not_trusted(single, tmp_path):
+    Authority().ca.cert_pem.write_to_path(tmp_path / "other.crt")
+    await refused(node(single.start(ALL), ANN, BOB, ca_file=str(tmp_path / "other.crt")), "certificate is not trusted")
+
+
+async def test_a_node_cannot_pose_as_the_server(single):
+    single.authority.issue(single.folder / "server", f"spiffe://{DOMAIN}/host/attic/user/eve")
+    await refused(node(single.start(ALL), ANN, BOB), "certificate is not trusted")
+
+
+async def test_an_identity_that_the_server_does_not_list_is_refused(single):
+    await refused(node(single.start(ALL[1:]), ANN, BOB), "does not admit this node")
+
+
+async def test_a_renewed_certificate_ends_an_outage_without_a_restart(single):
+    settings = single.start(ALL).settings(ANN.address, valid_s=(-2 * DAY_S, -DAY_S), **PATIENT)
+    ann = NatsTransport(settings, [BOB])
+    async with serving(ann) as at_ann, serving(node(single, BOB, ANN)):
+        await eventually(lambda: "expired" in ann.statistics()["fault"])
+        replace_files(settings, single.settings(ANN.address))
+        await eventually(lambda: at_ann.peers)
+        assert await ann.request(BOB.name, b"back", PATIENT_S) == b"back"
+
+
+async def test_a_renewal_keeps_the_connection_and_is_used_for_the_next_one(single, monkeypatch):
+    monkeypatch.setattr("sotbus_nats.cluster.READ_EVERY_S", 0)
+    settings = single.start(ALL).settings(ANN.address, valid_s=(-DAY_S, DAY_S), **PATIENT)
+    ann, renewed = NatsTransport(settings, [BOB]), Authority()
+    before = ann.statistics()["certificate_expires"]
+    async with linked(ann, node(single, BOB, ANN)):
+        new = single.settings(ANN.address, authority=renewed)
+        shutil.copy(new.key_file, settings.key_file)
+        await eventually(lambda: "key_file" in ann.statistics()["fault"])
+        assert await ann.request(BOB.name, b"half renewed", PATIENT_S) == b"half renewed"
+        shutil.copy(new.cert_file, settings.cert_file)
+        await eventually(lambda: ann.statistics()["certificate_expires"] != before)
+        assert (ann.statistics()["fault"], ann.statistics()["connects"]) == ("", 1)
+        (server,) = single.servers
+        server.kill()
+        renewed.ca.cert_pem.write_to_path(single.folder / "nodes.crt")  # only the new certificate is accepted now
+        server.config_file.write_text(server.config_file.read_text().replace("ca.crt", "nodes.crt"))
+        await trio.to_thread.run_sync(server.start)
+        await eventually(lambda: ann.statistics()["connects"] == 2)
+
+
+async def test_a_node_leaves_when_its_certificate_expires(single, monkeypatch):
+    ann = node(single.start(ALL), ANN, BOB)
+    async with linked(ann, node(single, BOB, ANN, valid_s=(-DAY_S, 900 * DAY_S))) as at_bob:
+        later = time.time() + 400 * DAY_S
+        monkeypatch.setattr("sotbus_nats.credentials.time.time", lambda: later)
+        await eventually(lambda: "expired" in ann.statistics()["fault"] and not at_bob.peers)
+
+
+async def test_a_certificate_with_another_identity_does_not_rename_a_running_node(single):
+    settings = single.settings(ANN.address)
+    ann = NatsTransport(settings, [BOB])
+    replace_files(settings, single.settings(EVE.address))
+    with pytest.raises(BadRequest, match="another identity"):
+        ann.prepare(box(BOB))
+
+
+async def test_a_second_node_with_one_identity_waits_until_the_first_has_gone(single, nursery):
+    ann, first, second = node(single.start(ALL), ANN, BOB), node(single, BOB, ANN), node(single, BOB, ANN)
+    at_second = FakeInbound()
+    async with serving(ann) as at_ann:
+        async with serving(first) as at_first:
+            await eventually(lambda: at_ann.peers and at_first.peers)
+            nursery.start_soon(second.serve, at_second)
+            await eventually(lambda: "another node with this identity" in second.statistics()["fault"])
+            await ann.request(BOB.name, b"first", PATIENT_S)
+        await eventually(lambda: at_second.peers)
+        await ann.request(BOB.name, b"second", PATIENT_S)
+    assert (at_first.requests, at_second.requests) == ([(ANN.name, b"first")], [(ANN.name, b"second")])
+
+
+# ---- permissions
+
+
+def without_permissions(text):
+    return re.sub(r", permissions: \{.*?\}", "", text, flags=re.DOTALL)
+
+
+@pytest.mark.parametrize(
+    ("edit", "why"),
+    [
+        (without_permissions, "publish under another node's name"),
+        (lambda text: re.sub(r"publish: \[(.*?), .*", r'publish: [\1, "sotbus.res.>"]', text), "publish under another"),
+        (lambda text: re.sub(r"subscribe: \[.*\]", 'subscribe: ">"', text), "read another node's mail"),
+        (lambda text: text[: text.index("tls {")], "does not offer TLS"),
+        (lambda text: text.replace("sotbus.re", "other.re"), "subject_prefix"),
+        (lambda text: re.sub(r"publish: .*", 'publish: "nothing"', text), "does not permit this node's subjects"),
+    ],
+    ids=["none", "responses", "subscriptions", "no TLS", "another prefix", "no publishing"],
+)
+async def test_a_server_with_the_wrong_permissions_is_not_used(single, edit, why):
+    await refused(node(single.start(ALL, edit), ANN, BOB), why)
+
+
+async def test_a_node_without_peers_checks_the_server_too(single):
+    lonely = node(single.start(ALL, without_permissions), ANN)
+    async with serving(lonely):
+        await eventually(lambda: "another node's name" in lonely.statistics()["fault"])
+
+
+async def test_a_node_cannot_forge_or_read_the_messages_of_others(single):
+    ann, bob, eve = (Subjects("sotbus", one) for one in ALL)
+
+    async def forge(client, errors):
+        await client.publish(ann.request_to(bob.own), b"forged", ann.response_from(bob.own, "1"))
+        await client.publish(bob.response_to(ann.own, "1"), b"forged")
+        for subject in (bob.requests, ann.responses, "sotbus.>", "sotbus.req.*.*"):
+            await client.subscribe(subject)
+        responses = await client.subscribe(eve.responses)
+        await client.publish(eve.request_to(bob.own), b"honest", eve.response_from(bob.own, "1"))
+        return (await responses.next_msg(PATIENT_S)).data, len(errors)
+
+    async with linked(node(single.start(ALL), ANN, BOB), node(single, BOB, ANN, EVE)) as at_bob:
+        assert await as_client(single.settings(EVE.address), forge) == (b"honest", 6)
+        assert at_bob.requests == [(EVE.name, b"honest")]
+
+
+async def test_a_response_goes_only_to_the_requesters_own_subject(single):
+    ann, bob, eve = (Subjects("sotbus", one) for one in ALL)
+    replies = [bob.request_to(ann.own), bob.response_to(ann.own, "1"), eve.response_from(bob.own, "1.2"), ""]
+
+    async def redirect(client, _):
+        responses = await client.subscribe(eve.responses)
+        for reply in replies:
+            await client.publish(eve.request_to(bob.own), b"redirected", reply)
+        await client.publish(eve.request_to(bob.own), b"honest", eve.response_from(bob.own, "1"))
+        return (await responses.next_msg(PATIENT_S)).data
+
+    async with serving(node(single.start(ALL), BOB, ANN, EVE)) as at_bob, serving(node(single, ANN, BOB)) as at_ann:
+        await eventually(lambda: at_ann.peers)
+        assert await as_client(single.settings(EVE.address), redirect) == b"honest"
+        assert (at_bob.requests, at_ann.requests) == ([(EVE.name, b"honest")], [])
+
+
+async def test_a_nodes_certificate_cannot_join_the_cluster_as_a_server(three):
+    server = three.start(ALL).servers[0]
+
+    def join(cert_file, key_file):
+        context = tls_context(replace(three.settings(EVE.address), cert_file=cert_file, key_file=key_file))
+        with socket.create_connection((three.host, server.port + ROUTE_PORT_OFFSET), PATIENT_S) as plain:
+            with context.wrap_socket(plain, server_hostname=three.host) as route, route.makefile("rb") as lines:
+                route.sendall(b"CONNECT %s\r\nPING\r\n" % json.dumps({"name": "new", "cluster": "sotbus"}).encode())
+                return next(line for line in lines if line.startswith((b"PONG", b"-ERR")))
+
+    await trio.to_thread.run_sync(server.until_logged, "Listening for route connections")
+    eve = three.settings(EVE.address)
+    assert join(eve.cert_file, eve.key_file).startswith(b"-ERR 'Authorization Violation'")
+    assert join(str(three.folder / "server.crt"), str(three.folder / "server.key")) == b"PONG\r\n"
+
+
+@pytest.mark.parametrize("other", [address("ann.desk", pod=True), address("ann.desk", domain="other.example")])
+async def test_a_namesake_of_a_peer_is_not_that_peer(single, other):
+    namesake = NatsTransport(single.start([*ALL, other]).settings(other, **PATIENT), [BOB])
+    async with serving(node(single, BOB, ANN)) as at_bob, serving(namesake):
+        await eventually(lambda: "its peers file" in namesake.statistics()["peers"][0]["why"])
+        with pytest.raises(NotSentError, match="its peers file does not name"):
+            await namesake.request(BOB.name, b"hello", PATIENT_S)
+        assert at_bob.requests == at_bob.changes == []
+
+
+async def test_a_reload_adds_and_removes_peers(single):
+    ann, bob = node(single.start(ALL), ANN, BOB), node(single, BOB)
+    async with serving(ann) as at_ann, serving(bob) as at_bob:
+        await eventually(lambda: bob.statistics()["server"] and ann.statistics()["server"])
+        bob.prepare(box(ANN))()
+        await eventually(lambda: at_ann.peers and at_bob.peers)
+        bob.prepare(box())()
+        with pytest.raises((NotSentError, OutcomeUnknownError)):
+            await ann.request(BOB.name, b"removed", PATIENT_S)
+        await eventually(lambda: not at_ann.peers)
+        assert (at_bob.requests, at_bob.peers, bob.reaches(ANN.name)) == ([], set(), False)
+
+
+# ---- outcomes
+
+
+async def test_a_request_to_an_absent_node_is_not_sent(three):
+    ann = node(three.start(ALL), ANN, BOB)
+    async with serving(ann):
+        await eventually(lambda: ann.statistics()["server"])
+        with pytest.raises(NotSentError, match="not connected to the NATS cluster"):
+            await ann.request(BOB.name, b"hello", PATIENT_S)
+
+
+async def test_max_payload_limits_requests_and_responses(single):
+    async def twice(_, request):
+        return request * 2
+
+    ann = node(single.start(ALL, lambda text: text.replace("max_payload: 1MB", "max_payload: 1000")), ANN, BOB)
+    async with linked(ann, node(single, BOB, ANN), twice) as at_bob:
+        with pytest.raises(NotSentError, match="max_payload is 1000"):
+            await ann.request(BOB.name, b"x" * 1001, PATIENT_S)
+        with pytest.raises(OutcomeUnknownError, match="max_payload"):
+            await ann.request(BOB.name, b"x" * 1000, PATIENT_S)
+        assert await ann.request(BOB.name, b"x" * 500, PATIENT_S) == b"x" * 1000
+        assert [len(request) for _, request in at_bob.requests] == [1000, 500]
+
+
+async def test_a_request_during_an_outage_is_not_delivered_after_it(single):
+    ann, (server,) = node(single.start(ALL), ANN, BOB), single.servers
+    async with linked(ann, node(single, BOB, ANN)) as at_bob:
+        server.kill()
+        await eventually(lambda: not ann.statistics()["server"] and not at_bob.peers)
+        with pytest.raises(NotSentError, match=re.escape(server.url)):
+            await ann.request(BOB.name, b"during", PATIENT_S)
+        await trio.to_thread.run_sync(server.start)
+        await eventually(lambda: at_bob.peers and ann.statistics()["server"])
+        await ann.request(BOB.name, b"after", PATIENT_S)
+        assert at_bob.requests == [(ANN.name, b"after")]
+
+
+async def test_a_request_that_loses_its_server_has_an_unknown_outcome(single):
+    async def kill(_, request):
+        single.servers[0].kill()
+        return request
+
+    ann = node(single.start(ALL), ANN, BOB)
+    async with linked(ann, node(single, BOB, ANN), kill):
+        with trio.fail_after(PATIENT_S), pytest.raises(OutcomeUnknownError, match="closed the connection"):
+            await ann.request(BOB.name, b"hello", 2 * PATIENT_S)
+
+
+async def test_a_node_ends_while_its_server_is_frozen_and_leaves_no_socket_open(single):
+    ann, files = node(single.start(ALL), ANN, BOB), set(Path("/proc/self/fd").iterdir())
+    with trio.fail_after(PATIENT_S / 2):
+        async with linked(ann, node(single, BOB, ANN)):
+            single.servers[0].tell(signal.SIGSTOP)
+            with pytest.raises(OutcomeUnknownError):
+                await ann.request(BOB.name, b"x" * (1 << 20), 0.1)
+    assert len(set(Path("/proc/self/fd").iterdir())) <= len(files)
+
+
+@pytest.mark.parametrize(
+    "greeting", [b"", b"HTTP/1.1 400 Bad Request\r\n\r\n", b"INFO\r\n", b"INFO []\r\n", b"\xff" * 9]
+)
+async def test_a_server_that_is_not_nats_is_reported(single, nursery, greeting):
+    async def greet(stream):
+        await stream.send_all(greeting)
+
+    (listener,) = await nursery.start(
+        lambda task_status: trio.serve_tcp(greet, 0, host="127.0.0.1", task_status=task_status)
+    )
+    server = f"tls://127.0.0.1:{listener.socket.getsockname()[1]}"
+    await refused(NatsTransport(replace(single.settings(ANN.address), servers=(server,)), [BOB]), server)
