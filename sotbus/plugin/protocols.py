@@ -239,8 +239,8 @@ class Inbound(Protocol):
     def up(self, peer: str) -> None:
         """A peer's connection came up."""
 
-    def down(self, peer: str) -> None:
-        """A peer's connection went down."""
+    def down(self, peer: str, why: str = "") -> None:
+        """A peer's connection went down. Without ``why``, the node looks for the reason in the statistics."""
 
 
 @runtime_checkable

@@ -147,7 +147,7 @@ class FakeInbound:
         self.peers.add(peer)
         self._note()
 
-    def down(self, peer: str) -> None:
+    def down(self, peer: str, why: str = "") -> None:  # noqa: ARG002
         self.changes.append(("down", peer))
         self.peers.discard(peer)
         self._note()

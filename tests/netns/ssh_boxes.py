@@ -47,6 +47,7 @@ SSHD_CONFIG = """
 HostKey /run/box/host_key
 PidFile /run/sshd.pid
 UsePAM no
+Subsystem sftp internal-sftp
 KexAlgorithms curve25519-sha256
 SetEnv PYTHONPATH=/run/box/site
 """

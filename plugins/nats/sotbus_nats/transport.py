@@ -257,7 +257,7 @@ class NatsTransport:
     def _down(self, peer: PeerState, why: str) -> None:
         was_up, peer.up, peer.why, peer.pinged_at = peer.up, False, why, None
         if was_up and self._serving is not None:
-            self._serving[0].down(peer.name)
+            self._serving[0].down(peer.name, self._cluster.why or why)
 
     def _leave(self, peer: PeerState, why: str) -> None:
         """No more responses will come from this peer."""

@@ -134,7 +134,7 @@ class NodeInbound:
         self._log("link up", peer=peer, role=self._links.role(peer))
         self.greet(peer)
 
-    def down(self, peer: str) -> None:
+    def down(self, peer: str, why: str = "") -> None:
         """A node's link went down."""
         up = self._links.up.pop(peer, {})
         since = up.pop(self._plugin, None)
@@ -142,7 +142,7 @@ class NodeInbound:
             self._links.up[peer] = up
         up_s = trio.current_time() - since if since is not None else 0.0
         log = self._log if self._service.draining else self._warn
-        why = why_down(self._links, peer) or "its transport does not say why"
+        why = why or why_down(self._links, peer) or "its transport does not say why"
         log("link down", peer=peer, role=self._links.role(peer), up_s=round(up_s, 1), reason=why)
 
 

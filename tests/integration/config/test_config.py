@@ -7,7 +7,7 @@ import os
 import re
 import subprocess
 import sys
-from dataclasses import dataclass, field, fields
+from dataclasses import MISSING, dataclass, field, fields
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +16,7 @@ import tomli
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from sotbus_claude.settings import Settings as ClaudeSettings
+from sotbus_nats.settings import Settings as NatsSettings
 from sotbus_opencode.settings import Settings as OpencodeSettings
 from sotbus_zmq.settings import Settings as ZmqSettings
 from support.plugin_settings import settings_of
@@ -233,16 +234,18 @@ def test_every_file_of_conf_loads(path: Path) -> None:
 def test_the_reference_file_has_every_key_and_shows_the_defaults(file, examples):
     text = re.sub(r"^# ([a-z_]+ = .+|\[.+\])$", r"\1", (CONF / "reference.toml").read_text(), flags=re.MULTILINE)
     text = text if examples else re.sub(r".*# example\n", "", text)
-    made, default = read(file, text.replace("plugins = [", 'plugins = ["zmq", ')), Config()
+    made, default = read(file, text.replace("plugins = [", 'plugins = ["zmq", "nats", ')), Config()
     for name, kind in (("zmq", ZmqSettings), ("claude", ClaudeSettings), ("opencode", OpencodeSettings)):
         if examples:
             assert set(made.plugin_tables[name]) == {field.name for field in fields(kind)} - {"key_file"}
         else:
             assert kind(**made.plugin_tables[name]) == kind()
+    nats = {one.name: one.default for one in fields(NatsSettings) if examples or one.default is not MISSING}
+    assert made.plugin_tables["nats"].keys() == nats.keys() if examples else made.plugin_tables["nats"] == nats
     if examples:
         assert set(made.given) >= {key.attribute for key in config.KEYS}
         return
-    assert made.plugins[1:] == default.plugins
+    assert made.plugins[2:] == default.plugins
     assert Folder.of({}, made.comm_home).root == Folder.of({}).root
     for name in set(made.given) - {"plugins", "plugin_tables", "comm_home"}:
         assert getattr(made, name) == getattr(default, name), name

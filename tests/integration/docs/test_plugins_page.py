@@ -172,6 +172,12 @@ def test_the_example_of_addresses_takes_its_own_scheme_alone(tmp_path: Path) -> 
     assert "spool:/FOLDER" in plugins.address_problem(box.host, "tcp://x:1")
 
 
+def test_the_examples_of_an_identity_and_a_server_config_answer(tmp_path):
+    assert asked("sotbus_identity", tmp_path)[0].identity().name == "trainer.batch"
+    plugins, box = asked("sotbus_server_config", tmp_path)
+    assert plugins.server_configs(box, "", "") == [f"admit {box.name}\n"]
+
+
 def test_the_example_of_a_lock_manager_is_asked_for_its_kind_of_mount_alone(tmp_path: Path) -> None:
     plugins, box = asked("sotbus_lock_manager", tmp_path)
     ceph, fuse = (Mount("/", kind, "mon:/", ("rw",), ("rw",)) for kind in ("ceph", "fuse.sshfs"))

@@ -137,7 +137,7 @@ def test_a_sound_folder_has_no_fault_and_every_check_in_its_order(seeded: World)
     assert list(checks) == [name for name, _ in checkup.all_checks()]
     assert {name: check.text for name, check in checks.items() if check.status == FAULT} == {}
     skipped = {name for name, check in checks.items() if check.status == SKIPPED}
-    assert skipped == {"hooks", "nfs-recovery", "registry-lock-holder", "registry-lock-age"}
+    assert skipped == {"hooks", "identity", "nfs-recovery", "registry-lock-holder", "registry-lock-age"}
     assert all((check.remedy != "") == (check.status == FAULT) for check in checks.values())
 
 
@@ -730,7 +730,7 @@ def test_the_command_is_exit_1_on_a_fault_and_shows_it_last_with_its_remedy_and_
     assert lines[0] == f"{seeded.home} on vm"
     assert [line.split()[:2] for line in lines[-5:-1:2]] == [["fault", "registry-entries"], ["fault", "torn-tail"]]
     assert lines[-2].split()[0] == "->"
-    assert lines[-1] == "2 faults in 32 checks, 4 skipped"
+    assert lines[-1] == "2 faults in 32 checks, 5 skipped"
     columns = {line.index(line.split()[1]) for line in lines[1:-1] if not line.split()[0].startswith("->")}
     assert len(columns) == 1
     assert "\x1b" not in done.stdout

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from sotbus.cli import keys
 from sotbus.cli.main import main
 from sotbus.errors import SotbusError
 from sotbus.machine.box import Box
@@ -22,7 +21,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     for name in [name for name in os.environ if name.startswith(("SOT", "XDG"))]:
         monkeypatch.delenv(name)
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
-    monkeypatch.setattr(keys, "own_user", lambda *_: "ann")
+    monkeypatch.setattr("sotbus.plugin.own_node.own_user", lambda *_: "ann")
     return tmp_path / "sotbus"
 
 

@@ -253,6 +253,7 @@ def test_show_json_has_everything_but_the_secret(folder: Path, capsys: Out) -> N
         "node": "ann.vm",
         "user": "ann",
         "host": "vm",
+        "identity": None,
         "public_key": public,
         "fingerprint": key_file.fingerprint(public),
         "key_file": str(folder / "vm.key"),

@@ -70,8 +70,8 @@ def test_a_file_without_peers_and_no_file_are_no_peers(path: Path, text: str) ->
 def test_an_address_that_no_plugin_dials_is_named_with_its_line(path: Path) -> None:
     text = written(path, FILE)
     with pytest.raises(ConfigError) as caught:
-        peers.read(text, lambda address: f"no plugin for {address.partition(':')[0]}")
-    said = """[peers."ann.labhost"] address is 'tcp://labhost:7710'; no plugin for tcp"""
+        peers.read(text, lambda peer: f"has no plugin for {peer.address}")
+    said = """[peers."ann.labhost"] has no plugin for tcp://labhost:7710"""
     assert str(caught.value) == f"{path}:5: {said}"
 
 
@@ -152,7 +152,7 @@ WRONG = [
     ("peers = 3\n", 1, 'peers is 3; expected a table for each peer, [peers."USER.HOST"]'),
     ("\n[peers.ann.labhost]\npublic_key = 'x'\n", 2, '[peers."ann"] has tables in it; put the whole name into quotes'),
     ('[peers]\n"ann.labhost" = 3\n', 2, '[peers."ann.labhost"] is a table, not a single value'),
-    ('[peers."ann.labhost"]\nrole = "hub"\n', 1, "lacks the key 'public_key'; expected text in quotes"),
+    ('[peers."ann.labhost"]\nrole = "hub"\n', 1, "lacks the key 'public_key'; expected 40 characters"),
     (f'[peers."ann.labhost"]\npublickey = "{ONE}"\n', 2, "has no key 'publickey'; did you mean 'public_key'?"),
     ('[peers."ann.labhost"]\npublic_key = 7\n', 2, "public_key cannot be used (its value is not shown); expected text"),
     (

@@ -33,6 +33,7 @@ CASES: list[dict[str, Any]] = json.loads((ROOT / "tests" / "vectors" / "lock_ide
 WAKERS = ("sotbus_claude", "sotbus_codex", "sotbus_tmux")
 LIBRARIES = {
     "sotbus_zmq": ("trio", "zmq"),
+    "sotbus_nats": ("trio", "nats", "cryptography"),
     **dict.fromkeys(WAKERS, ("trio",)),
     "sotbus_codex": ("trio", "wsproto", "tomli", "tomlkit", "sotbus_claude"),
 }

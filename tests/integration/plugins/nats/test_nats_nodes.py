@@ -8,7 +8,6 @@ import threading
 import uuid
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from itertools import combinations
 
 import pytest
 from support.agents import U
@@ -113,9 +112,8 @@ def test_all_nodes_can_use_copies_of_one_peers_file(federation, sites, start):
     for site in others:
         shutil.copy(first.peers_file, site.peers_file)
     start()
-    for one, other in combinations(nodes, 2):
-        assert other.name in [link["node"] for link in one.state()["links"]]
-    assert [len(site.state()["links"]) for site in nodes] == [2, 2, 2]
+    for site in nodes:
+        assert {link["node"] for link in site.state()["links"]} == {one.name for one in nodes} - {site.name}
 
 
 def test_a_node_with_an_expired_certificate_serves_its_own_box_and_says_why_it_has_no_links(federation, sites, three):
@@ -195,4 +193,3 @@ def test_each_accepted_message_is_filed_once_while_servers_fail(federation, site
     assert [(text, outcome) for text, outcome in outcomes.items() if copies[text] not in allowed[outcome]] == []
     assert copies.keys() <= outcomes.keys()
     assert counts["filed"] >= SENDS
-    print(counts)

@@ -246,10 +246,10 @@ async def test_a_nodes_certificate_cannot_join_the_cluster_as_a_server(three):
 
     def join(cert_file, key_file):
         context = tls_context(replace(three.settings(EVE.address), cert_file=cert_file, key_file=key_file))
-        with socket.create_connection((three.host, server.port + ROUTE_PORT_OFFSET), PATIENT_S) as plain:
-            with context.wrap_socket(plain, server_hostname=three.host) as route, route.makefile("rb") as lines:
-                route.sendall(b"CONNECT %s\r\nPING\r\n" % json.dumps({"name": "new", "cluster": "sotbus"}).encode())
-                return next(line for line in lines if line.startswith((b"PONG", b"-ERR")))
+        plain = socket.create_connection((three.host, server.port + ROUTE_PORT_OFFSET), PATIENT_S)
+        with context.wrap_socket(plain, server_hostname=three.host) as route, route.makefile("rb") as lines:
+            route.sendall(b"CONNECT %s\r\nPING\r\n" % json.dumps({"name": "new", "cluster": "sotbus"}).encode())
+            return next(line for line in lines if line.startswith((b"PONG", b"-ERR")))
 
     await trio.to_thread.run_sync(server.until_logged, "Listening for route connections")
     eve = three.settings(EVE.address)

@@ -1,0 +1,210 @@
+"""Commands on a box with the ``nats`` plugin. None needs a server."""
+
+import json
+import re
+import shlex
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+import tomli
+from cryptography.hazmat.primitives import serialization
+from support.nats_cluster import DAY_S, Cluster, address
+from support.nats_site import NatsSite
+
+from sotbus.config import peers
+from sotbus.config.key_file import KeyPair
+
+BOB = address("bob.lab")
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    with Cluster(tmp_path / "nats", [], 2) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def desk(tmp_path, cluster):
+    with closing(NatsSite(tmp_path / "desk", "ann.desk", cluster, box="vm")) as site:
+        (site.settings / "desk.key").unlink()
+        site.configure()
+        site.files = {
+            key: Path(value) for key, value in tomli.loads(site.table)["plugin"]["nats"].items() if "file" in key
+        }
+        yield site
+
+
+def ok(site, *words):
+    done = site.command(*words)
+    assert done.returncode == 0, done
+    return done.stdout
+
+
+def refusal(site, *words):
+    done = site.command(*words)
+    assert done.returncode in (1, 2), done
+    assert "Traceback" not in done.stderr
+    return done.stdout + done.stderr
+
+
+def issue(cluster, site, *uris, **more):
+    cluster.authority.issue(site.files["cert_file"].with_suffix(""), *uris, **more)
+
+
+def identity_check(site):
+    found = json.loads(site.command("doctor", "--json").stdout)
+    return next(one for one in (found["checks"] if isinstance(found, dict) else found) if one["name"] == "identity")
+
+
+def test_keys_show_names_the_node_by_its_certificate_and_its_command_trusts_it(desk, cluster, tmp_path):
+    shown = json.loads(ok(desk, "keys", "show", "--json"))
+    assert (shown["node"], shown["identity"], shown["public_key"]) == ("ann.desk", desk.address, None)
+    (command,) = re.findall(r"^  sotbus (keys trust .*)", ok(desk, "keys", "show"), re.MULTILINE)
+    with closing(NatsSite(tmp_path / "lab", "bob.lab", cluster)) as lab:
+        lab.configure()
+        ok(lab, *shlex.split(command))
+        ok(lab, "keys", "trust", "ann.desk", "--nickname", "ann")
+        (entry,) = peers.read(lab.peers_file)
+    assert (entry.name, entry.address, entry.public_key, entry.nickname) == ("ann.desk", desk.address, "", "ann")
+
+
+@pytest.mark.parametrize(
+    ("words", "why"),
+    [
+        (("cy.lab", "--address", BOB), "has the address of the node bob.lab"),
+        (("ann.desk", "--address", address("ann.desk", pod=True)), "cannot share a name"),
+        (("cy.lab", "--address", "nats://server:4222"), "expected nats:spiffe://"),
+        (("cy.lab", "--address", "nats:spiffe://lab.example/host/lab/user/*"), "expected nats:spiffe://"),
+        (("cy.lab", "--allow", "send"), "PUBLIC_KEY is needed"),
+        (("bob.lab", "--address", address("bob.lab", pod=True)), "another identity"),
+        (("bob.lab", "--address", ""), "PUBLIC_KEY is needed"),
+        (("bob.lab", KeyPair.new().public), "another identity"),
+    ],
+    ids=range(8),
+)
+def test_trust_refuses_an_entry_that_does_not_name_one_identity(desk, words, why):
+    ok(desk, "keys", "trust", "bob.lab", "--address", BOB)
+    before = Path(desk.peers_file).read_text()
+    assert why in refusal(desk, "keys", "trust", *words)
+    assert Path(desk.peers_file).read_text() == before
+
+
+def test_replace_moves_a_peer_from_a_key_to_an_identity(desk):
+    ok(desk, "keys", "trust", "bob.lab", KeyPair.new().public, "--allow", "send")
+    assert "another key" in refusal(desk, "keys", "trust", "bob.lab", "--address", BOB)
+    ok(desk, "keys", "trust", "bob.lab", "--address", BOB, "--replace")
+    assert peers.read(desk.peers_file) == (peers.Peer("bob", "lab", address=BOB, allow=("send",)),)
+
+
+@pytest.mark.parametrize(
+    ("entry", "why"),
+    [
+        (f'[peers."cy.lab"]\naddress = "{BOB}"', ":2: .* has the address of the node bob.lab"),
+        ('[peers."bob.lab"]\naddress = "tcp://lab:7710"', ":2: .* lacks the key 'public_key'"),
+    ],
+)
+def test_a_node_does_not_start_with_an_entry_that_nothing_authenticates(desk, entry, why):
+    desk.plugins += ', "zmq"'
+    desk.configure()
+    Path(desk.peers_file).write_text(entry)
+    assert re.search(why, refusal(desk, "serve", "--check"))
+
+
+def test_the_server_config_admits_this_node_and_the_peers_of_the_given_files(desk, cluster, tmp_path):
+    def admitted(*words):
+        config = ok(desk, "config", "server", "--server", cluster.servers[1].url, *words)
+        assert f'listen: "127.0.0.1:{cluster.servers[1].port}"' in config
+        return {f"nats:{uri}" for uri in re.findall(r'user: "(.*?)", permissions', config)}
+
+    ok(desk, "keys", "trust", "bob.lab", "--address", BOB)
+    ok(desk, "keys", "trust", "cy.near", KeyPair.new().public)
+    pod, other = address("runner.ci", pod=True), tmp_path / "other.toml"
+    other.write_text(f'[peers."runner.ci"]\naddress = "{pod}"\n')
+    assert admitted() == {desk.address, BOB}
+    assert admitted(str(other)) == {desk.address, pod}
+    assert admitted(str(other), desk.peers_file) == {desk.address, BOB, pod}
+    assert "--server" in refusal(desk, "config", "server")
+    assert "--server" in refusal(desk, "config", "server", "--server", "elsewhere")
+    assert "no such peers file" in refusal(desk, "config", "server", "missing.toml")
+
+
+def test_no_server_config_without_a_plugin_that_has_servers(nodes):
+    assert "[plugin.nats]" in refusal(nodes, "config", "server")
+
+
+@pytest.mark.parametrize(
+    ("valid_days", "status", "text"),
+    [
+        ((-300, 15), "ok", "valid until"),
+        ((-300, 13), "fault", "expires soon"),
+        ((-0.6, 0.4), "ok", "valid until"),
+        ((-0.9, 0.1), "fault", "expires soon"),
+        ((-2, -1), "fault", "expired on"),
+    ],
+)
+def test_doctor_warns_before_the_certificate_expires(desk, cluster, valid_days, status, text):
+    issue(cluster, desk, desk.address.removeprefix("nats:"), valid_s=[days * DAY_S for days in valid_days])
+    found = identity_check(desk)
+    assert (found["status"], text in found["text"]) == (status, True), found
+
+
+def test_doctor_reports_a_key_that_everybody_may_read(desk):
+    desk.files["key_file"].chmod(0o644)
+    assert "chmod 600" in identity_check(desk)["remedy"]
+
+
+@pytest.mark.parametrize(
+    "uris",
+    [
+        (),
+        ("spiffe://d/host/desk/user/ann", "spiffe://d/host/desk/user/bob"),
+        ("spiffe://d/host/desk.example/user/ann",),
+        ("spiffe://d/nats",),
+        ("https://d/host/desk/user/ann",),
+    ],
+)
+def test_a_certificate_must_name_exactly_one_node(desk, cluster, uris):
+    issue(cluster, desk, *uris)
+    assert "does not name one node" in refusal(desk, "serve", "--check")
+
+
+@pytest.mark.parametrize("key", ["ca_file", "cert_file", "key_file"])
+def test_a_file_that_cannot_be_used_is_named(desk, key):
+    for spoil in (lambda path: path.write_text("junk"), Path.unlink, Path.mkdir):
+        spoil(desk.files[key])
+        assert f"{key} {desk.files[key]}" in refusal(desk, "serve", "--check")
+        assert f"{key} {desk.files[key]}" in identity_check(desk)["text"]
+
+
+def test_an_encrypted_key_is_refused_without_a_prompt(desk):
+    key = serialization.load_pem_private_key(desk.files["key_file"].read_bytes(), None)
+    form = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.BestAvailableEncryption(b"word")
+    desk.files["key_file"].write_bytes(key.private_bytes(*form))
+    assert "is encrypted" in refusal(desk, "serve")
+
+
+def test_a_configured_user_cannot_contradict_the_certificate(desk):
+    desk.more_config = '[node]\nuser = "bob"\n'
+    desk.configure()
+    assert "[node] user is bob" in refusal(desk, "serve", "--check")
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "servers = []",
+        'servers = ["ws://host"]',
+        'servers = ["tls://ann:hunter2@host"]',
+        'servers = ["host:99999"]',
+        'ca_file = "ca.crt"',
+        'subject_prefix = "a.>"',
+        "dead_after_s = 0.1",
+    ],
+)
+def test_an_invalid_setting_is_named(desk, line):
+    key = line.split()[0]
+    desk.table = re.sub(rf"(?m)^{key} = .*", line, desk.table)
+    desk.configure()
+    said = refusal(desk, "config", "check")
+    assert (f"[plugin.nats] {key}" in said, "hunter2" in said) == (True, False), said
