@@ -2,7 +2,7 @@
 
 ``make versions`` runs it; it makes its environments in ``.venv/versions``. All unit tests would take ten minutes twice.
 The part is what shows a dependency of another version: the bus and the node's sockets run on trio, plugins are loaded
-by pluggy, the peers file is read by tomli, and links are made by pyzmq.
+by pluggy, the peers file is read by tomli, and links are made by pyzmq and, on asyncio, nats-py.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ TESTS = (
     "unit/node/test_unix_stream.py",
     "unit/plugins/zmq/test_zmq_contract.py",
     "unit/plugins/zmq/test_zmq_update.py",
+    "integration/plugins/nats/test_nats_contract.py",
 )
 
 Version = tuple[int, ...]
@@ -68,7 +69,7 @@ def run(title: str, python: str, requirements: Iterable[str] = ()) -> None:
     own = str(folder / "bin" / "python")
     subprocess.run([python, "-m", "venv", "--clear", folder], check=True)
     pip = [own, "-m", "pip", "--disable-pip-version-check", "--quiet", "install"]
-    subprocess.run([*pip, "-e", f"{ROOT}[test,http]", *requirements], check=True)
+    subprocess.run([*pip, "-e", f"{ROOT}[test,http,nats]", "trustme", *requirements], check=True)
     for demo in ("demo/demo.py", "demo/day.py", "demo/conversation.py"):
         subprocess.run([own, demo], cwd=ROOT, check=True, stdout=subprocess.DEVNULL)
     workers = str(3 * (os.cpu_count() or 1))
@@ -79,7 +80,7 @@ def run(title: str, python: str, requirements: Iterable[str] = ()) -> None:
 
 def main() -> int:
     project = tomli.loads((ROOT / "pyproject.toml").read_text())["project"]
-    pins = oldest(project["dependencies"])
+    pins = oldest([*project["dependencies"], *project["optional-dependencies"]["nats"]])
     print(f"Python {sys.version.split()[0]} with {', '.join(pins)}", flush=True)
     try:
         run("oldest", sys.executable, pins)

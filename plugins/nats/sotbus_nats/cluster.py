@@ -78,7 +78,7 @@ class Cluster:
         self.connects = 0
         self._context = tls_context(settings)
         self._failures: dict[str, str] = {}
-        self._ready = trio.Event()
+        self._next = trio.Event()
         self._alone = trio.Event()
         self._grace_until = 0.0
         self._since = math.inf
@@ -110,9 +110,10 @@ class Cluster:
 
     async def connected(self, wait_s: float = GRACE_S) -> Connection | None:
         """The connection in use. Only one that is likely to come at once is waited for."""
-        if self.connection is None:
-            with trio.move_on_at(min(self._grace_until, trio.current_time() + wait_s)):
-                await self._ready.wait()
+        if self.connection is None or not self.connection.is_open:
+            left_s = GRACE_S if self.connection is not None else self._grace_until - trio.current_time()
+            with trio.move_on_after(max(0, min(left_s, wait_s))):
+                await self._next.wait()
         return self.connection if self.connection is not None and self.connection.is_open else None
 
     async def run(self) -> None:
@@ -159,13 +160,14 @@ class Cluster:
         self.connection, self.why, self._logged, self._since = connection, "", "", trio.current_time()
         self.connects += 1
         self._failures.clear()
-        self._ready.set()
+        self._next.set()
+        self._next = trio.Event()
         log.info("connected", extra={"event": "nats connected", "address": connection.server})
         try:
             self._user.connected(connection)
             await self._keep(connection)
         finally:
-            self.connection, self._ready = None, trio.Event()
+            self.connection = None
             self.why = f"NATS server {connection.server}: {connection.why or 'the connection ended'}"
             self._grace_until = trio.current_time() + GRACE_S
             self._user.disconnected(connection)

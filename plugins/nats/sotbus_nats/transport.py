@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import os
 from collections import deque
@@ -27,16 +28,19 @@ if TYPE_CHECKING:
     from sotbus_nats.connection import Connection
     from sotbus_nats.settings import Settings
 
+log = logging.getLogger("sotbus.nats")
+
 HEADER = "Sotbus"
 """Marks a message that is for the transport itself, and has one of the values below."""
 
-PING, BYE, UNKNOWN, TOO_LARGE = "ping", "bye", "unknown", "too-large"
+PING, BYE, UNKNOWN, TOO_LARGE, FAILED = "ping", "bye", "unknown", "too-large", "failed"
 
 PINGS_PER_BEAT = 4
 """Peers are pinged in turn, so that an idle node costs the same in a cluster of any size."""
 
 ABSENT = "it is not connected to the NATS cluster"
 NOT_LISTED = "its peers file does not name this node's identity"
+NO_RESPONSE = {TOO_LARGE: "its response is larger than the NATS server's max_payload", FAILED: "see its node's log"}
 
 
 @dataclass
@@ -206,14 +210,19 @@ class NatsTransport:
             outcome = _not_sent(peer.name, why)
         else:
             self._up(peer)
-        if kind == TOO_LARGE:
-            outcome = _unknown(peer, "its response is larger than the NATS server's max_payload")
+        if kind in NO_RESPONSE:
+            outcome = _unknown(peer, NO_RESPONSE[kind])
         if pending is not None and pending.peer is peer:
             pending.finish(outcome)
 
     async def _respond(self, inbound: Inbound, connection: Connection, peer: PeerState, request: Msg) -> None:
         """The response may take a newer connection than the request did, since its sender is still waiting."""
-        response = await inbound.answer(peer.name, request.data)
+        try:
+            response = await inbound.answer(peer.name, request.data)
+        except Exception:  # one request must not end the links to all peers
+            log.exception("a request was not answered", extra={"peer": peer.name})
+            connection.publish(request.reply, headers={HEADER: FAILED})
+            return
         if not connection.is_open:
             connection = await self._cluster.connected() or connection
         if len(response) > connection.max_payload:

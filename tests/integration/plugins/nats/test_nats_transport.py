@@ -351,3 +351,27 @@ async def test_a_server_that_is_not_nats_is_reported(single, nursery, greeting):
     )
     server = f"tls://127.0.0.1:{listener.socket.getsockname()[1]}"
     await refused(NatsTransport(replace(single.settings(ANN.address), servers=(server,)), [BOB]), server)
+
+
+async def test_a_request_whose_handler_raises_has_an_unknown_outcome_and_ends_no_link(single):
+    async def divide(_, request):
+        return b"%d" % (1 // int(request))
+
+    ann = node(single.start(ALL), ANN, BOB)
+    async with linked(ann, node(single, BOB, ANN), divide) as at_bob:
+        with pytest.raises(OutcomeUnknownError, match="log"):
+            await ann.request(BOB.name, b"0", PATIENT_S)
+        assert await ann.request(BOB.name, b"1", PATIENT_S) == b"1"
+        assert at_bob.changes == [("up", ANN.name)]
+
+
+async def test_a_node_reconnects_if_nats_py_stops_reading(single, monkeypatch):
+    """nats-py ends its reading task, and reports nothing, when it cannot parse a message."""
+    ann = node(single.start(ALL), ANN, BOB, dead_after_s=2.0)
+    async with serving(ann):
+        await eventually(lambda: ann.statistics()["server"])
+        before = ann.statistics()["connects"]
+        with monkeypatch.context() as patch:
+            patch.setattr("nats.protocol.parser.Parser.parse", lambda *_: 1 / 0)
+            await eventually(lambda: not ann.statistics()["server"])
+        await eventually(lambda: ann.statistics()["connects"] > before)
