@@ -818,6 +818,12 @@ def _config(parser: Parser) -> None:
     for one, form in ((check, "one array"), (show, "one object"), (path, "one array")):
         one.flag("--json", f"print {form}")
     server = actions.add_parser("server", help="print the config for the servers of a transport, such as NATS")
+    server.describe(
+        "Print a config for nats-server that admits this node and its peers, each to its own subjects only.",
+        "  sotbus config server > nats.conf\n"
+        "  sotbus config server --folder . --server nats2:4223 desk.peers.toml lab.peers.toml\n\n"
+        "Check the exit status before you install the output: a server with an empty config admits everybody.",
+    )
     server.add("file", "peers files with the nodes to admit, instead of this box's", "file", nargs="*", default=())
     server.add("--server", "the server that it is for, if their ports differ", metavar="HOST:PORT", default="")
     server.add("--folder", "where a server has its certificate files (/etc/nats)", metavar="DIR", default="")

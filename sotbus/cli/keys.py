@@ -192,7 +192,7 @@ def _trust(given: Namespace, here: Here) -> int:
         if old is None:
             raise BadRequest(f"{given.name} is not in {here.peers_file}; nothing was changed")
         output.answer(f"removed     {old.name}")
-        return _done(here)
+        return _done(here, servers=not old.public_key)
     old, peer = _wanted(given, here, values)
     peers_edit.put(here.peers_file, peer)
     way = f"{'dialled' if peer.public_key else 'reached'} at {peer.address}" if peer.address else "it dials this box"
@@ -212,7 +212,7 @@ def _trust(given: Namespace, here: Here) -> int:
         output.answer(f"allow       only mail to @handles; for addresses add --allow {','.join(GRANTS[peer.role])}")
     if peer.role == LINKED and here.role() != HUB:
         output.err(f"hint: {peers.BOTH_LINKED}")
-    return _done(here)
+    return _done(here, servers=not peer.public_key and (old is None or old.address != peer.address))
 
 
 def _wanted(given: Namespace, here: Here, values: dict[str, Any]) -> tuple[Peer | None, Peer]:
@@ -268,9 +268,11 @@ def _fingerprint(peer: Peer) -> str:
     return key_file.fingerprint(peer.public_key)
 
 
-def _done(here: Here) -> int:
+def _done(here: Here, *, servers: bool) -> int:
     """Print which file was changed, and how a running node reads it."""
     output.answer(f"peers file  {output.shown(here.peers_file)}")
+    if servers:
+        output.answer("servers     to change whom they admit, reload them with the output of 'sotbus config server'")
     pid = _node_pid(here)
     if pid is not None:
         output.answer(f"next        kill -HUP {pid}    (this box's node then goes by it; see it with: sotbus node)")

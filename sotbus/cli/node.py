@@ -117,7 +117,7 @@ def lines_of(status: NodeStatus) -> list[str]:
 
 
 def _delivery_lines(status: NodeStatus) -> list[str]:
-    """For each delivery: where it listens, how often it was restarted, and what it refused.
+    """For each delivery: where it listens or is connected, its fault, how often it was restarted, and what it refused.
 
     Its statistics are the plugin's own, so they may have any form.
     """
@@ -129,6 +129,10 @@ def _delivery_lines(status: NodeStatus) -> list[str]:
         transport = transport if isinstance(transport, dict) else {}
         listening, refused, peers = (transport.get(key) for key in ("listening", "refused", "peers"))
         parts = [f"listening on {output.shown(str(listening))}"] if listening else []
+        if server := transport.get("server"):
+            parts.append(f"connected to {output.shown(str(server))}")
+        if fault := transport.get("fault"):
+            parts.append(output.colour(output.shown(str(fault)), output.RED))
         if restarts.get(name):
             again = f"ended and was started again {restarts[name]} times"
             if listening:

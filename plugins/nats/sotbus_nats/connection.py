@@ -31,7 +31,7 @@ log = logging.getLogger("sotbus.nats")
 FLUSH_S = 0.25
 """How long a connection that is closed in order waits for the server to take its last messages."""
 
-REGENERATE = "give it the config that 'sotbus config server' prints"
+REGENERATE = "reload the servers with the output of 'sotbus config server'"
 
 
 class Lost(Exception):
@@ -208,9 +208,13 @@ class Connection:
         if isinstance(error, nats.errors.SecureConnWantedError):
             return f"it does not offer TLS; {REGENERATE}"
         if isinstance(error, ssl.SSLError) and "alert" in text:
-            return f"it rejects this node's certificate ({error.reason}); it must be signed by the server's CA"
+            return (
+                f"it rejects this node's certificate ({error.reason}); check its CA, and its intermediates in cert_file"
+            )
         if "authorization violation" in text or isinstance(error, nats.errors.AuthorizationError):
             return f"it does not admit this node; add the node to a peers file, and {REGENERATE}"
+        if "expecting info" in text or "info message" in text:
+            return "it does not greet as a NATS server does; check the client port in servers"
         if isinstance(error, ConnectionRefusedError):
             return "connection refused"
         if error is None or isinstance(

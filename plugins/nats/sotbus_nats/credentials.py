@@ -23,6 +23,7 @@ WARN_S, WARN_SHARE = 14 * 86400, 1 / 6
 """``doctor`` warns this long before expiry, or in this last share of a shorter lifetime. Automatic renewal usually
 comes when a third is left."""
 
+FILE_HINT = "put the right file there, or correct the path in the config"
 RENEW = "replace the certificate; the node reads it again by itself"
 
 
@@ -51,7 +52,7 @@ def read_certificate(settings: Settings) -> Certificate:
         found = x509.load_pem_x509_certificate(_read("cert_file", path))
         alternatives = [one.value for one in found.extensions if isinstance(one.value, x509.SubjectAlternativeName)]
     except (ValueError, x509.DuplicateExtension, x509.InvalidVersion):
-        raise BadRequest(f"[plugin.nats] cert_file {path} is not a certificate in PEM format") from None
+        raise BadRequest(f"[plugin.nats] cert_file {path} is not a certificate in PEM format", hint=FILE_HINT) from None
     uris = [uri for one in alternatives for uri in one.get_values_for_type(x509.UniformResourceIdentifier)]
     try:
         [identity] = (spiffe.identify(spiffe.address_of(uri)) for uri in uris)
@@ -59,7 +60,7 @@ def read_certificate(settings: Settings) -> Certificate:
         raise BadRequest(
             f"the certificate {path} does not name one node: its URIs are {uris or 'missing'}",
             hint=f"issue it with one URI as a subject alternative name, {' or '.join(spiffe.FORMS)}; "
-            "only DOMAIN may contain dots",
+            "only DOMAIN may contain dots. In a chain, it must come first",
         ) from None
     identity = replace(identity, check=partial(check, settings))
     return Certificate(path, identity, found.not_valid_before_utc.timestamp(), found.not_valid_after_utc.timestamp())
@@ -77,7 +78,9 @@ def tls_context(settings: Settings) -> ssl.SSLContext:
     try:
         context.load_verify_locations(settings.ca_file)
     except OSError:
-        raise BadRequest(f"[plugin.nats] ca_file {settings.ca_file} has no certificate in PEM format") from None
+        raise BadRequest(
+            f"[plugin.nats] ca_file {settings.ca_file} has no certificate in PEM format", hint=FILE_HINT
+        ) from None
     try:
         context.load_cert_chain(settings.cert_file, settings.key_file, no_password)
     except OSError as error:
@@ -109,8 +112,10 @@ def stamp(seconds: float) -> str:
 def _read(key: str, path: str) -> bytes:
     try:
         if not stat.S_ISREG(os.stat(path).st_mode):
-            raise BadRequest(f"[plugin.nats] {key} {path} is not a regular file")
+            raise BadRequest(f"[plugin.nats] {key} {path} is not a regular file", hint=FILE_HINT)
         with open(path, "rb") as file:
             return file.read()
     except OSError as error:
-        raise BadRequest(f"[plugin.nats] {key} {path} cannot be read: {error.strerror or error}") from None
+        raise BadRequest(
+            f"[plugin.nats] {key} {path} cannot be read: {error.strerror or error}", hint=FILE_HINT
+        ) from None

@@ -38,8 +38,8 @@ PING, BYE, UNKNOWN, TOO_LARGE, FAILED = "ping", "bye", "unknown", "too-large", "
 PINGS_PER_BEAT = 4
 """Peers are pinged in turn, so that an idle node costs the same in a cluster of any size."""
 
-ABSENT = "it is not connected to the NATS cluster"
-NOT_LISTED = "its peers file does not name this node's identity"
+ABSENT = "no node with the identity {} is connected to the NATS cluster"
+NOT_LISTED = "its peers file does not name this node's identity; 'sotbus keys show' prints the command to run there"
 NO_RESPONSE = {TOO_LARGE: "its response is larger than the NATS server's max_payload", FAILED: "see its node's log"}
 
 
@@ -48,6 +48,7 @@ class PeerState:
     """A peer is up from its last message until it is found absent or silent. Requests are sent either way."""
 
     name: str
+    address: str
     token: str
     up: bool = False
     why: str = "it has not answered yet"
@@ -146,16 +147,14 @@ class NatsTransport:
 
     def statistics(self) -> dict[str, object]:
         cluster = self._cluster
-        fault = "; ".join(filter(None, (cluster.why, cluster.fault)))
         return {
             "identity": cluster.certificate.identity.address,
             "certificate_expires": stamp(cluster.certificate.expires),
             "server": cluster.connection.server if cluster.connection else None,
             "connects": cluster.connects,
-            "fault": fault,
+            "fault": "; ".join(filter(None, (cluster.why, cluster.fault))),
             "peers": [
-                {"name": one.name, "why": "" if one.up else cluster.why or one.why, "fault": fault}
-                for one in self._by_name.values()
+                {"name": one.name, "why": "" if one.up else cluster.why or one.why} for one in self._by_name.values()
             ],
         }
 
@@ -205,7 +204,13 @@ class NatsTransport:
 
     def _take_response(self, peer: PeerState, pending: Pending | None, kind: str | None, message: Msg) -> None:
         outcome: bytes | Exception = message.data
-        if why := ABSENT if is_no_responder(message) else NOT_LISTED if kind == UNKNOWN else "":
+        if (
+            why := ABSENT.format(spiffe.uri_of(peer.address))
+            if is_no_responder(message)
+            else NOT_LISTED
+            if kind == UNKNOWN
+            else ""
+        ):
             self._down(peer, why)
             outcome = _not_sent(peer.name, why)
         else:
@@ -240,7 +245,7 @@ class NatsTransport:
                 connection.publish(self._subjects.request_to(peer.token), headers={HEADER: BYE})
             self._leave(peer, "it was removed from the peers file")
             del self._by_name[peer.name]
-        new = [PeerState(name, token) for name, token in wanted.items() if name not in self._by_name]
+        new = [PeerState(name, addresses[name], token) for name, token in wanted.items() if name not in self._by_name]
         self._by_name |= {one.name: one for one in new}
         self._by_token = {one.token: one for one in self._by_name.values()}
         self._turns = deque(self._by_name.values())
@@ -277,7 +282,7 @@ class NatsTransport:
 
 
 def _not_sent(node: str, why: str) -> NotSentError:
-    return NotSentError(f"{node} is not reachable: {why}; nothing was sent")
+    return NotSentError(f"{node}: {why}; nothing was sent")
 
 
 def _unknown(peer: PeerState, why: str) -> OutcomeUnknownError:

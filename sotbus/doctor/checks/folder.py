@@ -29,6 +29,8 @@ LEFT_BEHIND = (*ROOT_PREFIXES, "registry.json.tmp")
 def folder(place: Place) -> Check:
     """The comm folder exists, belongs to this user, and can be written."""
     if place.named_folder is None:
+        if place.config_problem is not None:
+            return fault(place.folder_problem, "correct the config")
         return fault(place.folder_problem, "set HOME, or name the comm folder by its absolute path with SOT_COMM_HOME")
     root = place.named_folder.root
     try:

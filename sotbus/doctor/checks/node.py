@@ -17,6 +17,7 @@ NONE_NEEDED = "no node runs here; none is needed"
 SERVE = "run: sotbus serve" if HAS_NODE else NO_NODE
 ROLES = "say on one of the two boxes: sotbus keys trust NAME 'KEY' --role ROLE, then kill -HUP the node there"
 LINKS = "see: sotbus node"
+RETRIES = "correct that; the node keeps trying, and needs a restart only if its config changes"
 FOLDER = "see that the folder is there, and that its mount answers; the node goes on by itself then"
 AGAIN = "see what it last logged, end it, then run: sotbus serve"
 
@@ -27,9 +28,12 @@ def node(place: Place) -> Check:
     if found.status == FAULT:
         return found
     in_view = {peer.name for peer in place.peers if peer.in_view}
-    if down := [link.node for link in place.node.links if link.node in in_view and not link.up]:
-        remedy = f"start its node; if it is often offline, run: sotbus keys trust {down[0]} --no-view"
-        return fault(f"runs (pid {place.node.pid}), but bare names fail while {down[0]} is down", remedy)
+    if down := next((link for link in place.node.links if link.node in in_view and not link.up), None):
+        return fault(
+            f"runs (pid {place.node.pid}), but bare names fail while {down.node} is down: {down.why or 'no link'}",
+            "start its node, and check both nodes' entries for each other; if it is often offline, run: "
+            f"sotbus keys trust {down.node} --no-view",
+        )
     return found
 
 
@@ -48,6 +52,8 @@ def _runs(place: Place) -> Check:
         return fault(view.version_problem, RESTART_HINT)
     if view.folder_trouble:
         return fault(f"runs (pid {view.pid}), with trouble in its comm folder: {view.folder_trouble}", FOLDER)
+    if view.transport_faults:
+        return fault(f"runs (pid {view.pid}), but: {view.transport_faults[0]}", RETRIES)
     clash = next((link for link in view.links if link.clash), None)
     if clash is not None:
         return fault(f"runs (pid {view.pid}), link to {clash.node}: {clash.clash}", ROLES)

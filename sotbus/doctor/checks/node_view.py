@@ -80,6 +80,12 @@ class NodeView:
             if restarts.get(name) and isinstance(transport, dict) and not transport.get("listening")
         ]
 
+    @property
+    def transport_faults(self) -> list[str]:
+        """What its transports report as wrong with themselves, whatever the peer."""
+        transports = (one.get("transport") for one in (self.status.deliveries.values() if self.status else ()))
+        return [str(one["fault"]) for one in transports if isinstance(one, dict) and one.get("fault")]
+
     def serves(self, root: str) -> bool:
         """Whether its comm folder is this one, or it does not name any."""
         return not self.comm_folder or os.path.realpath(self.comm_folder) == os.path.realpath(root)

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from support.agents import U
 from support.federation import Site, converse
-from support.nats_cluster import DAY_S
+from support.nats_cluster import DAY_S, address
 from support.nats_site import NatsSite
 from support.raw_client import Wire
 from support.world import until
@@ -128,6 +128,14 @@ def test_a_node_with_an_expired_certificate_serves_its_own_box_and_says_why_it_h
     error = asker.send("anybody@lab")
     assert (error["error"], error.get("outcome_unknown")) == ("unavailable", None)
     assert "expired on" in error["detail"]
+
+
+def test_doctor_and_node_say_why_a_node_without_peers_is_not_connected(sites, three):
+    desk = sites("ann.desk")
+    three.start([address("bob.lab")])
+    desk.start()
+    for command in ("doctor", "node"):
+        until(lambda command=command: "does not admit this node" in desk.command(command).stdout)
 
 
 SENDS, SENDERS = 2000, 4

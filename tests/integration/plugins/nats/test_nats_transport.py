@@ -287,7 +287,7 @@ async def test_a_request_to_an_absent_node_is_not_sent(three):
     ann = node(three.start(ALL), ANN, BOB)
     async with serving(ann):
         await eventually(lambda: ann.statistics()["server"])
-        with pytest.raises(NotSentError, match="not connected to the NATS cluster"):
+        with pytest.raises(NotSentError, match="host/lab/user/bob is connected to the NATS cluster"):
             await ann.request(BOB.name, b"hello", PATIENT_S)
 
 
