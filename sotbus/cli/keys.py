@@ -220,15 +220,15 @@ def _wanted(given: Namespace, here: Here, values: dict[str, Any]) -> tuple[Peer 
     key = given.public_key
     if key is not None and not peers.is_public_key(key):
         raise BadRequest(f"that is no public key; expected {peers.EXPECTED_KEY}", hint="put it into single quotes")
-    if given.address:
-        malformed = "" if peers.is_address(given.address) else f"expected {peers.EXPECTED_ADDRESS}"
-        problem = here.address_problem(given.address) or malformed
-        if problem:
-            raise BadRequest(f"the address {given.address!r} cannot be dialled: {problem}")
     trusted = peers.read(here.peers_file)
     old = next((peer for peer in trusted if peer.is_called(given.name)), None)
-    address = given.address if given.address is not None or old is None else old.address
-    by_identity = bool(address) and (given.address or not (old and old.public_key)) and here.is_identity(address)
+    address = old.address if given.address is None and old and not old.public_key else given.address
+    if address:
+        malformed = "" if peers.is_address(address) else f"expected {peers.EXPECTED_ADDRESS}"
+        problem = here.address_problem(address) or malformed
+        if problem:
+            raise BadRequest(f"the address {address!r} cannot be dialled: {problem}")
+    by_identity = bool(address) and here.is_identity(address)
     if key is None:
         key = old.public_key if old and not by_identity else ""
         if not values or not (key or by_identity):

@@ -14,6 +14,10 @@ from support.nats_site import NatsSite
 
 from sotbus.config import peers
 from sotbus.config.key_file import KeyPair
+from sotbus.errors import ConfigError
+from sotbus.link import invitation
+from sotbus.link.facts import Facts, write_peers
+from sotbus.link.local import LocalBox
 
 BOB = address("bob.lab")
 
@@ -88,6 +92,25 @@ def test_trust_refuses_an_entry_that_does_not_name_one_identity(desk, words, why
     before = Path(desk.peers_file).read_text()
     assert why in refusal(desk, "keys", "trust", *words)
     assert Path(desk.peers_file).read_text() == before
+
+
+def test_trust_names_an_invalid_address_in_the_entry_that_it_changes(desk):
+    Path(desk.peers_file).write_text('[peers."bob.lab"]\naddress = "nats:bob"\n')
+    assert "expected nats:spiffe://" in refusal(desk, "keys", "trust", "bob.lab", "--nickname", "bob")
+
+
+def test_link_leaves_a_nats_peer_alone(desk):
+    ok(desk, "keys", "trust", "bob.lab", "--address", BOB)
+    line = invitation.write(Facts("bob", "lab", KeyPair.new().public), "tcp://127.0.0.1:1")
+    assert "already reaches bob.lab" in refusal(desk, "link", "--accept", line, "--yes", "--no-listen")
+
+
+def test_link_does_not_make_a_hub_of_a_node_that_is_not_named_after_its_box(desk, monkeypatch):
+    monkeypatch.setattr("os.environ", desk.environ())
+    box = LocalBox(desk.box())
+    assert box.facts()["host"] == "desk"
+    with pytest.raises(ConfigError, match="cannot be a hub"):
+        box.add(write_peers([peers.Peer("ann", "gpu", KeyPair.new().public, "linked")]), "desk", "", [])
 
 
 def test_replace_moves_a_peer_from_a_key_to_an_identity(desk):
