@@ -124,13 +124,15 @@ async def echo(_peer: str, request: bytes) -> bytes:
 class FakeInbound:
     """Notes what it is handed, in order, and answers by a function of peer and request; by default the request itself.
 
-    ``requests`` are (peer, request); ``changes`` are ("up" or "down", peer); ``peers`` are those that are up now.
+    ``requests`` are (peer, request); ``changes`` are ("up" or "down", peer); ``peers`` are those that are up now;
+    ``reasons`` has why each last went down.
     """
 
     def __init__(self, answer: Answer = echo) -> None:
         self.requests: list[tuple[str, bytes]] = []
         self.changes: list[tuple[str, str]] = []
         self.peers: set[str] = set()
+        self.reasons: dict[str, str] = {}
         self._answer = answer
         self._changed = trio.Event()
 
@@ -147,7 +149,8 @@ class FakeInbound:
         self.peers.add(peer)
         self._note()
 
-    def down(self, peer: str, why: str = "") -> None:  # noqa: ARG002
+    def down(self, peer: str, why: str = "") -> None:
+        self.reasons[peer] = why
         self.changes.append(("down", peer))
         self.peers.discard(peer)
         self._note()

@@ -278,6 +278,7 @@ async def test_a_reload_adds_and_removes_peers(single):
             await ann.request(BOB.name, b"removed", PATIENT_S)
         await eventually(lambda: not at_ann.peers)
         assert (at_bob.requests, at_bob.peers, bob.reaches(ANN.name)) == ([], set(), False)
+        assert "removed from the peers file" in at_bob.reasons[ANN.name]
 
 
 # ---- outcomes
