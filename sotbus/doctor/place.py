@@ -159,8 +159,9 @@ class Place:
         from sotbus.config.peers import peers_file, read
 
         path = peers_file(configuration.config_folder(self.environ), self.box.declared_host)
-        if all(peer.public_key for peer in read(path)):  # then a plugin that fails to load does not hide them
-            return read(path)
+        found = read(path)
+        if all(peer.public_key for peer in found):  # then a plugin that fails to load does not hide them
+            return found
         return self.own_node.read_peers(path, Plugins.configured(self.config, lambda _: None))
 
     @cached_property

@@ -186,7 +186,7 @@ class NatsTransport:
     def receive(self, connection: Connection, sender: str, request_id: str | None, message: Msg) -> None:
         peer, kind = self._by_token.get(sender), (message.headers or {}).get(HEADER)
         if request_id is not None:
-            if peer is not None and (request_id != PING or peer.pinged_at is not None):  # else newer news has come
+            if peer is not None and (request_id != PING or peer.pinged_at is not None):  # else it is outdated
                 self._take_response(peer, self._pending.get(request_id), kind, message)
         elif peer is not None and kind == BYE:
             self._leave(peer, "it has stopped")
