@@ -5,6 +5,7 @@ See "Layout" in the sot-comm specification.
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 
@@ -267,7 +268,20 @@ def read_file(path: str) -> bytes:
 
 
 def read_start(path: str, *, follow: bool = False) -> bytes:
-    """The first 64 KiB of a file that should be tiny. *Errors*: OSError."""
+    """The first 64 KiB of a file that should be tiny; read again if another box replaced it during the read.
+
+    *Errors*: OSError.
+    """
+    try:
+        return _read_start(path, follow)
+    except OSError as error:
+        if error.errno != errno.ESTALE:
+            raise
+    refresh_folder(os.path.dirname(path))
+    return _read_start(path, follow)
+
+
+def _read_start(path: str, follow: bool) -> bytes:
     fd = open_regular(path, follow=follow)
     try:
         return os.read(fd, 1 << 16)
@@ -276,16 +290,16 @@ def read_start(path: str, *, follow: bool = False) -> bytes:
 
 
 def fresh_stat(path: str) -> os.stat_result | None:
-    """A file's status, or None if it cannot be opened. Unlike stat(2), an open makes a client ask its server."""
+    """A file's status, or None on any error. Unlike stat(2), an open makes a client ask its server."""
     refresh_folder(os.path.dirname(path))
     try:
         fd = open_regular(path)
-    except OSError:
+        try:
+            return os.fstat(fd)
+        finally:
+            os.close(fd)
+    except OSError:  # ESTALE too, if another box has just replaced the file
         return None
-    try:
-        return os.fstat(fd)
-    finally:
-        os.close(fd)
 
 
 def write_synced(path: str, data: bytes) -> None:

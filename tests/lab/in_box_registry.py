@@ -72,10 +72,11 @@ class Changer:
         try:
             getattr(self, f"_{word}")(handle)
             self.done[word] += 1
-        except RegistryLockFailed:
-            self.held += 1
         except SotbusError as error:
-            self.faults.append(f"{self.name}: {word}: {error!r}")
+            if isinstance(error, RegistryLockFailed) and "cannot be taken" not in str(error):
+                self.held += 1
+            else:
+                self.faults.append(f"{self.name}: {word}: {error!r}")
         self.longest_s = max(self.longest_s, time.monotonic() - begun)
         self.look(word)
 

@@ -12,6 +12,7 @@ import select
 import sys
 import time
 from collections.abc import Callable, Generator, Iterable, Mapping
+from contextlib import suppress
 from typing import Any
 from unittest.mock import patch
 
@@ -200,6 +201,29 @@ class Session:
         """Take it and never release it; the record in it."""
         self._kept.append(self.client.registry.lock.hold(0))
         return record_file.read_first_line(self.client.folder.registry_lock)
+
+    def release_registry_lock(self) -> None:
+        self._kept.pop().release()
+
+    def join_and_pause_at_the_lock(self) -> str:
+        """Join, and wait for a line after the first open of the held registry lock.
+
+        fstat(2) is answered from the cache until a request about the file reaches the server, so one is then made.
+        """
+        open_record = record_file.open_record
+
+        def pausing(path: str) -> int:
+            patcher.stop()
+            fd = open_record(path)
+            note("opened")
+            sys.stdin.readline()
+            with suppress(OSError):
+                os.fchmod(fd, 0o600)
+            return fd
+
+        patcher = patch.object(record_file, "open_record", pausing)
+        patcher.start()
+        return self.join()
 
     def verdict(self, record: str) -> list[str]:
         """What this process can prove of a lock's holder, and why."""

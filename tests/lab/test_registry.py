@@ -269,6 +269,16 @@ def test_the_registry_lock_of_a_killed_process_is_reclaimed_on_its_own_box_alone
     print(f"\nreclaimed on its own box in {said['took_s']:.2f} s")
 
 
+def test_a_lock_that_another_box_releases_while_a_waiter_has_it_open_is_taken(lab: Lab, shared: str) -> None:
+    holder, _ = hold_on_a(lab, shared)
+    waiter = tell(session(lab.box("b"), shared, "waiter"), "join_and_pause_at_the_lock")
+    assert waiter.note() == "opened"
+    ask(holder, "release_registry_lock")
+    waiter.send("go\n")
+    said = waiter.note()
+    assert said.get("answer") == "waiter", said
+
+
 def test_a_box_that_believes_in_the_death_of_a_foreign_process_takes_its_lock(lab: Lab, shared: str) -> None:
     _, record = hold_on_a(lab, shared)
     assert taken_by_b(lab, shared, record, "foreign_death_believed")

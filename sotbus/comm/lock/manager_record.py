@@ -10,7 +10,7 @@ import os
 import select
 import time
 
-from sotbus.comm.folder import read_file, remove_left_temps, remove_quietly, touch_folder, write_synced
+from sotbus.comm.folder import read_start, remove_left_temps, remove_quietly, touch_folder, write_synced
 from sotbus.comm.lock.boots import REMEDY, Boots, clone_in
 from sotbus.comm.lock.managers import NONE, inbox_lock_manager, is_fallback
 from sotbus.comm.topology import GUEST, HUB, NO_TOPOLOGY
@@ -56,7 +56,7 @@ def read(folder: Folder) -> ManagerRecord | None:
     """The record as it is on disk; None where there is none. *Errors*: OSError."""
     try:
         touch_folder(folder.root)
-        data = read_file(folder.manager_record)
+        data = read_start(folder.manager_record)
     except FileNotFoundError:
         return None
     lines = data.decode("utf-8", "surrogateescape").split("\n")

@@ -56,16 +56,19 @@ def link_record(target: str, folder: str, record: Holder) -> bool:
 
 
 def is_file_of(fd: int, path: str) -> bool:
-    """Whether a path names the open file. The path is opened, since stat(2) can be stale on NFS."""
+    """Whether a path names the open file. The path is opened, since stat(2) can be stale on NFS.
+
+    False on any error: fstat(2) fails with ESTALE if another box has removed the file since it was opened.
+    """
     try:
         touch_folder(os.path.dirname(path))
         other = open_record(path)
+        try:
+            return os.path.samestat(os.fstat(fd), os.fstat(other))
+        finally:
+            close_quietly(other)
     except OSError:
         return False
-    try:
-        return os.path.samestat(os.fstat(fd), os.fstat(other))
-    finally:
-        close_quietly(other)
 
 
 def open_record(path: str) -> int:
