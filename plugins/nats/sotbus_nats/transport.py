@@ -204,13 +204,9 @@ class NatsTransport:
 
     def _take_response(self, peer: PeerState, pending: Pending | None, kind: str | None, message: Msg) -> None:
         outcome: bytes | Exception = message.data
-        if (
-            why := ABSENT.format(spiffe.uri_of(peer.address))
-            if is_no_responder(message)
-            else NOT_LISTED
-            if kind == UNKNOWN
-            else ""
-        ):
+        is_absent = is_no_responder(message)
+        if is_absent or kind == UNKNOWN:
+            why = ABSENT.format(spiffe.uri_of(peer.address)) if is_absent else NOT_LISTED
             self._down(peer, why)
             outcome = _not_sent(peer.name, why)
         else:
