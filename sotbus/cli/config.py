@@ -99,7 +99,7 @@ def _check(given: Namespace, here: Box) -> int:
     for file in files:
         if file is None:
             if not given.json:
-                output.out("no config file: ok, the defaults for one box apply")
+                output.out("no config file: ok, using the defaults")
             continue
         try:
             problems = _problems(file)
@@ -190,7 +190,7 @@ def _file_rows(config: Config, here: Box) -> Iterator[Row]:
 
 def _over(row: Row, value: object, variable: str) -> Row:
     """The row with an environment variable's value, which goes before the file's."""
-    note = f"goes before {row.origin()}" if row.source == FILE else ""
+    note = f"overrides {row.origin()}" if row.source == FILE else ""
     return Row(row.setting, value, ENVIRONMENT, variable, note=note)
 
 
@@ -202,10 +202,10 @@ def _in_use(row: Row, config: Config, here: Box) -> Row:
         case "topology.folder":
             row.value = OWN if config.own_folder else None
         case "box.machine_id" if here.machine_id is not None:
-            note = f"{row.origin()} is used only where there is none" if row.source == FILE else ""
+            note = f"{row.origin()} is used only if the machine has no ID" if row.source == FILE else ""
             return Row(row.setting, here.machine_id, MACHINE, "host UUID" if IS_MACOS else "/etc/machine-id", note=note)
         case "box.machine_id" if config.machine_id is None:
-            row.note = "this machine has none, so it can file no mail; 'sotbus init' says what to do"
+            row.note = "this machine has no ID, so it cannot file mail; run 'sotbus init'"
         case "comm.home":
             try:
                 row.value = Folder.of(os.environ, config.comm_home).root
@@ -309,9 +309,9 @@ def _path(given: Namespace, here: Box) -> int:
     elif first is not None:
         output.out(first[1])
     if first is None:
-        output.err("note: no config file is there; the defaults for one box apply")
+        output.err("note: no config file found; using the defaults")
     elif missing:
-        output.err(f"{output.shown(first[1])}: is not there")
+        output.err(f"{output.shown(first[1])}: no such file")
     return EX_FAILED if missing else 0
 
 

@@ -32,7 +32,7 @@ COLOURS = {OK: output.GREEN, SKIPPED: output.DIM, FAULT: output.RED}
 
 def run_doctor(given: Namespace) -> int:
     if given.wait is not None and not given.peer:
-        raise UsageError("sotbus doctor: --wait is how long --peer waits, so it needs --peer")
+        raise UsageError("sotbus doctor: --wait requires --peer")
     place = place_here()
     watchdog.stop()  # each check and each proof has a bound of its own, and waits for the other box are long
     checks = list(checkup.run(place))
@@ -43,8 +43,8 @@ def run_doctor(given: Namespace) -> int:
         if given.peer:
             wait_s = peer.WAIT_S if given.wait is None else given.wait
             _report(
-                f"waiting up to {wait_s:g}s for the other box; run on it now, on this same comm folder: "
-                "sotbus doctor --probe --peer"
+                f"waiting up to {wait_s:g}s for the other box; run 'sotbus doctor --probe --peer' there now, on "
+                "the same comm folder"
             )
             proved = _made(peer.run(place, checks, wait_s))
             verdict = peer.verdict(proved)
@@ -70,8 +70,8 @@ def _made(proofs: Generator[Check]) -> list[Check]:
             for check in proofs:
                 made.append(check)
                 if check.name == peer.FOUND and check.status == OK:
-                    _report(f"found {check.text}; the proof takes about 15 s")
-                _progress(f"probing: {check.name} is done ...")
+                    _report(f"found {check.text}; the test takes about 15 s")
+                _progress(f"probing: {check.name} done ...")
     finally:
         _progress("")
     return made
@@ -112,7 +112,7 @@ def place_here(box: Box | None = None) -> Place:
         here.lock_managers = ()  # the default rules then; the check of the plugins says what is wrong
     folder, why = None, ""
     if problem is not None and not environ.get("SOT_COMM_HOME"):
-        why = "the config that may name the comm folder cannot be used (see config)"
+        why = "cannot locate the comm folder, because the config is invalid (see config)"
     else:
         try:
             folder = Folder.of(environ, config.comm_home, config.trust_owner)
@@ -142,7 +142,7 @@ def _print(place: Place, checks: Sequence[Check]) -> None:
         if check.remedy:
             output.out(f"{'':<{indent}}-> {_beside(output.shown(check.remedy), indent + 3)}")
     faults, skipped = (sum(check.status == status for check in checks) for status in (FAULT, SKIPPED))
-    summary = counted(faults, "fault") if faults else "no fault"
+    summary = counted(faults, "fault") if faults else "no faults"
     summary = output.colour(summary, output.RED if faults else output.GREEN)
     output.out(f"{summary} in {counted(len(checks) - skipped, 'check')}, {skipped} skipped")
 

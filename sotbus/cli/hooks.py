@@ -24,7 +24,8 @@ def run_hooks(given: Namespace) -> int:
         if given.action == "status":
             return _status(known.values())
         raise UsageError(
-            f"sotbus hooks {given.action}: for which program?", hint=f"sotbus hooks {given.action} {'|'.join(known)}"
+            f"sotbus hooks {given.action}: an agent name is required",
+            hint=f"sotbus hooks {given.action} {'|'.join(known)}",
         )
     installer = chosen(known, given.harness)
     if given.action == "status":
@@ -37,7 +38,7 @@ def known_installers() -> dict[str, Installer]:
     try:
         open_client()
     except SotbusError as error:
-        output.err(f"warning: only the bundled agents are known: {output.shown(str(error))}")
+        output.err(f"warning: only the bundled agents are available: {output.shown(str(error))}")
     return installers(os.environ)
 
 
@@ -54,14 +55,14 @@ def _install(installer: Installer, *, sure: bool) -> int:
     title = installer.title
     if not installer.is_there():
         raise SotbusError(
-            f"there is no command '{installer.program}'; nothing was installed",
+            f"command '{installer.program}' not found; nothing was installed",
             hint=f"install {title}, or put it on the PATH",
         )
     if obstacle := installer.obstacle():
         manual = installer.manual_settings()
         if manual is None:
             raise SotbusError(f"nothing was installed, because {obstacle}", hint=f"upgrade {title}")
-        output.err(f"{title} {installer.version()} has no plugins. Put this into {manual[0]} yourself:")
+        output.err(f"{title} {installer.version()} does not support plugins. Add this to {manual[0]}:")
         output.out(manual[1])
         return EX_FAILED
     output.out(f"For {title}:")
@@ -72,7 +73,7 @@ def _install(installer: Installer, *, sure: bool) -> int:
         output.out("Nothing was installed.")
         return EX_FAILED
     changed = installer.install()
-    output.out(f"Installed. Each session of {title} that starts from now on joins by itself.")
+    output.out(f"Installed. New {title} sessions will join automatically.")
     output.out("To have idle sessions woken, also run 'sotbus setup', which configures and starts the node.")
     for note in installer.notes(changed=changed):
         output.out(output.shown(note))
@@ -84,7 +85,7 @@ def _remove(installer: Installer) -> int:
     if not installer.remove():
         output.out(f"The hooks are not installed in {installer.title}.")
         return 0
-    output.out(f"Removed from {installer.title}. Sessions that run now keep their hooks until they end.")
+    output.out(f"Removed from {installer.title}. Running sessions keep their hooks until they exit.")
     return 0
 
 
@@ -101,7 +102,7 @@ def _status(several: Iterable[Installer]) -> int:
 
 def _facts(installer: Installer) -> Mapping[str, str]:
     if not installer.is_there():
-        return {"version": f"there is no command '{installer.program}'"}
+        return {"version": f"command '{installer.program}' not found"}
     facts = {"version": "unknown"}
     try:
         facts["version"] = installer.version() or "unknown"

@@ -47,14 +47,14 @@ SHIM_PATH = SOTD_PATHS[-1]
 SHIM = """\
 #!/bin/sh
 {mark}
-# It stands in for the command "sotd" of Ship of Tools, for clients that reach their daemon by starting it.
+# Replaces the Ship of Tools command "sotd" for clients that run it to reach their daemon.
 case "$1 $2" in
 "stdio-bridge "*) shift; exec {sotbus} bridge "$@" ;;
 "session-socket-path "*) exec {sotbus} bridge --print socket ;;
 "topology relay-endpoint") exec {sotbus} bridge --print relay ;;
 "comm "*) exec {sotbus} "$@" ;;
 esac
-echo "sotd: this one is sotbus's; it knows stdio-bridge, session-socket-path, topology relay-endpoint and comm" >&2
+echo "sotd: the sotbus shim supports only stdio-bridge, session-socket-path, topology relay-endpoint and comm" >&2
 exit 2
 """
 
@@ -65,7 +65,9 @@ def run_init(given: Namespace) -> int:
     client = open_client(new_config=True)
     problem = host_problem(client.box.declared_host)
     if problem:
-        raise FolderError(f"{problem}, so it cannot name a file", hint="set SOT_SELF_HOST to a plain host name")
+        raise FolderError(
+            f"{problem}, so it cannot be used in a file name", hint="set SOT_SELF_HOST to a plain host name"
+        )
     _write_config(client)
     client.ensure()
     output.answer(f"folder   {client.folder.root}")
@@ -90,8 +92,8 @@ def _rename(old: str) -> None:
     known = former_hosts.former_hosts(folder, client.box, config_folder, agents)
     if old not in known:
         raise BadRequest(
-            f"nothing here says that this machine was called {quoted(old)}; nothing was moved",
-            hint=f"it was called: {', '.join(known)}" if known else "",
+            f"found no record that this machine was named {quoted(old)}; nothing was moved",
+            hint=f"former host names: {', '.join(known)}" if known else "",
         )
     wait_s = client.settings.lock_wait_s
     for path in former_hosts.move(folder, client.registry, client.box, config_folder, old, wait_s):
@@ -117,13 +119,13 @@ def _write_record(client: Client) -> int:
     try:
         record = manager_record.read(folder)
     except OSError as error:
-        remedy = manager_record.mend(topology, GUEST, "look at it")
+        remedy = manager_record.mend(topology, GUEST, "inspect the file")
         hint = f"{folder.manager_record} cannot be read: {error.strerror or error}; {remedy}"
     else:
         if not manager_record.allows(record, own):
             hint = manager_record.guest_reason(folder, own, record, topology)
-    may = "" if hint else "; this box may append under it"
-    output.answer(f"record   {folder.manager_record} (left to {topology.hub_name}{may})")
+    may = "" if hint else "; this box can file mail directly"
+    output.answer(f"record   {folder.manager_record} (managed by {topology.hub_name}{may})")
     if hint:
         output.err(f"hint: {output.shown(hint)}")
     return 0
@@ -139,20 +141,19 @@ def _write_config(client: Client) -> None:
     new_id = None if client.box.machine_id else os.urandom(16).hex()
     if new_id and os.path.basename(own) == configuration.COMMON_LEAF:
         raise ConfigError(
-            f"FAILED: this machine has no machine id, and the file of a host of this name, {own}, is other boxes' too",
+            f"FAILED: this machine has no machine ID, and its host config file would be {own}, which other boxes "
+            "also read",
             hint="set SOT_SELF_HOST to another name",
         )
     for_path = None if _may_be_shared(path, own) else new_id
     if os.path.lexists(path):
         output.answer(f"config   {path} (kept)")
         if for_path:
-            _propose(for_path, f"put this into {path}")
+            _propose(for_path, f"add this to {path}")
     else:
         text = template("reference.toml")
         if path == own and client.box.machine_id:
-            text += (
-                f"\n# By this machine's id it is found when the host has got another name: {client.box.machine_id}\n"
-            )
+            text += f"\n# This machine's ID, used to find this file after a host name change: {client.box.machine_id}\n"
         _write_new(path, (_with_machine_id(text, for_path) or text) if for_path else text)
         output.answer(f"config   {path} (written)")
         if for_path:
@@ -172,12 +173,10 @@ def _write_own(client: Client, new_id: str, path: str, own: str) -> None:
     with open(path, encoding="utf-8-sig", newline="") as file:
         text = _with_machine_id(file.read(), new_id)
     if text is None or os.environ.get("SOTBUS_CONFIG") or os.path.lexists(own):
-        _propose(new_id, f"other boxes may read {path} too, so put this into {own}, and let this box read that one")
+        _propose(new_id, f"other boxes may also read {path}, so add this to {own} and use that file on this box")
         return
     _write_new(own, text)
-    output.answer(
-        f"config   {own} (written: a copy of {path}, which it goes before; this box reads that one no longer)"
-    )
+    output.answer(f"config   {own} (written: a copy of {path}, which it replaces on this box)")
     _take_id(client, new_id, own)
 
 
@@ -194,14 +193,14 @@ def _with_machine_id(text: str, new_id: str) -> str | None:
 def _propose(new_id: str, what: str) -> None:
     """Ask the person to put an id into a file that is not init's to change."""
     output.err(
-        f'hint: this machine has no machine id, so no mail can be filed here; {what}:\n[box]\nmachine_id = "{new_id}"'
+        f'hint: this machine has no machine ID, so no mail can be filed here; {what}:\n[box]\nmachine_id = "{new_id}"'
     )
 
 
 def _take_id(client: Client, new_id: str, path: str) -> None:
     """Use an id that has just been written."""
     client.box.machine_id = new_id
-    output.answer(f"machine  this machine has no /etc/machine-id; {new_id} was made and put into {path}")
+    output.answer(f"machine  this machine has no /etc/machine-id; generated {new_id} and saved it in {path}")
 
 
 def _write_new(path: str, text: str) -> None:
@@ -230,7 +229,7 @@ def write_wrappers(client: Client) -> None:
     guest = manager_record.role_of(folder, client.box, client.topology) == GUEST
     theirs = _other_product(folder.bin, folder.root + "/VERSION")
     if theirs:
-        output.answer(f"wrappers left alone: {theirs} is another product's")
+        output.answer(f"wrappers skipped: {theirs} belongs to another program")
         return
     command = shlex.join([*installation.command(), "comm"])
     files = {
@@ -306,8 +305,8 @@ def write_shim(environ: Mapping[str, str]) -> None:
     named = (environ.get("SOTD_BIN", ""), shutil.which("sotd") or "", *(f"{home}/{path}" for path in SOTD_PATHS))
     theirs = next((one for one in named if one and os.path.lexists(one) and not _is_ours(one)), "")
     if theirs:
-        also = f"; remove {path}, which is sotbus's" if _is_ours(path) else ""
-        output.answer(f"sotd     left alone: {output.shown(theirs)} is another product's{also}")
+        also = f"; remove {path}, which sotbus installed" if _is_ours(path) else ""
+        output.answer(f"sotd     skipped: {output.shown(theirs)} belongs to another program{also}")
         return
     sotbus_command = f"{shlex.quote(sys.executable)} -P -m sotbus"
     try:
@@ -315,4 +314,4 @@ def write_shim(environ: Mapping[str, str]) -> None:
         write_file(path, SHIM.format(mark=MARK, sotbus=sotbus_command), 0o755)
     except OSError as error:
         raise FolderError(f"FAILED: {path} cannot be written: {error.strerror or error}") from error
-    output.answer(f"sotd     {path} (for clients of sot-comm 0.6, which start it to reach this box's node)")
+    output.answer(f"sotd     {path} (lets sot-comm 0.6 clients reach this box's node)")

@@ -166,7 +166,7 @@ def _show(given: Namespace, here: Here) -> int:
         say(f"  {output.shown(shlex.join([*here.trust_words(''), *here.grant_words()]))}")
     if public:
         say("to link two boxes in one step: sotbus link [USER@]HOST, or sotbus link --invite")
-        say("to trust this node by hand, run on the other box:")
+        say("to trust this node manually, run on the other box:")
         say(f"  {output.shown(shlex.join([*words, *here.grant_words()]))}")
     _hint(here)
     return 0
@@ -175,7 +175,7 @@ def _show(given: Namespace, here: Here) -> int:
 def _hint(here: Here) -> None:
     """Print what else a link needs."""
     if not here.dials():
-        output.err(f'hint: links need "{DEFAULT}" in the list plugins of {here.config.path or "a config file"}')
+        output.err(f"hint: links need \"{DEFAULT}\" in the 'plugins' list of {here.config.path or 'a config file'}")
     try:
         peers.name_of(here.name, here.user)
     except BadRequest as error:
@@ -187,7 +187,7 @@ def _trust(given: Namespace, here: Here) -> int:
     values = {key: value for key in peers.KEYS if key != "user" and (value := getattr(given, key)) is not None}
     if given.remove:
         if given.replace or any(value != "" for value in values.values()):
-            raise UsageError("sotbus keys trust: --remove takes the name alone")
+            raise UsageError("sotbus keys trust: --remove accepts only a name")
         old = peers_edit.remove(here.peers_file, given.name)
         if old is None:
             raise BadRequest(f"{given.name} is not in {here.peers_file}; nothing was changed")
@@ -195,7 +195,7 @@ def _trust(given: Namespace, here: Here) -> int:
         return _done(here, servers=not old.public_key)
     old, peer = _wanted(given, here, values)
     peers_edit.put(here.peers_file, peer)
-    way = f"{'dialled' if peer.public_key else 'reached'} at {peer.address}" if peer.address else "it dials this box"
+    way = f"at {peer.address}" if peer.address else "it connects to this box"
     output.answer(f"trusted     {peer.name} ({peer.role}; {way})")
     if old is not None and old.public_key not in ("", peer.public_key):
         output.answer(f"old key     {_fingerprint(old)}")
@@ -205,8 +205,8 @@ def _trust(given: Namespace, here: Here) -> int:
         output.answer(f"allow       {', '.join(peer.allow)}")
     elif peer.role == PEER:
         output.err(
-            f"hint: this entry accepts no mail from {peer.name}; grant it rights: "
-            f"sotbus keys trust {peer.name} --allow {','.join(GRANTS[PEER])} --no-view"
+            f"hint: this entry accepts no mail from {peer.name}; to grant it rights, run: sotbus keys trust "
+            f"{peer.name} --allow {','.join(GRANTS[PEER])} --no-view"
         )
     else:
         output.answer(f"allow       only mail to @handles; for addresses add --allow {','.join(GRANTS[peer.role])}")
@@ -219,7 +219,7 @@ def _wanted(given: Namespace, here: Here, values: dict[str, Any]) -> tuple[Peer 
     """The present peer of this name, if any, and the new one. *Errors*: BadRequest, ConfigError."""
     key = given.public_key
     if key is not None and not peers.is_public_key(key):
-        raise BadRequest(f"that is no public key; expected {peers.EXPECTED_KEY}", hint="put it into single quotes")
+        raise BadRequest(f"invalid public key; expected {peers.EXPECTED_KEY}", hint="put the key in single quotes")
     trusted = peers.read(here.peers_file)
     old = next((peer for peer in trusted if peer.is_called(given.name)), None)
     address = old.address if given.address is None and old and not old.public_key else given.address
@@ -227,12 +227,12 @@ def _wanted(given: Namespace, here: Here, values: dict[str, Any]) -> tuple[Peer 
         malformed = "" if peers.is_address(address) else f"expected {peers.EXPECTED_ADDRESS}"
         problem = here.address_problem(address) or malformed
         if problem:
-            raise BadRequest(f"the address {address!r} cannot be dialled: {problem}")
+            raise BadRequest(f"invalid address {address!r}: {problem}")
     by_identity = bool(address) and here.is_identity(address)
     if key is None:
         key = old.public_key if old and not by_identity else ""
         if not values or not (key or by_identity):
-            raise UsageError("sotbus keys trust: a PUBLIC_KEY is needed, an --address with an identity, or --remove")
+            raise UsageError("sotbus keys trust: expected a PUBLIC_KEY, an --address with an identity, or --remove")
     user, host = peers.name_of(given.name, given.user or (old.user if old else None))
     changed: dict[str, Any] = {name: None if value == "" else value for name, value in values.items()}
     changed |= {"user": user, "host": host, "public_key": key}
@@ -246,12 +246,12 @@ def _wanted(given: Namespace, here: Here, values: dict[str, Any]) -> tuple[Peer 
         raise BadRequest(f"that is this node's own public key, not {given.name}'s; nothing was changed")
     holder = next((other for other in trusted if key and other.public_key == key and other is not old), None)
     if holder is not None:
-        raise BadRequest(f"{holder.name} has that public key already; nothing was changed")
+        raise BadRequest(f"{holder.name} already has that public key; nothing was changed")
     if old is not None and (old.public_key or old.address) != (key or peer.address) and not given.replace:
         was = f"key (fingerprint {_fingerprint(old)})" if old.public_key else f"identity ({old.address})"
         raise BadRequest(
-            f"{old.name} is trusted already, with another {was}; nothing was changed",
-            hint="ask its owner whether the key is new; --replace takes it",
+            f"{old.name} is already trusted with a different {was}; nothing was changed",
+            hint="confirm the change with the node's owner, then use --replace",
         )
     return old, peer
 
@@ -272,10 +272,10 @@ def _done(here: Here, *, servers: bool) -> int:
     """Print which file was changed, and how a running node reads it."""
     output.answer(f"peers file  {output.shown(here.peers_file)}")
     if servers:
-        output.answer("servers     to change whom they admit, reload them with the output of 'sotbus config server'")
+        output.answer("servers     to update their access lists, reload them with the output of 'sotbus config server'")
     pid = _node_pid(here)
     if pid is not None:
-        output.answer(f"next        kill -HUP {pid}    (this box's node then goes by it; see it with: sotbus node)")
+        output.answer(f"next        kill -HUP {pid}    (reloads the peers file; check with 'sotbus node')")
     return 0
 
 

@@ -36,10 +36,10 @@ def run_node(given: Namespace) -> int:
         response = daemon.call(StatusRequest())
     except NoDaemonError as error:
         hint = start_hint(setup_record(os.environ, box.declared_host))
-        raise NeedsNode(f"no node answers on this box: {error}", hint=hint) from error
+        raise NeedsNode(f"no node is running on this box: {error}", hint=hint) from error
     status = response.status
     if status is None:
-        raise NeedsNode("the daemon of this box is not sotbus's: it has no state to show")
+        raise NeedsNode("the daemon on this box is not a sotbus node, and reports no status")
     if given.json:
         output.out(json.dumps(status, ensure_ascii=True).replace("\x7f", "\\u007f"))
     else:
@@ -73,7 +73,7 @@ def _control(action: str, box: Box) -> int:
         node.start()
         output.out(f"Started the node (pid {node.pid()}).")
     elif node.is_recorded:
-        output.out("No idle agent is woken until you run: sotbus node restart")
+        output.out("Idle agents are not woken until you run 'sotbus node restart'.")
     return 0
 
 
@@ -98,20 +98,20 @@ def lines_of(status: NodeStatus) -> list[str]:
     lines += _delivery_lines(status)
     turned_away = {what: status.inbound.get(what, 0) for what in ("malformed", "refused")}
     if any(turned_away.values()):
-        lines.append(f"inbound   {_counts(turned_away)} of {status.inbound.get('requests', 0)} requests of peers")
+        lines.append(f"inbound   {_counts(turned_away)} of {status.inbound.get('requests', 0)} requests from peers")
     if not status.links:
         lines.append("links     none")
     for link in status.links:
         if link.up:
             trip = f", round trip {link.round_trip_s * 1000:.1f} ms" if link.round_trip_s is not None else ""
-            rates = f"{_rate(link.asked_per_s)} asked, {_rate(link.taken_per_s)} taken"
+            rates = f"{_rate(link.asked_per_s)} sent, {_rate(link.taken_per_s)} received"
             state = output.colour("up", output.GREEN) + f" for {_span(link.up_s or 0)}{trip}, {rates}"
         else:
             state = output.colour("down", output.RED) + (f", {shown(link.why)}" if link.why else "")
         for wrong in (link.clash, link.fault):
             if wrong:
                 state += "; " + output.colour(shown(wrong), output.RED)
-        where = f" at {shown(link.address)}" if link.address else ", dials in"
+        where = f" at {shown(link.address)}" if link.address else ", incoming"
         lines.append(f"link      {shown(link.node)} ({link.role}{where}): {state}")
     return lines
 
@@ -134,12 +134,12 @@ def _delivery_lines(status: NodeStatus) -> list[str]:
         if fault := transport.get("fault"):
             parts.append(output.colour(output.shown(str(fault)), output.RED))
         if restarts.get(name):
-            again = f"ended and was started again {restarts[name]} times"
+            again = f"restarts: {restarts[name]}"
             if listening:
                 parts.append(again)
             else:
                 parts.append(output.colour(f"not listening, {again}", output.RED))
-                parts.append("the error is in its events: delivery ended")
+                parts.append("look for 'delivery ended' in the node's log")
         if isinstance(refused, dict) and any(refused.values()):
             parts.append(f"refused handshakes: {_counts(refused)}")
         keys = transport.get("refused_keys")
@@ -151,14 +151,14 @@ def _delivery_lines(status: NodeStatus) -> list[str]:
             if isinstance(one, dict) and one.get("malformed")
         ]
         if parts or own.get("malformed"):
-            lines.append(f"delivery  {output.shown(name)}: {'; '.join(parts) or 'runs'}{_malformed(own)}")
+            lines.append(f"delivery  {output.shown(name)}: {'; '.join(parts) or 'running'}{_malformed(own)}")
     return lines
 
 
 def _trouble(status: NodeStatus) -> str:
     """What is wrong with the folder, and how many requests wait meanwhile; ``""`` for nothing."""
     trouble = output.shown(status.folder_trouble)
-    return trouble and f": {output.colour(trouble, output.RED)}; {status.under_way} requests under way"
+    return trouble and f": {output.colour(trouble, output.RED)}; {status.under_way} requests in progress"
 
 
 def _malformed(counts: dict[str, Any]) -> str:

@@ -22,7 +22,7 @@ def run_peers(given: Namespace) -> int:
     node.call(NodeRequest())  # starts the node if none runs
     peers = node.call(PeersRequest(given.node)).peers
     if not peers and not given.json:
-        output.out("no peers; link another box with: sotbus link HOST")
+        output.out("no peers; run 'sotbus link HOST' to link another box")
     for one in peers:
         for line in [json.dumps(one)] if given.json else _lines(one):
             output.out(output.shown(line))
@@ -37,14 +37,14 @@ def _lines(one: PeerStatus) -> Iterator[str]:
     marks = {"same user": one.same_user, "default route": one.default_route}
     rows = {"role": ", ".join([one.role, *filter(marks.get, marks)])}
     if one.allow is None:
-        rows["addresses"] = "do not cross this link; 'sotbus link' enables them"
+        rows["addresses"] = "not enabled on this link; run 'sotbus link' to enable them"
     else:
         only = "" if one.targets is None else f"; only for {', '.join(one.targets) or 'nobody'}"
-        rows["it may"] = (", ".join(one.allow) or "nothing") + only
-        rows["we may"] = "unknown" if one.state == "down" else ", ".join(one.granted or ()) or "nothing"
+        rows["its rights"] = (", ".join(one.allow) or "nothing") + only
+        rows["our rights"] = "unknown" if one.state == "down" else ", ".join(one.granted or ()) or "nothing"
         rows["bare names"] = "looked up there" if one.in_view else "not looked up there"
     if one.blocks_bare_names:
-        why = "it is down" if one.state == "down" else "it does not grant list"
+        why = "it is down" if one.state == "down" else "it does not grant the 'list' right"
         rows["bare names"] = f"BLOCKED, because {why}; add @node to addresses, or set view = false for it"
     if one.detail:
         rows["problem"] = one.detail

@@ -43,7 +43,7 @@ def run_plugins(given: Namespace) -> int:
     if given.json:
         output.out(json.dumps(rows, ensure_ascii=True))
     else:
-        output.out(f"plugins of {output.shown(config.path or 'the defaults')}:")
+        output.out(f"plugins in {output.shown(config.path or 'the default config')}:")
         _table(rows)
     for error in errors:
         output.report(error)

@@ -79,7 +79,7 @@ def _apply(plan: Plan) -> list[str]:
 
 def _init() -> str:
     if run_init(Namespace(rename=None)):
-        raise SotbusError("setup stopped, because 'sotbus init' failed", hint="run: sotbus doctor")
+        raise SotbusError("setup stopped, because 'sotbus init' failed", hint="run 'sotbus doctor'")
     return "done"
 
 

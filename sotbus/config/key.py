@@ -67,18 +67,18 @@ def setting(path: str, read: Callable[[Any], Value], default: Default, about: st
 def text(value: Any) -> str:
     if isinstance(value, str):
         return value
-    raise ValueError("text in quotes")
+    raise ValueError("a quoted string")
 
 
 def plugin_names(value: Any) -> tuple[str, ...]:
-    expected = 'a list of plugin names in quotes, each once, such as ["filesystem"]'
+    expected = 'a list of unique plugin names, such as ["filesystem"]'
     if not isinstance(value, list) or not all(isinstance(name, str) for name in value):
         raise ValueError(expected)
     for at, name in enumerate(value):
         if not 0 < len(name) <= 64 or name.strip(NAME_CHARACTERS):
-            raise ValueError(f"{expected}; {name[:MAX_SHOWN]!r} is not 1 to 64 of A-Za-z0-9._-")
+            raise ValueError(f"{expected}; {name[:MAX_SHOWN]!r} must be 1 to 64 characters from A-Za-z0-9._-")
         if name in value[:at]:
-            raise ValueError(f"{expected}; {name!r} is in it twice")
+            raise ValueError(f"{expected}; {name!r} is listed twice")
     return tuple(value)
 
 
@@ -88,15 +88,15 @@ def host(value: Any) -> str:
     if isinstance(value, str) and host_problem(value) is None:
         return value
     raise ValueError(
-        f"a box's host name in quotes, 1 to {MAX_HOST_BYTES} bytes without slashes and control characters, as "
-        "'sotbus config show' on that box gives it in box.host"
+        f"a quoted host name of 1 to {MAX_HOST_BYTES} bytes, without slashes or control characters (box.host in "
+        "'sotbus config show' on that box)"
     )
 
 
 def own_folder(value: Any) -> bool:
     if value == OWN:
         return True
-    raise ValueError(f'"{OWN}" (this box owns its comm folder whatever its mount), or no such key: the mount decides')
+    raise ValueError(f'"{OWN}" (this box owns its comm folder on any file system); omit the key to decide by the mount')
 
 
 def machine_id(value: Any) -> str:
@@ -110,13 +110,13 @@ def absolute_path(value: Any) -> str:
         path = os.path.expanduser(value)
         if os.path.isabs(path):
             return path
-    raise ValueError('an absolute path (or one that begins with "~") in quotes')
+    raise ValueError('an absolute path (or one that starts with "~") in quotes')
 
 
 def user(value: Any) -> str | int:
     if (isinstance(value, str) and value) or (type(value) is int and 0 <= value < 2**32):
         return value
-    raise ValueError("a user's name in quotes, or a uid")
+    raise ValueError("a user name in quotes, or a uid")
 
 
 def is_dotted(name: str) -> bool:
@@ -127,7 +127,7 @@ def is_dotted(name: str) -> bool:
 def node_user(value: Any) -> str:
     if isinstance(value, str) and is_dotted(value):
         return value
-    raise ValueError("the user in this node's name, in quotes, of A-Za-z0-9_- with dots between")
+    raise ValueError("a user name in quotes: characters from A-Za-z0-9_-, optionally separated by dots")
 
 
 def flag(value: Any) -> bool:
@@ -163,10 +163,10 @@ def seconds(value: Any) -> float:
 def number(value: Any) -> int:
     if type(value) is int and 0 < value <= 10**6:
         return value
-    raise ValueError("a whole number from 1 to 1000000")
+    raise ValueError("an integer from 1 to 1000000")
 
 
 def number_of_bytes(value: Any) -> int:
     if type(value) is int and 0 < value <= 2**30:
         return value
-    raise ValueError("a whole number of bytes from 1 to 1073741824")
+    raise ValueError("an integer of bytes from 1 to 1073741824")

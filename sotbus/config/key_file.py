@@ -28,7 +28,7 @@ MAX_FILE_BYTES = 4096
 OTHERS = 0o077
 OTHERS_WRITE = 0o022
 
-NEW = "make one with 'sotbus keys new'"
+NEW = "run 'sotbus keys new' to create one"
 
 
 class KeyFileError(BadRequest):
@@ -38,7 +38,7 @@ class KeyFileError(BadRequest):
 class KeyPair:
     """A Curve25519 key pair, each half 32 bytes as 40 characters of Z85 (ZeroMQ RFC 32).
 
-    The secret is in no repr and no error.
+    The secret never appears in a repr or an error.
     """
 
     __slots__ = ("public", "secret")
@@ -52,11 +52,11 @@ class KeyPair:
 
     @classmethod
     def new(cls) -> Self:
-        """A new pair. *Errors*: KeyFileError where libzmq was built without CURVE."""
+        """A new pair. *Errors*: KeyFileError if libzmq was built without CURVE."""
         import zmq
 
         if not zmq.has("curve"):
-            raise KeyFileError("this libzmq was built without CURVE, so it can make no key and no link")
+            raise KeyFileError("libzmq was built without CURVE support, which keys and links require")
         public, secret = zmq.curve_keypair()
         return cls(public.decode("ascii"), secret.decode("ascii"))
 
@@ -67,7 +67,7 @@ def key_path(configured: str | None, config_folder: str, host: str) -> str:
 
 
 def fingerprint(public: str) -> str:
-    """A key in a form that two people can compare: SHA-256 of its Z85 text, in groups of four hex digits."""
+    """A key's fingerprint, for manual comparison: SHA-256 of its Z85 text, in groups of four hex digits."""
     digest = hashlib.sha256(public.encode("ascii")).hexdigest()[:32]
     return " ".join(digest[at : at + 4] for at in range(0, len(digest), 4))
 
@@ -75,18 +75,18 @@ def fingerprint(public: str) -> str:
 def load_key_pair(path: str) -> KeyPair:
     """Read a key pair. It blocks: a node calls it in a thread.
 
-    *Errors*: :class:`KeyFileError` where the file is missing, a symlink, not a regular file or not a key file, and
-    where another user owns it, can read it, or can write it or its folder.
+    *Errors*: :class:`KeyFileError` if the file is missing, a symlink, not a regular file or invalid, or if another user
+    owns it, can read it, or can write it or its folder.
     """
     _check_folder(path)
     try:
         fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC)
     except FileNotFoundError:
-        raise KeyFileError(f"there is no key file {path}", hint=NEW) from None
+        raise KeyFileError(f"the key file {path} does not exist", hint=NEW) from None
     except OSError as error:
         if error.errno == errno.ELOOP:
             raise KeyFileError(
-                f"the key file {path} is a symlink, so it is not used", hint="put the file there"
+                f"the key file {path} is a symlink, so it is not used", hint="replace the symlink with the file itself"
             ) from None
         raise KeyFileError(f"the key file {path} cannot be opened: {error.strerror or error}") from None
     with open(fd, "rb") as file:
@@ -107,8 +107,8 @@ def _check_folder(path: str) -> None:
         return
     if found.st_uid not in (os.geteuid(), 0) or found.st_mode & OTHERS_WRITE:
         raise KeyFileError(
-            f"the folder {folder} of the key file may be written by others, so the key is not used",
-            hint=f"see that it is yours, then: chmod 700 {folder}",
+            f"the folder {folder} of the key file is writable by other users, so the key is not used",
+            hint=f"check that you own it, then run: chmod 700 {folder}",
         )
 
 
@@ -120,7 +120,8 @@ def _check_file(path: str, found: os.stat_result) -> None:
     if found.st_mode & OTHERS:
         raise KeyFileError(
             f"the key file {path} has mode {stat.S_IMODE(found.st_mode):04o}, so others may have read it",
-            hint=f"expected 0600. If nobody has: chmod 600 {path}; else make a new key: sotbus keys new --replace",
+            hint=f"expected mode 0600; if nobody else has read it, run 'chmod 600 {path}', otherwise run 'sotbus keys "
+            "new --replace'",
         )
 
 
@@ -142,8 +143,9 @@ def _parse(path: str, data: bytes) -> KeyPair:
         keys[name] = key
     if len(keys) != 2:
         raise KeyFileError(
-            f'the key file {path} is not one: expected public = "..." and secret = "...", {KEY_CHARACTERS} characters',
-            hint="put back a good copy, or make a new key: sotbus keys new --replace",
+            f'the key file {path} is invalid: expected public = "..." and secret = "...", {KEY_CHARACTERS} '
+            "characters each",
+            hint="restore it from a backup, or run 'sotbus keys new --replace'",
         )
     return KeyPair(keys["public"], keys["secret"])
 
@@ -174,8 +176,9 @@ def create(path: str, make: Callable[[], KeyPair], *, replace: bool = False) -> 
         sync_folder(folder)
     except FileExistsError:
         raise KeyFileError(
-            f"there is a key file {path} already, and nothing was changed",
-            hint="'sotbus keys show' shows its public key; --replace makes a new one and keeps the old one aside",
+            f"the key file {path} already exists; nothing was changed",
+            hint="run 'sotbus keys show' to print its public key, or use --replace to create a new key and back up "
+            "the old one",
         ) from None
     except OSError as error:
         raise KeyFileError(f"the key file {path} cannot be written: {error.strerror or error}") from None
@@ -196,7 +199,6 @@ def _put(temp: str, path: str, *, replace: bool) -> str | None:
 
 def _text(pair: KeyPair) -> bytes:
     return (
-        "# The key pair of this node (CURVE, in Z85). Whoever has the secret is this node: show it to nobody.\n"
-        f'public = "{pair.public}"\n'
-        f'secret = "{pair.secret}"\n'
+        "# The key pair of this node (CURVE, in Z85). Keep it private: anyone with the secret key can act as "
+        f'this node.\npublic = "{pair.public}"\nsecret = "{pair.secret}"\n'
     ).encode("ascii")

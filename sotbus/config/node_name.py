@@ -19,9 +19,9 @@ def check_hub(config: Config, host: str) -> None:
     hub = config.hub or ""
     if "." in hub and "." not in host and hub.partition(".")[0].lower() == host.lower():
         raise ConfigError(
-            f"the config names the hub {quoted(hub)}, which is this box by its full name; hosts are compared by "
-            f"box.host, and that is {quoted(host)}",
-            hint=f'set hub = "{host}" in the table [topology] of the config of every box',
+            f"the configured hub {quoted(hub)} is this box's fully qualified name, but it must match box.host, "
+            f"which is {quoted(host)}",
+            hint=f'set hub = "{host}" under [topology] in the config of every box',
         )
 
 
@@ -39,16 +39,16 @@ def own_user(config: Config, host: str) -> str:
     try:
         name = pwd.getpwuid(uid).pw_name
     except KeyError:
-        raise _unnamed(f"uid {uid} has no user name on this box, so its node has no name", f"user{uid}") from None
+        raise _unnamed(f"uid {uid} has no user name on this box, so the node cannot be named", f"user{uid}") from None
     if not is_dotted(name):
         plain = name.rpartition("\\")[2].partition("@")[0]
         plain = "".join(c if c in WORD else "_" for c in plain)
-        raise _unnamed(f"the user name {quoted(name)} cannot be part of a node's name", plain or f"user{uid}")
+        raise _unnamed(f"the user name {quoted(name)} cannot be used in a node name", plain or f"user{uid}")
     return name
 
 
 def _unnamed(problem: str, proposal: str) -> ConfigError:
     return ConfigError(
-        f"{problem}: that is of A-Za-z0-9_- with dots between",
-        hint=f'set user = "{proposal}" in the table [node] of the config',
+        f"{problem}; expected characters from A-Za-z0-9_-, optionally separated by dots",
+        hint=f'set user = "{proposal}" under [node] in the config',
     )

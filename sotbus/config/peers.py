@@ -45,7 +45,7 @@ SEND, REPLY, LIST, FORWARD, RELAYED = RIGHTS = ("send", "reply", "list", "forwar
 """What ``allow`` may grant a peer: to send; to reply and acknowledge; to list recipients; to have this node forward its
 mail to a third node; to bring mail from a third node."""
 
-BOTH_LINKED = "a linked box's other end calls this node its hub (--role hub there), else neither is the other's hub"
+BOTH_LINKED = "a linked box must trust its hub with --role hub; otherwise neither node is the hub"
 
 KEY_CHARACTERS = 40
 """A CURVE key of 32 bytes in Z85 (ZeroMQ RFC 32)."""
@@ -63,9 +63,9 @@ MAX_ADDRESS = 1024
 OTHERS_WRITE = 0o022
 
 
-EXPECTED_KEY = "40 characters of Z85, as 'sotbus keys show' prints them on that box"
-LACKS_KEY = f"lacks the key 'public_key'; expected {EXPECTED_KEY}"
-EXPECTED_ADDRESS = "SCHEME:REST without blanks, such as tcp://HOST:PORT; without the key it dials this box"
+EXPECTED_KEY = "40 Z85 characters, as printed by 'sotbus keys show' on that box"
+LACKS_KEY = f"is missing the key 'public_key'; expected {EXPECTED_KEY}"
+EXPECTED_ADDRESS = "SCHEME:REST without spaces, such as tcp://HOST:PORT; omit it if the peer connects to this box"
 
 
 def _public_key(value: Any) -> str:
@@ -89,7 +89,7 @@ def _address(value: Any) -> str:
 def _nickname(value: Any) -> str:
     if isinstance(value, str) and is_dotted(value) and "." not in value and len(value) <= MAX_NICKNAME:
         return value
-    raise ValueError(f"1 to {MAX_NICKNAME} of A-Za-z0-9_- in quotes, without dots")
+    raise ValueError(f"1 to {MAX_NICKNAME} characters from A-Za-z0-9_-, in quotes")
 
 
 def _rights(value: Any) -> tuple[str, ...]:
@@ -101,7 +101,7 @@ def _rights(value: Any) -> tuple[str, ...]:
 def _targets(value: Any) -> tuple[str, ...]:
     if isinstance(value, list) and all(isinstance(one, str) and _is_target(one) for one in value):
         return tuple(value)
-    raise ValueError('a list of service names, session IDs and handles with their @, such as ["guard", "@reviewer"]')
+    raise ValueError('a list of service names, session IDs and @handles, such as ["guard", "@reviewer"]')
 
 
 def _is_target(name: str) -> bool:
@@ -136,19 +136,23 @@ class Peer:
 
     user: str
     host: str
-    public_key: str = field(default="", metadata=_key(_public_key, "its public key, in single quotes"))
-    role: str = field(default=PEER, metadata=_key(_role, "what it is to this box (peer); hub: the hub of this one"))
+    public_key: str = field(default="", metadata=_key(_public_key, "the peer's public key, in single quotes"))
+    role: str = field(
+        default=PEER, metadata=_key(_role, "the peer's role for this box (default: peer); use hub for this box's hub")
+    )
     address: str | None = field(
-        default=None, metadata=_key(_address, "where it is dialled, such as tcp://HOST:PORT; '' takes it away")
+        default=None, metadata=_key(_address, "address to connect to, such as tcp://HOST:PORT; '' removes it")
     )
-    nickname: str | None = field(default=None, metadata=_key(_nickname, "a short name for it in addresses and mail"))
-    allow: tuple[str, ...] | None = field(default=None, metadata=_key(_rights, "what it may do here"))
+    nickname: str | None = field(
+        default=None, metadata=_key(_nickname, "short name for the peer in addresses and mail")
+    )
+    allow: tuple[str, ...] | None = field(default=None, metadata=_key(_rights, "rights to grant the peer"))
     targets: tuple[str, ...] | None = field(
-        default=None, metadata=_key(_targets, "the only recipients that it may reach and see")
+        default=None, metadata=_key(_targets, "restrict the peer to these recipients")
     )
-    same_user: bool = field(default=False, metadata=_key(_flag, "it belongs to the user of this node"))
-    view: bool = field(default=True, metadata=_key(_flag, "bare names and IDs are looked up there too"))
-    default_route: bool = field(default=False, metadata=_key(_flag, "it forwards mail for unknown nodes"))
+    same_user: bool = field(default=False, metadata=_key(_flag, "the peer belongs to the same user as this node"))
+    view: bool = field(default=True, metadata=_key(_flag, "also look up bare names and IDs on the peer"))
+    default_route: bool = field(default=False, metadata=_key(_flag, "route mail for unknown nodes through the peer"))
     owner: str = ""
     """From the identity that its address names: equal for the nodes of one user. ``""`` for a node known by its key."""
 
@@ -176,7 +180,7 @@ class Peer:
         return node.startswith(f"{self.user}.") and node[len(self.user) + 1 :].lower() == self.host.lower()
 
 
-KEYS = {"user": Key("user", text, "the user in NAME, where NAME has more than one dot")} | {
+KEYS = {"user": Key("user", text, "the user part of NAME, if NAME has more than one dot")} | {
     one.name: Key(one.name, one.metadata["read"], one.metadata["about"]) for one in fields(Peer) if one.metadata
 }
 """The keys of a peer's table, in the order in which they are written."""
@@ -191,10 +195,10 @@ def clash(role: str, called: str) -> str:
     if called not in ROLES or role not in ROLES or called in COUNTERPARTS[role]:
         return ""
     if role == called == LINKED:
-        return f"both ends call each other linked: {BOTH_LINKED}"
+        return f"both nodes give each other the role linked: {BOTH_LINKED}"
     if role == called:
-        return f"both ends call each other {role}: one of them is to have --role {COUNTERPARTS[role][0]}"
-    return f"it is {role} here, and calls this node {called}: the other end of {role} is {COUNTERPARTS[role][0]}"
+        return f"both nodes give each other the role {role}; change one to --role {COUNTERPARTS[role][0]}"
+    return f"the peer has the role {role} here, but gives this node the role {called}; expected {COUNTERPARTS[role][0]}"
 
 
 def name_of(node: str, user: str | None = None) -> tuple[str, str]:
@@ -205,16 +209,21 @@ def name_of(node: str, user: str | None = None) -> tuple[str, str]:
     *Errors*: BadRequest with what was expected.
     """
     if not is_dotted(node) or "." not in node or len(node) > MAX_NAME:
-        raise BadRequest(f"{quoted(node)} is not a node's name; expected USER.HOST, of A-Za-z0-9_- with dots between")
+        raise BadRequest(
+            f"{quoted(node)} is not a valid node name; expected USER.HOST, with characters from A-Za-z0-9_- "
+            "separated by dots"
+        )
     if user is None:
         if node.count(".") > 1:
             raise BadRequest(
-                f"{quoted(node)} has several dots, so it does not say where its user ends",
-                hint="say which part is the user: --user, or the key user in the peers file",
+                f"{quoted(node)} has more than one dot, so its user part is ambiguous",
+                hint="specify the user with --user, or with the key 'user' in the peers file",
             )
         user = node.partition(".")[0]
     if not is_dotted(user) or not node.startswith(f"{user}."):
-        raise BadRequest(f"the user of {quoted(node)} is {quoted(user)}; expected the beginning of the name, to a dot")
+        raise BadRequest(
+            f"the user of {quoted(node)} is {quoted(user)}; expected a prefix of the name that ends before a dot"
+        )
     return user, node[len(user) + 1 :]
 
 
@@ -260,8 +269,8 @@ def read_bytes(path: str) -> bytes:
             found = os.fstat(file.fileno())
             if found.st_uid not in (os.geteuid(), 0) or found.st_mode & OTHERS_WRITE:
                 raise ConfigError(
-                    f"{path}: others may write it, and so say whom to trust",
-                    hint=f"see what it says, then: chmod 600 {path}",
+                    f"{path}: writable by other users, who could add trusted peers",
+                    hint=f"review its content, then run: chmod 600 {path}",
                 )
             return file.read()
     except FileNotFoundError:
@@ -288,7 +297,7 @@ def validate(
     for key in document:
         if key != TABLE:
             reader.wrong(
-                (key,), f'there is no table or key {quoted(key)} at the top; expected [{TABLE}."USER.HOST"] alone'
+                (key,), f'unknown top-level table or key {quoted(key)}; expected only [{TABLE}."USER.HOST"] tables'
             )
     tables = document.get(TABLE, {})
     if not isinstance(tables, dict):
@@ -311,7 +320,7 @@ def _peer(name: str, table: Any, reader: Reader) -> Peer | None:
     """One table as a peer, or None where something in it is wrong."""
     at = (TABLE, name)
     if isinstance(table, dict) and "." not in name and any(isinstance(value, dict) for value in table.values()):
-        reader.wrong(at, f'{header(name)} has tables in it; put the whole name into quotes: [{TABLE}."{name}.HOST"]')
+        reader.wrong(at, f'{header(name)} contains nested tables; quote the whole name: [{TABLE}."{name}.HOST"]')
         return None
     before = len(reader.problems)
     values = reader.table(at, header(name), table, KEYS)
@@ -335,15 +344,20 @@ def _validate_together(peers: list[Peer], reader: Reader) -> None:
         at = (TABLE, peer.name)
         for other in peers[:place]:
             if peer.is_called(other.name):
-                reader.wrong(at, f"{header(peer.name)} is {header(other.name)} too: hosts compare without case")
+                reader.wrong(
+                    at, f"{header(peer.name)} duplicates {header(other.name)}; host names are case-insensitive"
+                )
             elif peer.public_key and peer.public_key == other.public_key:
-                reader.wrong((*at, "public_key"), f"{header(peer.name)} has the public key of {header(other.name)}")
+                reader.wrong(
+                    (*at, "public_key"), f"{header(peer.name)} has the same public key as {header(other.name)}"
+                )
             if peer.nickname and peer.nickname.lower() == (other.nickname or "").lower():
-                reader.wrong((*at, "nickname"), f"{header(peer.name)} has the nickname of {header(other.name)}")
+                reader.wrong((*at, "nickname"), f"{header(peer.name)} has the same nickname as {header(other.name)}")
             if peer.default_route and other.default_route:
                 both = f"{header(peer.name)} and {header(other.name)} both have default_route"
-                reader.wrong((*at, "default_route"), f"{both}; there is one default route")
+                reader.wrong((*at, "default_route"), f"{both}; only one default route is allowed")
             if peer.role == HUB == other.role:
                 reader.wrong(
-                    (*at, "role"), f"{header(peer.name)} is a hub, and {header(other.name)} is one; there is one hub"
+                    (*at, "role"),
+                    f"{header(peer.name)} and {header(other.name)} both have the role hub; only one hub is allowed",
                 )

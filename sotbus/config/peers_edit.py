@@ -112,6 +112,6 @@ def _locked(path: str) -> FileLock:
         os.makedirs(os.path.dirname(os.path.abspath(path)), 0o700, exist_ok=True)
         return acquire(f"{path}.lock", exclusive=True, bound_s=LOCK_WAIT_S, polling=True)
     except LockTimeoutError:
-        raise ConfigError(f"{path}: another process has been changing it for {LOCK_WAIT_S:g}s") from None
+        raise ConfigError(f"{path}: locked by another process for more than {LOCK_WAIT_S:g}s") from None
     except OSError as error:
         raise ConfigError(f"{path}.lock: cannot be locked: {error.strerror or error}") from error

@@ -31,7 +31,7 @@ def validate(
         table = next((key.table for key in keys if key.name == name), None)
         if table is None:
             return ""
-        return f"; it belongs to [{table}]" if table else "; it belongs at the top, above the first table"
+        return f"; it belongs in [{table}]" if table else "; it belongs at the top level, before the first table"
 
     reader = Reader(file, lines, elsewhere)
     tables: dict[str, dict[str, Key]] = {}
@@ -46,7 +46,7 @@ def validate(
             values |= reader.table((name,), f"[{name}]", value, tables[name])
         elif name != PLUGIN:
             instead = elsewhere(name) or nearest(name, [*above, *tables, PLUGIN])
-            reader.wrong((name,), f"there is no table or key {quoted(name)} at the top{instead}")
+            reader.wrong((name,), f"unknown top-level table or key {quoted(name)}{instead}")
     if PLUGIN in document:
         readable = "plugins" in values or "plugins" not in document  # else one mistake would be reported twice
         plugins: Any = values.get("plugins", above["plugins"].default) if readable else None
@@ -81,6 +81,6 @@ def _plugin_tables(tables: object, plugins: tuple[str, ...] | None, reader: Read
         elif plugins is not None and name not in plugins:
             reader.wrong(
                 (PLUGIN, name),
-                f"{header} is of no use: the list plugins does not name {quoted(name)}{nearest(name, plugins)}",
+                f"{header} has no effect: {quoted(name)} is not in 'plugins'{nearest(name, plugins)}",
             )
     return {name: table for name, table in tables.items() if isinstance(table, dict)}

@@ -58,10 +58,10 @@ def parse(file: str, data: bytes, cache: DocumentCache | None = None) -> tuple[s
                 cache.write(data, document, is_secret)
         return text, document
     except UnicodeDecodeError as error:
-        return Problem(file, data.count(b"\n", 0, error.start) + 1, f"is not UTF-8 at byte {error.start}")
+        return Problem(file, data.count(b"\n", 0, error.start) + 1, f"invalid UTF-8 at byte {error.start}")
     except (RecursionError, ValueError) as error:
         line = getattr(error, "lineno", None)  # a RecursionError has none
-        return Problem(file, line if isinstance(line, int) else None, f"is not TOML: {error}")
+        return Problem(file, line if isinstance(line, int) else None, f"invalid TOML: {error}")
 
 
 class Reader:
@@ -97,7 +97,7 @@ class Reader:
         try:
             return {key.attribute: key.read(value)}
         except ValueError as error:
-            found = "cannot be used (its value is not shown)" if is_secret(key.name) else f"is {shown(value)}"
+            found = "is invalid (value not shown)" if is_secret(key.name) else f"is {shown(value)}"
             self.wrong(path, f"{title} {found}; expected {error}")
             return {}
 
@@ -107,7 +107,7 @@ class Reader:
         :param header: the table's header, for messages.
         """
         if not isinstance(table, dict):
-            self.wrong(path, f"{header} is a table, not a {'list' if isinstance(table, list) else 'single value'}")
+            self.wrong(path, f"{header} must be a table, not a {'list' if isinstance(table, list) else 'single value'}")
             return {}
         values: dict[str, Any] = {}
         for name, value in table.items():
@@ -118,7 +118,7 @@ class Reader:
                 self.wrong((*path, name), f"{header} has no key {quoted(name)}{instead}")
         for key in keys.values() if set(table) <= set(keys) else ():  # else a misspelt key would count twice
             if key.required and key.name not in table:
-                self.wrong(path, f"{header} lacks the key {key.name!r}; expected {_expected(key)}")
+                self.wrong(path, f"{header} is missing the key {key.name!r}; expected {_expected(key)}")
         return values
 
 
@@ -162,7 +162,7 @@ def shown(value: Any, *, inside: bool = True) -> str:
         try:
             return _cut(repr(value))
         except ValueError:  # more digits than Python prints (sys.set_int_max_str_digits)
-            return "a number of thousands of digits"
+            return "a number with thousands of digits"
     return str(value)
 
 
@@ -183,4 +183,4 @@ def nearest(word: str, known: Iterable[str]) -> str:
     close = get_close_matches(word[:MAX_SHOWN], words, n=1)
     if close:
         return f"; did you mean {close[0]!r}?"
-    return f"; there are: {', '.join(words)}" if words else "; there are none"
+    return f"; choose from: {', '.join(words)}" if words else "; none are available"

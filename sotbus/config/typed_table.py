@@ -22,7 +22,7 @@ Made = TypeVar("Made")
 def _whole(value: object) -> int:
     if type(value) is int:
         return value
-    raise ValueError("a whole number")
+    raise ValueError("an integer")
 
 
 def _number(value: object) -> float:
@@ -35,7 +35,7 @@ def _number(value: object) -> float:
 def _texts(value: object) -> list[str]:
     if isinstance(value, list) and all(isinstance(one, str) for one in value):
         return value
-    raise ValueError("a list of texts in quotes")
+    raise ValueError("a list of quoted strings")
 
 
 _READERS: Mapping[object, Callable[[Any], object]] = {
@@ -86,8 +86,8 @@ def _keys(cls: type[Any]) -> dict[str, Key]:
         kinds = [kind for kind in (typing.get_args(hint) if union else (hint,)) if kind is not types.NoneType]
         if not kinds or any(kind not in _READERS for kind in kinds):
             raise TypeError(
-                f"{cls.__qualname__}.{field.name} is {hint}; a plugin's setting is str, int, float, bool, list[str], "
-                "tuple[str, ...], or one of these | None"
+                f"{cls.__qualname__}.{field.name} is {hint}; a plugin setting must be str, int, float, bool, "
+                "list[str], tuple[str, ...], or one of these | None"
             )
         required = field.default is dataclasses.MISSING and field.default_factory is dataclasses.MISSING
         keys[field.name] = Key(field.name, _any_of([_READERS[kind] for kind in kinds]), required=required)

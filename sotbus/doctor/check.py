@@ -54,7 +54,7 @@ def fault(text: str, remedy: str) -> Check:
 def reason_of(error: Exception) -> str:
     """What stopped a proof, for a person."""
     if isinstance(error, LockTimeoutError):
-        return "the lock was not free, though nobody was to hold it"
+        return "the lock was unexpectedly held by another process"
     if isinstance(error, OSError):
         return f"{error.strerror or error}" + (f" ({error.filename})" if error.filename else "")
     return str(error) if isinstance(error, SotbusError) else f"{type(error).__name__}: {error}"

@@ -78,12 +78,12 @@ def examine(name: str, check: Callable[[Any], Check], subject: Any) -> Check:
     except NotProved as reason:
         return Check(name, FAULT, str(reason), reason.remedy, proved=False)
     except SotbusError as error:
-        return Check(name, FAULT, str(error), error.hint or "see the text")
+        return Check(name, FAULT, str(error), error.hint or "fix this error, then run 'sotbus doctor' again")
     except OSError as error:
         return replace(unreadable(str(error.filename or "the comm folder"), error), name=name)
     except Exception as error:
         text = f"the check itself failed: {type(error).__name__}: {error}"
-        return Check(name, FAULT, text, "run it again; if it stays so, report it with this line", proved=False)
+        return Check(name, FAULT, text, "run 'sotbus doctor' again; if this persists, report it as a bug", proved=False)
 
 
 def run(
@@ -113,10 +113,10 @@ def run(
             yield Check(
                 name,
                 FAULT,
-                f"it was not done within {bound_s:g}s: the file system may not answer",
-                "see that the server of the mount can be reached, then run it again",
+                f"timed out after {bound_s:g}s; the file system may not be responding",
+                "check that the file server is reachable, then try again",
                 proved=False,
             )
             for skipped, _ in checks[number + 1 :]:
-                yield Check(skipped, SKIPPED, f"not tried, because {name} was not done")
+                yield Check(skipped, SKIPPED, f"not run, because {name} timed out")
             return

@@ -81,11 +81,11 @@ class Place:
     def folder(self) -> Folder:
         """The comm folder, where it is one. *Errors*: :class:`NotChecked`."""
         if self.named_folder is None:
-            raise NotChecked("which folder to look at is not known (see folder)")
+            raise NotChecked("the location of the comm folder is unknown (see folder)")
         if not os.path.isdir(self.named_folder.root):
             raise NotChecked("there is no comm folder (see folder)")
         if not os.access(self.named_folder.root, os.X_OK, effective_ids=os.access in os.supports_effective_ids):
-            raise NotChecked("this user may not search the comm folder (see folder)")
+            raise NotChecked("this user has no access to the comm folder (see folder)")
         return self.named_folder
 
     @cached_property
@@ -129,7 +129,7 @@ class Place:
     def config(self) -> Config:
         """The config file's settings. *Errors*: :class:`NotChecked` where they cannot be used, ConfigError."""
         if self.config_problem is not None:
-            raise NotChecked("the config, which may name a topology and the node's socket, cannot be used (see config)")
+            raise NotChecked("the config is invalid (see config)")
         return configuration.load(self.config_path)
 
     @cached_property

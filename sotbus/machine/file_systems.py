@@ -26,7 +26,7 @@ RECENT_S, RECENT_FOLDERS = 1.0, 64
 
 
 class FileSystem:
-    """One kind of file system. A plugin subclasses it; the defaults are for a file system that nobody knows."""
+    """One kind of file system. A plugin subclasses it; the defaults are for an unknown file system."""
 
     name = "this file system"
 
@@ -71,8 +71,8 @@ class FileSystem:
     shared_as = mount_options = ""
     """For remedies: how boxes that share a folder must mount it, in words and as options."""
 
-    stale_remedy = "mount it on both boxes without caching"
-    client_remedy = "give one of them another host name, and mount again"
+    stale_remedy = "disable caching for this mount on both boxes"
+    client_remedy = "rename one of them, then remount"
 
     @property
     def coherent(self) -> bool:
@@ -144,7 +144,7 @@ def stale_option(mount: Mount) -> str | None:
 
 
 def stale_read_reason(mount: Mount | None) -> str | None:
-    """Why a read on this mount is not proved fresh, or None where it is."""
+    """Why reads on this mount may be stale, or None if they cannot be."""
     if mount is None or not of_mount(mount).fresh_reads:
         return f"the comm home's filesystem ({mount.fstype if mount else 'unknown'}) does not prove a fresh read"
     option = stale_option(mount)

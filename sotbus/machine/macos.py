@@ -91,6 +91,6 @@ def _process(pid: int) -> Iterator[psutil.Process]:
     try:
         yield psutil.Process(pid)
     except (psutil.NoSuchProcess, OverflowError) as error:
-        raise ProcessLookupError(errno.ESRCH, f"there is no process {pid}") from error
+        raise ProcessLookupError(errno.ESRCH, f"no such process: {pid}") from error
     except psutil.Error as error:
         raise PermissionError(errno.EPERM, f"process {pid} cannot be read") from error

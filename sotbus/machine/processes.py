@@ -108,7 +108,7 @@ def start_ticks(pid: int | str, proc: str = "/proc") -> str | None:
     if fields is None:
         return None
     if len(fields) < 20 or not fields[19].isascii() or not fields[19].isdigit():
-        raise OSError(f"/proc/{pid}/stat holds no start time")
+        raise OSError(f"/proc/{pid}/stat contains no start time")
     return fields[19]
 
 

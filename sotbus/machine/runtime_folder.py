@@ -148,8 +148,8 @@ def make_private_folder(path: str) -> None:
         pass
     except OSError as error:
         raise FolderError(
-            f"the folder for sockets {path} cannot be made ({error.strerror})",
-            hint="set XDG_RUNTIME_DIR to a folder of your own on this box's disk, or node.socket in the config",
+            f"the socket folder {path} cannot be created ({error.strerror})",
+            hint="set XDG_RUNTIME_DIR to a local folder that you own, or set node.socket in the config",
         ) from error
     check_private_folder(path)
 
@@ -159,20 +159,20 @@ def check_private_folder(path: str) -> None:
     try:
         found = os.lstat(path)
     except OSError as error:
-        raise FolderError(f"the folder for sockets {path} cannot be read ({error.strerror})") from error
+        raise FolderError(f"the socket folder {path} cannot be read ({error.strerror})") from error
     if stat.S_ISLNK(found.st_mode):
-        raise FolderError(f"the folder for sockets {path} is a symbolic link", hint="name the folder itself")
+        raise FolderError(f"the socket folder {path} is a symbolic link", hint="use the path that the link points to")
     if not stat.S_ISDIR(found.st_mode):
-        raise FolderError(f"the folder for sockets {path} is not a folder", hint=f"move it out of the way: {path}")
+        raise FolderError(f"the socket folder {path} is not a folder", hint=f"move or delete {path}")
     if found.st_uid != os.geteuid():
         raise FolderError(
-            f"the folder for sockets {path} belongs to uid {found.st_uid}, not to this user (uid {os.geteuid()})",
-            hint="set XDG_RUNTIME_DIR to a folder of your own, or have that one removed",
+            f"the socket folder {path} belongs to uid {found.st_uid}, not to this user (uid {os.geteuid()})",
+            hint="set XDG_RUNTIME_DIR to a folder that you own, or ask the owner to remove this one",
         )
     if found.st_mode & OTHERS:
         mode = stat.S_IMODE(found.st_mode)
         raise FolderError(
-            f"the folder for sockets {path} is open to other users (mode {mode:04o})", hint=f"chmod 700 {path}"
+            f"the socket folder {path} is accessible to other users (mode {mode:04o})", hint=f"chmod 700 {path}"
         )
 
 
@@ -186,11 +186,11 @@ def check_socket_path(path: str) -> None:
     size = len(os.fsencode(path))
     if size > MAX_SOCKET_PATH_BYTES:
         raise FolderError(
-            f"the path of the socket {path} has {size} bytes and the system takes {MAX_SOCKET_PATH_BYTES}",
-            hint="name a shorter one: node.socket in the config, or XDG_RUNTIME_DIR",
+            f"the socket path {path} is too long ({size} bytes; the limit is {MAX_SOCKET_PATH_BYTES})",
+            hint="set node.socket in the config, or XDG_RUNTIME_DIR, to a shorter path",
         )
     if not os.path.isabs(path) or path.endswith("/") or "\0" in path:
-        raise FolderError(f"{path!r} is not the absolute path of a socket")
+        raise FolderError(f"{path!r} is not an absolute socket path")
 
 
 def peer_of(sock: HasOptions) -> PeerProcess:
@@ -206,7 +206,7 @@ def peer_of(sock: HasOptions) -> PeerProcess:
         return PeerProcess(*(int.from_bytes(field, sys.byteorder) for field in fields))
     option = getattr(_socket, "SO_PEERCRED", None)
     if option is None:
-        raise FolderError(f"{sys.platform} does not say which user is at the other end of a socket")
+        raise FolderError(f"{sys.platform} does not support socket peer credentials")
     data = sock.getsockopt(_socket.SOL_SOCKET, option, UCRED_BYTES)
     pid, uid, gid = (int.from_bytes(data[at : at + 4], sys.byteorder) for at in (0, 4, 8))
     return PeerProcess(pid, uid, gid)

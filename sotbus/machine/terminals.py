@@ -44,7 +44,7 @@ def find_program(name: str, folder: str, environ: Mapping[str, str]) -> str:
     path = os.pathsep.join(os.path.join(folder, entry) for entry in os.get_exec_path(environ))
     found = shutil.which(os.path.join(folder, name) if "/" in name else name, path=path)
     if found is None:
-        raise SotbusError(f"there is no program {name}; nothing was started", hint="check PATH, or give the full path")
+        raise SotbusError(f"program {name} not found; nothing was started", hint="check PATH, or give the full path")
     return found
 
 
@@ -84,7 +84,7 @@ class Terminal(ExitStack, ABC):
         wait_until(lambda: has_connected() or self.status(), OPEN_S)
         if not has_connected():
             raise SotbusError(
-                f"the terminal did not open; nothing was started: {self.output() or 'it gave no reason'}",
+                f"the terminal did not open; nothing was started: {self.output() or 'no error output'}",
                 hint="run this in tmux, or check [spawn] terminal in the config",
             )
         self._launcher = self.enter_context(listener.accept()[0])
@@ -153,7 +153,9 @@ def _tmux(*words: str) -> str:
     except (OSError, subprocess.TimeoutExpired) as error:
         raise SotbusError(f"tmux cannot be run: {error}; nothing was started") from error
     if done.returncode != 0:
-        raise SotbusError(f"tmux has started nothing: {done.stderr.strip()}", hint="check that $TMUX is current")
+        raise SotbusError(
+            f"tmux could not start the session: {done.stderr.strip()}", hint="check that $TMUX is current"
+        )
     return done.stdout.strip()
 
 

@@ -55,10 +55,10 @@ class FolderDelivery:
     or a wrapper, concurrent messages for a mailbox share one lock hold and one sync.
 
     :param folder: the comm folder.
-    :param node: the node whose mailboxes these are.
-    :param manager: returns the lock manager to append under at that moment; raises where this process may not append.
+    :param node: the node that owns the mailboxes.
+    :param manager: returns the lock manager to append under at that moment; raises if this process may not append.
         Several threads may call it at once.
-    :param limiter: bounds the threads that wait on this folder's mount; one of its own by default.
+    :param limiter: limits the threads that wait on this folder's mount; a new limiter by default.
     """
 
     def __init__(
@@ -77,9 +77,9 @@ class FolderDelivery:
 
     @classmethod
     def of(cls, facts: BoxFacts, kind: str, topology: Topology = NO_TOPOLOGY) -> FolderDelivery | None:
-        """The delivery into this box's comm folder, where its lock manager's identity begins with ``kind``.
+        """Return the delivery into this box's comm folder, if its lock manager's identity starts with ``kind``.
 
-        None for a folder on another kind of mount, and for one that is not made yet.
+        Return None if the folder is on another kind of mount, or does not exist yet.
 
         :param topology: overrides ``facts.topology``.
         """
@@ -97,12 +97,13 @@ class FolderDelivery:
         return destination.node == self.node and handles.is_handle(destination.mailbox)
 
     async def deliver(self, filing: Filing, deadline_s: float) -> Receipt:
-        """Append the line; the answer comes after the sync. One with a message ID is filed once: a repeat gets the same
-        answer for as long as its line is in the mailbox.
+        """Append the message, and return after it is synced.
 
-        *Errors*: BadHandle, BadRequest, TooLarge, Conflict (the message ID is another message's), FilingFailed: not
+        A message with an ID is filed once: a repeat gets the same receipt for as long as its line is in the mailbox.
+
+        *Errors*: BadHandle, BadRequest, TooLarge, Conflict (the ID belongs to another message), FilingFailed: not
         filed, unless its ``outcome_unknown`` is set.
-        *Cancellation*: an append that has begun runs to its end in its thread, and its answer is returned all the same.
+        *Cancellation*: an append that has started completes in its thread, and its receipt is still returned.
         """
         handles.check(filing.to)
         if (lent := NODE_WRITER.get()) is not None and lent[0] == self.folder.root:
@@ -117,8 +118,8 @@ class FolderDelivery:
                 raise FilingFailed(f"{error} — nothing was appended", hint=error.hint) from error
             return Receipt(DELIVERED, self.folder.inbox(filing.to))
         raise FilingFailed(
-            f"no thread of {self.folder.root} was free within {seconds(deadline_s)} to append for @{filing.to} — "
-            "nothing was appended"
+            f"no worker thread for {self.folder.root} was free within {seconds(deadline_s)} to append for "
+            f"@{filing.to} — nothing was appended"
         )
 
     def _append(self, filing: Filing, deadline: float) -> None:
@@ -132,6 +133,6 @@ class FolderDelivery:
             append_once(inbox, filing.message_id, line, deadline)
 
     async def serve(self, inbound: Inbound) -> None:
-        """Return at once: nothing comes in through a folder."""
+        """Return immediately; a folder has no incoming requests."""
         del inbound
         await trio.lowlevel.checkpoint()

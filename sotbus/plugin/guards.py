@@ -84,7 +84,7 @@ class _Guard(Generic[Inner]):
 
     def _wrong_result(self, method: str, result: object, problem: str) -> PluginError:
         """The error of a method that has acted and returned something else than it should."""
-        text = f"{self.plugin}: {method} answered {bounded(repr(result))}, which is {problem}"
+        text = f"{self.plugin}: {method} returned {bounded(repr(result))}, which is {problem}"
         return PluginError(text + UNKNOWN, outcome_unknown=True)
 
     def _ask(self, method: str, question: Callable[[], Answer], otherwise: Answer) -> Answer:
@@ -131,7 +131,7 @@ class GuardedLockManager(_Guard[LockManager]):
         try:
             yield held
         finally:
-            with self._naming("the end of hold", OSError):
+            with self._naming("releasing hold", OSError):
                 lock.__exit__(None, None, None)
 
 
@@ -145,7 +145,7 @@ class GuardedDelivery(_Guard[Delivery]):
         with self._naming("deliver", acts=True):
             receipt = await self.inner.deliver(filing, deadline_s)
         if not isinstance(receipt, Receipt):
-            raise self._wrong_result("deliver", receipt, "no Receipt")
+            raise self._wrong_result("deliver", receipt, "not a Receipt")
         return receipt
 
     async def serve(self, inbound: Inbound) -> None:
@@ -176,7 +176,7 @@ class GuardedTransport(_Guard[Transport]):
         if commit is None:  # nothing to change
             return lambda: None
         if not callable(commit):
-            raise PluginError(f"{self.plugin}: prepare answered {bounded(repr(commit))}, which cannot be called")
+            raise PluginError(f"{self.plugin}: prepare returned {bounded(repr(commit))}, which is not callable")
         return commit
 
     async def request(self, node: str, request: bytes, deadline_s: float) -> bytes:

@@ -133,8 +133,8 @@ def harness_named(name: str, environ: Mapping[str, str] = os.environ) -> BaseHar
     if errors:
         raise errors[0]
     raise PluginError(
-        f"no loaded plugin has a harness {quoted(name)}",
-        hint=f"add the plugin that has it to the list plugins in {config.path or 'the config'}",
+        f"no loaded plugin provides the harness {quoted(name)}",
+        hint=f"add its plugin to 'plugins' in {config.path or 'the config'}",
     )
 
 

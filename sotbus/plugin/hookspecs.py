@@ -1,4 +1,4 @@
-"""The hooks and nothing else. Each is a synchronous factory; what it returns has the behaviour.
+"""The plugin hook specifications. Each hook is a synchronous factory; the object that it returns does the work.
 
 Hooks and their arguments are stable across releases. Each is documented with an example in ``docs/plugins.md``.
 """
@@ -21,15 +21,15 @@ hookimpl = pluggy.HookimplMarker(PROJECT)
 
 @hookspec
 def sotbus_settings() -> type | None:
-    """The type of the plugin's own TOML table, or None. Called when the config is read.
+    """Return the type of the plugin's settings, or None. Called when the config is read.
 
-    A frozen dataclass; the table is ``[plugin.<name>]``, and its values come back as ``box.settings``.
+    The type is a frozen dataclass. It is filled from the table ``[plugin.<name>]`` and passed back as ``box.settings``.
     """
 
 
 @hookspec
 def sotbus_file_systems() -> Sequence[FileSystem] | None:
-    """The kinds of file system that the plugin describes. Called at the start of every command and node.
+    """Return the file systems that the plugin describes. Called at the start of every command and node.
 
     It must be in the module that the plugin names in the entry-point group ``sotbus.lock_managers``.
     """
@@ -37,16 +37,16 @@ def sotbus_file_systems() -> Sequence[FileSystem] | None:
 
 @hookspec(firstresult=True)
 def sotbus_lock_manager(mount: Mount | None, machine_id: str | None) -> LockManager | None:
-    """How to exclude on this mount, or None: not this plugin's kind of mount. Called when a folder is first used.
+    """Return a lock manager for this mount, or None if it is not supported. Called when a folder is first used.
 
-    :param mount: the mount that the inbox folder lies on, None where it cannot be read.
-    :param machine_id: this machine's id, None where it has none.
+    :param mount: the mount of the inbox folder, or None if it is unknown.
+    :param machine_id: this machine's ID, or None if it has none.
     """
 
 
 @hookspec
 def sotbus_addresses(host: str, settings: object) -> Addresses | None:
-    """Which addresses of the peers file the plugin's transport dials, or None: none. Called by a node and by ``keys``.
+    """Return the peer addresses that the plugin's transport supports, or None. Called by the node and by ``keys``.
 
     :param host: this box's host name.
     :param settings: the plugin's own settings.
@@ -55,7 +55,7 @@ def sotbus_addresses(host: str, settings: object) -> Addresses | None:
 
 @hookspec
 def sotbus_identity(settings: object) -> Identity | None:
-    """This node's identity, which names it, or None. Called when a node starts, and by commands that show its name.
+    """Return the identity that names this node, or None. Called at node start, and by commands that show the name.
 
     :param settings: the plugin's own settings.
     """
@@ -63,30 +63,30 @@ def sotbus_identity(settings: object) -> Identity | None:
 
 @hookspec
 def sotbus_server_config(box: BoxFacts, server: str, folder: str) -> str | None:
-    """The config for the servers that carry the plugin's transport, or None. Called by ``sotbus config server``.
+    """Return the config for the transport's servers, or None. Called by ``sotbus config server``.
 
-    :param box: the box that asks, with the peers that the servers are to admit.
-    :param server: which server it is for; ``""`` if the user has not chosen one.
+    :param box: this box, with the peers that the servers must accept.
+    :param server: the server to configure; ``""`` if the user has not chosen one.
     :param folder: where the server keeps its own credentials; ``""`` for the plugin's default.
     """
 
 
 @hookspec
 def sotbus_delivery(box: BoxFacts) -> Delivery | None:
-    """A way for mail to reach a mailbox, or None. Called once at the start of a node, and by its check.
+    """Return the plugin's delivery, or None. Called once at node start, and by ``sotbus serve --check``.
 
-    :param box: the box that asks, and the plugin's own settings.
+    :param box: facts about this box, including the plugin's settings.
     """
 
 
 @hookspec
 def sotbus_wake(box: BoxFacts) -> Waker | None:
-    """How an idle session is notified of mail, or None. Called once at the start of a node.
+    """Return a waker, which notifies idle sessions of mail, or None. Called once at node start.
 
-    :param box: the box that asks, and the plugin's own settings.
+    :param box: facts about this box, including the plugin's settings.
     """
 
 
 @hookspec
 def sotbus_harness() -> Harness | None:
-    """One kind of session, or None. Called at the start of a node, and by commands, which cache the result."""
+    """Return the plugin's harness, or None. Called at node start, and by commands, which cache the result."""

@@ -32,7 +32,7 @@ SPARE_S = 5
 MANIFEST = "files.json"
 """Lists the files that were written outside of the installer's own folder."""
 
-SETUP = "run: sotbus setup"
+SETUP = "run 'sotbus setup'"
 
 
 @dataclass(frozen=True)
@@ -155,8 +155,8 @@ class Installer:
     def status(self) -> Mapping[str, str]:
         """Rows for ``sotbus hooks status``."""
         if not self.is_installed():
-            return {"hooks": f"not installed: sotbus hooks install {self.name}"}
-        return {"hooks": "installed" if self.has_files(self.files()) else "outdated or incomplete: sotbus setup"}
+            return {"hooks": f"not installed; run 'sotbus hooks install {self.name}'"}
+        return {"hooks": "installed" if self.has_files(self.files()) else "outdated or incomplete; run 'sotbus setup'"}
 
     def notes(self, *, changed: bool) -> Sequence[str]:
         """What the user still has to do after :meth:`install`, which returned ``changed``."""
@@ -205,7 +205,7 @@ class Installer:
         except OSError as error:
             raise SotbusError(f"{self.title} cannot be started: {error.strerror}") from error
         except subprocess.TimeoutExpired as error:
-            raise SotbusError(f"'{line}' did not end within {WAIT_S:g}s") from error
+            raise SotbusError(f"'{line}' timed out after {WAIT_S:g}s") from error
         if check and done.returncode != 0:
             why = (done.stderr or done.stdout).strip().splitlines()
             raise SotbusError(f"'{line}' failed: {why[-1] if why else done.returncode}")

@@ -32,13 +32,12 @@ MAX_IN_FLIGHT = 128
 
 
 class LinkDelivery:
-    """Asks a node, over a transport, to file a message; and hands what nodes ask to this one.
+    """Delivers messages to other nodes over a transport, and passes their requests to this node.
 
-    Nothing is queued and nothing is tried twice: a request has one response, or it is FAILED. A second or late response
-    is dropped.
+    Nothing is queued or retried: a request gets one response, or fails. A second or late response is dropped.
 
-    :param transport: carries a request and its answer; it authenticates the peer.
-    :param max_in_flight: requests to one peer at a time.
+    :param transport: carries requests and responses, and authenticates the peer.
+    :param max_in_flight: the maximum number of concurrent requests to one peer.
     """
 
     def __init__(self, transport: Transport, *, max_in_flight: int = MAX_IN_FLIGHT) -> None:
@@ -59,35 +58,35 @@ class LinkDelivery:
         }
 
     def reaches(self, destination: Destination) -> bool:
-        """Whether the destination's node is one of the transport's. No I/O."""
+        """Whether the transport handles the destination's node. No I/O."""
         return self.transport.reaches(destination.node)
 
     def prepare(self, box: BoxFacts) -> Callable[[], None]:
-        """Validate a reloaded config; returns what makes the change, as :meth:`Transport.prepare` does."""
+        """Validate a reloaded config; return a function that applies it, as :meth:`Transport.prepare` does."""
         commit: Callable[[], None] = member(self.transport, Transport, "prepare")(box)
         return commit
 
     async def deliver(self, filing: Filing, deadline_s: float) -> Receipt:
-        """Have the filing's node file it.
+        """Ask the destination node to file the message.
 
-        *Durability*: as the node answers: ``ok`` means on its disk.
-        *Errors*: the node's refusal in its own words and under its code; others as of :meth:`ask`.
-        *Cancellation*: a late answer is dropped; the message may be filed.
+        *Durability*: a receipt means that the message is on that node's disk.
+        *Errors*: the node's error, with its text and code; otherwise as for :meth:`ask`.
+        *Cancellation*: a late response is dropped; the message may still be filed.
         """
         answer = await self.ask(filing.node, FileRequest.op, request_of(filing).payload(), deadline_s)
         read_response(answer, filing.node).check()
         return Receipt("delivered", filing.node)
 
     async def ask(self, node: str, op: str, payload: dict[str, Any], deadline_s: float) -> dict[str, Any]:
-        """One request, one answer's payload, which may be a refusal.
+        """Send a request and return the response's payload, which may be an error.
 
-        *Errors*: BadRequest (it cannot be sent), Busy, :class:`NotSentError`: nothing was sent. Whatever else goes
-        wrong has ``outcome_unknown`` set: :class:`OutcomeUnknownError`, a guarded transport's PluginError.
+        *Errors*: BadRequest (it cannot be sent), Busy, :class:`NotSentError`: nothing was sent. Every other error has
+        ``outcome_unknown`` set: :class:`OutcomeUnknownError`, a guarded transport's PluginError.
         """
         request = link_frames.encode_request(op, payload, deadline_s)
         if self._in_flight[node] >= self._max_in_flight:
             self._counts["busy"] += 1
-            raise Busy(f"{self._max_in_flight} requests to {node} wait for an answer already; nothing was sent")
+            raise Busy(f"{self._max_in_flight} requests to {node} are already in flight; nothing was sent")
         self._in_flight[node] += 1
         self._counts["asked"] += 1
         began = time.monotonic()
@@ -95,7 +94,7 @@ class LinkDelivery:
             with trio.fail_after(max(0.0, deadline_s)):  # whatever the transport makes of its deadline
                 data = await self.transport.request(node, request, deadline_s)
             if not isinstance(data, bytes):
-                raise TypeError("what its transport returned is not bytes")
+                raise TypeError("the transport did not return bytes")
         except NotSentError:
             self._counts["not_sent"] += 1
             raise
@@ -108,7 +107,7 @@ class LinkDelivery:
             self._counts["unknown"] += 1
             if isinstance(error, SotbusError) and error.outcome_unknown:
                 raise
-            text = f"{node} gave no answer ({type(error).__name__}: {error}); the outcome is unknown"
+            text = f"the request to {node} failed ({type(error).__name__}: {error}); the outcome is unknown"
             raise OutcomeUnknownError(text, hint=hint_of(error)) from error
         finally:
             self._in_flight[node] -= 1
@@ -124,7 +123,7 @@ class LinkDelivery:
         return answer
 
     async def serve(self, inbound: Inbound) -> None:
-        """Hand the requests of other nodes to ``inbound``, until cancelled."""
+        """Pass the requests of other nodes to ``inbound``, until cancelled."""
         await self.transport.serve(inbound)
 
 

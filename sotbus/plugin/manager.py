@@ -96,7 +96,7 @@ class Plugins:
         if {LOCK_MANAGER_HOOK, FILE_SYSTEMS_HOOK}.isdisjoint(plugins.loaded[-1].hooks):
             raise PluginError(
                 f"plugin {name!r} ({described(point)}) declares a lock manager in the entry-point group "
-                f"{LOCK_GROUP}, and {point.value} has no hook {LOCK_MANAGER_HOOK}"
+                f"{LOCK_GROUP}, but {point.value} has no hook {LOCK_MANAGER_HOOK}"
             )
         try:
             for kinds in map(tuple, plugins._caller(FILE_SYSTEMS_HOOK, name)()):
@@ -149,14 +149,14 @@ class Plugins:
         ):
             raise PluginError(
                 f"plugin {name!r} ({described(point)}): commands would not call its {FILE_SYSTEMS_HOOK}",
-                hint=f"name the module with that hook in the entry-point group {LOCK_GROUP}",
+                hint=f"list the module with that hook in the entry-point group {LOCK_GROUP}",
             )
         self.add(name, plugin, described(point))
 
     def add(self, name: str, plugin: object, distribution: str = "no distribution") -> None:
         """Register a plugin object under a name. *Errors*: :class:`PluginError`, as :meth:`load`."""
         if any(one.name == name for one in self.loaded):
-            raise PluginError(f"plugin {name!r} ({distribution}): the name is taken by another loaded plugin")
+            raise PluginError(f"plugin {name!r} ({distribution}): the name is already used by another loaded plugin")
         self._callers.clear()
         try:
             hash(plugin)
@@ -165,7 +165,7 @@ class Plugins:
         except (TypeError, ValueError, pluggy.PluginValidationError) as error:
             if self._manager.get_plugin(name) is plugin:
                 self._manager.unregister(name=name)
-            raise PluginError(f"plugin {name!r} ({distribution}) does not fit: {_cause(error)}") from error
+            raise PluginError(f"plugin {name!r} ({distribution}) cannot be registered: {_cause(error)}") from error
         hooks = tuple(sorted(caller.name for caller in self._manager.get_hookcallers(plugin) or []))
         title, _, version = distribution.partition(" ")
         module = getattr(plugin, "__name__", type(plugin).__name__)
@@ -176,7 +176,9 @@ class Plugins:
         found = {}
         for one, kind in self._each("sotbus_settings", lambda _: {}):
             if not (isinstance(kind, type) and dataclasses.is_dataclass(kind)):
-                self._report(PluginError(f"{one.described}: sotbus_settings answered {kind!r}, which is no dataclass"))
+                self._report(
+                    PluginError(f"{one.described}: sotbus_settings returned {kind!r}, which is not a dataclass")
+                )
             else:
                 found[one.name] = kind
         return found
@@ -202,7 +204,10 @@ class Plugins:
                 if not is_fallback(identity) and file_systems.of_lock(identity) not in file_systems.bundled():
                     return guarded
                 self._report(
-                    PluginError(f"{one.described}: its lock manager claims {identity!r}, but this is {specified!r}")
+                    PluginError(
+                        f"{one.described}: its lock manager claims {identity!r}, but the mount's identity is "
+                        f"{specified!r}"
+                    )
                 )
         return None
 
@@ -227,7 +232,7 @@ class Plugins:
                 return ""
         if not known:  # the hook is optional, so a transport may dial addresses that it does not declare
             return ""
-        return f"expected {' or '.join(one.form for one in known)}, which the loaded plugins dial"
+        return f"expected {' or '.join(one.form for one in known)} (supported by the loaded plugins)"
 
     def identify(self, host: str, address: str | None) -> Identity | None:
         """The identity that a peer's valid address names; None if such a peer is known by its public key."""
@@ -238,7 +243,7 @@ class Plugins:
         """This node's identity, from the first plugin that has one. *Errors*: the plugin's SotbusError; PluginError."""
         for one, found in self._each("sotbus_identity", lambda name: {"settings": self.settings.get(name)}, _fail):
             if not isinstance(found, Identity):
-                raise PluginError(f"{one.described}: sotbus_identity returned {found!r}, which is no Identity")
+                raise PluginError(f"{one.described}: sotbus_identity returned {found!r}, which is not an Identity")
             return found
         return None
 
@@ -300,7 +305,7 @@ class Plugins:
                 answer = answer[0] if answer else None
             if isinstance(answer, Coroutine):
                 answer.close()
-                report(PluginError(f"{one.described}: {hook} is async; a hook is a plain function"))
+                report(PluginError(f"{one.described}: {hook} is async; hooks must be synchronous"))
             elif answer is not None:
                 yield one, answer
 
@@ -321,12 +326,12 @@ def _only(name: str, group: str, installed: list[EntryPoint]) -> EntryPoint:
     if not found:
         known = sorted({point.name for point in installed})
         raise PluginError(
-            f"plugin {name!r} is not installed; there are: {', '.join(known) or 'none'}",
-            hint="install its distribution, or take it out of the config's plugins",
+            f"plugin {name!r} is not installed; installed plugins: {', '.join(known) or 'none'}",
+            hint="install its package, or remove it from 'plugins' in the config",
         )
     if len({described(point) for point in found}) > 1:
         both = " and ".join(sorted(described(point) for point in found))
-        raise PluginError(f"plugin {name!r} is offered by {both}", hint="uninstall one of them")
+        raise PluginError(f"plugin {name!r} is provided by {both}", hint="uninstall one of them")
     return found[0]
 
 

@@ -1,7 +1,7 @@
-"""What a plugin's objects promise: the Protocols behind the hooks, and the values that cross them.
+"""The protocols that plugin objects implement, and the values passed to and from them.
 
-Import these names from :mod:`sotbus.api`. The contract suites in :mod:`sotbus.testing` hold an implementation to what
-is written here.
+Import these names from :mod:`sotbus.api`. The contract suites in :mod:`sotbus.testing` test an implementation against
+these protocols.
 
 A member that is added to a released protocol is optional. Its body here is the default, which :func:`member` applies.
 """
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Identity:
-    """A node as its credential, such as a certificate, names it.
+    """A node's identity, taken from a credential such as a certificate.
 
     :param user, host: the parts of the node's name.
     :param owner: equal for exactly the nodes that belong to one user.
@@ -47,13 +47,13 @@ class Identity:
 
 @dataclass(frozen=True)
 class BoxFacts:
-    """The box that asks: its declared host, the user's name, its machine id (None where it has none), its comm folder.
+    """Facts about this box: its declared host, user name, machine ID (None if it has none) and comm folder.
 
-    ``settings`` is the plugin's own table as the type that its ``sotbus_settings`` names, None where it names none.
-    ``peers`` are the nodes that this box talks to (:class:`sotbus.config.peers.Peer`), less those that another plugin
-    dials. ``config_folder`` is where this user's config files lie, and ``key_file`` the
-    node's key pair, for :func:`sotbus.config.key_file.load_key_pair`; it may not be there. ``topology`` says whose the
-    comm folder is; without one this box stands in for the folder's hub.
+    ``settings`` is an instance of the type that the plugin's ``sotbus_settings`` returned, or None. ``peers`` are this
+    node's peers (:class:`sotbus.config.peers.Peer`), except those that another plugin connects to. ``config_folder``
+    holds the user's config files. ``key_file`` is the path of the node's key pair, for
+    :func:`sotbus.config.key_file.load_key_pair`; it may not exist. ``topology`` names the owner of the comm folder;
+    without one, this box acts as the hub.
     """
 
     host: str
@@ -78,11 +78,12 @@ class BoxFacts:
 
 @dataclass(frozen=True)
 class Addresses:
-    """The addresses that a plugin's transport dials: all whose scheme, the part before the first colon, is ``scheme``.
+    """The addresses that a plugin's transport supports: those with ``scheme`` before the first colon.
 
-    ``form`` is what a person is to write, such as ``tcp://HOST:PORT``. ``check`` raises ValueError with what is
-    expected instead of an address; it does no I/O. ``own`` is where others dial this node, None where nothing listens.
-    ``identify`` is for addresses that name an identity, so that a peer needs no public key; it gets a checked address.
+    ``form`` is the format shown to users, such as ``tcp://HOST:PORT``. ``check`` validates an address without I/O, and
+    raises ValueError with the expected format. ``own`` is the address at which others connect to this node, or None if
+    it does not listen. ``identify`` returns the identity in a valid address, for transports whose peers need no public
+    key.
     """
 
     scheme: str
@@ -107,11 +108,11 @@ class Destination:
 
 @dataclass(frozen=True)
 class Filing:
-    """One message to be filed. ``to`` is the recipient's key, ``broadcast`` asks for a copy with an empty ``to``.
+    """One message to be filed. ``to`` is the recipient's key; with ``broadcast``, the stored ``to`` is empty.
 
-    One with a ``message_id`` is filed once, however often it is asked. ``node`` is the destination's, for a delivery
-    that reaches several, and ``via`` the node that handed the message on, ``""`` for a sender of this box.
-    ``more`` are the other fields that the sender gave, by their keys in the line.
+    A message with a ``message_id`` is filed once, however often it is repeated. ``node`` is the destination node, for
+    a delivery that reaches several. ``via`` is the node that forwarded the message, or ``""`` for a local sender.
+    ``more`` holds the sender's other fields, by their keys in the inbox line.
     """
 
     sender: str
@@ -135,7 +136,7 @@ class Receipt:
 
 class WakeOutcome(Enum):
     """The result of a wake: ``WOKEN``, ``HELD`` (busy, try again), ``REFUSED`` (not a session of this waker), or
-    ``OWED``: a first step is done, and the same waker is asked again for the next one.
+    ``OWED``: a first step is done, and the same waker is called again for the next one.
     """
 
     WOKEN = "woken"
@@ -157,9 +158,9 @@ class Screen:
 
 @dataclass(frozen=True)
 class Prompt:
-    """A session's input box, while what is typed goes there and disturbs nothing.
+    """A session's input box, when it has the focus and typing into it is safe.
 
-    :param text: what it holds; ``""`` where it is free. A suggestion, which goes away when somebody types, is no text.
+    :param text: its content; ``""`` if it is empty. A suggestion that disappears on typing does not count.
     :param columns: the longest line that fits.
     """
 
@@ -171,8 +172,8 @@ class Prompt:
 class HarnessSession:
     """A live conversation, as its harness's own files show it.
 
-    ``pid`` and ``start`` (clock ticks since boot, as digits) are its process. ``label`` is the name that its person or
-    its harness gave it, ``busy`` whether it works now (None: unknown), and ``pane`` its tmux pane, such as ``%7``.
+    ``pid`` and ``start`` (clock ticks since boot, as digits) are its process. ``label`` is the name that the user or
+    the harness gave it, ``busy`` whether it is working (None: unknown), and ``pane`` its tmux pane, such as ``%7``.
     """
 
     conversation: str
@@ -190,7 +191,7 @@ class NotSentError(SotbusError):
 
 
 class OutcomeUnknownError(SotbusError):
-    """A transport sent the request and got no answer in time: the peer may have acted on it."""
+    """A transport sent the request and got no response in time: the peer may have acted on it."""
 
     code = "timeout"
 
@@ -213,28 +214,28 @@ class Delivery(Protocol):
     """A way for mail to reach a mailbox."""
 
     def reaches(self, destination: Destination) -> bool:
-        """Whether that folder or node is this delivery's. No I/O."""
+        """Whether this delivery handles the destination. No I/O."""
 
     async def deliver(self, filing: Filing, deadline_s: float) -> Receipt:
-        """File one message; returning means that it is on disk there.
+        """File one message, and return only once it is on disk at the destination.
 
-        :param deadline_s: seconds from now by which the answer is wanted.
+        :param deadline_s: the timeout, in seconds.
 
-        *Errors*: any :class:`SotbusError`: not filed, unless its ``outcome_unknown`` is set. Anything else that it
-        raises, and what is no receipt, leave the outcome unknown.
-        *Cancellation*: leaves nothing half done; a filing that has begun may still be filed.
+        *Errors*: a :class:`SotbusError` means not filed, unless its ``outcome_unknown`` is set. Any other exception, or
+        a result that is not a :class:`Receipt`, leaves the outcome unknown.
+        *Cancellation*: never leaves a partial message; a filing that has started may still complete.
         """
 
     async def serve(self, inbound: Inbound) -> None:
-        """Take what comes in from elsewhere until cancelled; one that only sends may return at once."""
+        """Receive incoming requests until cancelled. A delivery that only sends may return immediately."""
 
 
 @runtime_checkable
 class Inbound(Protocol):
-    """What a serving transport hands requests to; given by the node."""
+    """The node's handler for the requests that a transport receives."""
 
     async def answer(self, peer: str, request: bytes) -> bytes:
-        """The answer to an authenticated peer's request."""
+        """Return the response to an authenticated peer's request."""
 
     def up(self, peer: str) -> None:
         """A peer's connection came up."""
@@ -245,7 +246,7 @@ class Inbound(Protocol):
 
 @runtime_checkable
 class Transport(Protocol):
-    """Carries a request to a node and its answer back. It authenticates the peer and knows nothing of mail."""
+    """Carries requests to a node and responses back. It authenticates the peer, and treats payloads as opaque."""
 
     @classmethod
     def __subclasshook__(cls, other: type) -> bool:
@@ -254,26 +255,27 @@ class Transport(Protocol):
         return True if cls is Transport and all(hasattr(other, name) for name in required) else NotImplemented
 
     def reaches(self, node: str) -> bool:
-        """Whether that node is one of this transport's. No I/O."""
+        """Whether this transport handles the node. No I/O."""
 
     async def request(self, node: str, request: bytes, deadline_s: float) -> bytes:
-        """One request, one answer.
+        """Send a request and return its response.
 
-        *Errors*: :class:`NotSentError` where the peer has not seen it; :class:`OutcomeUnknownError` where it may have.
-        Anything else that it raises, and an answer that is not bytes, count as :class:`OutcomeUnknownError`.
-        *Cancellation*: a late answer is dropped.
+        *Errors*: :class:`NotSentError` if the peer has not seen the request; :class:`OutcomeUnknownError` if it may
+        have. Any other exception, or a response that is not bytes, counts as :class:`OutcomeUnknownError`.
+        *Cancellation*: a late response is dropped.
         """
 
     async def serve(self, inbound: Inbound) -> None:
-        """Answer peers until cancelled, one after another or side by side. It may be called again after that."""
+        """Handle peers' requests, sequentially or concurrently, until cancelled. It may be called again afterwards."""
 
     def prepare(self, box: BoxFacts) -> Callable[[], None]:
         """Optional. Validate a reloaded config (SIGHUP): the peers, and the files that it names.
 
-        It runs in a worker thread and may read files; it changes nothing. What it returns makes the change: the node
-        calls that on trio's thread once every plugin has agreed, so it neither fails nor blocks.
+        It runs in a worker thread and may read files; it changes nothing. It returns a function that applies the
+        change. The node calls that on the trio thread once every plugin has accepted the config, so it must not fail or
+        block.
 
-        *Errors*: any :class:`SotbusError`: the node keeps what it had, for every plugin.
+        *Errors*: after a :class:`SotbusError`, the node keeps the previous config for every plugin.
         """
         return lambda: None
 
@@ -283,23 +285,24 @@ class Waker(Protocol):
     """How an idle session is notified of mail.
 
     Optional: ``async check(recipient) -> bool`` tells ``sotbus doctor`` whether :meth:`wake` would reach a session. It
-    returns false for a session that is not this waker's, and raises SotbusError, with a hint, for an obstacle.
+    returns false for a session that this waker does not handle, and raises SotbusError, with a hint, if something
+    prevents the wake.
     """
 
     def facts(self, environ: Mapping[str, str]) -> dict[str, str]:
-        """What this waker needs of a session's environment; empty where the session is not one of its own.
+        """Return what this waker needs from a session's environment; empty if it does not handle the session.
 
-        :param environ: what the session's process was started with.
+        :param environ: the environment that the session's process was started with.
         """
 
     async def wake(self, recipient: Mapping[str, str], unread: int) -> WakeOutcome:
-        """Notify a session; REFUSED for a recipient that is not this waker's.
+        """Notify a session; return REFUSED if this waker does not handle it.
 
-        *Errors*: SotbusError: as HELD, and its text says why, which ``sotbus node`` shows.
+        *Errors*: a SotbusError counts as HELD, and ``sotbus node`` shows its text as the reason.
 
-        :param recipient: what :meth:`facts` kept, and ``handle``, ``address``, ``harness``, ``conversation`` and
-            ``pid``, each ``""`` where the session has none; ``owed`` is ``1`` after OWED, else ``""``.
-        :param unread: how many messages wait.
+        :param recipient: the result of :meth:`facts`, plus ``handle``, ``address``, ``harness``, ``conversation`` and
+            ``pid``, each ``""`` if the session has none; ``owed`` is ``1`` after OWED, else ``""``.
+        :param unread: the number of unread messages.
         """
 
 
@@ -322,16 +325,16 @@ class Harness(Protocol):
 
     @property
     def parkable(self) -> bool:
-        """Whether a closed conversation of it can be taken up again, so that mail for it may wait."""
+        """Whether a closed conversation can be resumed, so that mail for it is queued."""
 
     @property
     def one_process_each(self) -> bool:
-        """Whether one process of it is one conversation. Where several share one, no process identifies a session."""
+        """Whether each conversation has its own process. If not, a process does not identify a session."""
         return True
 
     @property
     def events(self) -> Mapping[str, str]:
-        """Its hook events by their own names, and which of :data:`HOOK_EVENTS` each is."""
+        """Maps the harness's own hook event names to :data:`HOOK_EVENTS`."""
         return {}
 
     @property
@@ -340,10 +343,10 @@ class Harness(Protocol):
         return "run sotbus poll"
 
     def runs_in(self, argv: Sequence[str]) -> bool:
-        """Whether a process with this command line is one."""
+        """Whether a process with this command line is a session of this harness."""
 
     def prompt(self, screen: Screen) -> Prompt | None:
-        """The input box, None where typing now could disturb anything. No I/O."""
+        """Return the input box, or None if typing now could interfere. No I/O."""
         return None
 
     def is_free_prompt(self, screen: Screen) -> bool:
@@ -352,24 +355,24 @@ class Harness(Protocol):
         return found is not None and not found.text
 
     def conversation(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> str | None:
-        """The ID of the conversation that this process works for, or None where nothing names it.
+        """The ID of the conversation that this process belongs to, or None if it is unknown.
 
         :param environ: this process's environment.
-        :param hook_input: what the harness gave its hook; empty for any other call.
+        :param hook_input: the input that the harness passed to its hook; empty for any other call.
         """
         return None
 
     def sessions(self, environ: Mapping[str, str]) -> Sequence[HarnessSession]:
-        """The live sessions that its own files show; empty where it keeps none. It blocks, and does no other I/O.
+        """Return the live sessions in the harness's own files, if any. It may block, but must do no other I/O.
 
         A file that cannot be read, or whose process has ended, is skipped.
         """
         return ()
 
     def answer(self, event: str, text: str) -> str:
-        """What its hook prints so that the agent reads a text; ``""`` where the event takes none, and for no text.
+        """Return the hook output that shows a text to the agent; ``""`` for no text, or an event that accepts none.
 
-        :param event: one of :data:`HOOK_EVENTS`. At ``turn-end`` the text is why the turn must go on, and at ``start``
-            and ``tool`` it is context.
+        :param event: one of :data:`HOOK_EVENTS`. At ``turn-end`` the text is why the turn must continue, and at
+            ``start`` and ``tool`` it is context.
         """
         return ""

@@ -54,14 +54,16 @@ def install(plan: Plan, record: Record, agents: Sequence[Installer]) -> None:
         apply = partial(_set_rules, record, name, rules)
         if record.permissions:
             _add_rules(rules, dry_run=True)
-            plan.add_isolated(name, f"allow without a dialog, in {rules.path}:", apply, rules.summary)
+            plan.add_isolated(name, f"allow without a permission prompt, in {rules.path}:", apply, rules.summary)
         elif name in record.rules:
             plan.add_isolated(name, "remove the permission rules that setup added", apply)
 
 
 def changes(installer: Installer) -> list[str]:
     """What an installation will do, as lines for the user to approve."""
-    kept = [f"keep your {path} as {copy}, until removal" for path, copy in installer.files_in_the_way().items()]
+    kept = [
+        f"back up {path} as {copy}; it is restored on removal" for path, copy in installer.files_in_the_way().items()
+    ]
     return [*(installer.describe() or ["install the hooks"]), *kept]
 
 
@@ -148,7 +150,7 @@ def _link_command(plan: Plan, record: Record) -> None:
         return
     if found is None or not os.path.samefile(found, script):
         folder = os.path.dirname(link if links or os.path.realpath(link) == os.path.realpath(script) else script)
-        problem = f"Your PATH has another sotbus first, {found}" if found else "sotbus is not on your PATH"
+        problem = f"Another sotbus comes first on your PATH: {found}" if found else "sotbus is not on your PATH"
         plan.notes.append(f'{problem}. Add to your shell profile: export PATH={shlex.quote(folder)}:"$PATH"')
 
 

@@ -103,7 +103,7 @@ class NodeControl:
         if record.unit:
             systemd.systemctl("restart", os.path.basename(record.unit))
             if not wait_until(lambda: autostart.is_up(self.client), STOP_S):
-                raise SotbusError(f"{record.unit} does not start this node", hint="delete it, then run: sotbus setup")
+                raise SotbusError(f"{record.unit} does not start this node", hint="delete it, then run 'sotbus setup'")
             return
         log = Path(autostart.log_path(record.node))
         before = log.read_text(errors="replace") if log.exists() else ""
@@ -111,7 +111,7 @@ class NodeControl:
             lines = log.read_text(errors="replace").removeprefix(before).splitlines()
             raise SotbusError(
                 f"the node did not start: {'; '.join(lines[-2:]) or 'it logged nothing'}",
-                hint=f"see {log} and 'sotbus serve --check', then run: sotbus setup",
+                hint=f"see {log} and 'sotbus serve --check', then run 'sotbus setup'",
             )
 
 
@@ -123,4 +123,4 @@ def _terminate(pid: int) -> None:
         # A zombie has no root, and has closed its files.
         if wait_until(lambda: not os.path.exists(f"/proc/{pid}/root"), STOP_S):
             return
-    raise SotbusError(f"the node (pid {pid}) does not exit", hint="look for a hung mount: sotbus doctor")
+    raise SotbusError(f"the node (pid {pid}) did not exit", hint="run 'sotbus doctor' to check for a hung mount")

@@ -42,7 +42,10 @@ def install(plan: Plan, node: NodeControl, harnesses: Sequence[str], state: str 
         plan.notes.append(f"Idle agents are not woken, because {NO_NODE}")
         return
     if os.environ.get("SOT_SOCKET"):
-        raise ConfigError("SOT_SOCKET names another daemon", hint="unset it; for the node's socket set node.socket")
+        raise ConfigError(
+            "SOT_SOCKET names another daemon",
+            hint="unset it; to change the node's socket, set node.socket in the config",
+        )
     shared = network_mount(loader.config_folder(os.environ), node.box.mountinfo()) is not None
     unit = systemd.unit_path(os.environ, shared_home=shared) if node.record.systemd else ""
     environ = _node_environ(node)
@@ -59,12 +62,12 @@ def install(plan: Plan, node: NodeControl, harnesses: Sequence[str], state: str 
         copy = f", a new copy of {node.config.path} for this host" if node.config.path not in (None, path) else ""
         plan.add("config", f"in {path}{copy}:", partial(_configure, node, shared, keys, plugins), details)
     if not unit:
-        how = "in the background; hooks and commands start it again when needed"
+        how = "in the background; hooks and commands restart it when needed"
     else:
         how = f"with {'your own' if systemd.is_foreign(unit) else 'the'} systemd user unit {unit}"
         if unit != node.record.unit:
             plan.notes.append(LINGER_NOTE)
-    plan.add("node", f"run it {how}", partial(_run, node, environ, unit))
+    plan.add("node", f"run the node {how}", partial(_run, node, environ, unit))
     plan.notes += [
         f"Agents use this node only if they are started with {name}={os.environ[name]}"
         for name in ("SOTBUS_CONFIG", "SOT_COMM_HOME")
@@ -93,7 +96,7 @@ def remove(plan: Plan, node: NodeControl) -> None:
         return "restored"
 
     deletes = record.unit and not systemd.is_foreign(record.unit)
-    plan.add("node", f"stop it, and delete {record.unit}" if deletes else "stop it", stop)
+    plan.add("node", f"stop the node, and delete {record.unit}" if deletes else "stop the node", stop)
     plan.add("config", f"remove autostart and added plugins from {config}", partial(documents.edit, config, restore))
     plan.notes.append(f"Your mail stays in {record.node['environ']['SOT_COMM_HOME']} and {record.node['state']}.")
 
@@ -137,10 +140,11 @@ def _new_state(plan: Plan, node: NodeControl, environ: Mapping[str, str], wanted
     if wanted:
         wanted = state_path(environ, wanted)
         if not _is_durable(wanted, mounts):
-            raise ConfigError(f"{wanted} is on a network mount or in memory", hint="name a folder on a local disk")
+            raise ConfigError(f"{wanted} is on a network mount or in memory", hint="choose a folder on a local disk")
         if os.path.exists(f"{current}/{DATABASE}") and not os.path.exists(f"{wanted}/{DATABASE}"):
             raise ConfigError(
-                f"the node has mail in {current}", hint=f"run 'sotbus node stop', move that to {wanted}, and try again"
+                f"the node has mail in {current}",
+                hint=f"run 'sotbus node stop', move that folder to {wanted}, and try again",
             )
     elif not node.config.node_state and network_mount(current, mounts):
         wanted = _propose_state(own_user(node.config, node.box.declared_host), mounts)
@@ -209,8 +213,8 @@ def _propose_state(user: str, mountinfo: str | None) -> str:
         if os.access(os.path.dirname(path), os.W_OK) and _is_durable(path, mountinfo) and not os.path.islink(path):
             return path
     raise ConfigError(
-        "the home folder is on a network mount, and no local disk has a place for the node's state",
-        hint="name a folder: sotbus setup --state DIR",
+        "the home folder is on a network mount, and no local folder is available for the node's state",
+        hint="run 'sotbus setup --state DIR' with a folder on a local disk",
     )
 
 

@@ -49,7 +49,7 @@ class Record:
                 case other if other:
                     raise ValueError("invalid 'node'")
         except (OSError, ValueError) as error:
-            raise ConfigError(f"{path} cannot be used: {error}", hint="delete it, then run: sotbus setup") from error
+            raise ConfigError(f"{path} cannot be used: {error}", hint="delete it, then run 'sotbus setup'") from error
         return record
 
     def save(self) -> None:

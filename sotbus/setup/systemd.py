@@ -118,5 +118,5 @@ def systemctl(*words: str) -> str:
         reason = " ".join(done.stderr.decode(errors="replace").split())
     raise SotbusError(
         f"'{shlex.join(command)}' failed: {reason}",
-        hint="run 'sotbus serve --check'; to do without systemd: sotbus setup --no-systemd",
+        hint="run 'sotbus serve --check', or 'sotbus setup --no-systemd' to run the node without systemd",
     )

@@ -1,6 +1,6 @@
-"""For plugin authors: contract suites that hold an implementation to its Protocol, and a fake of each Protocol.
+"""Contract test suites and fakes for the plugin protocols.
 
-A suite is a class of pytest tests; subclass it under a name that pytest collects and give its fixtures::
+A suite is a class of pytest tests. Subclass it under a name that pytest collects, and define its fixtures::
 
     from sotbus.testing import LockManagerContract
 
@@ -9,9 +9,9 @@ A suite is a class of pytest tests; subclass it under a name that pytest collect
         def manager(self):
             return MyLockManager()
 
-Suites need pytest and, but for lock managers and harnesses, pytest-trio (the extra ``test``). Fakes need
-neither: a name is imported when it is first used. ``docs/write-a-plugin.md`` walks from an empty folder to a passing
-suite. ``__all__`` is public; the modules below are private.
+The suites need pytest, and all except those for lock managers and harnesses need pytest-trio (the extra ``test``). The
+fakes need neither, because names are imported on first use. See ``docs/write-a-plugin.md`` for a tutorial. ``__all__``
+is public; the modules below are private.
 """
 
 from __future__ import annotations

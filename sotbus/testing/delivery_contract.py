@@ -1,4 +1,4 @@
-"""The contract suite of a delivery: what is answered with a receipt is there, and nothing is there by half."""
+"""Contract tests for a delivery: a message with a receipt is stored, and no message is stored partially."""
 
 from __future__ import annotations
 
@@ -36,13 +36,13 @@ TEXTS = (
 
 @dataclass(frozen=True)
 class Mailbox:
-    """A mailbox that a delivery under test reaches.
+    """A mailbox that the delivery under test can reach.
 
-    :param destination: where it is.
-    :param read_back: answers its messages, oldest first, as mappings with the keys ``from``, ``to`` and ``msg``; it
-        raises where what is stored is not whole.
-    :param blocked: a context in which nothing can be filed there: its lock is held, its folder is a file, its peer is
-        silent.
+    :param destination: the mailbox's location.
+    :param read_back: returns its messages, oldest first, as mappings with the keys ``from``, ``to`` and ``msg``; raises
+        if a stored message is incomplete.
+    :param blocked: returns a context manager in which filing is impossible, for example because the lock is held or the
+        peer does not respond.
     """
 
     destination: Destination
@@ -55,20 +55,22 @@ class Mailbox:
 
 
 class DeliveryContract:
-    """Subclass it as ``class TestMine(DeliveryContract)`` and give the fixtures ``delivery`` and ``mailbox``."""
+    """Subclass as ``class TestMine(DeliveryContract)`` and define the fixtures ``delivery`` and ``mailbox``."""
 
     late_s = 2.0
-    """How much later than its deadline an answer may come, in seconds."""
+    """How long after its deadline a call may return, in seconds."""
 
     @pytest.fixture
     def delivery(self) -> Delivery:
         """The delivery under test."""
-        pytest.fail(f"{type(self).__name__} must give the fixture `delivery`: the delivery to test")
+        pytest.fail(f"{type(self).__name__} must define the fixture `delivery`: the delivery to test")
 
     @pytest.fixture
     def mailbox(self) -> Mailbox:
-        """An empty mailbox that it reaches."""
-        pytest.fail(f"{type(self).__name__} must give the fixture `mailbox`: an empty Mailbox that it reaches")
+        """An empty mailbox that the delivery can reach."""
+        pytest.fail(
+            f"{type(self).__name__} must define the fixture `mailbox`: an empty Mailbox that the delivery can reach"
+        )
 
     @pytest.mark.trio
     async def test_it_has_the_members_of_a_delivery(self, delivery: Delivery) -> None:

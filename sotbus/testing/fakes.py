@@ -1,4 +1,4 @@
-"""Fakes of the plugin protocols, usable without pytest. That of a lock manager is apart: it must not import trio."""
+"""Fakes of the plugin protocols, usable without pytest. The fake lock manager is separate, to avoid importing trio."""
 
 from __future__ import annotations
 
@@ -35,13 +35,13 @@ Answer = Callable[[str, bytes], Awaitable[bytes]]
 
 
 class FakeDelivery:
-    """Reaches every mailbox of one node.
+    """An in-memory delivery for every mailbox of one node.
 
-    :param node: the node whose mailboxes these are.
-    :param outcome: what a receipt says, ``delivered`` or ``queued``.
+    :param node: the node that owns the mailboxes.
+    :param outcome: the outcome in each receipt, ``delivered`` or ``queued``.
 
-    ``mailboxes`` has the messages filed, by mailbox, each with the keys of a line but its stamp; ``delay_s`` is waited
-    before a filing.
+    ``mailboxes`` holds the filed messages by mailbox, each with the keys of an inbox line except the timestamp.
+    ``delay_s`` delays each delivery.
     """
 
     def __init__(self, node: str = "fake", *, outcome: str = DELIVERED, delay_s: float = 0.0) -> None:
@@ -59,12 +59,12 @@ class FakeDelivery:
         return f"<FakeDelivery {self.node}: {sum(map(len, self.mailboxes.values()))} filed>"
 
     def fail(self, *errors: Exception) -> None:
-        """Raise these, one a call, in the next calls of ``deliver``: a SotbusError, or what a bug raises."""
+        """Make the next calls of ``deliver`` raise these exceptions, one per call."""
         self._failures += errors
 
     @contextmanager
     def blocked(self) -> Iterator[None]:
-        """Meanwhile nothing can be filed: ``deliver`` waits to its deadline."""
+        """Block filing inside this context: ``deliver`` waits until its deadline."""
         self._gate = trio.Event()
         try:
             yield
@@ -75,10 +75,10 @@ class FakeDelivery:
         return destination.node == self.node
 
     async def deliver(self, filing: Filing, deadline_s: float) -> Receipt:
-        """File one message in memory; one with a message ID once.
+        """File one message in memory. A repeated message ID is filed only once.
 
-        *Errors*: BadHandle; Conflict where the message ID is another message's; FilingFailed at the deadline; the next
-        one given to :meth:`fail`. Nothing is filed then.
+        *Errors*: BadHandle; Conflict if the message ID belongs to another message; FilingFailed at the deadline; the
+        next exception passed to :meth:`fail`. Nothing is filed after an error.
         *Cancellation*: nothing is filed.
         """
         handles.check(filing.to)
@@ -86,7 +86,7 @@ class FakeDelivery:
             await self._gate.wait()
             await trio.sleep(self.delay_s)
         if scope.cancelled_caught:
-            raise FilingFailed(f"the fake delivery had no answer within {seconds(deadline_s)}; nothing was filed")
+            raise FilingFailed(f"the fake delivery timed out after {seconds(deadline_s)}; nothing was filed")
         if self._failures:
             raise self._failures.pop(0)
         to = "" if filing.broadcast else filing.to
@@ -101,13 +101,13 @@ class FakeDelivery:
         return Receipt(self.outcome, f"fake:{self.node}/{filing.to}")
 
     async def arrive(self, peer: str, request: bytes) -> bytes:
-        """A peer's request comes in from elsewhere. *Errors*: SotbusError where nobody serves."""
+        """Simulate an incoming request from a peer. *Errors*: SotbusError if :meth:`serve` is not running."""
         if self.inbound is None:
-            raise SotbusError(f"nobody serves the fake delivery of {self.node}")
+            raise SotbusError(f"the fake delivery of {self.node} is not serving")
         return await self.inbound.answer(peer, request)
 
     async def serve(self, inbound: Inbound) -> None:
-        """Hand what :meth:`arrive` brings to ``inbound`` until cancelled."""
+        """Pass the requests from :meth:`arrive` to ``inbound`` until cancelled."""
         self.inbound = inbound
         try:
             await trio.sleep_forever()
@@ -122,10 +122,10 @@ async def echo(_peer: str, request: bytes) -> bytes:
 
 
 class FakeInbound:
-    """Notes what it is handed, in order, and answers by a function of peer and request; by default the request itself.
+    """Records requests and peer changes, and responds with a function of peer and request (by default, an echo).
 
-    ``requests`` are (peer, request); ``changes`` are ("up" or "down", peer); ``peers`` are those that are up now;
-    ``reasons`` has why each last went down.
+    ``requests`` holds (peer, request) pairs, ``changes`` holds ("up" or "down", peer) pairs, ``peers`` holds the peers
+    that are up, and ``reasons`` holds why each peer last went down.
     """
 
     def __init__(self, answer: Answer = echo) -> None:
@@ -160,7 +160,7 @@ class FakeInbound:
         self._changed = trio.Event()
 
     async def until(self, condition: Callable[[FakeInbound], bool]) -> None:
-        """Wait for a condition on what was handed over, which is checked after each change."""
+        """Wait until a condition is true. It is checked after each request or peer change."""
         while not condition(self):
             await self._changed.wait()
 
@@ -174,10 +174,11 @@ class Letter(NamedTuple):
 
 
 class FakeTransport:
-    """One end of a pair, made by :meth:`pair`.
+    """One end of an in-memory transport, created by :meth:`pair`.
 
-    ``lose_requests`` and ``lose_answers`` count what is lost next on the way from this end and to it; ``delay_s`` is
-    waited before a request arrives at the other end. ``box`` has the facts of the last reload, None before the first.
+    ``lose_requests`` and ``lose_answers`` set how many of the next outgoing requests and incoming responses are
+    dropped. ``delay_s`` delays each outgoing request. ``box`` holds the facts of the last reload, or None before the
+    first.
     """
 
     def __init__(self, name: str) -> None:
@@ -192,7 +193,7 @@ class FakeTransport:
 
     @classmethod
     def pair(cls, near: str = "near", far: str = "far") -> tuple[FakeTransport, FakeTransport]:
-        """Two ends that reach each other, named as the nodes that they serve."""
+        """Create two connected ends, named after the nodes that they serve."""
         one, other = cls(near), cls(far)
         one._far, other._far = other, one
         return one, other
@@ -204,17 +205,17 @@ class FakeTransport:
         return self._far is not None and node == self._far.name
 
     async def request(self, node: str, request: bytes, deadline_s: float) -> bytes:
-        """One request, one answer.
+        """Send a request and return its response.
 
-        *Errors*: NotSentError for an unknown node and for an end that does not serve; OutcomeUnknownError at the
-        deadline. *Cancellation*: the answer is dropped.
+        *Errors*: NotSentError if the node is unknown or is not serving; OutcomeUnknownError at the deadline.
+        *Cancellation*: the response is dropped.
         """
         await trio.lowlevel.checkpoint()
         far = self._far
         if far is None or node != far.name:
-            raise NotSentError(f"the fake transport of {self.name} does not reach {node}")
+            raise NotSentError(f"the fake transport of {self.name} cannot reach {node}")
         if far._inbound is None:
-            raise NotSentError(f"{node} does not serve")
+            raise NotSentError(f"{node} is not serving")
         send, receive = trio.open_memory_channel[bytes](1)
         with trio.move_on_after(max(0.0, deadline_s)):
             await trio.sleep(self.delay_s)
@@ -231,7 +232,7 @@ class FakeTransport:
         raise OutcomeUnknownError(f"no answer from {node} within {seconds(deadline_s)}")
 
     async def serve(self, inbound: Inbound) -> None:
-        """Answer the other end until cancelled; what it asks meanwhile is answered side by side."""
+        """Handle requests from the other end concurrently, until cancelled."""
         far = self._far
         self._inbound = inbound
         try:
@@ -247,7 +248,7 @@ class FakeTransport:
                 far._inbound.down(self.name)
 
     def prepare(self, box: BoxFacts) -> Callable[[], None]:
-        """Keep the facts in ``box``."""
+        """Store the facts in ``box``."""
 
         def commit() -> None:
             self.box = box
@@ -263,11 +264,11 @@ class FakeTransport:
 
 
 class FakeWaker:
-    """Wakes sessions whose environment has a variable.
+    """A waker for sessions that have a given environment variable.
 
-    :param variable: the environment variable that names the session; it is kept at join as ``fake_session``.
+    :param variable: the environment variable that names the session; it is saved at join as ``fake_session``.
 
-    ``woken`` has (session, unread) for each wake.
+    ``woken`` holds a (session, unread) pair for each wake.
     """
 
     FACT = "fake_session"
@@ -281,7 +282,7 @@ class FakeWaker:
         return f"<FakeWaker by {self.variable}: {len(self.woken)} woken>"
 
     def answer(self, *outcomes: WakeOutcome | Exception) -> None:
-        """What the next calls of ``wake`` come to, one a call; an exception is raised."""
+        """Set the outcomes of the next calls of ``wake``, one per call. An exception among them is raised."""
         self._outcomes += outcomes
 
     def facts(self, environ: Mapping[str, str]) -> dict[str, str]:
@@ -289,7 +290,7 @@ class FakeWaker:
         return {self.FACT: session} if session else {}
 
     async def wake(self, recipient: Mapping[str, str], unread: int) -> WakeOutcome:
-        """WOKEN, or the next outcome given to :meth:`answer`; REFUSED for a session without its fact."""
+        """Return WOKEN or the next outcome passed to :meth:`answer`; REFUSED for a session without ``fake_session``."""
         await trio.lowlevel.checkpoint()
         session = recipient.get(self.FACT)
         if not session:
@@ -303,18 +304,18 @@ class FakeWaker:
 
 
 class FakeHarness:
-    """One kind of session. A variable names the conversation, and a hook's input wins over it; a hook prints the text.
+    """A harness that takes the conversation ID from hook input or else a variable, and whose hooks print plain text.
 
-    :param name: its base name, and the program's.
-    :param parkable: whether mail for a closed one may wait.
-    :param one_process_each: whether one process is one conversation.
-    :param live: what its files show.
+    :param name: the name of the harness and of its program.
+    :param parkable: whether mail is queued for a closed conversation.
+    :param one_process_each: whether each conversation has its own process.
+    :param live: the sessions that :meth:`sessions` returns.
     """
 
     PROMPT = "> "
 
     CONVERSATION = "FAKE_CONVERSATION"
-    """The variable, and the key of a hook's input."""
+    """The environment variable and the hook input key that hold the conversation ID."""
 
     events: Mapping[str, str] = {f"on-{event}": event for event in HOOK_EVENTS}
     words = "read the mail"
@@ -339,7 +340,7 @@ class FakeHarness:
         return bool(argv) and os.path.basename(argv[0]) == self.name
 
     def prompt(self, screen: Screen) -> Prompt | None:
-        """The line of the cursor behind ``PROMPT``."""
+        """The text after ``PROMPT`` on the cursor's line."""
         if not 0 <= screen.row < len(screen.lines) or not screen.lines[screen.row].startswith(self.PROMPT.rstrip()):
             return None
         text = screen.lines[screen.row][len(self.PROMPT) :].rstrip()

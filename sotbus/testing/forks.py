@@ -39,7 +39,7 @@ class Line:
                 raise TimeoutError(f"the other process sent nothing for {within_s:g}s")
             more = os.read(self._read_fd, 65536)
             if not more:
-                raise EOFError("the other process is gone")
+                raise EOFError("the other process exited")
             self._pending += more
         line, _, self._pending = self._pending.partition(b"\n")
         return json.loads(line)
@@ -119,4 +119,4 @@ class Fork(Line):
             if seen == TIMES:
                 return
             time.sleep(0.001)
-        raise TimeoutError("the other process never waited")
+        raise TimeoutError("the other process never blocked")

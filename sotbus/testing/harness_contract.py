@@ -1,4 +1,4 @@
-"""The contract suite of a harness: its processes and screens, whose a call is, its hooks, and its live sessions."""
+"""Contract tests for a harness: process detection, screens, conversation IDs, hooks and live sessions."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ OTHER_PROGRAMS = ("_posixsubprocess.", "_socket.", "_ssl.", "posix.fork", "posix
 
 @dataclass(frozen=True)
 class HarnessCall:
-    """A call by an agent or a hook of the harness, and the conversation that it is made for."""
+    """An example call from an agent or a hook, with the conversation that it belongs to."""
 
     environ: Mapping[str, str]
     hook_input: Mapping[str, object]
@@ -41,15 +41,15 @@ class HarnessCall:
 
 @dataclass(frozen=True)
 class HarnessExamples:
-    """What an author knows of a harness.
+    """Example inputs for :class:`HarnessContract`.
 
     :param commands: command lines of its sessions.
     :param other_commands: similar command lines of other programs.
-    :param free: screens with a free prompt; none for a harness whose terminal nobody may type into.
-    :param not_free: screens on which typing would disturb: an answer under way, a menu, a half-typed prompt.
-    :param calls: calls of its hooks, and others.
-    :param environ: the environment of a person who has sessions, if it keeps files of them.
-    :param live: those sessions.
+    :param free: screens with an empty prompt; none if the harness does not support typed wakes.
+    :param not_free: screens on which typing would interfere, such as a running turn, a menu or a draft.
+    :param calls: example calls from its hooks and its agent.
+    :param environ: the environment of a user with live sessions, if the harness keeps session files.
+    :param live: the sessions expected in that environment.
     """
 
     commands: Sequence[Sequence[str]]
@@ -62,20 +62,20 @@ class HarnessExamples:
 
 
 class HarnessContract:
-    """Subclass it as ``class TestMine(HarnessContract)`` and give the fixtures ``harness`` and ``examples``.
+    """Subclass as ``class TestMine(HarnessContract)`` and define the fixtures ``harness`` and ``examples``.
 
-    An optional member that the harness leaves out is tested with its default.
+    An optional member that the harness omits is tested with its default.
     """
 
     @pytest.fixture
     def harness(self) -> Harness:
         """The harness under test."""
-        pytest.fail(f"{type(self).__name__} must give the fixture `harness`: the harness to test")
+        pytest.fail(f"{type(self).__name__} must define the fixture `harness`: the harness to test")
 
     @pytest.fixture
     def examples(self) -> HarnessExamples:
-        """Command lines and screens of it."""
-        pytest.fail(f"{type(self).__name__} must give the fixture `examples`: a HarnessExamples")
+        """Example command lines, screens and calls of the harness."""
+        pytest.fail(f"{type(self).__name__} must define the fixture `examples`: a HarnessExamples")
 
     def test_it_has_the_members_of_a_harness(self, harness: Harness) -> None:
         assert isinstance(harness, Harness)

@@ -1,4 +1,4 @@
-"""A lock manager for tests: it really excludes, notes each hold, and fails on demand."""
+"""A lock manager for tests that takes real locks, records each call, and fails on demand."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from sotbus.api import FlockManager
 
 @dataclass(frozen=True)
 class Hold:
-    """One call of ``hold``, as it was asked for."""
+    """The arguments of one call of ``hold``."""
 
     path: str
     exclusive: bool
@@ -21,10 +21,10 @@ class Hold:
 
 
 class FakeLockManager:
-    """Excludes by flock(2) under an identity of the test's choice, on whatever file system the test runs.
+    """Locks with flock(2) on any file system, under an identity that the test chooses.
 
-    ``holds`` has every call of ``hold``, ``held`` the ones that hold the lock now, ``fenced`` the
-    inode of each file that was fenced.
+    ``holds`` records every call of ``hold``, ``held`` the calls that currently hold the lock, and ``fenced`` the inode
+    of each fenced file.
     """
 
     def __init__(
@@ -44,13 +44,13 @@ class FakeLockManager:
         return f"<FakeLockManager {self.identity}: {len(self.holds)} holds, {len(self.held)} held>"
 
     def fail(self, *errors: Exception) -> None:
-        """Raise these, one a call, in the next calls of ``hold``: LockTimeoutError, OSError, or what a bug raises."""
+        """Make the next calls of ``hold`` raise these exceptions, one per call."""
         with self._turn:
             self._failures += errors
 
     @contextmanager
     def hold(self, path: str, exclusive: bool, bound_s: float) -> Iterator[None]:
-        """Hold the lock. *Errors*: LockTimeoutError past the bound; OSError; the next one given to :meth:`fail`."""
+        """Hold the lock. *Errors*: LockTimeoutError on timeout; OSError; the next exception passed to :meth:`fail`."""
         call = Hold(path, exclusive, bound_s)
         with self._turn:
             self.holds.append(call)
@@ -67,13 +67,13 @@ class FakeLockManager:
                     self.held.remove(call)
 
     def fence(self, fd: int, bound_s: float) -> bool:
-        """Note the descriptor's file in ``fenced``; a lock of one machine cannot be lost. *Errors*: OSError."""
+        """Record the file's inode in ``fenced``; a local lock cannot be lost. *Errors*: OSError."""
         del bound_s
         self.fenced.append(os.fstat(fd).st_ino)
         return False
 
     @contextmanager
     def held_by_another(self, path: str, exclusive: bool = True) -> Iterator[None]:
-        """Meanwhile somebody else holds the lock: what asks for it waits to its bound."""
+        """Simulate another holder inside this context: ``hold`` waits until its timeout."""
         with self._flock.hold(path, exclusive, 0.0):
             yield

@@ -1,4 +1,4 @@
-"""The contract suite of a lock manager: real processes, real threads, and where they held the lock in time."""
+"""Contract tests for a lock manager, with real processes and threads."""
 
 from __future__ import annotations
 
@@ -36,30 +36,30 @@ Interval = tuple[int, int]
 
 
 class LockManagerContract:
-    """Subclass it as ``class TestMine(LockManagerContract)`` and give the fixture ``manager``.
+    """Subclass as ``class TestMine(LockManagerContract)`` and define the fixture ``manager``.
 
-    Override ``lock_path`` to lock a file on the kind of mount that the manager is for, and :meth:`manager_elsewhere`
-    where a manager cannot be taken along by a fork. ``late_s`` and ``dead_holder_s`` are what a slow machine needs.
+    Override ``lock_path`` to test on the manager's own kind of mount, and :meth:`manager_elsewhere` if the manager does
+    not survive a fork. Increase ``late_s`` and ``dead_holder_s`` on a slow machine.
     """
 
     late_s = 2.0
-    """How much later than its bound a wait may end, in seconds."""
+    """How long after its timeout a wait may end, in seconds."""
 
     dead_holder_s = 10.0
-    """How long the lock of a killed holder may stay taken, in seconds."""
+    """How long the lock of a killed holder may remain held, in seconds."""
 
     @pytest.fixture
     def manager(self) -> LockManager:
         """The lock manager under test."""
-        pytest.fail(f"{type(self).__name__} must give the fixture `manager`: the lock manager to test")
+        pytest.fail(f"{type(self).__name__} must define the fixture `manager`: the lock manager to test")
 
     @pytest.fixture
     def lock_path(self, tmp_path: Path) -> str:
-        """A lock file that is not there yet, in a folder that is."""
+        """The path of a lock file that does not exist yet, in an existing folder."""
         return str(tmp_path / "contract.lock")
 
     def manager_elsewhere(self, manager: LockManager) -> LockManager:
-        """The manager as another process has it, called in a fork of the test's own; by default the same object."""
+        """Return the manager for another process. Called in a fork of the test; by default, the same object."""
         return manager
 
     # its attributes
@@ -311,7 +311,9 @@ def _holds(manager: LockManager, path: str) -> Iterator[Interval]:
 
 def _assert_apart(holders: list[list[Interval]]) -> None:
     """Each held the lock often enough, while the other did, and no hold begins before the one before it has ended."""
-    assert all(len(intervals) >= ROUNDS for intervals in holders), "a holder raised, or never got the lock"
+    assert all(len(intervals) >= ROUNDS for intervals in holders), (
+        "a holder raised an exception or never acquired the lock"
+    )
     in_order = sorted(tuple(interval) for intervals in holders for interval in intervals)
     overlaps = [(one, later) for one, later in pairwise(in_order) if later[0] < one[1]]
     assert overlaps == []

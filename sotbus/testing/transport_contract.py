@@ -1,4 +1,4 @@
-"""The contract suite of a transport: two ends of one, and what is asked of either."""
+"""Contract tests for a transport, run between two connected ends."""
 
 from __future__ import annotations
 
@@ -37,10 +37,10 @@ NO_PEERS = BoxFacts("near", "contract", None, "/nowhere")
 
 @dataclass(frozen=True)
 class Ends:
-    """Two ends of a transport that reach each other, each with the name of the node that it serves.
+    """Two connected ends of a transport, each with the name of the node that it serves.
 
-    ``box`` has the facts that the near end was made from, for a reload. A transport that goes by its peers
-    or its key needs them there.
+    ``box`` holds the facts that the near end was created from, for the reload test. Set it if the transport depends on
+    its peers or its key.
     """
 
     near: Transport
@@ -51,24 +51,24 @@ class Ends:
 
 
 class TransportContract:
-    """Subclass it as ``class TestMine(TransportContract)`` and give the fixture ``ends``.
+    """Subclass as ``class TestMine(TransportContract)`` and define the fixture ``ends``.
 
-    Nothing is served when a test begins; a test serves the ends itself, and may serve one again.
+    The ends must not be serving yet: each test calls ``serve`` itself, possibly more than once.
     """
 
     late_s = 2.0
-    """How much later than its deadline an answer may come, in seconds."""
+    """How long after its deadline a call may return, in seconds."""
 
     quick_s = 0.5
-    """The deadline of what gets no answer, in seconds."""
+    """The deadline of a request that is expected to time out, in seconds."""
 
     link_s = 10.0
-    """How long a connection may take to come up, and to be seen to be down, in seconds."""
+    """How long a connection may take to come up, or to be detected as down, in seconds."""
 
     @pytest.fixture
     def ends(self) -> Ends:
         """The two ends under test."""
-        pytest.fail(f"{type(self).__name__} must give the fixture `ends`: an Ends, the two ends to test")
+        pytest.fail(f"{type(self).__name__} must define the fixture `ends`: an Ends, the two ends to test")
 
     @pytest.mark.trio
     async def test_it_has_the_members_of_a_transport(self, ends: Ends) -> None:
@@ -148,7 +148,7 @@ class TransportContract:
             except OutcomeUnknownError:
                 pass
             else:
-                pytest.fail("an end that does not serve has answered")
+                pytest.fail("an end that is not serving responded")
             far = FakeInbound()
             async with _serving(ends.far, far):
                 await _within(self.link_s, far, lambda: ends.near_name in far.peers)
@@ -246,7 +246,7 @@ async def _serving(transport: Transport, inbound: FakeInbound) -> AsyncIterator[
         nursery.start_soon(serve)
         try:
             yield
-            assert not ended.is_set(), "serve returned though nobody cancelled it"
+            assert not ended.is_set(), "serve returned without being cancelled"
         finally:
             scope.cancel()
         with trio.fail_after(ENDS_S):

@@ -1,4 +1,4 @@
-"""The contract suite of a waker: what it keeps at join, and the results of a wake."""
+"""Contract tests for a waker: the facts that it saves at join, and the outcomes of a wake."""
 
 from __future__ import annotations
 
@@ -16,24 +16,27 @@ LONG_S = 20.0
 
 
 class WakerContract:
-    """Subclass it as ``class TestMine(WakerContract)`` and give the fixtures ``waker`` and ``environ``.
+    """Subclass as ``class TestMine(WakerContract)`` and define the fixtures ``waker`` and ``environ``.
 
-    Override ``foreign_environ`` where an empty environment is not enough to be none of this waker's.
+    Override ``foreign_environ`` if the waker would accept a session with an empty environment.
     """
 
     @pytest.fixture
     def waker(self) -> Waker:
         """The waker under test."""
-        pytest.fail(f"{type(self).__name__} must give the fixture `waker`: the waker to test")
+        pytest.fail(f"{type(self).__name__} must define the fixture `waker`: the waker to test")
 
     @pytest.fixture
     def environ(self) -> dict[str, str]:
-        """The environment of a session that is there, idle, and can be notified this way."""
-        pytest.fail(f"{type(self).__name__} must give the fixture `environ`: of an idle session that it can notify")
+        """The environment of a running, idle session that the waker can notify."""
+        pytest.fail(
+            f"{type(self).__name__} must define the fixture `environ`: the environment of an idle session that "
+            "the waker can notify"
+        )
 
     @pytest.fixture
     def foreign_environ(self) -> dict[str, str]:
-        """The environment of a session that cannot be notified this way."""
+        """The environment of a session that the waker cannot notify."""
         return {}
 
     @pytest.mark.trio

@@ -37,7 +37,7 @@ class Antigravity(BaseHarness):
     has_watcher = False
     """The CLI starts a turn only for a caller with a secret that its hooks do not get."""
     events: Mapping[str, str] = {"PreInvocation": "tool", "Stop": "turn-end"}
-    words = "read it with sotbus's tool 'inbox' if you have that, else run sotbus poll"
+    words = "read it with the sotbus tool 'inbox' if available, otherwise run sotbus poll"
 
     def conversation(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> str | None:
         """For a subagent's hook, the root conversation."""

@@ -74,7 +74,7 @@ class AntigravityInstaller(Installer):
         """Asks only for help: the editor has a launcher of the same name, which would open other words as files."""
         done = self.run("--help", check=False)
         is_cli = all(word in done.stdout + done.stderr for word in ("-print", "plugin"))
-        return "" if is_cli else "'agy' is not a version of its CLI that has plugins"
+        return "" if is_cli else "this version of 'agy' does not support plugins"
 
     def install(self) -> bool:
         if not super().install() and self._is_copied():
@@ -94,20 +94,22 @@ class AntigravityInstaller(Installer):
 
     def check(self) -> None:
         if not self._copies():
-            raise SotbusError(f"{self.title} no longer has the hooks", hint=f"run: sotbus hooks install {self.name}")
+            raise SotbusError(
+                f"the hooks are no longer installed in {self.title}", hint=f"run 'sotbus hooks install {self.name}'"
+            )
         if self._is_disabled():
-            raise SotbusError(f"the hooks are disabled in {self.title}", hint=f"run: agy plugin enable {NAME}")
+            raise SotbusError(f"the hooks are disabled in {self.title}", hint=f"run 'agy plugin enable {NAME}'")
         super().check()
         if not self._is_copied():
             raise self.outdated()
 
     def status(self) -> Mapping[str, str]:
         if not self._copies():
-            return {"hooks": f"not installed: sotbus hooks install {self.name}"}
-        return {"hooks": "installed, and disabled by the person" if self._is_disabled() else "installed"}
+            return {"hooks": f"not installed; run 'sotbus hooks install {self.name}'"}
+        return {"hooks": "installed, but disabled by the user" if self._is_disabled() else "installed"}
 
     def notes(self, *, changed: bool) -> Sequence[str]:
-        return ["An idle Antigravity session is not woken: it learns of its mail in its next turn."] if changed else ()
+        return ["An idle Antigravity session is not woken: it is notified of mail in its next turn."] if changed else ()
 
     def rules(self) -> Rules | None:
         if not self.mcp_command:

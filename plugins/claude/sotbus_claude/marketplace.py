@@ -83,7 +83,7 @@ class MarketplaceInstaller(Installer):
 
     def obstacle(self) -> str:
         fails = self.run("plugin", "marketplace", "add", "--help", check=False).returncode != 0
-        return f"'{self.program} plugin' fails" if fails else ""
+        return f"'{self.program} plugin' failed" if fails else ""
 
     def manual_settings(self) -> tuple[str, str]:
         return f"{self.settings}/{self._hooks_file}", json.dumps({"hooks": self.hooks()}, indent=2)
@@ -115,21 +115,23 @@ class MarketplaceInstaller(Installer):
     def check(self) -> None:
         listed, path = self._listed(), self._installed_program()
         if listed is None:
-            raise SotbusError(f"{self.title} no longer has the hooks", hint=f"run: sotbus hooks install {self.name}")
+            raise SotbusError(
+                f"the hooks are no longer installed in {self.title}", hint=f"run 'sotbus hooks install {self.name}'"
+            )
         if not listed.get("enabled"):
-            hint = f"run: {self.program} plugin, and enable sotbus"
+            hint = f"run '{self.program} plugin' and enable sotbus"
             raise SotbusError(f"the hooks are disabled in {self.title}", hint=hint)
         if path is not None and not os.access(path, os.X_OK):
             text = f"the hooks of {self.title} run {path}, which is missing or not executable"
-            raise SotbusError(text, hint="run: sotbus setup")
+            raise SotbusError(text, hint="run 'sotbus setup'")
         if not self._is_current(listed):
             raise self.outdated()
 
     def status(self) -> Mapping[str, str]:
         listed = None if self.obstacle() else self._listed()
         if listed is None:
-            return {"hooks": f"not installed: sotbus hooks install {self.name}"}
-        return {"hooks": "installed" if listed.get("enabled") else "installed, and disabled by the person"}
+            return {"hooks": f"not installed; run 'sotbus hooks install {self.name}'"}
+        return {"hooks": "installed" if listed.get("enabled") else "installed, but disabled by the user"}
 
     def _listed(self) -> Mapping[str, Any] | None:
         """What the agent says of the plugin; None if it has none of that name."""
@@ -139,7 +141,7 @@ class MarketplaceInstaller(Installer):
             listed = found if isinstance(found, list) else found["installed"]
             return next((one for one in listed if PLUGIN in (one.get("id"), one.get("pluginId"))), None)
         except (ValueError, KeyError, TypeError, AttributeError) as error:
-            raise SotbusError(f"'{self.program} plugin list --json' printed something unknown") from error
+            raise SotbusError(f"'{self.program} plugin list --json' printed unexpected output") from error
 
     def _is_current(self, listed: Mapping[str, Any]) -> bool:
         """Whether the folder is up to date, and the copy that the agent loads, which is often a cached one."""

@@ -50,8 +50,8 @@ class Codex(BaseHarness):
         "SessionEnd": "end",
     }
     words = (
-        "read it with sotbus's tool 'inbox' if you have that, else run sotbus poll outside of the sandbox, which your "
-        "user has to allow"
+        "read it with the sotbus tool 'inbox' if available, otherwise run sotbus poll outside the sandbox, "
+        "which needs the user's approval"
     )
     usage = (
         "Use sotbus's tools, because its commands cannot run in the sandbox: 'send' writes to an address (NAME@NODE), "

@@ -74,11 +74,11 @@ class CodexInstaller(MarketplaceInstaller):
         super().check()
         if not self.reviewed():
             hint = "start codex, and review the hooks that it shows"
-            raise SotbusError("Codex runs no hook that you have not reviewed", hint=hint)
+            raise SotbusError("Codex does not run hooks until you have reviewed them", hint=hint)
 
     def status(self) -> Mapping[str, str]:
         found, number = super().status(), self.reviewed()
-        reviewed = f"{number} hooks" if number else "no; codex asks for it at its next start"
+        reviewed = f"{number} hooks" if number else "no; Codex prompts for a review at its next start"
         return {**found, "reviewed": reviewed} if found["hooks"].startswith("installed") else found
 
     def notes(self, *, changed: bool) -> Sequence[str]:

@@ -44,7 +44,7 @@ class CodexWaker:
             return False
         if await trio.to_thread.run_sync(_is_stuck, recipient, abandon_on_cancel=True):
             raise SotbusError(
-                "an interrupt has paused the queue of 'codex --no-daemon'", hint="type any prompt into it"
+                "an interrupt has paused the queue of 'codex --no-daemon'", hint="type any prompt into that session"
             )
         return True
 

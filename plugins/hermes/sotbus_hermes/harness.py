@@ -25,7 +25,7 @@ class Hermes(BaseHarness):
     ends_every_turn = True
     identity_variables = ("HERMES_SESSION_ID",)
     settings_variables = ("HERMES_HOME",)
-    words = "read it with the tool sotbus_inbox if you have that, else run sotbus poll"
+    words = "read it with the tool sotbus_inbox if available, otherwise run sotbus poll"
     usage = (
         "The tool sotbus_send writes to an address (NAME@NODE), sotbus_ask also waits for the answer, sotbus_inbox "
         "reads your mail, sotbus_reply answers a message by its ID, and sotbus_list shows addresses. Without these "

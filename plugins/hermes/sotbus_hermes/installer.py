@@ -45,12 +45,12 @@ class HermesInstaller(Installer):
 
     def describe(self) -> Sequence[str]:
         lines = [f"write plugins/{NAME} and skills/{NAME} in {profile}" for profile in self.profiles]
-        return [*lines, f"run: hermes plugins enable {NAME} (hermes rewrites config.yaml without your comments)"]
+        return [*lines, f"run 'hermes plugins enable {NAME}' (hermes rewrites config.yaml and drops its comments)"]
 
     def obstacle(self) -> str:
         found = re.search(r"Hermes Agent v(\d+)\.(\d+)", self.version())
         if found is None:  # a JavaScript engine has the same name
-            return f"'{self.program} --version' does not name Hermes Agent"
+            return f"'{self.program} --version' did not print a Hermes Agent version"
         return "" if tuple(map(int, found.groups())) >= OLDEST else f"it is older than {OLDEST[0]}.{OLDEST[1]}"
 
     def install(self) -> bool:
@@ -72,7 +72,7 @@ class HermesInstaller(Installer):
         super().check()
         for profile in self.profiles:
             if not self._is_enabled(profile):
-                raise SotbusError(f"the plugin is not enabled in {profile}/config.yaml", hint="run: sotbus setup")
+                raise SotbusError(f"the plugin is not enabled in {profile}/config.yaml", hint="run 'sotbus setup'")
 
     def mcp_settings(self, command: Sequence[str]) -> str:
         """YAML for ``config.yaml``. hermes passes on only the variables that are named there."""
@@ -113,7 +113,7 @@ class HermesInstaller(Installer):
     def _plugin_settings(self, profile: Path) -> dict[str, Any]:
         done = self._hermes(profile, "config", "get", "plugins", "--json", check=False)
         if "Failed to parse" in done.stderr:  # enabling the plugin would replace the file with defaults
-            raise SotbusError(f"hermes cannot parse {profile}/config.yaml", hint="correct it, then try again")
+            raise SotbusError(f"hermes cannot parse {profile}/config.yaml", hint="fix the file, then try again")
         with suppress(ValueError):
             if isinstance(settings := json.loads(done.stdout), dict):
                 return settings

@@ -1,4 +1,4 @@
-"""The ``nfs`` plugin: a comm folder that several boxes share over NFS. See docs/topologies.md for the measurements.
+"""The ``nfs`` plugin: a comm folder that several boxes share over NFS (see docs/topologies.md).
 
 Every command imports this module, so it must not load pluggy or trio. The hooks are in :mod:`.hooks`.
 """
@@ -37,10 +37,11 @@ def recovers_lost_locks(path: str = RECOVER_LOST_LOCKS) -> bool:
 def check_recovery(_mount: api.Mount) -> str:
     if recovers_lost_locks(RECOVER_LOST_LOCKS):
         raise api.SotbusError(
-            "nfs.recover_lost_locks=Y: a box cut off while it held a lock can write over lines filed since",
-            hint=f"as root: echo N > {RECOVER_LOST_LOCKS}, and take the option out of the boot and module settings",
+            "nfs.recover_lost_locks=Y: a box that loses its connection while holding a lock can overwrite "
+            "messages filed in the meantime",
+            hint=f"as root: echo N > {RECOVER_LOST_LOCKS}, and remove the option from the kernel and module parameters",
         )
-    return "lost locks are not taken back"
+    return "nfs.recover_lost_locks is off"
 
 
 class Nfs(api.FileSystem):
@@ -69,7 +70,7 @@ class Nfs4(Nfs):
     lock_name = "nfs4"
     leased = True
     polling = True  # a blocked waiter can sleep long past an unlock
-    client_remedy = "give one of them another host name, or set nfs.nfs4_unique_id there, and mount again"
+    client_remedy = "rename one of them, or set nfs.nfs4_unique_id there, then remount"
 
     def open(self, path: str, flags: int, mode: int) -> int:
         """Open without a delegation (RFC 8881, 10.4): O_DIRECT asks for none, and is cleared afterwards.

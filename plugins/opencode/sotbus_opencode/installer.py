@@ -50,7 +50,7 @@ class OpencodeInstaller(Installer):
     def obstacle(self) -> str:
         found = re.search(r"(\d+)\.(\d+)\.(\d+)", self.version())
         if not found:
-            return f"'{self.program} --version' prints no version of opencode"
+            return f"'{self.program} --version' did not print an opencode version"
         if (0, 0, 0) < tuple(map(int, found.groups())) < OLDEST:  # development builds are 0.0.0
             return f"version {found[0]} is too old; update it to {'.'.join(map(str, OLDEST))} or later"
         return ""
@@ -72,11 +72,11 @@ class OpencodeInstaller(Installer):
     def check(self) -> None:
         super().check()
         if not self._is_listed() and self.version().startswith("1."):
-            hint = "run: sotbus setup" if self._terminal_settings() else self._manual_step()
+            hint = "run 'sotbus setup'" if self._terminal_settings() else self._manual_step()
             raise SotbusError("opencode 1 does not load sotbus's terminal plugin, so mail cannot wake it", hint=hint)
 
     def notes(self, *, changed: bool) -> Sequence[str]:
-        return [] if self._is_listed() else [f"For opencode 1 to be woken, {self._manual_step()}."]
+        return [] if self._is_listed() else [f"To let mail wake opencode 1, {self._manual_step()}."]
 
     def mcp_settings(self, command: Sequence[str]) -> str:
         server = {"type": "local", "command": list(command), "environment": {"OPENCODE_SESSION_ID": ""}}

@@ -37,7 +37,7 @@ class PiInstaller(Installer):
     def obstacle(self) -> str:
         found = VERSION.fullmatch(self.version())
         if found and (int(found[1]), int(found[2])) < OLDEST:
-            return f"it is older than {OLDEST[0]}.{OLDEST[1]}; run: pi update"
+            return f"it is older than {OLDEST[0]}.{OLDEST[1]}; run 'pi update'"
         return ""
 
     def mcp_settings(self, command: Sequence[str]) -> str:

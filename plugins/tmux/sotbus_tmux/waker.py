@@ -49,13 +49,13 @@ class TmuxWaker:
         is_owed = bool(recipient.get("owed"))
         is_typed = _is_typed(harness.prompt(seen.screen))
         if is_owed and not is_typed:
-            raise SotbusError("the line that was typed is not in its prompt now")
+            raise SotbusError("the typed wake line is no longer in the prompt")
         if not await _is_still(pane, seen):
-            raise SotbusError("its screen changes")
+            raise SotbusError("the screen is still changing")
         if is_typed and not is_owed:
             return WakeOutcome.OWED
         if not await pane.send(seen, *(["Enter"] if is_owed else ["-l", "--", f"'{LINE}'"])):
-            raise SotbusError("its prompt has just changed")
+            raise SotbusError("the prompt has just changed")
         if is_owed:
             return WakeOutcome.WOKEN
         await _until_typed(pane, harness)
@@ -65,11 +65,11 @@ class TmuxWaker:
 def _is_typed(prompt: Prompt | None) -> bool:
     """Whether a prompt holds exactly the line, or nothing. *Errors*: SotbusError for any other prompt."""
     if prompt is None:
-        raise SotbusError("its screen shows no prompt")
+        raise SotbusError("the screen shows no prompt")
     if prompt.text not in ("", LINE):
-        raise SotbusError("a draft is in the prompt")
+        raise SotbusError("the prompt contains a draft")
     if prompt.columns < len(LINE):
-        raise SotbusError("its prompt is too narrow for the line")
+        raise SotbusError("the prompt is too narrow for the wake line")
     return prompt.text == LINE
 
 

@@ -16,7 +16,7 @@ DENIED = (errno.EACCES, errno.EPERM)
 def unreadable(path: str, error: OSError) -> Check:
     """The fault of a path that could not be read."""
     if error.errno not in DENIED:
-        return fault(f"{path} cannot be read: {error.strerror or error}", f"look at it: ls -ld {shlex.quote(path)}")
+        return fault(f"{path} cannot be read: {error.strerror or error}", f"inspect it: ls -ld {shlex.quote(path)}")
     return denied(path)
 
 
@@ -30,7 +30,7 @@ def denied(path: str) -> Check:
     here, above = os.stat(at), os.stat(os.path.dirname(at) or "/")
     uid, quoted = os.geteuid(), shlex.quote(at)
     through = "" if at == path else f" because of {at}"
-    text = f"this user (uid {uid}) may not read and write {path}{through}"
+    text = f"this user (uid {uid}) has no read and write access to {path}{through}"
     if here.st_uid == uid:
         mode, needed = ("u+rwx", 0o700) if stat.S_ISDIR(here.st_mode) else ("u+rw", 0o600)
         if here.st_mode & needed == needed:
@@ -39,21 +39,22 @@ def denied(path: str) -> Check:
     text += f", which belongs to {name_of(here.st_uid)}"
     if here.st_uid == 0 and above.st_uid == uid:
         return fault(text, f"as root: chown -R {uid} {quoted}")
-    return fault(text, "use a comm folder of your own: set SOT_COMM_HOME to its path, then run: sotbus init")
+    return fault(text, "use a comm folder of your own: set SOT_COMM_HOME to its path, then run 'sotbus init'")
 
 
 def _refused_by_the_mount(text: str, path: str) -> Check:
     """The fault of a path that is refused although it is this user's and its mode allows access."""
     if os.statvfs(path).f_flag & os.ST_RDONLY:
-        return fault(f"{text}: {os.strerror(errno.EROFS)}", "mount it so that it can be written")
-    acl = f"an access list (getfacl {shlex.quote(path)})"
+        return fault(f"{text}: {os.strerror(errno.EROFS)}", "remount it read-write")
+    acl = f"its ACL (getfacl {shlex.quote(path)})"
     if os.geteuid() == 0:
         return fault(
-            f"{text}, though its mode allows it: a file server takes root for nobody where it exports with root_squash",
-            f"use sotbus as the user whose home it is; else see whether the server exports it read-only, or {acl}",
+            f"{text}, although its mode allows access; an export with root_squash maps root to the user nobody",
+            f"run sotbus as the owner of this home; otherwise check whether the export is read-only, and check {acl}",
         )
     return fault(
-        f"{text}, though its mode allows it", f"see whether a file server exports it read-only (exportfs -v), or {acl}"
+        f"{text}, although its mode allows access",
+        f"check whether the file server exports it read-only (exportfs -v), and check {acl}",
     )
 
 

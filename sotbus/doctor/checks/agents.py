@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from sotbus.doctor.place import Place
     from sotbus.wire.results import WakeCheck
 
-RESTART = "run: sotbus node restart"
+RESTART = "run 'sotbus node restart'"
 
 Problem = tuple[str, str]
 """What is wrong, and the remedy."""
@@ -53,7 +53,7 @@ def agents(place: Place) -> Check:
         names = some([_name(one.handle, one.instance) for one in hooked])
         if not HAS_NODE:
             return ok(f"{names} must poll: nothing wakes an idle agent on macOS")
-        return fault(f"no node is running, so nothing wakes {names}", "run: sotbus setup, or: sotbus node restart")
+        return fault(f"no node is running, so nothing wakes {names}", "run 'sotbus setup' or 'sotbus node restart'")
     rows = _ask_node(place) if place.node.status is not None and place.node.serves(place.folder.root) else {}
     problems = [problem for record in hooked for problem in _of_record(place, record, rows)]
     problems += [problem for row in rows.values() for problem in _of_row(place, row)]
@@ -74,31 +74,34 @@ def _ask_node(place: Place) -> dict[str, WakeCheck]:
     try:
         return {row.id: row for row in node.call(WakesRequest()).sessions}
     except NeedsNode as error:
-        raise NotChecked("the node has stopped during the checks") from error
+        raise NotChecked("the node stopped during the checks") from error
     except Refused as error:
         if error.code == "unknown_op":
-            raise NotChecked("the running node is too old to tell") from error
+            raise NotChecked("the running node is too old for this check") from error
         raise
 
 
 def _of_record(place: Place, record: Record, rows: Mapping[str, object]) -> Iterator[Problem]:
     name, entry = _name(record.handle, record.instance), entry_of(place.agents, record.handle) or {}
     if record.instance not in rows:
-        yield f"the node does not know {name}", f"see {place.folder.state}/hooks.log, then in that session: sotbus join"
+        yield (
+            f"the node does not know {name}",
+            f"see {place.folder.state}/hooks.log, then run 'sotbus join' in that session",
+        )
     elif text_of(entry, "instance") not in ("", record.instance) and entry.get("pid") != record.pid:
-        yield f"{record.instance} has lost {name} to another session", "in that session, run: sotbus join"
+        yield f"{record.instance} has lost {name} to another session", "run 'sotbus join' in that session"
 
 
 def _of_row(place: Place, row: WakeCheck) -> Iterator[Problem]:
     name, harness = _name(row.handle, row.id), row.harness
     if row.problem:
-        yield f"{name}: {row.problem}", row.hint or "see: sotbus node"
+        yield f"{name}: {row.problem}", row.hint or "run 'sotbus node' for details"
     elif row.waker or (row.busy and is_configured(harness, place.config)):
         return  # a busy session starts its watcher when its turn ends
     elif harness not in place.installers or not harness_named(harness).has_watcher:
         return  # no hook could wake it; the summary says that it must poll
     elif not is_configured(harness, place.config):
-        yield f"nothing wakes {name}: the plugin {harness} is not in the config", "run: sotbus setup"
+        yield f"nothing wakes {name}: the plugin {harness} is not in the config", "run 'sotbus setup'"
     elif not place.config.wake_hook:
         yield f"nothing wakes {name}: wake.hook is off", f"remove 'hook = false' from the config, then {RESTART}"
     else:

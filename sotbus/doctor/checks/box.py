@@ -24,10 +24,10 @@ def config(place: Place) -> Check:
     """There is no config file, or it can be used."""
     problem = place.config_problem
     if problem is not None:
-        return fault(str(problem), problem.hint or "see all that is wrong with it: sotbus config check")
+        return fault(str(problem), problem.hint or "run 'sotbus config check' to list all errors")
     if place.config_path is None:
-        return ok("there is no config file, so every setting has its default")
-    return ok(f"{place.config_path} can be used")
+        return ok("no config file; using the defaults")
+    return ok(f"{place.config_path} is valid")
 
 
 def plugins(place: Place) -> Check:
@@ -45,7 +45,7 @@ def loadable(config: Config) -> str:
     Plugins.configured(config, reported.append)
     if reported:
         raise reported[0]
-    return f"can be loaded: {some(config.plugins)}" if config.plugins else "the config names none"
+    return f"loaded: {some(config.plugins)}" if config.plugins else "none configured"
 
 
 def identity(place: Place) -> Check:
@@ -60,7 +60,9 @@ def host_name(place: Place) -> Check:
     """The declared host can name files."""
     problem = host_problem(place.box.declared_host)
     if problem:
-        return fault(f"{problem}, so it cannot name a self file", "set SOT_SELF_HOST to a plain host name")
+        return fault(
+            f"{problem}, so it cannot be used in the name of a self file", "set SOT_SELF_HOST to a plain host name"
+        )
     return ok(place.box.declared_host)
 
 
@@ -70,18 +72,18 @@ def former_host(place: Place) -> Check:
     found = former_hosts(place.folder, place.box, config_folder, place.agents)
     if found:
         return fault(
-            f"this machine is called {place.box.declared_host} now, and has files under {some(found)}",
+            f"this machine is now named {place.box.declared_host}, but has files under its former name {some(found)}",
             f"run: sotbus init --rename {shlex.quote(found[0])}",
         )
-    return ok("no files are left under another host name of this machine")
+    return ok("no files under a former host name")
 
 
 def machine_id(place: Place) -> Check:
     """The machine has an id, from /etc/machine-id or the config."""
     if place.box.machine_id is None:
         return fault(
-            "this machine has no machine id, so no mail can be filed here",
-            "run: sotbus init (it puts an id into the config file, or says what to put there)",
+            "this machine has no machine ID, so no mail can be filed here",
+            "run 'sotbus init', which adds a machine ID to the config file or prints the lines to add",
         )
     return ok(place.box.machine_id)
 
@@ -90,7 +92,7 @@ def one_machine(place: Place) -> Check:
     """On a shared mount no other running machine has this one's host name."""
     boots = place.boots
     if boots is None:
-        return ok("no other machine mounts this file system, or this one has no name to compare")
+        return ok("the file system is not shared, or this machine has no ID to compare")
     now_s = place.clock()
     found = boots.found()
     if found is not None and found[0] != place.box.boot_id:
@@ -109,9 +111,9 @@ def one_machine(place: Place) -> Check:
         if age_s < ALIVE_S:
             machine = name.removeprefix(host)
             return fault(
-                f"machine {machine} uses this comm folder under this one's host name {place.box.declared_host}, so "
-                "their sessions share self files, and an NFS server may take the two for one client and drop its locks "
-                '(the kernel then logs "lost locks")',
-                "give one of them another host name (hostnamectl set-hostname NAME) and mount the folder again there",
+                f"machine {machine} uses this comm folder with the same host name, {place.box.declared_host}; "
+                "their sessions share self files, and an NFS server may treat them as one client and drop its "
+                'locks (the kernel then logs "lost locks")',
+                "rename one of them (hostnamectl set-hostname NAME) and remount the folder there",
             )
-    return ok(f"{host.removeprefix(PREFIX).rstrip('.')} is one machine in this comm folder")
+    return ok(f"{host.removeprefix(PREFIX).rstrip('.')} is used by only one machine in this comm folder")

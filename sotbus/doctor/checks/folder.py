@@ -30,8 +30,8 @@ def folder(place: Place) -> Check:
     """The comm folder exists, belongs to this user, and can be written."""
     if place.named_folder is None:
         if place.config_problem is not None:
-            return fault(place.folder_problem, "correct the config")
-        return fault(place.folder_problem, "set HOME, or name the comm folder by its absolute path with SOT_COMM_HOME")
+            return fault(place.folder_problem, "fix the config")
+        return fault(place.folder_problem, "set HOME, or set SOT_COMM_HOME to the absolute path of the comm folder")
     root = place.named_folder.root
     try:
         there = is_there(root)
@@ -39,11 +39,11 @@ def folder(place: Place) -> Check:
         return unreadable(root, error)
     if not there:
         return fault(
-            f"there is no comm folder at {root}: this box has never joined",
-            "run: sotbus setup; or, without agents, run: sotbus init",
+            f"there is no comm folder at {root}; sotbus has not been set up on this box",
+            "run 'sotbus setup', or 'sotbus init' if you use no agents",
         )
     if not os.path.isdir(root):
-        return fault(f"{root} is no folder", f"move it aside: mv {shlex.quote(root)} {shlex.quote(root + '.old')}")
+        return fault(f"{root} is not a folder", f"move it aside: mv {shlex.quote(root)} {shlex.quote(root + '.old')}")
     problem = _usable(root)
     if problem is not None:
         return problem
@@ -59,9 +59,9 @@ def folder_parts(place: Place) -> Check:
     for name in MADE_FOLDERS:
         path = f"{place.folder.root}/{name}"
         if not is_there(path):
-            return fault(f"{path} is missing", "run: sotbus init")
+            return fault(f"{path} is missing", "run 'sotbus init'")
         if not os.path.isdir(path):
-            return fault(f"{path} is no folder", f"move it aside, then run: sotbus init ({shlex.quote(path)})")
+            return fault(f"{path} is not a folder", f"move {shlex.quote(path)} aside, then run 'sotbus init'")
         problem = _usable(path)
         if problem is not None:
             return problem
@@ -79,9 +79,9 @@ def permissions(place: Place) -> Check:
     root = place.folder.root
     loose = list(_loose(root))
     if not loose:
-        return ok("no known entry is open to other users")
+        return ok("no sotbus file is accessible to other users")
     texts = [f"{os.path.relpath(path, root)} is {mode:04o}" for path, mode in loose]
-    return fault(f"open to other users: {some(texts)}", f"run: {_tightening(root, [path for path, _ in loose])}")
+    return fault(f"accessible to other users: {some(texts)}", f"run: {_tightening(root, [path for path, _ in loose])}")
 
 
 def _tightening(root: str, paths: list[str]) -> str:
@@ -114,7 +114,9 @@ def mount(place: Place) -> Check:
     doubt = file_systems.stale_read_reason(found)
     if option := file_systems.stale_option(found):
         return fault(f"{what}: {doubt}", f"mount it without {option}")
-    return ok(f"{what}; {doubt + ', so no lock holder is proved dead' if doubt else 'a fresh read is proved'}")
+    return ok(
+        f"{what}; {doubt + ', so stale registry locks are not reclaimed' if doubt else 'reads are always current'}"
+    )
 
 
 def file_system_checks() -> dict[str, Callable[[Place], Check]]:
@@ -139,9 +141,9 @@ def space(place: Place) -> Check:
             raise NotChecked(f"the free space of {path} cannot be read: {error.strerror or error}") from error
         room = free.f_bavail * free.f_frsize
         if free.f_blocks and room < SPACE_BYTES:
-            return fault(f"{size(room)} are free under {path}", "make room on that file system")
+            return fault(f"only {size(room)} free in {path}", "free up space on that file system")
         if free.f_files and not free.f_favail:
-            return fault(f"no more files can be made under {path}", "make room (inodes) on that file system")
+            return fault(f"no free inodes in {path}", "delete files on that file system to free inodes")
         rooms.append(f"{size(room)} free")
     return ok("; the node's state folder: ".join(rooms))
 

@@ -18,13 +18,13 @@ def hooks(place: Place) -> Check:
     """Installed hooks have their agent and their plugin, and pass their installer's own check."""
     installed = programs_with_hooks(place)
     if not installed:
-        raise NotChecked("no hooks are installed: sotbus setup")
+        raise NotChecked("no hooks are installed; run 'sotbus setup'")
     told = []
     for installer in installed:
         name = installer.name
         if not installer.is_there():
-            text = f"the hooks of {installer.title} are installed, and there is no command '{installer.program}'"
-            return fault(text, f"run: sotbus hooks remove {name}")
+            text = f"the hooks of {installer.title} are installed, but the command '{installer.program}' was not found"
+            return fault(text, f"run 'sotbus hooks remove {name}'")
         try:
             installer.check()
         except SotbusError as error:

@@ -18,8 +18,8 @@ from sotbus.machine.processes import start_ticks
 LONG_S = 60
 """A registry write takes milliseconds and no command waits longer than 10 s for one, so a lock this old is stuck."""
 
-FIX_CONFIG = "fix the config first, which may name the folder's hub (see config)"
-FIX_MOUNT = "find out first why this box's lock manager is not known (see lock-manager): its role depends on that"
+FIX_CONFIG = "fix the config first; it may name the folder's hub (see config)"
+FIX_MOUNT = "fix the lock manager first; this box's role depends on it (see lock-manager)"
 """The remedies where a box's role is not known."""
 
 TRIES = 3
@@ -32,15 +32,15 @@ def lock_manager(place: Place) -> Check:
     if manager is None:
         return fault(
             f"the mount of {place.folder.inboxes} is unknown, so its inbox lock is unknown",
-            f"see that {place.box.mountinfo_path} can be read and the folder is there",
+            f"check that {place.box.mountinfo_path} is readable and that the folder exists",
         )
     if manager.identity == NONE:
         return fault(
-            "without a machine id this box's lock manager is 'none', under which nothing may be filed",
-            "run: sotbus init (it puts a machine id into the config file, or says what to put there)",
+            "this box has no machine ID, so its lock manager is 'none' and it cannot file mail",
+            "run 'sotbus init', which adds a machine ID to the config file or prints the lines to add",
         )
     if is_fallback(manager.identity):
-        return ok(f"{manager.identity}: excludes the processes of this machine and no others")
+        return ok(f"{manager.identity}: locks apply only to processes on this machine")
     return ok(manager.identity)
 
 
@@ -55,11 +55,11 @@ def record(place: Place) -> Check:
         found = manager_record.read(place.folder)
     except OSError as error:
         return fault(
-            f"{path} cannot be read: {error.strerror or error}", _fix(place, f"look at it: ls -l {shlex.quote(path)}")
+            f"{path} cannot be read: {error.strerror or error}", _fix(place, f"inspect it: ls -l {shlex.quote(path)}")
         )
     if found is None:
         return fault(
-            f"{path} is missing, so it is not known whose lock the inboxes are under{place.role_described}",
+            f"{path} is missing, so the lock manager of the inboxes is unknown{place.role_described}",
             _fix(place),
         )
     if not found.manager:
@@ -86,8 +86,8 @@ def record_manager(place: Place) -> Check:
     if manager_record.allows(found, own):
         return ok(f"the record names this box's lock manager{place.role_described}")
     differs = (
-        f"the record names {found.manager}, written by {_writer(found)}, and this box's lock manager is {own}, "
-        f"so it files nothing itself{place.role_described}"
+        f"the record names {found.manager}, written by {_writer(found)}, but this box's lock manager is {own}, "
+        f"so it cannot file mail directly{place.role_described}"
     )
     if place.config_problem is not None:
         return fault(differs, FIX_CONFIG)
@@ -95,21 +95,21 @@ def record_manager(place: Place) -> Check:
         way, problem = node_checks.way_to_hub(place)
         if way:
             return ok(
-                f"the record names {found.manager}, so this box files nothing itself; its mail goes {way}"
-                f"{place.role_described}"
+                f"the record names {found.manager}, so this box cannot file mail directly; its mail goes "
+                f"{way}{place.role_described}"
             )
         remedy = manager_record.guest_remedy(place.folder, found, place.topology)
-        return fault(differs, f"{remedy}; or have this box's node hand its mail on: {problem.remedy}")
+        return fault(differs, f"{remedy}; or forward mail through this box's node: {problem.remedy}")
     if machine and found.writer == machine:
         return fault(
             f"the record names {found.manager}, this machine's lock manager before a remount; now it is {own}"
             f"{place.role_described}",
             _fix(place),
         )
-    renewal = _fix(place, f"stop every daemon on it, rm {shlex.quote(place.folder.manager_record)}")
+    renewal = _fix(place, f"stop every daemon that uses the folder, rm {shlex.quote(place.folder.manager_record)}")
     if place.topology.configured:
         return fault(differs, renewal)
-    return fault(differs, f"if the folder is this box's: {renewal}; else mount it as that machine does")
+    return fault(differs, f"if this box owns the folder: {renewal}; otherwise mount it the same way as that machine")
 
 
 def _fix(place: Place, first: str = "") -> str:
@@ -133,20 +133,20 @@ def registry_lock(place: Place) -> Check:
     path = place.folder.registry_lock
     if os.path.isdir(path):
         return fault(
-            f"{path} is a folder: an older version, which records no holder, took it",
-            f"once no older client runs: rmdir {shlex.quote(path)}",
+            f"{path} is a folder: it was locked by an older client that does not record the holder",
+            f"stop all older clients, then run: rmdir {shlex.quote(path)}",
         )
     try:
         line = read_first_line(path)
     except FileNotFoundError:
         return ok("free")
     except OSError as error:
-        return fault(f"{path} cannot be read: {error.strerror or error}", f"look at it: ls -l {shlex.quote(path)}")
+        return fault(f"{path} cannot be read: {error.strerror or error}", f"inspect it: ls -l {shlex.quote(path)}")
     holder = parse(line)
     if holder is None:
         return fault(
             f"{path} names no holder ({line or 'empty'})",
-            f"once no client runs on any box of this folder: rm {shlex.quote(path)}",
+            f"stop all clients on every box that uses this folder, then run: rm {shlex.quote(path)}",
         )
     age_s = _age_s(place)
     return ok(f"held by {holder.described}" + (f" ({age_s}s old)" if age_s is not None else ""))
@@ -158,7 +158,7 @@ def registry_lock_holder(place: Place) -> Check:
     if state == DEAD:
         return fault(
             f"held by {holder.described}, and {why}",
-            "any command that writes the registry takes it back: sotbus join",
+            "run 'sotbus join'; any command that writes the registry reclaims the lock",
         )
     return ok(f"{holder.name} pid {holder.pid}: {why}")
 
@@ -173,12 +173,12 @@ def registry_lock_age(place: Place) -> Check:
         raise NotChecked("the lock is free")
     if age_s <= LONG_S:
         return ok(f"{age_s}s old")
-    remedy = f"if it hangs, end it: kill {holder.pid}"
+    remedy = f"if the process is hung, run: kill {holder.pid}"
     if state != ALIVE:
-        remedy = f"if it is dead, run any comm command on {holder.name}: sotbus join"
+        remedy = f"if the holder is dead, run 'sotbus join' on {holder.name} to reclaim the lock"
         if not holder.provable:
-            remedy = "no box can prove its death"
-        remedy += f"; once you know that it is dead: rm {shlex.quote(place.folder.registry_lock)}"
+            remedy = "no box can verify whether the holder is alive"
+        remedy += f"; if you are sure that it is dead, run: rm {shlex.quote(place.folder.registry_lock)}"
     return fault(f"held by {holder.described} for {age_s}s: {why}", remedy)
 
 
@@ -194,7 +194,7 @@ def _holder_state(place: Place) -> tuple[Holder, str, str]:
         state, why = state_of(holder, me, lambda pid: start_ticks(pid, box.proc), lambda: _is_over(place))
         if state != DEAD or _holder(place) == holder:
             return holder, state, why
-    raise NotChecked("the lock's holder changed at each try")
+    raise NotChecked("the lock's holder changed on every attempt")
 
 
 def _is_over(place: Place) -> bool:
@@ -211,9 +211,9 @@ def _holder(place: Place) -> Holder:
     except FileNotFoundError as error:
         raise NotChecked("the lock is free") from error
     except OSError as error:
-        raise NotChecked("no holder can be read (see registry-lock)") from error
+        raise NotChecked("the holder cannot be read (see registry-lock)") from error
     if holder is None:
-        raise NotChecked("no holder can be read (see registry-lock)")
+        raise NotChecked("the holder cannot be read (see registry-lock)")
     return holder
 
 

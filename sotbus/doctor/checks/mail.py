@@ -45,7 +45,7 @@ def inbox_lines(place: Place) -> Check:
             continue  # torn-tail names it
         if strange:
             found.append(f"{counted(strange, 'line')} of @{handle}")
-    return ok(f"passed over by every reader, no JSON object: {some(found)}" if found else "every line is a message")
+    return ok(f"not JSON objects, ignored by readers: {some(found)}" if found else "every line is a message")
 
 
 def _last_lines(path: str) -> list[bytes]:
@@ -73,14 +73,14 @@ def torn_tail(place: Place) -> Check:
             continue
         except OSError as error:
             path = place.folder.inbox(handle)
-            return fault(f"{path} cannot be read: {error.strerror or error}", f"look at it: ls -l {shlex.quote(path)}")
+            return fault(f"{path} cannot be read: {error.strerror or error}", f"inspect it: ls -l {shlex.quote(path)}")
         if tail:
             torn.append((handle, tail))
     if torn:
         texts = [f"{counted(tail, 'byte')} at the end of @{handle}" for handle, tail in torn]
         return fault(
-            f"unterminated: {some(texts)}",
-            f"no filed message is lost, and the next one cuts it off: sotbus send @{torn[0][0]} TEXT",
+            f"incomplete last line: {some(texts)}",
+            f"no filed message is lost; the next send removes the incomplete line: sotbus send @{torn[0][0]} TEXT",
         )
     return ok(f"none; being written now: {some(busy)}" if busy else "none")
 
@@ -134,11 +134,11 @@ def cursor_text(place: Place) -> Check:
     if unreadable:
         paths = shlex.join(place.folder.cursor(handle) for handle, _ in unreadable)
         texts = [f"@{handle} ({why})" for handle, why in unreadable]
-        return fault(f"cannot be read: {some(texts)}", f"remove it: rm {paths}; all mail then shows once more")
+        return fault(f"cannot be read: {some(texts)}", f"remove it: rm {paths}; all mail is then shown again")
     if garbage:
         return fault(
-            f"neither a count nor a stamp of the past: {some(['@' + handle for handle in garbage])}",
-            "the session's next poll shows all its mail again and writes a right one: sotbus poll",
+            f"invalid cursor (neither a line count nor a past timestamp): {some(['@' + handle for handle in garbage])}",
+            "run 'sotbus poll' in that session; it shows all mail again and repairs the cursor",
         )
     return ok(counted(len(handles), "cursor"))
 
@@ -156,13 +156,13 @@ def cursor_end(place: Place) -> Check:
             continue
         lines = _lines(place.folder.inbox(handle))
         if found.count > lines + (1 if found.hash else 0):
-            past.append(f"@{handle} counts {found.count} of {counted(lines, 'line')}")
+            past.append(f"@{handle} is at line {found.count}, but its inbox has {counted(lines, 'line')}")
     if past:
         return fault(
-            f"past the end: {some(past)}",
-            "the session's next poll shows all its mail again and writes a right one: sotbus poll",
+            f"cursor past the end: {some(past)}",
+            "run 'sotbus poll' in that session; it shows all mail again and repairs the cursor",
         )
-    return ok("none is past the end")
+    return ok("no cursor is past the end of its inbox")
 
 
 def _read_cursor(path: str) -> Cursor:

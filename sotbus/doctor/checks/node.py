@@ -13,13 +13,13 @@ from sotbus.doctor.checks.hooks import programs_with_hooks
 from sotbus.doctor.place import Place
 from sotbus.machine import HAS_NODE, NO_NODE
 
-NONE_NEEDED = "no node runs here; none is needed"
-SERVE = "run: sotbus serve" if HAS_NODE else NO_NODE
-ROLES = "say on one of the two boxes: sotbus keys trust NAME 'KEY' --role ROLE, then kill -HUP the node there"
-LINKS = "see: sotbus node"
-RETRIES = "correct that; the node keeps trying, and needs a restart only if its config changes"
-FOLDER = "see that the folder is there, and that its mount answers; the node goes on by itself then"
-AGAIN = "see what it last logged, end it, then run: sotbus serve"
+NONE_NEEDED = "no node is running; none is needed"
+SERVE = "run 'sotbus serve'" if HAS_NODE else NO_NODE
+ROLES = "run 'sotbus keys trust NAME KEY --role ROLE' on one of the two boxes, then reload its node with kill -HUP"
+LINKS = "run 'sotbus node' for details"
+RETRIES = "fix this; the node keeps retrying, and needs a restart only if its config changes"
+FOLDER = "check that the folder exists and that its mount responds; the node then recovers automatically"
+AGAIN = "check the node's log, stop the node, then run 'sotbus serve'"
 
 
 def node(place: Place) -> Check:
@@ -30,9 +30,9 @@ def node(place: Place) -> Check:
     in_view = {peer.name for peer in place.peers if peer.in_view}
     if down := next((link for link in place.node.links if link.node in in_view and not link.up), None):
         return fault(
-            f"runs (pid {place.node.pid}), but bare names fail while {down.node} is down: {down.why or 'no link'}",
-            "start its node, and check both nodes' entries for each other; if it is often offline, run: "
-            f"sotbus keys trust {down.node} --no-view",
+            f"running (pid {place.node.pid}), but bare names fail while {down.node} is down: {down.why or 'no link'}",
+            "start its node, and check both nodes' entries for each other; if it is often offline, run 'sotbus "
+            f"keys trust {down.node} --no-view'",
         )
     return found
 
@@ -51,30 +51,30 @@ def _runs(place: Place) -> Check:
 
         return fault(view.version_problem, RESTART_HINT)
     if view.folder_trouble:
-        return fault(f"runs (pid {view.pid}), with trouble in its comm folder: {view.folder_trouble}", FOLDER)
+        return fault(f"running (pid {view.pid}), but its comm folder has a problem: {view.folder_trouble}", FOLDER)
     if view.transport_faults:
-        return fault(f"runs (pid {view.pid}), but: {view.transport_faults[0]}", RETRIES)
+        return fault(f"running (pid {view.pid}), but its transport reports: {view.transport_faults[0]}", RETRIES)
     clash = next((link for link in view.links if link.clash), None)
     if clash is not None:
-        return fault(f"runs (pid {view.pid}), link to {clash.node}: {clash.clash}", ROLES)
+        return fault(f"running (pid {view.pid}), link to {clash.node}: {clash.clash}", ROLES)
     wrong = next((link for link in view.links if link.fault), None)
     if wrong is not None:
-        return fault(f"runs (pid {view.pid}), link to {wrong.node}: {wrong.fault}", LINKS)
+        return fault(f"running (pid {view.pid}), link to {wrong.node}: {wrong.fault}", LINKS)
     if view.absent and HAS_NODE and programs_with_hooks(place):
         record = setup_record(place.environ, place.box.declared_host)
-        return fault("hooks are installed and no node runs, so no idle agent is woken", start_hint(record))
+        return fault("hooks are installed but no node is running, so idle agents are not woken", start_hint(record))
     if not place.topology.configured:
         if view.absent:
             return ok(NONE_NEEDED if HAS_NODE else NO_NODE)
         return ok(_running(place))
     if view.strange:
-        raise NotChecked(f"a daemon answers here, and tells no state: {view.strange}")
+        raise NotChecked(f"a daemon is running but does not report its status: {view.strange}")
     if place.topology.names(place.box.declared_host):
         return _hubs(place)
     if view.hub is None and files_itself(place) and not _is_linked(place) and not _trusts(place, HUB):
         if view.absent:
-            return ok(f"{NONE_NEEDED}: this box files its mail itself")
-        return ok(f"{_running(place)}; it has no hub, and needs none: this box files its mail itself")
+            return ok(f"{NONE_NEEDED}: this box files its mail directly")
+        return ok(f"{_running(place)}; no hub is configured or needed: this box files its mail directly")
     return way_to_hub(place)[1]
 
 
@@ -83,20 +83,20 @@ def _hubs(place: Place) -> Check:
     view = place.node
     if view.absent:
         if _listens(place) or _trusts(place):
-            return fault(f"this box is the hub, and other boxes cannot reach it: {view.absent}", SERVE)
+            return fault(f"this box is the hub, but other boxes cannot reach it: {view.absent}", SERVE)
         return ok(f"{NONE_NEEDED}: no other box is linked to this one")
     if not view.serves(place.folder.root):
         return _elsewhere(place)
     if view.links and not view.holds_links:
         where = place.config_path or "the config"
         return fault(
-            f"runs (pid {view.pid}), and no plugin of its config holds links, so no other box reaches it",
-            f'add "zmq" to plugins in {where}, and start the node again',
+            f"running (pid {view.pid}), but no transport plugin is configured, so other boxes cannot reach it",
+            f'add "zmq" to plugins in {where}, then restart the node',
         )
     if view.deaf and _listens(place):
         return fault(
-            f"runs (pid {view.pid}), and {', '.join(view.deaf)} does not listen, so no box that dials reaches it",
-            "run: sotbus serve --check; the node's event 'delivery ended' says why",
+            f"running (pid {view.pid}), but {', '.join(view.deaf)} is not listening, so other boxes cannot reach it",
+            "run 'sotbus serve --check', and look for 'delivery ended' in the node's log",
         )
     return ok(_running(place))
 
@@ -111,42 +111,44 @@ def way_to_hub(place: Place) -> tuple[str, Check]:
         relay = place.relay if topology.relayed else view
         if not relay.absent and not relay.silent:
             way = f"to the daemon at ${ENDPOINT}"
-            return way, ok(f"no node runs here; mail for other boxes goes {way}")
+            return way, ok(f"no node is running; mail for other boxes goes {way}")
         why = view.absent if relay is view else f"{view.absent}; ${ENDPOINT}: {relay.absent or relay.silent}"
-        return "", fault(f"no node answers here, and mail for {topology.hub_name} goes by it: {why}", SERVE)
+        return "", fault(f"no node is running, but mail for {topology.hub_name} needs one: {why}", SERVE)
     if view.silent:
         return "", fault(view.silent, AGAIN)
     if view.strange:
-        return "", fault(f"a daemon answers here, and tells no state: {view.strange}", "see that it reaches the hub")
+        return "", fault(
+            f"a daemon is running but does not report its status: {view.strange}", "check that it can reach the hub"
+        )
     if not view.serves(place.folder.root):
         return "", _elsewhere(place)
     link = view.hub
     if link is None:
         return "", fault(
-            f"runs (pid {view.pid}), and none of its peers is its hub, so no mail gets to {topology.hub_name}",
+            f"running (pid {view.pid}), but no peer has the role hub, so mail cannot reach {topology.hub_name}",
             ("run: " if _trusts(place, HUB) else _trust_first(topology.hub or "HOST")) + f"kill -HUP {view.pid}",
         )
     if link.up:
-        return f"by this box's node to {link.node}", ok(f"runs, link to {link.node} up")
-    down = f"runs (pid {view.pid}), link to {link.node} down"
+        return f"through this box's node to {link.node}", ok(f"running, link to {link.node} up")
+    down = f"running (pid {view.pid}), link to {link.node} down"
     if not view.holds_links:
         where = place.config_path or "the config"
         return "", fault(
-            f"{down}: no plugin that the config names holds links",
-            f'add "zmq" to plugins in {where}, then start the node again: sotbus serve',
+            f"{down}: no transport plugin is configured",
+            f'add "zmq" to plugins in {where}, then restart the node',
         )
     return "", fault(
-        f"{down}: {link.why or 'it does not say why'}",
-        f"see that the node of {link.node} runs and trusts this one (there: sotbus node), and that its address and key "
-        "in this box's peers file are right (here: sotbus keys show)",
+        f"{down}: {link.why or 'reason unknown'}",
+        f"check that the node {link.node} is running and trusts this one (run 'sotbus node' there), and that its "
+        "address and key in this box's peers file are correct (run 'sotbus keys show' here)",
     )
 
 
 def _trust_first(host: str) -> str:
     """What makes the hub a peer, before the node reads its peers again."""
     return (
-        f"run: sotbus keys trust USER.{host} 'KEY' --role hub --address tcp://{host}:PORT (as sotbus keys show "
-        "prints it there), then: "
+        f"run: sotbus keys trust USER.{host} 'KEY' --role hub --address tcp://{host}:PORT (as printed by 'sotbus "
+        "keys show' there), then: "
     )
 
 
@@ -177,17 +179,17 @@ def _elsewhere(place: Place) -> Check:
     view = place.node
     root, other = shlex.quote(place.folder.root), shlex.quote(view.comm_folder)
     return fault(
-        f"runs (pid {view.pid}), but for another comm folder, {view.comm_folder}",
-        f"if that is the right one: SOT_COMM_HOME={other} sotbus doctor; else end it, then run: "
-        f"SOT_COMM_HOME={root} sotbus serve",
+        f"running (pid {view.pid}), but for another comm folder, {view.comm_folder}",
+        f"if that is the right folder, run: SOT_COMM_HOME={other} sotbus doctor; otherwise stop the node, then "
+        f"run: SOT_COMM_HOME={root} sotbus serve",
     )
 
 
 def _running(place: Place) -> str:
     view = place.node
     if view.strange:
-        return f"a daemon answers here, and tells no state: {view.strange}"
+        return f"a daemon is running but does not report its status: {view.strange}"
     elsewhere = place.named_folder is not None and not view.serves(place.named_folder.root)
-    what = f"runs for another comm folder, {view.comm_folder}" if elsewhere else "runs"
+    what = f"running for another comm folder, {view.comm_folder}" if elsewhere else "running"
     up = sum(link.up for link in view.links)
     return f"{what}, {up} of {counted(len(view.links), 'link')} up" if view.links else f"{what}, no links"

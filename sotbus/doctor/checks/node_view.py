@@ -148,5 +148,5 @@ def _view(node: NodeClient) -> NodeView:
     except Refused as error:
         return NodeView(silent=str(error)) if isinstance(error, NoResponse) else NodeView(strange=str(error))
     if found.status is None:
-        return NodeView(strange="it has no state to show")
+        return NodeView(strange="its response contains no status")
     return NodeView(status=found.status, version_problem=version_problem(found.version))

@@ -28,11 +28,11 @@ def registry(place: Place) -> Check:
     try:
         mode = os.lstat(path).st_mode
     except FileNotFoundError:
-        return fault(f"{path} is missing", "run: sotbus init; then each session joins again: sotbus join")
+        return fault(f"{path} is missing", "run 'sotbus init', then 'sotbus join' in each session")
     except OSError as error:
         return unreadable(path, error)
     if not stat.S_ISREG(mode):
-        return fault(f"{path} is no regular file", _aside(path))
+        return fault(f"{path} is not a regular file", _aside(path))
     try:
         read_file(path)
     except OSError as error:
@@ -43,7 +43,7 @@ def registry(place: Place) -> Check:
 def registry_empty(place: Place) -> Check:
     """The registry is not empty; every writer refuses an empty one."""
     if place.registry_text == b"":
-        return fault(f"{place.folder.registry} is empty, so nobody can be reached", _aside(place.folder.registry))
+        return fault(f"{place.folder.registry} is empty, so no handle can be reached", _aside(place.folder.registry))
     return ok(counted(len(place.registry_text), "byte"))
 
 
@@ -55,12 +55,12 @@ def registry_json_(place: Place) -> Check:
         registry_json.parse(place.registry_text)
     except registry_json.NotARegistryError as error:
         return fault(f"{place.folder.registry}: {error}", _aside(place.folder.registry))
-    return ok("one JSON document with its agents")
+    return ok("valid JSON with an 'agents' object")
 
 
 def _aside(path: str) -> str:
     aside = f"mv {shlex.quote(path)} {shlex.quote(path + '.broken')}"
-    return f"run: {aside} && sotbus init; then each session joins again: sotbus join"
+    return f"run: {aside} && sotbus init; then run 'sotbus join' in each session"
 
 
 def registry_entries(place: Place) -> Check:
@@ -68,12 +68,13 @@ def registry_entries(place: Place) -> Check:
     strange = [name for name in place.agents if not is_handle(name)]
     if strange:
         removals = " && ".join(f"sotbus leave {shlex.quote('--name=@' + shown(name))}" for name in strange)
-        return fault(f"no handle: {some([repr(name) for name in strange])}", f"run: {removals}")
+        return fault(f"invalid handles: {some([repr(name) for name in strange])}", f"run: {removals}")
     broken = [name for name in place.agents if entry_of(place.agents, name) is None]
     if broken:
         return fault(
-            f"no object: {some(['@' + name for name in broken])}",
-            f"run: {' && '.join(f'sotbus leave --name {name}' for name in broken)}; their sessions then join again",
+            f"entries that are not JSON objects: {some(['@' + name for name in broken])}",
+            f"run: {' && '.join(f'sotbus leave --name {name}' for name in broken)}; then run 'sotbus join' in "
+            "those sessions",
         )
     now = place.clock()
     live = sum(is_live(text_of(entry_of(place.agents, name), "last_seen"), now) for name in place.agents)
@@ -95,7 +96,7 @@ def clock_skew(place: Place) -> Check:
     for name in agents:
         entry = entry_of(agents, name)
         for field in STAMPS if entry else ():
-            for clock, whose in ((now, "this box's clock"), (written, "the registry file's own time")):
+            for clock, whose in ((now, "this box's clock"), (written, "the registry's modification time")):
                 age = age_s(text_of(entry, field), clock)
                 if age is not None and -age > SKEW_S and -age > found.get(name, (0, ""))[0]:
                     host = text_of(entry, "host")
@@ -105,5 +106,5 @@ def clock_skew(place: Place) -> Check:
     if written - now > SKEW_S:
         texts.insert(0, f"registry.json was written {int(written - now)}s ahead of this box's clock")
     if texts:
-        return fault(some(texts), "set the clocks right on these hosts and here: timedatectl set-ntp true")
-    return ok(f"no stamp is more than {SKEW_S}s ahead")
+        return fault(some(texts), "synchronise the clocks of these hosts and this one: timedatectl set-ntp true")
+    return ok(f"no timestamp is more than {SKEW_S}s ahead")

@@ -36,10 +36,10 @@ def self_files(place: Place) -> Check:
             return fault(str(error).removeprefix("FAILED: "), f"remove it, then join again: rm {shlex.quote(path)}")
         if found is None:
             handle, _ = self_file.legacy(path)
-            problem = f"it has no usable root= line, so it names nobody (its text: {handle or 'nothing'!r})"
+            problem = f"no valid root= line, so the file is ignored (content: {handle or 'nothing'!r})"
             return fault(
                 f"{path}: {problem}",
-                f"join again in that project with the same SOT_COMM_SELF_FILE or row, or: rm {shlex.quote(path)}",
+                f"join again in that project with the same SOT_COMM_SELF_FILE or row, or run: rm {shlex.quote(path)}",
             )
     return ok(counted(len(names), "self file"))
 
@@ -62,9 +62,9 @@ def self_handles(place: Place) -> Check:
         paths = shlex.join(_path(place, name) for _, name in unlisted)
         return fault(
             f"not in the registry: {some(texts)}",
-            f"in the session: sotbus join --name {unlisted[0][0]}; where it has ended: rm {paths}",
+            f"run 'sotbus join --name {unlisted[0][0]}' in the session; if the session has exited, run: rm {paths}",
         )
-    return ok("every handle is listed" + (f"; {counted(ended, 'file')} of ended sessions" if ended else ""))
+    return ok("every handle is listed" + (f"; {counted(ended, 'file')} left by exited sessions" if ended else ""))
 
 
 def shared_sessions(place: Place) -> Check:
@@ -85,9 +85,9 @@ def shared_sessions(place: Place) -> Check:
     if shared:
         return fault(
             f"all conversations of one process share a handle: {some(list(shared.values()))}",
-            "run in each of these conversations: sotbus join; the first one removes what they shared",
+            "run 'sotbus join' in each of these conversations; the first join removes the shared handle",
         )
-    return ok("every conversation has its own")
+    return ok("every conversation has its own handle")
 
 
 def _named_by(place: Place, name: str) -> set[str]:

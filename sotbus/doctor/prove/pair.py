@@ -87,7 +87,7 @@ class Pair:
         self.labels: Sequence[str] = ("process 1", "process 2")
         self.parties: Sequence[Party] = ()
         self.remedy = (
-            "do not let two sessions send into this folder: put it on a local disk or on "
+            "this folder is unsafe for concurrent senders: move it to a local disk or to "
             f"{file_systems.for_sharing().shared_as} (comm.home, or SOT_COMM_HOME), or fix the mount's locking"
         )
         self.other: subprocess.Popen[bytes] | None = None
@@ -150,9 +150,9 @@ class Pair:
                     _renamed(self._own, offer)
             if time.monotonic() >= deadline and _renamed(offer, self._own):
                 raise NotProved(
-                    f"no other box came within {wait_s:g}s",
-                    "run it on the other box at the same time: sotbus doctor --probe --peer, on a comm folder that is "
-                    f"this same one ({self.place.folder.root})",
+                    f"no other box joined the test within {wait_s:g}s",
+                    "run 'sotbus doctor --probe --peer' on the other box at the same time, on the same comm "
+                    f"folder ({self.place.folder.root})",
                 )
             time.sleep(SEARCH_S)
 
@@ -163,12 +163,12 @@ class Pair:
         :class:`NotChecked` ever after.
         """
         if self._over:
-            raise NotChecked(f"not tried, because {self._over}")
+            raise NotChecked(f"not run, because {self._over}")
         try:
             theirs = self._exchanged(mine)
         except OSError as error:
             gone = error.errno in (errno.ENOENT, errno.ESTALE)
-            self._over = f"the run of {self.labels[1 - self.role]} has ended" if gone else reason_of(error)
+            self._over = f"{self.labels[1 - self.role]} stopped the test" if gone else reason_of(error)
             raise _unfinished(self._over) from error
         both = (mine, theirs) if self.role == FIRST else (theirs, mine)
         for label, given in zip(self.labels, both, strict=True):
@@ -185,9 +185,9 @@ class Pair:
         deadline = time.monotonic() + MEET_S
         while wanted not in os.listdir(self.root):
             if self.other is not None and self.other.poll() is not None:
-                raise FileNotFoundError(errno.ENOENT, "its process has ended")
+                raise FileNotFoundError(errno.ENOENT, "the process exited")
             if time.monotonic() >= deadline:
-                raise OSError(f"{self.labels[1 - self.role]} did not come to the same step within {MEET_S:g}s")
+                raise OSError(f"{self.labels[1 - self.role]} did not reach the same step within {MEET_S:g}s")
             time.sleep(POLL_S)
             Path(f"{path}look").touch()
             os.unlink(f"{path}look")
@@ -249,7 +249,7 @@ class Pair:
 
 def _unfinished(reason: str) -> NotProved:
     return NotProved(
-        f"the proof was not finished: {reason}", "see that files in inbox/ can be made and locked, then run it again"
+        f"the test did not finish: {reason}", "check that files in inbox/ can be created and locked, then try again"
     )
 
 

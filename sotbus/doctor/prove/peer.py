@@ -26,14 +26,14 @@ WAIT_S = 60.0
 
 FOUND = "peer-found"
 REFUTED = {
-    "peer-names": "they have one name",
-    "peer-own-checks": "one of them is unfit by its own checks",
-    "peer-lock-manager": "they do not have one lock manager",
-    "peer-exclusion": "the lock does not exclude between them",
-    "peer-readers": "the lock does not work for readers",
-    "peer-append": "lines that both append are not all there",
-    "peer-rename": "what one renames is not there for the other at once",
-    "peer-death": "the lock of a killed process is not free for the other",
+    "peer-names": "they have the same name or ID",
+    "peer-own-checks": "one of them failed its own checks",
+    "peer-lock-manager": "their lock managers differ",
+    "peer-exclusion": "the lock is not exclusive between them",
+    "peer-readers": "shared locks do not work",
+    "peer-append": "appended lines are lost, damaged or delayed",
+    "peer-rename": "renames are not visible immediately",
+    "peer-death": "the lock of a killed process is not released",
 }
 """What a proved fault means, for the verdict."""
 
@@ -77,24 +77,24 @@ def names(pair: Pair) -> Check:
     (first, second), labels = pair.parties, pair.labels
     if first.machine and first.machine == second.machine:
         return fault(
-            f"both boxes have the machine id {first.machine}: one is a clone of the other, and no box can prove that a "
-            "process of either is dead",
-            f"give {labels[1]} one of its own, as root: rm /etc/machine-id && systemd-machine-id-setup",
+            f"both boxes have the machine ID {first.machine}: one is a clone of the other, so dead lock holders "
+            "cannot be detected reliably",
+            f"generate a new ID on {labels[1]}, as root: rm /etc/machine-id && systemd-machine-id-setup",
         )
     if first.host == second.host:
         return fault(
-            f"both boxes go by the host name {first.host}, so their sessions would share self files",
-            "give one of them another host name, or set SOT_SELF_HOST there",
+            f"both boxes have the host name {first.host}, so their sessions would share self files",
+            "rename one of them, or set SOT_SELF_HOST there",
         )
     if first.boot != second.boot and first.client and first.client == second.client:
         kind = file_systems.of_type(first.fstype)
         return fault(
-            f"both boxes' {kind.name} clients go by one name ({first.client.split()[0]}), so the server takes one "
-            "for the other after a restart and drops its locks",
+            f"both boxes' {kind.name} clients have the same name ({first.client.split()[0]}), so the server "
+            "confuses them after a restart and drops its locks",
             kind.client_remedy,
         )
     one_kernel = first.boot and first.boot == second.boot
-    kernel = "; both run on one kernel, so this proves nothing for two kernels" if one_kernel else ""
+    kernel = "; they share a kernel, so the result does not apply to separate machines" if one_kernel else ""
     return ok(f"{labels[0]} is machine {first.machine or '-'}, {labels[1]} is {second.machine or '-'}{kernel}")
 
 
@@ -104,12 +104,12 @@ def own_checks(pair: Pair) -> Check:
     *Errors*: :class:`NotProved` where none of the faults is proved.
     """
     found = [
-        (not proved, f"on {label} {name} is at fault ({text})", f"on {label}: {remedy}")
+        (not proved, f"{name} failed on {label} ({text})", f"on {label}: {remedy}")
         for party, label in zip(pair.parties, pair.labels, strict=True)
         for name, text, remedy, proved in party.faults
     ]
     if not found:
-        return ok(f"none of {', '.join(bearing())} is at fault on either box")
+        return ok(f"neither box has a fault in {', '.join(bearing())}")
     found.sort(key=lambda one: one[0])
     texts = "; ".join(text for _, text, _ in found)
     unproved, _, remedy = found[0]
@@ -123,11 +123,11 @@ def lock_managers(pair: Pair) -> Check:
     if _is_one(pair.parties):
         return ok(f"{pair.parties[0].lock_manager} on both")
     both = (
-        f"{label} has {party.lock_manager or 'none that is known'} "
-        + (f"({party.fstype} {party.source} on {party.point})" if party.fstype else "(its mount is not known)")
+        f"{label} has {party.lock_manager or 'an unknown lock manager'} "
+        + (f"({party.fstype} {party.source} on {party.point})" if party.fstype else "(unknown mount)")
         for party, label in zip(pair.parties, pair.labels, strict=True)
     )
-    return fault(f"they do not have one and the same lock manager: {', '.join(both)}", pair.remedy)
+    return fault(f"the lock managers differ: {', '.join(both)}", pair.remedy)
 
 
 def _is_one(parties: Sequence[Party]) -> bool:
@@ -139,20 +139,26 @@ def mounting(parties: Sequence[Party], labels: Sequence[str]) -> str:
     """What to mount how, so that the lock of the one may exclude the other."""
     source = parties[0].source
     if _is_one(parties):
-        return f"let one box alone file into this folder, until the locks of {parties[0].lock_manager} work"
+        return f"file mail into this folder from only one box until the locks of {parties[0].lock_manager} work"
     steps, usual = [], file_systems.for_sharing()
     for party, label in zip(parties, labels, strict=True):
         kind = file_systems.of_type(party.fstype)
         if file_systems.of_lock(party.lock_manager).network:
             continue
         if kind.mount_options:
-            steps.append(f"on {label} mount {party.source} on {party.point} with {kind.mount_options}")
+            steps.append(f"on {label}, mount {party.source} on {party.point} with {kind.mount_options}")
         elif kind.own_disk:
-            steps.append(f"on {label}, whose own disk it is on, mount the export as the other box does, and use that")
+            steps.append(
+                f"on {label}, where the folder is local, mount the export as the other box does and use that mount"
+            )
         else:
-            steps.append(f"on {label} put the folder on {usual.shared_as}, not on {party.fstype or 'this'}")
+            steps.append(
+                f"on {label}, put the folder on {usual.shared_as} instead of "
+                f"{party.fstype or 'its current file system'}"
+            )
     return (
-        "; ".join(steps) or f"name server and export alike on both: on {labels[1]} mount {source} as {labels[0]} does"
+        "; ".join(steps)
+        or f"use the same server and export names on both: on {labels[1]}, mount {source} as {labels[0]} does"
     )
 
 
@@ -196,15 +202,14 @@ def _introduced(pair: Pair, mine: Party) -> Check:
     versions = [one["version"] for one in given]
     if versions[0] != versions[1]:
         raise NotProved(
-            f"{given[0]['host']} runs sotbus {versions[0]}, {given[1]['host']} {versions[1]}",
-            "install one version of sotbus on both boxes, then run it again on both",
+            f"{given[0]['host']} runs sotbus {versions[0]}, but {given[1]['host']} runs {versions[1]}",
+            "install the same version of sotbus on both boxes, then try again",
         )
     first, second = pair.parties = [Party(**one) for one in given]
     if (first.machine, first.boot) == (second.machine, second.boot):
         raise NotProved(
-            f"the other run is on this same box ({first.host}: one machine id, one boot id), and one box cannot show "
-            "what two do",
-            "run it on the other box at the same time: sotbus doctor --probe --peer",
+            f"both runs are on the same box ({first.host}: same machine ID and boot ID); the test needs two boxes",
+            "run 'sotbus doctor --probe --peer' on the other box at the same time",
         )
     alike = first.host == second.host
     pair.labels = [f"{one.host} ({one.machine[:8] or one.boot[:8]})" if alike else one.host for one in pair.parties]
@@ -216,7 +221,7 @@ def verdict(checks: Sequence[Check]) -> str:
     """The result of all checks of a run, in one sentence that a person can act on."""
     found, *proved = checks
     if found.status != OK:
-        return f"verdict: nothing is proved: {found.text}" + (f"; {found.remedy}" if found.remedy else "")
+        return f"verdict: inconclusive: {found.text}" + (f"; {found.remedy}" if found.remedy else "")
     refuted = [check for check in proved if check.status == FAULT and check.proved]
     if refuted:
         reasons = ", ".join(REFUTED[check.name] for check in refuted)
@@ -224,9 +229,9 @@ def verdict(checks: Sequence[Check]) -> str:
     for check in sorted(proved, key=lambda check: check.status != FAULT):
         if check.status != OK:
             return (
-                f"verdict: it is not proved that {found.text} may share this folder: see {check.name}; {check.remedy}"
+                f"verdict: could not verify that {found.text} may share this folder: see {check.name}; {check.remedy}"
             )
     return (
-        f"verdict: {found.text} may share this folder: the lock excludes between them, and each sees at once what the "
-        "other appends or renames"
+        f"verdict: {found.text} may share this folder: the lock is exclusive between them, and appends and "
+        "renames are visible immediately"
     )

@@ -66,7 +66,7 @@ def prove_all(
     if begun.name:
         yield begun
     if begun.status != OK:
-        yield from (Check(name, SKIPPED, f"not tried, because {begun.name} was not done") for name in names)
+        yield from (Check(name, SKIPPED, f"not run, because {begun.name} did not complete") for name in names)
         return
     yield from checkup.run(pair, [(name, partial(Pair.prove, proof=proof)) for name, proof in steps], STEP_S)
     list(checkup.run(pair, [("", partial(Pair.prove, proof=lambda _: ok("")))], STEP_S))  # both have read the last

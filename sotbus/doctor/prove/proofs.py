@@ -47,7 +47,7 @@ STALE_TRIES = 3
 DEATH_S = 2.0
 """Within this long a killed process has ended, unless a mount hangs."""
 
-AGAIN = "run it again when the box is less busy"
+AGAIN = "try again when the box is less busy"
 MODES = {True: "writing", False: "reading"}
 
 
@@ -87,22 +87,21 @@ def exclusion(pair: Pair) -> Check:
         if overlaps or waited >= MIN_MEETINGS:
             break
     if overlaps:
-        wrong.append(f"of {holds} holds by both {overlaps} began while the other was in one")
+        wrong.append(f"{overlaps} of {holds} holds overlapped")
     if wrong:
-        return fault(f"the lock does not exclude: {', '.join(wrong)}", pair.remedy)
+        return fault(f"the lock is not exclusive: {', '.join(wrong)}", pair.remedy)
     if waited < MIN_MEETINGS:
-        raise NotProved(f"nothing is proved: they hardly met at the lock ({holds} holds, {waited} waited for)", AGAIN)
+        raise NotProved(f"inconclusive: too little contention for the lock ({holds} holds, {waited} contended)", AGAIN)
     return ok(
-        f"each was kept out while the other held it, and got it after; of {holds} holds by both, {waited} of them "
-        "waited for, no two overlapped"
+        f"the lock is exclusive and is available after release; {holds} holds, {waited} contended, none overlapped"
     )
 
 
 def readers(pair: Pair) -> Check:
     """While one reads, the other may read and not write."""
     if wrong := _asked(pair, pair.contender(), held=False):
-        return fault(f"the lock is not right for readers: {', '.join(wrong)}", pair.remedy)
-    return ok("two can read at once, and none writes beside them")
+        return fault(f"shared locks do not work: {', '.join(wrong)}", pair.remedy)
+    return ok("readers share the lock and block writers")
 
 
 def _asked(pair: Pair, mail: Contender, *, held: bool) -> list[str]:
@@ -116,7 +115,7 @@ def _asked(pair: Pair, mail: Contender, *, held: bool) -> list[str]:
                 got = "got" if beside else "did not get"
                 wrong.append(f"{names[0]} {got} it for {MODES[exclusive]} while {names[1]} held it for {MODES[held]}")
             if not after:
-                wrong.append(f"{names[0]} did not get it within {FREE_S:g}s after {names[1]} had released it")
+                wrong.append(f"{names[0]} did not get it within {FREE_S:g}s after {names[1]} released it")
     return wrong
 
 
@@ -141,15 +140,17 @@ def append(pair: Pair) -> Check:
         wrong, turns = _wrong_lines(both), min(side["turns"] for side in both)
         if wrong or turns >= MIN_MEETINGS:
             break
-    lines = f"{sum(numbers)} lines by both"
+    lines = f"{sum(numbers)} lines"
     if wrong:
-        return fault(f"of {lines}, appended under the lock, {wrong}", pair.remedy)
+        return fault(f"of {lines} appended under the lock, {wrong}", pair.remedy)
     if any(side["late"] for side in both):
         seen = ", ".join(f"{label} {side['late']}" for label, side in zip(pair.labels, both, strict=True))
-        return fault(f"a line of the other was not there at once: of {SEEN_LINES} lines {seen}", _stale_remedy(pair))
+        return fault(
+            f"appended lines were not visible immediately; delayed, out of {SEEN_LINES}: {seen}", _stale_remedy(pair)
+        )
     if turns < MIN_MEETINGS:
-        raise NotProved(f"nothing is proved: they hardly appended at the same time ({lines}, {turns} turns)", AGAIN)
-    return ok(f"each saw the other's line at once; of {lines} in {turns} turns each is there once, whole")
+        raise NotProved(f"inconclusive: too few concurrent appends ({lines}, {turns} writer changes)", AGAIN)
+    return ok(f"appends are visible immediately; {lines}, {turns} writer changes, none lost, torn or duplicated")
 
 
 def _stale_remedy(pair: Pair) -> str:
@@ -166,10 +167,10 @@ def _wrong_lines(both: Sequence[dict[str, int]]) -> str:
     """What is wrong with the lines by both sides' counts, ``""`` for nothing."""
     found = {
         "were lost": max(side["lost"] for side in both),
-        "were torn or doubled": max(side["strange"] for side in both),
-        "NUL bytes are between them": max(side["nuls"] for side in both),
+        "were torn or duplicated": max(side["strange"] for side in both),
+        "NUL bytes were inserted": max(side["nuls"] for side in both),
         "were found half written": sum(side["cut"] for side in both),
-        "were appended while the other appended": sum(side["overlaps"] for side in both),
+        "overlapped another append": sum(side["overlaps"] for side in both),
     }
     return ", ".join(f"{number} {what}" for what, number in found.items() if number)
 
@@ -194,12 +195,14 @@ def rename(pair: Pair) -> Check:
     wrong = []
     for label, side in zip(pair.labels, pair.meet(late=late, missing=missing), strict=True):
         if side["late"]:
-            wrong.append(f"{label} read an old text, or none, after {side['late']} of {RENAMES} renames")
+            wrong.append(f"{label} read stale or missing content after {side['late']} of {RENAMES} renames")
         if side["missing"]:
-            wrong.append(f"{label} did not find {side['missing']} of {RENAMES} names that were asked for before")
+            wrong.append(
+                f"{label} did not find {side['missing']} of {RENAMES} new files whose names it had looked up earlier"
+            )
     if wrong:
-        return fault(f"what one renames is not there for the other at once: {', '.join(wrong)}", _stale_remedy(pair))
-    return ok(f"each saw at once {RENAMES} files that were renamed over others, and names that it had missed before")
+        return fault(f"renames are not visible immediately: {', '.join(wrong)}", _stale_remedy(pair))
+    return ok(f"{RENAMES} renames and new files were visible immediately")
 
 
 def _read(path: str) -> bytes:
@@ -227,21 +230,22 @@ def death(pair: Pair) -> Check:
         beside, after = pair.ask(mail, holder, partial(_held_by_a_process, pair), True)
         if beside:
             raise NotProved(
-                f"nothing is proved: {asker} got the lock while a process started by {owner} held it", pair.remedy
+                f"inconclusive: {asker} got the lock while a process started by {owner} held it", pair.remedy
             )
         if not after:
             return fault(
                 f"{asker} did not get the lock within {FREE_S:g}s after its holder, a process of {owner}, was killed",
-                "look for a server that waits for the lease to end; until then a dead sender blocks a mailbox",
+                "check whether the file server keeps locks until their lease expires; until then a dead sender "
+                "blocks the mailbox",
             )
-    return ok(f"each got the lock within {FREE_S:g}s after the other had killed its holder")
+    return ok(f"the lock was released within {FREE_S:g}s after its holder was killed")
 
 
 @contextmanager
 def _held_by_a_process(pair: Pair) -> Iterator[None]:
     with process(pair, "hold") as child:
         if child.stdout is None or not child.stdout.read(1):
-            raise OSError("the process that was to hold the lock did not get it")
+            raise OSError("the test process could not acquire the lock")
         yield
 
 

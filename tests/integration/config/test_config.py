@@ -34,10 +34,10 @@ from sotbus.errors import ConfigError
 CONF = Path(sotbus.__file__).parents[1] / "conf"
 ID = "0123456789abcdef0123456789abcdef"
 A_HOST = (
-    "a box's host name in quotes, 1 to 110 bytes without slashes and control characters, "
-    "as 'sotbus config show' on that box gives it in box.host"
+    "a quoted host name of 1 to 110 bytes, without slashes or control characters (box.host in 'sotbus config "
+    "show' on that box)"
 )
-OWN_OR_NONE = '"own" (this box owns its comm folder whatever its mount), or no such key: the mount decides'
+OWN_OR_NONE = '"own" (this box owns its comm folder on any file system); omit the key to decide by the mount'
 
 
 @pytest.fixture
@@ -98,43 +98,46 @@ def test_a_folder_may_begin_with_a_tilde(file: Path, monkeypatch: pytest.MonkeyP
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ("[messages]\n", "1: there is no table or key 'messages' at the top; did you mean 'message'?"),
+        ("[messages]\n", "1: unknown top-level table or key 'messages'; did you mean 'message'?"),
         (
             "\n\nqqq = 1\n",
-            "3: there is no table or key 'qqq' at the top; "
-            "there are: box, comm, http, limits, mail, message, node, plugin, plugins, spawn, topology, wake",
+            "3: unknown top-level table or key 'qqq'; choose from: box, comm, http, limits, mail, message, node, "
+            "plugin, plugins, spawn, topology, wake",
         ),
-        ("max_bytes = 5\n", "1: there is no table or key 'max_bytes' at the top; it belongs to [message]"),
+        ("max_bytes = 5\n", "1: unknown top-level table or key 'max_bytes'; it belongs in [message]"),
         ("[message]\nmax_byte = 5\n", "2: [message] has no key 'max_byte'; did you mean 'max_bytes'?"),
-        ("[message]\nhome = 5\n", "2: [message] has no key 'home'; it belongs to [comm]"),
-        ("[comm]\nplugins = []\n", "2: [comm] has no key 'plugins'; it belongs at the top, above the first table"),
+        ("[message]\nhome = 5\n", "2: [message] has no key 'home'; it belongs in [comm]"),
+        (
+            "[comm]\nplugins = []\n",
+            "2: [comm] has no key 'plugins'; it belongs at the top level, before the first table",
+        ),
         (
             '[message]\nmax_bytes = "5"\n',
-            "2: [message] max_bytes is '5'; expected a whole number of bytes from 1 to 1073741824",
+            "2: [message] max_bytes is '5'; expected an integer of bytes from 1 to 1073741824",
         ),
         (
             "message.max_bytes = 0\n",
-            "1: [message] max_bytes is 0; expected a whole number of bytes from 1 to 1073741824",
+            "1: [message] max_bytes is 0; expected an integer of bytes from 1 to 1073741824",
         ),
         (
             "[message]\nmax_bytes = 0x" + "f" * 5000 + "\n",
-            "2: [message] max_bytes is a number of thousands of digits; "
-            "expected a whole number of bytes from 1 to 1073741824",
+            "2: [message] max_bytes is a number with thousands of digits; expected an integer of bytes from 1 to "
+            "1073741824",
         ),
-        ("[comm]\ntrust_owner = ''\n", "2: [comm] trust_owner is ''; expected a user's name in quotes, or a uid"),
-        ("[box]\nhub = 'a'\n", "2: [box] has no key 'hub'; it belongs to [topology]"),
-        ("topology = 'hub'\n", "1: [topology] is a table, not a single value"),
+        ("[comm]\ntrust_owner = ''\n", "2: [comm] trust_owner is ''; expected a user name in quotes, or a uid"),
+        ("[box]\nhub = 'a'\n", "2: [box] has no key 'hub'; it belongs in [topology]"),
+        ("topology = 'hub'\n", "1: [topology] must be a table, not a single value"),
         ("[topology]\n\nhub = ''\n", f"3: [topology] hub is ''; expected {A_HOST}"),
         ("[topology]\nfolder = 'mount'\n", f"2: [topology] folder is 'mount'; expected {OWN_OR_NONE}"),
-        ("\n[[box]]\n", "2: [box] is a table, not a list"),
+        ("\n[[box]]\n", "2: [box] must be a table, not a list"),
         ('[box]\nmachine_id = "x"\n', "2: [box] machine_id is 'x'; expected 32 lower-case hex digits in quotes"),
         (
             '[comm]\nhome = "here"\n',
-            "2: [comm] home is 'here'; expected an absolute path (or one that begins with \"~\") in quotes",
+            "2: [comm] home is 'here'; expected an absolute path (or one that starts with \"~\") in quotes",
         ),
         (
             '[comm]\nhome = "/\\u0000"\n',
-            "2: [comm] home is '/\\x00'; expected an absolute path (or one that begins with \"~\") in quotes",
+            "2: [comm] home is '/\\x00'; expected an absolute path (or one that starts with \"~\") in quotes",
         ),
         (
             "[comm]\nlock_wait_s = 0\n",
@@ -146,33 +149,31 @@ def test_a_folder_may_begin_with_a_tilde(file: Path, monkeypatch: pytest.MonkeyP
         ),
         (
             'plugins = "zmq"\n',
-            "1: plugins is 'zmq'; expected a list of plugin names in quotes, each once, such as [\"filesystem\"]",
+            "1: plugins is 'zmq'; expected a list of unique plugin names, such as [\"filesystem\"]",
         ),
         (
             'plugins = ["zmq", 5, {}, []]\n',
-            "1: plugins is ['zmq', 5, a table, []]; "
-            'expected a list of plugin names in quotes, each once, such as ["filesystem"]',
+            "1: plugins is ['zmq', 5, a table, []]; expected a list of unique plugin names, such as [\"filesystem\"]",
         ),
         (
             'plugins = ["zmq", "zmq"]\n',
-            "1: plugins is ['zmq', 'zmq']; expected a list of plugin names in quotes, each once, "
-            "such as [\"filesystem\"]; 'zmq' is in it twice",
+            "1: plugins is ['zmq', 'zmq']; expected a list of unique plugin names, such as [\"filesystem\"]; 'zmq' is "
+            "listed twice",
         ),
         (
             'plugins = ["a b"]\n',
-            "1: plugins is ['a b']; expected a list of plugin names in quotes, each once, "
-            "such as [\"filesystem\"]; 'a b' is not 1 to 64 of A-Za-z0-9._-",
+            "1: plugins is ['a b']; expected a list of unique plugin names, such as [\"filesystem\"]; 'a b' must be 1 "
+            "to 64 characters from A-Za-z0-9._-",
         ),
         ("plugin = 5\n", "1: plugin is 5; expected a table for each plugin, [plugin.NAME]"),
-        ("[plugin]\nzmq = 5\n", "2: [plugin.zmq] is a table, not a single value"),
+        ("[plugin]\nzmq = 5\n", "2: [plugin.zmq] must be a table, not a single value"),
         (
             "[plugin.filesytem]\n",
-            "1: [plugin.filesytem] is of no use: the list plugins does not name 'filesytem'; "
-            "did you mean 'filesystem'?",
+            "1: [plugin.filesytem] has no effect: 'filesytem' is not in 'plugins'; did you mean 'filesystem'?",
         ),
         (
             'plugins = []\n[plugin."a.b"]\n',
-            "2: [plugin.'a.b'] is of no use: the list plugins does not name 'a.b'; there are none",
+            "2: [plugin.'a.b'] has no effect: 'a.b' is not in 'plugins'; none are available",
         ),
     ],
 )
@@ -186,14 +187,14 @@ def test_each_mistake_names_line_table_key_and_what_was_expected(file: Path, tex
 @pytest.mark.parametrize(
     ("data", "said"),
     [
-        (b"[message\n", r":1: is not TOML: .*'\]'"),
-        (b"\n\nx = \n", r":3: is not TOML: Invalid value"),
-        (b"x = 1\nx = 2\n", r":2: is not TOML: Cannot overwrite a value"),
-        (b"x = " + b"9" * 5000, r": is not TOML: Exceeds the limit"),
-        (b"x = " + b"[" * 5000, r": is not TOML: "),
-        (b"# a\n# \xff\n", r":2: is not UTF-8 at byte 6"),
-        (b"# bell \x07\n", r":1: is not TOML: Found invalid character"),
-        (b"# cr \r\n#\r", r":2: is not TOML: Found invalid character"),
+        (b"[message\n", ":1: invalid TOML: .*'\\]'"),
+        (b"\n\nx = \n", ":3: invalid TOML: Invalid value"),
+        (b"x = 1\nx = 2\n", ":2: invalid TOML: Cannot overwrite a value"),
+        (b"x = " + b"9" * 5000, ": invalid TOML: Exceeds the limit"),
+        (b"x = " + b"[" * 5000, ": invalid TOML: "),
+        (b"# a\n# \xff\n", ":2: invalid UTF-8 at byte 6"),
+        (b"# bell \x07\n", ":1: invalid TOML: Found invalid character"),
+        (b"# cr \r\n#\r", ":2: invalid TOML: Found invalid character"),
     ],
 )
 def test_what_is_no_toml_is_said_with_its_line(file: Path, data: bytes, said: str) -> None:
@@ -471,20 +472,20 @@ def test_a_plugins_table_is_read_into_its_type(file: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ("", "2: [plugin.zmq] lacks the key 'endpoint'; expected text in quotes"),
+        ("", "2: [plugin.zmq] is missing the key 'endpoint'; expected a quoted string"),
         ("endpoint = 'e'\nprot = 1\n", "4: [plugin.zmq] has no key 'prot'; did you mean 'port'?"),
-        ("endpoint = 5\n", "3: [plugin.zmq] endpoint is 5; expected text in quotes"),
-        ("endpoint = 'e'\nport = true\n", "4: [plugin.zmq] port is True; expected a whole number"),
-        ("endpoint = 'e'\nport = 1.0\n", "4: [plugin.zmq] port is 1.0; expected a whole number"),
+        ("endpoint = 5\n", "3: [plugin.zmq] endpoint is 5; expected a quoted string"),
+        ("endpoint = 'e'\nport = true\n", "4: [plugin.zmq] port is True; expected an integer"),
+        ("endpoint = 'e'\nport = 1.0\n", "4: [plugin.zmq] port is 1.0; expected an integer"),
         ("endpoint = 'e'\nwait_s = inf\n", "4: [plugin.zmq] wait_s is inf; expected a number"),
         (
             "endpoint = 'e'\nwait_s = 0x" + "f" * 4000 + "\n",
-            "4: [plugin.zmq] wait_s is a number of thousands of digits; expected a number",
+            "4: [plugin.zmq] wait_s is a number with thousands of digits; expected a number",
         ),
         ("endpoint = 'e'\nquiet = 1\n", "4: [plugin.zmq] quiet is 1; expected true or false"),
-        ("endpoint = 'e'\npeers = 'p'\n", "4: [plugin.zmq] peers is 'p'; expected a list of texts in quotes"),
-        ("endpoint = 'e'\npeers = [1]\n", "4: [plugin.zmq] peers is [1]; expected a list of texts in quotes"),
-        ("endpoint = 'e'\nlimit = 'x'\n", "4: [plugin.zmq] limit is 'x'; expected a whole number or a number"),
+        ("endpoint = 'e'\npeers = 'p'\n", "4: [plugin.zmq] peers is 'p'; expected a list of quoted strings"),
+        ("endpoint = 'e'\npeers = [1]\n", "4: [plugin.zmq] peers is [1]; expected a list of quoted strings"),
+        ("endpoint = 'e'\nlimit = 'x'\n", "4: [plugin.zmq] limit is 'x'; expected an integer or a number"),
         ("endpoint = 'e'\nport = 666\n", "2: [plugin.zmq] port 666 is taken"),
     ],
 )
@@ -495,7 +496,7 @@ def test_each_mistake_in_a_plugins_table_is_named_as_well(file: Path, text: str,
 
 
 def test_a_secret_of_the_wrong_type_is_not_repeated(file: Path) -> None:
-    with pytest.raises(ConfigError, match=r"api_key cannot be used \(its value is not shown\)") as raised:
+    with pytest.raises(ConfigError, match=r"api_key is invalid \(value not shown\)") as raised:
         own(file, "endpoint = 'e'\napi_key = 4711\n")
     assert "4711" not in str(raised.value)
 
@@ -505,7 +506,7 @@ def test_a_type_that_no_table_can_fill_is_the_plugin_authors_error(file: Path) -
     class Odd:
         x: dict[str, int] = field(default_factory=dict)
 
-    with pytest.raises(TypeError, match=r"Odd\.x is dict\[str, int\]; a plugin's setting is str, int"):
+    with pytest.raises(TypeError, match="Odd\\.x is dict\\[str, int\\]; a plugin setting must be str, int"):
         settings_of("f", "zmq", {}, {}, Odd)
     with pytest.raises(TypeError, match="int is not a dataclass"):
         settings_of("f", "zmq", {}, {}, int)
@@ -632,9 +633,8 @@ def test_check_prints_ok_or_every_problem(world: World) -> None:
     done = world.run("--config", broken, "config", "check", cwd=world.base)
     assert (done.returncode, done.stdout) == (1, "")
     assert done.stderr == (
-        f"{broken}:1: there is no table or key 'x' at the top; "
-        "there are: box, comm, http, limits, mail, message, node, plugin, plugins, spawn, topology, wake\n"
-        f"{broken}:3: [box] has no key 'y'; there are: machine_id\n"
+        f"{broken}:1: unknown top-level table or key 'x'; choose from: box, comm, http, limits, mail, message, "
+        f"node, plugin, plugins, spawn, topology, wake\n{broken}:3: [box] has no key 'y'; choose from: machine_id\n"
     )
     done = world.run("config", "check", "--json", broken, sound, "none.toml", cwd=world.base)
     answer = json.loads(done.stdout)
@@ -685,7 +685,7 @@ def test_show_names_the_variable_of_what_the_environment_says(world: World) -> N
     told = {row["variable"]: row["value"] for row in rows.values() if row["source"] == "environment"}
     waits = {"SOT_LOCK_WAIT_SECS": 1.5, "SOT_INBOX_LOCK_WAIT_SECS": 2, "SOT_INBOX_READ_WAIT_SECS": 9}
     assert told == given | waits
-    assert rows["comm.lock_wait_s"]["note"] == f"goes before {world.base}/c.toml:2"
+    assert rows["comm.lock_wait_s"]["note"] == f"overrides {world.base}/c.toml:2"
 
 
 def test_show_says_default_and_machine_for_the_rest(world: World) -> None:
@@ -727,10 +727,10 @@ def test_show_says_where_the_node_is_and_which_of_its_sources_counts(world: Worl
         assert (rows[name]["value"], rows[name]["source"], rows[name]["line"]) == (value, "file", line)
     row = shown(world, text, SOT_SOCKET="unix:/env/node.sock")["node.socket"]
     assert (row["value"], row["variable"]) == ("/env/node.sock", "SOT_SOCKET")
-    assert row["note"] == f"goes before {world.base}/c.toml:3"
+    assert row["note"] == f"overrides {world.base}/c.toml:3"
     row = shown(world, text, SOT_SOCKET="ssh:hub")["node.socket"]
     assert (row["value"], row["variable"]) == (None, "SOT_SOCKET")
-    assert row["note"] == f"ssh endpoints are not spoken by sotbus: ssh:hub; goes before {world.base}/c.toml:3"
+    assert row["note"] == f"ssh endpoints are not spoken by sotbus: ssh:hub; overrides {world.base}/c.toml:3"
     row = shown(world, None, XDG_STATE_HOME="/srv/xdg")["node.state"]
     assert (row["value"], row["source"]) == ("/srv/xdg/sotbus", "default")
 
@@ -781,7 +781,7 @@ def test_path_prints_the_file_that_is_read_and_all_prints_every_candidate(world:
     folder = world.base / ".config" / "sotbus"
     done = world.run("config", "path", cwd=world.base)
     assert (done.returncode, done.stdout) == (0, "")
-    assert done.stderr == "note: no config file is there; the defaults for one box apply\n"
+    assert done.stderr == "note: no config file found; using the defaults\n"
     folder.mkdir(parents=True)
     (folder / "config.toml").touch()
     assert world.run("config", "path", cwd=world.base).stdout == f"{folder}/config.toml\n"
@@ -792,7 +792,7 @@ def test_path_prints_the_file_that_is_read_and_all_prints_every_candidate(world:
         f"file of this host absent     {folder}/vm.toml",
         f"common file       there      {folder}/config.toml",
     ]
-    assert (done.returncode, done.stderr) == (1, "/nowhere.toml: is not there\n")
+    assert (done.returncode, done.stderr) == (1, "/nowhere.toml: no such file\n")
     given = write(world, "c.toml", "")
     done = world.run("config", "path", "--all", "--json", "--config", given, cwd=world.base)
     assert json.loads(done.stdout)[0] == {"way": "--config", "file": given, "state": "read"}

@@ -124,7 +124,7 @@ def test_its_harness_is_found_by_the_name_of_the_harness(target: Path, tmp_path:
     (tmp_path / "sotbus").mkdir()
     (tmp_path / "sotbus" / "config.toml").write_text('plugins = ["filesystem", "stranger"]\n')
     done = run(target, "-c", NAMED, str(tmp_path), cwd=tmp_path)
-    assert done.stdout == 'call the tool mail_read\nno loaded plugin has a harness "dinghy"\n', done.stderr
+    assert done.stdout == 'call the tool mail_read\nno loaded plugin provides the harness "dinghy"\n', done.stderr
 
 
 def test_it_is_not_imported_where_the_config_does_not_name_it(target: Path, tmp_path: Path) -> None:

@@ -184,7 +184,7 @@ SEEDS: dict[str, tuple[Callable[[World], object], str, str]] = {
     "registry that is not JSON": (put("registry.json", "{"), "registry-json", "not JSON"),
     "registry whose agents are no object": (put("registry.json", '{"agents": []}'), "registry-json", "not an object"),
     "registry missing": (lambda world: os.unlink(world.folder.registry), "registry", "is missing"),
-    "registry a folder": (folder_at("registry.json"), "registry", "no regular file"),
+    "registry a folder": (folder_at("registry.json"), "registry", "not a regular file"),
     "entry that is no object": (
         lambda world: edit_registry(world, lambda agents: agents.update(c=None)),
         "registry-entries",
@@ -210,7 +210,7 @@ SEEDS: dict[str, tuple[Callable[[World], object], str, str]] = {
     "record missing": (lambda world: os.unlink(world.folder.manager_record), "record", "is missing"),
     "record a folder": (folder_at("inbox-lock-manager"), "record", "is a folder"),
     "record empty": (put("inbox-lock-manager", ""), "record", "names no lock manager"),
-    "lock a folder": (folder_at(".registry.lock"), "registry-lock", "an older version"),
+    "lock a folder": (folder_at(".registry.lock"), "registry-lock", "an older client"),
     "lock that names no holder": (put(".registry.lock", "hello\n"), "registry-lock", "names no holder (hello)"),
     "lock held for an hour by another machine": (
         lambda world: lock_by(world, f"far:{OTHER_MACHINE}:boot:4026531836:77:5", 3600),
@@ -227,17 +227,25 @@ SEEDS: dict[str, tuple[Callable[[World], object], str, str]] = {
         "registry-lock-holder",
         "has rebooted since",
     ),
-    "cursor that is garbage": (put("read/b-vm.cursor", "twelve"), "cursor-text", "stamp of the past: @b-vm"),
+    "cursor that is garbage": (put("read/b-vm.cursor", "twelve"), "cursor-text", "past timestamp): @b-vm"),
     "cursor with a stamp of the future": (
         put("read/b-vm.cursor", "2999-01-01T00:00:00Z"),
         "cursor-text",
-        "stamp of the past: @b-vm",
+        "past timestamp): @b-vm",
     ),
     "cursor that is empty": (put("read/b-vm.cursor", ""), "cursor-text", "@b-vm"),
     "cursor that is a folder": (folder_at("read/c.cursor"), "cursor-text", "@c (it is a folder"),
-    "cursor past the end": (put("read/b-vm.cursor", "7 1-1"), "cursor-end", "@b-vm counts 7 of 2 lines"),
-    "cursor of an inbox that is gone": (put("read/gone.cursor", "1"), "cursor-end", "@gone counts 1 of 0 lines"),
-    "self file without a root": (put("self/vm__row1.txt", "a-vm\nrepo=a\n"), "self-files", "no usable root= line"),
+    "cursor past the end": (
+        put("read/b-vm.cursor", "7 1-1"),
+        "cursor-end",
+        "@b-vm is at line 7, but its inbox has 2 lines",
+    ),
+    "cursor of an inbox that is gone": (
+        put("read/gone.cursor", "1"),
+        "cursor-end",
+        "@gone is at line 1, but its inbox has 0 lines",
+    ),
+    "self file without a root": (put("self/vm__row1.txt", "a-vm\nrepo=a\n"), "self-files", "no valid root= line"),
     "self file that cannot be read": (folder_at("self/vm__row1.txt"), "self-files", "cannot be read"),
     "self file of an unknown handle": (
         put("self/vm__row1.txt", "nobody\nrepo=a\nroot=/a\n"),
@@ -276,7 +284,8 @@ def test_the_remedys_command_fixes_it(seeded: World, seed: str) -> None:
     spoil, name, _ = SEEDS[seed]
     spoil(seeded)
     remedy = faults_of(place_of(seeded))[name].remedy
-    command = remedy.removeprefix("run: ").split(";")[0]
+    quoted = re.match(r"run '(.*?)'", remedy)
+    command = quoted[1] if quoted else remedy.removeprefix("run: ").split(";")[0]
     entry = SUPPORT / "sotbus_command.py"
     script = f'sotbus() {{ "{sys.executable}" "{entry}" "$@"; }}\n{command}'
     done = subprocess.run(["sh", "-c", script], env=seeded.environ(), capture_output=True, text=True, check=False)
@@ -339,7 +348,7 @@ def test_a_box_without_a_usable_name_is_at_fault(seeded: World, box: dict[str, A
 def test_a_lock_of_which_no_box_can_prove_anything_names_the_way_out(seeded: World) -> None:
     lock_by(seeded, "far:-:-:-:77:-", 3600)
     remedy = faults_of(place_of(seeded))["registry-lock-age"].remedy
-    assert remedy.startswith("no box can prove its death")
+    assert remedy.startswith("no box can verify whether the holder is alive")
     assert f"rm {seeded.folder.registry_lock}" in remedy
 
 
@@ -356,7 +365,7 @@ def test_a_writer_whose_clock_was_ahead_of_the_files_is_found_after_the_fact(see
     edit_registry(seeded, lambda agents: agents["a-vm"].update(joined=stamp(hour_ago)))
     os.utime(seeded.folder.registry, (hour_ago, hour_ago))
     text = faults_of(place_of(seeded))["clock-skew"].text
-    assert re.search(r"last_seen of @a-vm \(host vm\) is 3(599|600)s ahead of the registry file's own time", text)
+    assert re.search("last_seen of @a-vm \\(host vm\\) is 3(599|600)s ahead of the registry's modification time", text)
 
 
 def test_a_torn_tail_that_a_writer_is_just_writing_is_no_fault(seeded: World) -> None:
@@ -380,7 +389,7 @@ def test_the_files_of_sessions_that_have_ended_or_whose_end_nothing_tells_are_no
     write(seeded.home / "self" / "vm__nopane.txt", "nobody\nrepo=a\nroot=/a\n")
     write(seeded.home / "self" / "far__row.txt", "nobody\nrepo=a\nroot=/a\n")
     check = checks_of(place_of(seeded))["self-handles"]
-    assert (check.status, check.text) == (OK, "every handle is listed; 2 files of ended sessions")
+    assert (check.status, check.text) == (OK, "every handle is listed; 2 files left by exited sessions")
 
 
 def test_leftover_temp_files_and_markers_are_named_and_no_fault(seeded: World) -> None:
@@ -407,7 +416,7 @@ def test_a_run_changes_nothing_not_even_on_a_spoiled_folder(seeded: World) -> No
 def test_a_box_that_never_joined_is_told_to_and_nothing_is_made(world: World) -> None:
     checks = checks_of(place_of(world))
     assert [name for name, check in checks.items() if check.status == FAULT] == ["folder"]
-    assert checks["folder"].remedy == "run: sotbus setup; or, without agents, run: sotbus init"
+    assert checks["folder"].remedy == "run 'sotbus setup', or 'sotbus init' if you use no agents"
     assert not world.home.exists()
 
 
@@ -440,7 +449,7 @@ NFS4 = "21 1 0:2 / / rw - nfs4 srv:/x rw,vers=4.2,local_lock=none\n"
 NFS3 = "21 1 0:2 / / rw - nfs srv:/x rw,vers=3,local_lock=none\n"
 RUN = "run: sotbus init (or start its node)"
 HUB = "the hub at $SOT_RELAY_ENDPOINT"
-BY_NODE = "or have this box's node hand its mail on: run: sotbus serve"
+BY_NODE = "or forward mail through this box's node: run 'sotbus serve'"
 OWN = "this box is the hub of its own folder, while far is the topology's"
 
 
@@ -465,7 +474,7 @@ def test_a_record_is_made_where_the_role_says(
     assert check.remedy == f"{where}remove it: rm {path}; then {RUN}"
     os.unlink(path)
     check = faults_of(place_of(seeded, topology=topology))["record"]
-    assert check.text == f"{path} is missing, so it is not known whose lock the inboxes are under; {role}"
+    assert check.text == f"{path} is missing, so the lock manager of the inboxes is unknown; {role}"
     assert check.remedy == where + RUN
     write(path, f"{manager}\n{OTHER_MACHINE}\n")
     checks = checks_of(place_of(seeded, topology=topology))
@@ -487,8 +496,8 @@ def test_a_guest_whose_manager_differs_is_told_how_to_mount_or_whence_to_send(se
     seeded.mountinfo.write_text(NFS3)
     check = differing(seeded, f"nfs4 srv:/x\n{OTHER_MACHINE}\n", Topology("far"))
     assert check.text == (
-        f"the record names nfs4 srv:/x, written by machine {OTHER_MACHINE}, and this box's lock manager is "
-        f"none@{MACHINE}, so it files nothing itself; this box is a guest of far"
+        f"the record names nfs4 srv:/x, written by machine {OTHER_MACHINE}, but this box's lock manager is "
+        f"none@{MACHINE}, so it cannot file mail directly; this box is a guest of far"
     )
     assert check.remedy == f"mount srv:/x here as far does (NFS v4 with local_lock=none), or send from far; {BY_NODE}"
 
@@ -509,14 +518,14 @@ def test_a_hub_is_told_to_renew_its_record_or_to_begin_another(seeded: World, to
     assert topology.described(f"local {MACHINE}", "vm") in check.text
     assert check.remedy == RUN
     check = differing(seeded, f"nfs4 srv:/x\n{OTHER_MACHINE}\n", topology)
-    assert check.remedy == f"stop every daemon on it, rm {seeded.folder.manager_record}; then {RUN}"
+    assert check.remedy == f"stop every daemon that uses the folder, rm {seeded.folder.manager_record}; then {RUN}"
 
 
 def test_a_box_alone_under_another_machines_record_is_told_both_ways_out(seeded: World) -> None:
     check = differing(seeded, f"nfs4 srv:/x\n{OTHER_MACHINE}\n", NO_TOPOLOGY)
     assert check.remedy == (
-        f"if the folder is this box's: stop every daemon on it, rm {seeded.folder.manager_record}; then "
-        "run: sotbus init; else mount it as that machine does"
+        "if this box owns the folder: stop every daemon that uses the folder, rm "
+        f"{seeded.folder.manager_record}; then run: sotbus init; otherwise mount it the same way as that machine"
     )
 
 
@@ -524,19 +533,17 @@ def test_where_the_role_is_not_known_that_is_to_be_fixed_first(seeded: World) ->
     path = Path(seeded.folder.manager_record)
     path.unlink()
     place = Place(seeded.folder, seeded.box(), plugins=lambda: "none", config_problem=ConfigError("x"))
-    assert faults_of(place)["record"].remedy == ("fix the config first, which may name the folder's hub (see config)")
+    assert faults_of(place)["record"].remedy == ("fix the config first; it may name the folder's hub (see config)")
     write(path, f"nfs4 srv:/x\n{OTHER_MACHINE}\n")
     place = Place(seeded.folder, seeded.box(), plugins=lambda: "none", config_problem=ConfigError("x"))
     assert faults_of(place)["record-manager"].remedy == (
-        "fix the config first, which may name the folder's hub (see config)"
+        "fix the config first; it may name the folder's hub (see config)"
     )
     path.unlink()
     seeded.mountinfo.unlink()
     found = faults_of(place_of(seeded, topology=Topology("far")))
     assert "counts as a guest of far, because its mount is unknown" in found["record"].text
-    assert found["record"].remedy == (
-        "find out first why this box's lock manager is not known (see lock-manager): its role depends on that"
-    )
+    assert found["record"].remedy == ("fix the lock manager first; this box's role depends on it (see lock-manager)")
     assert faults_of(place_of(seeded, topology=Topology("vm")))["record"].remedy == RUN
 
 
@@ -584,7 +591,7 @@ def test_a_registry_that_may_not_be_read_is_given_its_mode_back_and_never_moved_
     assert "aside" not in caught.value.hint
     found = faults_of(place_of(seeded))
     assert list(found) == ["registry"]
-    assert found["registry"].text.endswith(f"may not read and write {path}: its mode is 0000")
+    assert found["registry"].text.endswith(f"has no read and write access to {path}: its mode is 0000")
     assert found["registry"].remedy == f"run: chmod u+rw {path}"
 
 
@@ -598,7 +605,7 @@ def test_a_folder_of_another_user_is_not_taken_from_them(
     checks = checks_of(place_of(seeded))
     found = checks["folder-parts" if part else "folder"]
     owner = os.stat(path).st_uid
-    assert f"this user (uid 54321) may not read and write {path}, which belongs to " in found.text
+    assert f"this user (uid 54321) has no read and write access to {path}, which belongs to " in found.text
     assert f"uid {owner}" in found.text
     assert (found.status, "chown" in found.remedy) == (FAULT, False)
     assert "SOT_COMM_HOME" in found.remedy
@@ -629,7 +636,7 @@ def test_a_part_that_cannot_be_looked_at_is_not_called_missing(seeded: World, mo
     monkeypatch.setattr(folder_checks, "is_there", lambda path: path == str(seeded.home) or bool(denies(path)))
     found = faults_of(place_of(seeded))
     assert list(found) == ["folder-parts"]
-    assert "may not read and write" in found["folder-parts"].text
+    assert "has no read and write access to" in found["folder-parts"].text
 
 
 def test_the_space_of_the_nodes_state_folder_is_looked_at_too(seeded: World, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -639,7 +646,7 @@ def test_the_space_of_the_nodes_state_folder_is_looked_at_too(seeded: World, mon
     assert "; the node's state folder: " in checks_of(place_of(seeded))["space"].text
     full = SimpleNamespace(f_bavail=1, f_frsize=4096, f_blocks=9, f_files=9, f_favail=9)
     monkeypatch.setattr(os, "statvfs", lambda path: full if path == state else real(path))
-    assert faults_of(place_of(seeded))["space"].text == f"4.0 KiB are free under {state}"
+    assert faults_of(place_of(seeded))["space"].text == f"only 4.0 KiB free in {state}"
 
 
 def test_a_check_that_hangs_is_a_fault_of_its_name_and_the_rest_is_skipped(seeded: World) -> None:
@@ -664,12 +671,12 @@ def test_what_the_plugins_judge_raises_is_the_fault_of_the_plugins(seeded: World
 
 def test_the_configs_plugins_are_judged_by_loading_them() -> None:
     config = Config()
-    assert loadable(config) == "can be loaded: filesystem, nfs, claude, codex, pi and 3 more"
+    assert loadable(config) == "loaded: filesystem, nfs, claude, codex, pi and 3 more"
     config.plugin_tables = {"nfs": {"x": 1}}
     with pytest.raises(ConfigError, match=r"\[plugin.nfs\] belongs to a plugin that has no settings"):
         loadable(config)
     config.plugins, config.plugin_tables = (), {}
-    assert loadable(config) == "the config names none"
+    assert loadable(config) == "none configured"
     config.plugins = ("no-such-plugin",)
     with pytest.raises(PluginError, match="no-such-plugin"):
         loadable(config)
@@ -746,4 +753,4 @@ def test_a_folder_in_the_way_of_the_comm_folder_is_named(tmp_path: Path, world: 
     write(world.home, "a file")
     found = faults_of(Place(Folder(str(world.home)), world.box(), plugins=lambda: "none"))
     assert list(found) == ["folder"]
-    assert "is no folder" in found["folder"].text
+    assert "is not a folder" in found["folder"].text

@@ -101,7 +101,7 @@ def write_config(world: World, text: str) -> str:
 
 def test_without_a_topology_no_node_is_needed(own: World) -> None:
     check = checked(place_of(own, NO_TOPOLOGY))
-    assert (check.status, check.text) == (OK, "no node runs here; none is needed")
+    assert (check.status, check.text) == (OK, "no node is running; none is needed")
 
 
 def test_a_node_that_holds_the_folder_and_cannot_be_asked_is_a_fault(own: World) -> None:
@@ -140,40 +140,40 @@ HALF_UP = told(links=[link("linked"), link("guest", up=False)])
 @pytest.mark.parametrize(
     ("topology", "view", "status", "text", "remedy"),
     [
-        (NO_TOPOLOGY, told(), OK, "runs, no links", ""),
-        (NO_TOPOLOGY, told(comm_folder="/other"), OK, "runs for another comm folder, /other, no links", ""),
-        (NO_TOPOLOGY, STRANGE, OK, "a daemon answers here, and tells no state: unknown op", ""),
-        (LINKED, STRANGE, SKIPPED, "a daemon answers here, and tells no state: unknown op", ""),
-        (HUB, HALF_UP, OK, "runs, 1 of 2 links up", ""),
+        (NO_TOPOLOGY, told(), OK, "running, no links", ""),
+        (NO_TOPOLOGY, told(comm_folder="/other"), OK, "running for another comm folder, /other, no links", ""),
+        (NO_TOPOLOGY, STRANGE, OK, "a daemon is running but does not report its status: unknown op", ""),
+        (LINKED, STRANGE, SKIPPED, "a daemon is running but does not report its status: unknown op", ""),
+        (HUB, HALF_UP, OK, "running, 1 of 2 links up", ""),
         (HUB, NodeView(silent="no answer"), FAULT, "no answer", AGAIN),
         (LINKED, NodeView(silent="no answer"), FAULT, "no answer", AGAIN),
         (
             LINKED,
             NOT_ANSWERED,
             FAULT,
-            f"no node answers here, and mail for hub goes by it: {NOT_ANSWERED.absent}",
+            f"no node is running, but mail for hub needs one: {NOT_ANSWERED.absent}",
             SERVE,
         ),
-        (LINKED, told(links=[link("peer", up=False), link()]), OK, "runs, link to root.hub up", ""),
+        (LINKED, told(links=[link("peer", up=False), link()]), OK, "running, link to root.hub up", ""),
         (
             LINKED,
             told(links=[link("peer"), link(up=False, why="nobody answers")]),
             FAULT,
-            "runs (pid 77), link to root.hub down: nobody answers",
-            "see that the node of root.hub runs",
+            "running (pid 77), link to root.hub down: nobody answers",
+            "check that the node root.hub is running",
         ),
         (
             LINKED,
             told(links=[link(up=False)], deliveries={}),
             FAULT,
-            "runs (pid 77), link to root.hub down: no plugin that the config names holds links",
+            "running (pid 77), link to root.hub down: no transport plugin is configured",
             'add "zmq" to plugins in the config',
         ),
         (
             LINKED,
             told(links=[link("peer"), link("linked")]),
             FAULT,
-            "runs (pid 77), and none of its peers is its hub, so no mail gets to hub",
+            "running (pid 77), but no peer has the role hub, so mail cannot reach hub",
             "run: sotbus keys trust USER.hub 'KEY' --role hub --address tcp://hub:PORT",
         ),
     ],
@@ -200,14 +200,14 @@ def test_a_hub_that_is_trusted_since_the_node_read_its_peers_needs_only_a_reload
 def test_a_link_whose_ends_take_each_other_for_the_same_is_a_fault(own: World, topology: Topology) -> None:
     words = clash("linked", "linked")
     check = checked(place_of(own, topology, told(links=[link(), link("linked", clash=words)])))
-    assert (check.status, check.text) == (FAULT, f"runs (pid 77), link to root.linked: {words}")
+    assert (check.status, check.text) == (FAULT, f"running (pid 77), link to root.linked: {words}")
     assert "sotbus keys trust" in check.remedy
 
 
 @pytest.mark.parametrize("topology", [LINKED, HUB])
 def test_in_a_topology_a_node_of_another_folder_is_a_fault(own: World, topology: Topology) -> None:
     check = checked(place_of(own, topology, told(links=[link()], comm_folder="/other")))
-    assert (check.status, check.text) == (FAULT, "runs (pid 77), but for another comm folder, /other")
+    assert (check.status, check.text) == (FAULT, "running (pid 77), but for another comm folder, /other")
     assert f"SOT_COMM_HOME={own.home} sotbus serve" in check.remedy
 
 
@@ -225,7 +225,7 @@ def test_a_state_of_another_shape_is_no_failure_of_the_check(own, runtime, statu
 def test_a_hub_that_is_linked_to_nobody_needs_no_node(own: World) -> None:
     check = checked(place_of(own, Topology("VM")))
     assert check.status == OK
-    assert check.text == "no node runs here; none is needed: no other box is linked to this one"
+    assert check.text == "no node is running; none is needed: no other box is linked to this one"
     silent = 'plugins = ["zmq"]\n[plugin.zmq]\nheartbeat_s = 1.0\n'
     assert checked(place_of(own, HUB, config_path=write_config(own, silent))) == check
 
@@ -234,7 +234,7 @@ def test_a_hub_that_other_boxes_dial_needs_its_node(own: World) -> None:
     listens = 'plugins = ["zmq"]\n[plugin.zmq]\nlisten = "tcp://*:7710"\n'
     check = checked(place_of(own, HUB, config_path=write_config(own, listens)))
     assert (check.status, check.remedy) == (FAULT, SERVE)
-    assert check.text.startswith("this box is the hub, and other boxes cannot reach it: no daemon is at unix:")
+    assert check.text.startswith("this box is the hub, but other boxes cannot reach it: no daemon is at unix:")
     write_peers(own, "linked")
     assert checked(place_of(own, HUB)).remedy == SERVE
 
@@ -252,7 +252,7 @@ def test_a_hub_whose_node_no_box_can_reach_is_a_fault(own: World) -> None:
     ):
         check = checked(place_of(own, hub, told(**status), config_path=listens))
         assert check.status == verdict, check.text
-        assert ("reaches it" in check.text) == (verdict == FAULT)
+        assert ("cannot reach it" in check.text) == (verdict == FAULT)
 
 
 # ---- a guest
@@ -262,10 +262,10 @@ def test_a_guest_that_files_itself_needs_no_node(mounted: World) -> None:
     Path(mounted.folder.manager_record).write_text(f"none@{MACHINE}\n{OTHER_MACHINE}\n")
     check = checked(place_of(mounted, LINKED))
     assert check.status == OK
-    assert check.text == "no node runs here; none is needed: this box files its mail itself"
+    assert check.text == "no node is running; none is needed: this box files its mail directly"
     check = checked(place_of(mounted, LINKED, told()))
     assert check.status == OK
-    assert check.text == "runs, no links; it has no hub, and needs none: this box files its mail itself"
+    assert check.text == "running, no links; no hub is configured or needed: this box files its mail directly"
 
 
 def test_a_guest_that_files_itself_and_has_a_hub_as_its_peer_needs_that_link(mounted: World) -> None:
@@ -282,21 +282,24 @@ def test_a_guest_whose_node_reaches_the_hub_has_no_fault(mounted: World) -> None
     place = place_of(mounted, LINKED, told(links=[link()]))
     assert [check.name for check in checkup.run(place) if check.status == FAULT] == []
     assert checked(place, "record-manager").text == (
-        f"the record names local {OTHER_MACHINE}, so this box files nothing itself; its mail goes by this box's "
-        "node to root.hub; this box is a guest of hub"
+        f"the record names local {OTHER_MACHINE}, so this box cannot file mail directly; its mail goes through "
+        "this box's node to root.hub; this box is a guest of hub"
     )
 
 
 @pytest.mark.parametrize(
     ("view", "remedy"),
     [
-        (NOT_ANSWERED, "run: sotbus serve"),
-        (NodeView(silent="it hangs"), "see what it last logged, end it, then run: sotbus serve"),
-        (NodeView(strange="unknown op"), "see that it reaches the hub"),
+        (NOT_ANSWERED, "run 'sotbus serve'"),
+        (NodeView(silent="it hangs"), "check the node's log, stop the node, then run 'sotbus serve'"),
+        (NodeView(strange="unknown op"), "check that it can reach the hub"),
         (told(), "run: sotbus keys trust USER.hub"),
         (told(links=[link("peer")]), "run: sotbus keys trust USER.hub"),
-        (told(links=[link(up=False)]), "see that the node of root.hub runs"),
-        (told(links=[link()], comm_folder="/other"), "if that is the right one: SOT_COMM_HOME=/other sotbus doctor"),
+        (told(links=[link(up=False)]), "check that the node root.hub is running"),
+        (
+            told(links=[link()], comm_folder="/other"),
+            "if that is the right folder, run: SOT_COMM_HOME=/other sotbus doctor",
+        ),
     ],
 )
 def test_a_guest_whose_node_does_not_reach_the_hub_is_told_what_would(
@@ -304,9 +307,9 @@ def test_a_guest_whose_node_does_not_reach_the_hub_is_told_what_would(
 ) -> None:
     check = checked(place_of(mounted, LINKED, view), "record-manager")
     assert check.status == FAULT
-    assert check.text.endswith("so it files nothing itself; this box is a guest of hub")
+    assert check.text.endswith("so it cannot file mail directly; this box is a guest of hub")
     assert check.remedy.startswith("send from hub, if the folder is on its own disk")
-    assert f"; or have this box's node hand its mail on: {remedy}" in check.remedy
+    assert f"; or forward mail through this box's node: {remedy}" in check.remedy
 
 
 def test_the_hubs_own_record_is_not_made_good_by_a_link(own: World) -> None:
@@ -368,10 +371,10 @@ def test_the_daemon_at_the_hubs_address_is_as_good_for_sending(mounted: World, r
         place = place_of(mounted, relayed, env={"SOT_RELAY_ENDPOINT": f"unix:{path}"})
         check = checked(place)
         assert (check.status, checked(place, "record-manager").status) == (OK, OK)
-        assert check.text == "no node runs here; mail for other boxes goes to the daemon at $SOT_RELAY_ENDPOINT"
+        assert check.text == "no node is running; mail for other boxes goes to the daemon at $SOT_RELAY_ENDPOINT"
         assert "its mail goes to the daemon at $SOT_RELAY_ENDPOINT" in checked(place, "record-manager").text
     check = checked(place_of(mounted, relayed, env={"SOT_RELAY_ENDPOINT": f"unix:{path}"}))
-    assert (check.status, check.remedy) == (FAULT, "run: sotbus serve")
+    assert (check.status, check.remedy) == (FAULT, "run 'sotbus serve'")
     assert f"; $SOT_RELAY_ENDPOINT: no daemon is at unix:{path}" in check.text
     check = checked(place_of(mounted, relayed, env={"SOT_RELAY_ENDPOINT": "ssh:hub"}))
     assert "ssh endpoints are not spoken" in check.text
@@ -393,7 +396,7 @@ def test_the_socket_that_the_config_names_is_asked_and_the_variables_goes_before
     with daemon(path, REFUSES):
         assert "unknown op" in checked(place_of(own, NO_TOPOLOGY, config_path=config)).text
         place = place_of(own, NO_TOPOLOGY, config_path=config, env={"SOT_SOCKET": str(path) + ".not"})
-        assert checked(place).text == "no node runs here; none is needed"
+        assert checked(place).text == "no node is running; none is needed"
 
 
 def test_where_config_or_folder_cannot_be_used_it_is_not_judged(own: World, tmp_path: Path) -> None:
@@ -430,13 +433,13 @@ def joined(nodes: NodeWorld) -> NodeWorld:
 
 def test_a_box_alone_is_sound_with_its_node_and_without(joined: NodeWorld) -> None:
     status, checks = doctor(joined)
-    assert (status, checks["node"]["text"]) == (0, "no node runs here; none is needed")
+    assert (status, checks["node"]["text"]) == (0, "no node is running; none is needed")
     node = joined.serve()
     status, checks = doctor(joined)
-    assert (status, checks["node"]["status"], checks["node"]["text"]) == (0, OK, "runs, no links")
+    assert (status, checks["node"]["status"], checks["node"]["text"]) == (0, OK, "running, no links")
     assert node.end() == 0
     status, checks = doctor(joined)
-    assert (status, checks["node"]["text"]) == (0, "no node runs here; none is needed")
+    assert (status, checks["node"]["text"]) == (0, "no node is running; none is needed")
 
 
 def test_a_node_that_stands_still_is_a_fault(joined: NodeWorld) -> None:
@@ -458,16 +461,16 @@ def test_a_guest_of_a_real_hub_is_told_each_step_until_its_mail_goes(guest: Gues
         return found
 
     status, checks = doctor(guest.hub, guest.hub_env)
-    assert (status, checks["node"]["remedy"]) == (1, "run: sotbus serve")
+    assert (status, checks["node"]["remedy"]) == (1, "run 'sotbus serve'")
     hub = guest.serve_hub()
     status, checks = doctor(guest.hub, guest.hub_env)
-    assert (status, checks["node"]["text"]) == (0, "runs, 0 of 1 link up")
+    assert (status, checks["node"]["text"]) == (0, "running, 0 of 1 link up")
 
     assert set(found := faults()) == {"record-manager", "node"}
-    assert found["node"].startswith("no node answers here")
+    assert found["node"].startswith("no node is running")
     node = guest.box.serve()
     assert set(found := faults()) == {"record-manager", "node"}
-    assert found["node"].startswith(f"runs (pid {node.pid}), and none of its peers is its hub")
+    assert found["node"].startswith(f"running (pid {node.pid}), but no peer has the role hub")
     guest.run(guest.box, {}, *guest.trust)
     os.kill(node.pid, signal.SIGHUP)
     until(lambda: guest.box.state()["links"])
@@ -475,15 +478,15 @@ def test_a_guest_of_a_real_hub_is_told_each_step_until_its_mail_goes(guest: Gues
 
     status, checks = doctor(guest.box)
     assert status == 0, checks
-    assert checks["node"]["text"] == f"runs, link to {guest.name} up"
-    assert f"its mail goes by this box's node to {guest.name}" in checks["record-manager"]["text"]
+    assert checks["node"]["text"] == f"running, link to {guest.name} up"
+    assert f"its mail goes through this box's node to {guest.name}" in checks["record-manager"]["text"]
     status, checks = doctor(guest.hub, guest.hub_env)
-    assert (status, checks["node"]["text"]) == (0, "runs, 1 of 1 link up")
+    assert (status, checks["node"]["text"]) == (0, "running, 1 of 1 link up")
 
     assert hub.end() == 0
     guest.until_link(up=False)
     why = until(lambda: guest.box.state()["links"][0]["why"])
     assert why
     assert set(found := faults()) == {"record-manager", "node"}
-    assert found["node"].startswith(f"runs (pid {node.pid}), link to {guest.name} down: ")
-    assert "it does not say why" not in found["node"]
+    assert found["node"].startswith(f"running (pid {node.pid}), link to {guest.name} down: ")
+    assert "reason unknown" not in found["node"]

@@ -133,9 +133,11 @@ def test_two_boxes_whose_lock_excludes_may_share_the_folder(shared: World) -> No
     assert list(checks) == NAMES
     assert [(check.name, check.text) for check in checks.values() if check.status != OK] == []
     assert checks["peer-lock-manager"].text == "nfs4 srv:/x on both"
-    holds, waited = map(int, re.findall(r"of (\d+) holds by both, (\d+)", checks["peer-exclusion"].text)[0])
+    holds, waited = map(int, re.findall(r"(\d+) holds, (\d+) contended", checks["peer-exclusion"].text)[0])
     assert holds > waited >= proofs.MIN_MEETINGS
-    assert re.fullmatch(r"verdict: (box-[ab]) and (?!\1)box-[ab] may share this folder: the lock excludes .*", verdict)
+    assert re.fullmatch(
+        r"verdict: (box-[ab]) and (?!\1)box-[ab] may share this folder: the lock is exclusive .*", verdict
+    )
 
 
 def test_a_lock_that_does_not_exclude_is_found_by_the_holds_and_by_the_lines(shared: World) -> None:
@@ -144,11 +146,11 @@ def test_a_lock_that_does_not_exclude_is_found_by_the_holds_and_by_the_lines(sha
     text = checks["peer-exclusion"].text
     assert "box-a got it for writing while box-b held it for writing" in text
     assert "box-b got it for reading while box-a held it for writing" in text
-    assert re.search(r"of \d+ holds by both [1-9]\d* began while the other was in one", text)
+    assert re.search(r"[1-9]\d* of \d+ holds overlapped", text)
     assert "box-a got it for writing while box-b held it for reading" in checks["peer-readers"].text
-    assert re.search(r"[1-9]\d* were appended while the other appended", checks["peer-append"].text)
+    assert re.search("[1-9]\\d* overlapped another append", checks["peer-append"].text)
     assert verdict.startswith("verdict: do NOT let box-")
-    assert "the lock does not exclude between them, " in verdict
+    assert "the lock is not exclusive between them, " in verdict
     assert verdict.endswith(checks["peer-exclusion"].remedy)
 
 
@@ -162,8 +164,8 @@ def test_a_lock_that_is_kept_from_a_second_reader_is_a_fault(shared: World, monk
 @pytest.mark.parametrize(
     ("name", "text"),
     [
-        ("peer-exclusion", r"met at the lock \(\d+ holds, \d+ waited for\)"),
-        ("peer-append", r"appended at the same time \(18 lines by both, \d+ turns\)"),
+        ("peer-exclusion", r"contention for the lock \(\d+ holds, \d+ contended\)"),
+        ("peer-append", "concurrent appends \\(18 lines, \\d+ writer changes\\)"),
     ],
 )
 def test_boxes_that_hardly_met_try_again_and_have_then_proved_nothing(
@@ -174,8 +176,8 @@ def test_boxes_that_hardly_met_try_again_and_have_then_proved_nothing(
     monkeypatch.setattr(proofs, "LINES", 3)
     checks, verdict = both(shared)
     assert faults(checks) == [name]
-    assert re.fullmatch(f"nothing is proved: they hardly {text}", checks[name].text)
-    assert re.match(rf"verdict: it is not proved that \S+ and \S+ may share this folder: see {name}; run it", verdict)
+    assert re.fullmatch(f"inconclusive: too (little|few) {text}", checks[name].text)
+    assert re.match(f"verdict: could not verify that \\S+ and \\S+ may share this folder: see {name}; try", verdict)
 
 
 def test_two_lock_managers_are_named_with_what_to_mount_though_the_lock_excludes(
@@ -195,19 +197,19 @@ def test_a_fault_of_one_boxs_own_that_bears_on_it_is_named_on_both(
 ) -> None:
     only(monkeypatch)
     skew = Check("clock-skew", FAULT, "late", "ntp")
-    open_ = Check("probe-append", FAULT, "nothing is proved", "run it again", proved=False)
+    open_ = Check("probe-append", FAULT, "inconclusive", "try again", proved=False)
     checks, verdict = both(shared, own={"box-b": [skew, open_, Check("mount", OK, "fine")]})
-    assert checks["peer-own-checks"].text == "on box-b probe-append is at fault (nothing is proved)"
-    assert "it is not proved that" in verdict
+    assert checks["peer-own-checks"].text == "probe-append failed on box-b (inconclusive)"
+    assert "could not verify that" in verdict
     checks, verdict = both(shared, own={"box-b": [open_], "box-a": [Check("nfs-recovery", FAULT, "on", "echo N")]})
-    assert checks["peer-own-checks"].text.startswith("on box-a nfs-recovery is at fault (on); on box-b probe-append")
-    assert verdict.endswith("share this folder: one of them is unfit by its own checks; on box-a: echo N")
+    assert checks["peer-own-checks"].text.startswith("nfs-recovery failed on box-a (on); probe-append failed on box-b")
+    assert verdict.endswith("share this folder: one of them failed its own checks; on box-a: echo N")
 
 
 def test_two_runs_on_one_box_prove_nothing_and_each_says_so(shared: World) -> None:
     for checks in runs_of(place_of(shared, "box-a", A), place_of(shared, "box-a", A)):
-        assert checks[0].text.startswith("the other run is on this same box (box-a: ")
-        assert checks[0].remedy.startswith("run it on the other box")
+        assert checks[0].text.startswith("both runs are on the same box (box-a: ")
+        assert checks[0].remedy.startswith("run 'sotbus doctor --probe --peer' on the other box")
         assert {check.status for check in checks[1:]} == {SKIPPED}
     assert left_in(shared) == []
 
@@ -250,7 +252,7 @@ def test_what_killed_runs_left_is_no_partner_and_is_removed_after_a_day(shared: 
         (path / "proof" / "inbox").mkdir(parents=True)
     os.utime(left[-1], (time.time() - HOURS_48,) * 2)
     [checks] = runs_of(place_of(shared, "box-a", A), wait_s=0.3)
-    assert checks[0].text == "no other box came within 0.3s"
+    assert checks[0].text == "no other box joined the test within 0.3s"
     assert str(shared.home) in checks[0].remedy
     assert sorted(left_in(shared)) == sorted(path.name for path in left[:-1])
 
@@ -261,8 +263,8 @@ def test_another_version_of_sotbus_is_named(shared: World, monkeypatch: pytest.M
 
     monkeypatch.setattr(peer, "party_here", versioned)
     checks, verdict = both(shared)
-    assert re.search(r"box-b (runs sotbus )?9\.9", checks["peer-found"].text)
-    assert "install one version of sotbus on both boxes" in verdict
+    assert re.search(r"box-b runs (sotbus )?9\.9", checks["peer-found"].text)
+    assert "install the same version of sotbus on both boxes" in verdict
 
 
 @pytest.mark.parametrize(
@@ -275,8 +277,8 @@ def test_a_side_that_fails_is_named_on_both_and_the_other_proofs_go_on(
     monkeypatch.setattr(Failing, "error", error, raising=False)
     checks, verdict = both(shared, {"box-b": Failing("nfs4 srv:/x")})
     assert faults(checks) == ["peer-exclusion", "peer-readers", "peer-append", "peer-death"]
-    assert checks["peer-exclusion"].text == f"the proof was not finished: box-b reports: {text}"
-    assert "it is not proved" in verdict
+    assert checks["peer-exclusion"].text == f"the test did not finish: box-b reports: {text}"
+    assert "could not verify" in verdict
 
 
 def test_a_box_without_a_lock_manager_is_named_and_what_needs_no_lock_is_proved(shared: World) -> None:
@@ -285,7 +287,7 @@ def test_a_box_without_a_lock_manager_is_named_and_what_needs_no_lock_is_proved(
     one, other = ({check.name: check for check in checks} for checks in runs_of(*places))
     assert one == other
     assert faults(one) == ["peer-lock-manager"]
-    assert "box-b has none that is known (its mount is not known)" in one["peer-lock-manager"].text
+    assert "box-b has an unknown lock manager (unknown mount)" in one["peer-lock-manager"].text
     assert one["peer-append"] == Check("peer-append", SKIPPED, "box-b has no lock manager (see lock-manager)")
     assert one["peer-rename"].status == OK
 
@@ -293,8 +295,8 @@ def test_a_box_without_a_lock_manager_is_named_and_what_needs_no_lock_is_proved(
 @pytest.mark.parametrize(
     ("name", "leaf", "text"),
     [
-        ("peer-rename", "text", r"box-a read an old text, or none, after \d of 20 renames"),
-        ("peer-append", "mail.jsonl", r"of 5 lines box-\w [1-9], box-\w [1-9]"),
+        ("peer-rename", "text", "box-a read stale or missing content after \\d of 20 renames"),
+        ("peer-append", "mail.jsonl", r"out of 5: box-\w [1-9], box-\w [1-9]"),
     ],
 )
 def test_a_read_that_is_stale_is_a_fault(
@@ -321,9 +323,9 @@ def test_a_read_that_is_stale_is_a_fault(
 @pytest.mark.parametrize(
     ("number", "times", "text"),
     [
-        (errno.ENOENT, 99, "box-a did not find 20 of 20 names that were asked for before"),
-        (errno.ESTALE, 99, "box-b did not find 20 of 20 names that were asked for before"),
-        (errno.ESTALE, 1, "each saw at once"),
+        (errno.ENOENT, 99, "box-a did not find 20 of 20 new files whose names it had looked up earlier"),
+        (errno.ESTALE, 99, "box-b did not find 20 of 20 new files whose names it had looked up earlier"),
+        (errno.ESTALE, 1, "were visible immediately"),
     ],
 )
 def test_a_name_that_was_asked_for_before_must_be_found_and_a_stale_one_is_opened_again(
@@ -379,17 +381,17 @@ def test_a_mount_that_hangs_is_a_fault_within_the_bound_and_the_rest_is_skipped(
     one, other = runs_of(place_of(shared, "box-a", A, Hanging("nfs4 srv:/x")), place_of(shared, "box-b", B))
     let_go.set()
     assert [check.name for check in one if check.status == FAULT] == ["peer-exclusion"]
-    assert one[4].text.startswith("it was not done within 2s: the file system may not answer")
-    assert one[-1] == Check("peer-death", SKIPPED, "not tried, because peer-exclusion was not done")
-    assert "it is not proved" in peer.verdict(one)
-    assert "it is not proved" in peer.verdict(other)
+    assert one[4].text.startswith("timed out after 2s; the file system may not be responding")
+    assert one[-1] == Check("peer-death", SKIPPED, "not run, because peer-exclusion timed out")
+    assert "could not verify" in peer.verdict(one)
+    assert "could not verify" in peer.verdict(other)
     assert left_in(shared) == []
 
 
 def test_where_there_is_no_folder_nothing_is_tried_and_nothing_made(world: World) -> None:
     [checks] = runs_of(place_of(world, "box-a", A))
     assert {check.status for check in checks} == {SKIPPED}
-    assert peer.verdict(checks) == "verdict: nothing is proved: there is no comm folder (see folder)"
+    assert peer.verdict(checks) == "verdict: inconclusive: there is no comm folder (see folder)"
     assert not world.home.exists()
 
 
@@ -409,10 +411,10 @@ def pair_of_two(shared: World) -> Pair:
     ("change", "status", "text"),
     [
         ({}, OK, f"box-a is machine {A}, box-b is {B}"),
-        ({"boot": "box-a"}, OK, "both run on one kernel, so this proves nothing for two kernels"),
-        ({"machine": A}, FAULT, f"both boxes have the machine id {A}"),
-        ({"host": "box-a"}, FAULT, "both boxes go by the host name box-a"),
-        ({"client": "box-a"}, FAULT, "both boxes' NFS clients go by one name (box-a)"),
+        ({"boot": "box-a"}, OK, "they share a kernel"),
+        ({"machine": A}, FAULT, f"both boxes have the machine ID {A}"),
+        ({"host": "box-a"}, FAULT, "both boxes have the host name box-a"),
+        ({"client": "box-a"}, FAULT, "both boxes' NFS clients have the same name (box-a)"),
     ],
 )
 def test_boxes_that_have_one_name_are_told_what_to_change(
@@ -430,21 +432,21 @@ def test_boxes_that_have_one_name_are_told_what_to_change(
     [
         (
             {"fstype": "nfs", "source": "srv:/x", "point": "/home", "lock_manager": f"none@{B}"},
-            "on box-b mount srv:/x on /home with vers=4.2,local_lock=none",
+            "on box-b, mount srv:/x on /home with vers=4.2,local_lock=none",
         ),
         (
             {"fstype": "xfs", "source": "/dev/sda1", "lock_manager": f"local {B}"},
-            "on box-b, whose own disk it is on, mount the export as the other box does, and use that",
+            "on box-b, where the folder is local, mount the export as the other box does and use that mount",
         ),
         (
             {"fstype": "fuse.sshfs", "source": "s:", "lock_manager": f"none@{B}"},
-            "on box-b put the folder on NFS v4 with local_lock=none, not on fuse.sshfs",
+            "on box-b, put the folder on NFS v4 with local_lock=none instead of fuse.sshfs",
         ),
         (
             {"source": "10.0.0.1:/x", "lock_manager": "nfs4 10.0.0.1:/x"},
-            "name server and export alike on both: on box-b mount srv:/x as box-a does",
+            "use the same server and export names on both: on box-b, mount srv:/x as box-a does",
         ),
-        ({}, "let one box alone file into this folder, until the locks of nfs4 srv:/x work"),
+        ({}, "file mail into this folder from only one box until the locks of nfs4 srv:/x work"),
     ],
 )
 def test_the_remedy_says_what_to_mount_how(pair_of_two: Pair, change: dict[str, str], remedy: str) -> None:
@@ -518,8 +520,8 @@ def test_the_command_on_two_boxes_says_the_same_and_ends_with_the_verdict(joined
     assert told_too.decode().splitlines()[-1] == lines[-1]
     for text in (told, told_too):
         waiting, found = text.decode().splitlines()[:2]
-        assert waiting.startswith("sotbus doctor: waiting up to 60s for the other box; run on it now")
-        assert re.match(r"sotbus doctor: found box-[ab] and box-[ab]; the proof takes", found)
+        assert waiting.startswith("sotbus doctor: waiting up to 60s for the other box; run 'sotbus doctor")
+        assert re.match(r"sotbus doctor: found box-[ab] and box-[ab]; the test takes", found)
     assert left_in(joined) == []
 
 
@@ -528,11 +530,11 @@ def test_the_command_alone_is_exit_1_and_says_what_to_do(joined: World) -> None:
         shown, told = process.communicate(timeout=120)
     assert process.returncode == 1
     lines = shown.decode().splitlines()
-    assert lines[-1].startswith("verdict: nothing is proved: no other box came within 0.2s; run it on the other box")
+    assert lines[-1].startswith("verdict: inconclusive: no other box joined the test within 0.2s; run 'sotbus doctor")
     assert lines[-2].startswith("1 fault in ")
     assert told.decode().splitlines() == [
-        "sotbus doctor: waiting up to 0.2s for the other box; run on it now, on this same comm folder: "
-        "sotbus doctor --probe --peer"
+        "sotbus doctor: waiting up to 0.2s for the other box; run 'sotbus doctor --probe --peer' there now, on "
+        "the same comm folder"
     ]
 
 
@@ -556,8 +558,8 @@ def test_ctrl_c_in_the_middle_ends_both_runs_and_leaves_no_file(joined: World) -
         shown, _ = b.communicate(timeout=120)
     assert (a.returncode, b.returncode) == (130, 1)
     text = shown.decode()
-    assert re.search(r"fault +peer-\S+ +the proof was not finished: the run of box-a has ended", text)
-    assert text.splitlines()[-1].startswith("verdict: it is not proved that box-")
+    assert re.search("fault +peer-\\S+ +the test did not finish: box-a stopped the test", text)
+    assert text.splitlines()[-1].startswith("verdict: could not verify that box-")
     assert left_in(joined) == []
 
 
@@ -567,7 +569,7 @@ def test_a_run_whose_other_side_is_killed_ends_with_no_verdict(joined: World, mo
         assert next(run).status == OK
         process.kill()
         checks = [check for check in run if check.status != OK]
-    assert checks[0].text == "the proof was not finished: box-b did not come to the same step within 1s"
+    assert checks[0].text == "the test did not finish: box-b did not reach the same step within 1s"
     assert {check.status for check in checks[1:]} == {SKIPPED}
     assert left_in(joined) == []
 

@@ -149,7 +149,7 @@ def test_setup_installs_working_hooks_and_no_node(mac, job):
         sotbus doctor; :
     """
     output = job(script, "claude")
-    for expected in ("You are @cl ", "sotbus send @HANDLE 'TEXT'", '"block"', "@cl must poll", "no fault in"):
+    for expected in ("You are @cl ", "sotbus send @HANDLE 'TEXT'", '"block"', "@cl must poll", "no faults in"):
         assert expected in output, output
     mac.write("input", json.dumps({"session_id": "other"}))
     assert "You are @cx " in job("SOT_COMM_NAME=cx sotbus hook start --harness codex <input; :", "codex")

@@ -173,13 +173,13 @@ def test_a_distribution_whose_entry_points_cannot_be_read_has_no_effect(world: W
 def test_a_name_that_two_distributions_offer_is_refused_naming_both(world: World, site: Site) -> None:
     site.add("rival", {"spool": "rival_hooks", "filesystem": "rival_hooks"}, {"rival_hooks": SOUND})
     both, in_tree, other = site.load(world, ["spool"], ["filesystem"], ["nfs"])
-    assert both["text"] == "plugin 'spool' is offered by rival 1.0 and spool-transport 1.0"
-    assert re.fullmatch(r"plugin 'filesystem' is offered by rival 1.0 and sotbus \S+", in_tree["text"])
+    assert both["text"] == "plugin 'spool' is provided by rival 1.0 and spool-transport 1.0"
+    assert re.fullmatch("plugin 'filesystem' is provided by rival 1.0 and sotbus \\S+", in_tree["text"])
     assert both["hint"]
     assert other == ["nfs"]
     done = site.plugins(world, ["nfs", "spool"])
     assert done.returncode == 1
-    assert "plugin 'spool' is offered by rival 1.0 and spool-transport 1.0\nhint: " in done.stderr
+    assert "plugin 'spool' is provided by rival 1.0 and spool-transport 1.0\nhint: " in done.stderr
 
 
 def test_of_two_copies_of_a_distribution_the_first_on_the_path_is_taken(world: World, site: Site) -> None:
@@ -196,17 +196,17 @@ def test_of_two_copies_of_a_distribution_the_first_on_the_path_is_taken(world: W
 
 def test_a_name_that_is_listed_twice_is_refused(world: World, site: Site) -> None:
     (answer,) = site.load(world, ["spool", "filesystem", "spool"])
-    assert answer["text"] == "plugin 'spool' (spool-transport 1.0): the name is taken by another loaded plugin"
-    assert "'spool' is in it twice" in site.plugins(world, ["spool", "spool"]).stderr
+    assert answer["text"] == "plugin 'spool' (spool-transport 1.0): the name is already used by another loaded plugin"
+    assert "'spool' is listed twice" in site.plugins(world, ["spool", "spool"]).stderr
 
 
 def test_a_plugin_that_is_not_installed_is_named_with_those_that_are(world: World, site: Site) -> None:
     done = site.plugins(world, ["filesystem", "spol"])
     assert done.returncode == 1
     assert done.stderr.splitlines() == [
-        "plugin 'spol' is not installed; there are: "
-        "antigravity, claude, codex, filesystem, hermes, nats, nfs, opencode, pi, spool, tmux, zmq",
-        "hint: install its distribution, or take it out of the config's plugins",
+        "plugin 'spol' is not installed; installed plugins: antigravity, claude, codex, filesystem, hermes, "
+        "nats, nfs, opencode, pi, spool, tmux, zmq",
+        "hint: install its package, or remove it from 'plugins' in the config",
     ]
 
 
@@ -391,7 +391,7 @@ def test_settings_that_are_no_dataclass_are_reported_and_left_out() -> None:
     plugins, reported = three(Odd())
     assert plugins.settings_types() == {"first": Table, "last": Table}
     (error,) = reported
-    assert str(error).startswith("plugin 'middle' (middle-dist 2.0): sotbus_settings answered {")
+    assert str(error).startswith("plugin 'middle' (middle-dist 2.0): sotbus_settings returned {")
 
 
 def test_each_plugin_is_given_its_own_settings_and_nobody_elses() -> None:
@@ -412,7 +412,7 @@ def test_a_plugin_that_did_not_fit_leaves_nothing_behind(text: str) -> None:
     plugins, reported = three(Silent())
     module = type(sys)("misfit")
     exec(text, module.__dict__)
-    with pytest.raises(PluginError, match=r"plugin 'misfit' \(misfit-dist 1\.0\) does not fit: "):
+    with pytest.raises(PluginError, match="plugin 'misfit' \\(misfit-dist 1\\.0\\) cannot be registered: "):
         plugins.add("misfit", module, "misfit-dist 1.0")
     assert [one.name for one in plugins.loaded] == ["first", "middle", "last"]
     assert len(plugins.deliveries(BOX)) == 2

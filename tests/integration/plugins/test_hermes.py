@@ -313,7 +313,7 @@ def test_a_disabled_plugin_is_a_fault_and_removal_needs_no_hermes(tmp_path, inst
         ("Hermes Agent v0.19.0 (2026.7.20)", ""),
         ("Hermes Agent v1.2.0", ""),
         ("Hermes Agent v0.9.0", "it is older than 0.19"),
-        ("LLVM (http://llvm.org/):", "'hermes --version' does not name Hermes Agent"),
+        ("LLVM (http://llvm.org/):", "'hermes --version' did not print a Hermes Agent version"),
     ],
 )
 def test_an_old_or_unrelated_program_is_skipped(installer_for, monkeypatch, version, obstacle):

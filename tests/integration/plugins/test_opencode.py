@@ -366,7 +366,7 @@ def test_an_old_version_or_another_program_is_an_obstacle(installer, program):
     program("1.18.28")
     assert "1.18.29" in installer.obstacle()
     program("something else")
-    assert "no version" in installer.obstacle()
+    assert "did not print an opencode version" in installer.obstacle()
 
 
 class TestContract(HarnessContract):

@@ -77,7 +77,7 @@ def test_an_agent_that_fails_does_not_hold_up_the_others(home):
     printed = home.run("setup", "--yes", status=1)
     assert "pi       FAILED" in printed
     assert "opencode plugin installed" in printed
-    assert f"keep your {own} as" in printed
+    assert f"back up {own} as" in printed
     assert "incomplete" in home.run("hooks", "status", "pi")
     obstacle.unlink()
     assert "pi       plugin installed" in home.run("setup", "--yes")
@@ -121,7 +121,7 @@ def answer(home, text, status):
 
 
 def test_nothing_changes_without_consent(home):
-    assert "allow without a dialog" in answer(home, b"\n", 1)
+    assert "allow without a permission prompt" in answer(home, b"\n", 1)
     assert "--yes" in home.run("setup", status=2)
     assert sorted(os.listdir(home.path)) == ["bin", "calls"]
 
@@ -140,7 +140,7 @@ def test_invalid_settings_stop_setup_before_any_change(home):
 
 def test_a_new_state_folder_does_not_leave_mail_behind(home):
     home.write(home.state / "node.db", "")
-    assert "move that to" in home.run("setup", "--state", "/no/such/folder", status=1)
+    assert "move that folder to" in home.run("setup", "--state", "/no/such/folder", status=1)
 
 
 def test_systemd_is_used_where_its_manager_reads_this_home(home):

@@ -73,7 +73,7 @@ def test_a_mistake_in_a_kept_document_is_reported_with_its_line(home: Home) -> N
 def test_a_file_that_is_not_toml_is_reported_by_the_parser_each_time(home: Home) -> None:
     home.load(TEXT)
     for _ in range(2):
-        with pytest.raises(ConfigError, match=r"c\.toml:2: is not TOML: .*line 2, column 13"):
+        with pytest.raises(ConfigError, match=r"c\.toml:2: invalid TOML: .*line 2, column 13"):
             home.load("[message]\nmax_bytes = \n")
 
 

@@ -43,7 +43,7 @@ def test_a_user_name_that_no_node_can_have_is_refused_with_what_to_set(
     named(monkeypatch, name)
     with pytest.raises(ConfigError) as caught:
         own_user(Config(), "vm")
-    assert caught.value.hint == f'set user = "{proposal}" in the table [node] of the config'
+    assert caught.value.hint == f'set user = "{proposal}" under [node] in the config'
     config = Config()
     config.node_user = proposal
     assert own_user(config, "vm") == proposal
@@ -62,9 +62,9 @@ def test_a_hub_that_is_this_box_by_its_full_name_is_refused() -> None:
         config.hub = hub
         assert own_user(config, "vm") == "ann"
     config.hub = "Vm.example.com"
-    with pytest.raises(ConfigError, match="this box by its full name") as caught:
+    with pytest.raises(ConfigError, match="this box's fully qualified name") as caught:
         own_user(config, "vm")
-    assert caught.value.hint == 'set hub = "vm" in the table [topology] of the config of every box'
+    assert caught.value.hint == 'set hub = "vm" under [topology] in the config of every box'
 
 
 def test_the_check_of_a_start_and_the_keys_say_so_before_anything_is_made(
@@ -74,10 +74,10 @@ def test_the_check_of_a_start_and_the_keys_say_so_before_anything_is_made(
     environ = {"HOME": str(tmp_path), "SOT_SELF_HOST": "vm"}
     [line] = check(environ, None)
     assert (line.name, line.level) == ("config", FAULT)
-    assert "cannot be part of a node's name" in line.text
+    assert "cannot be used in a node name" in line.text
     for name in [name for name in os.environ if name.startswith(("SOT", "XDG"))]:
         monkeypatch.delenv(name)
     monkeypatch.setenv("HOME", str(tmp_path))
-    with pytest.raises(ConfigError, match="cannot be part of a node's name"):
+    with pytest.raises(ConfigError, match="cannot be used in a node name"):
         keys.run_keys(commands.parse(["keys", "new"]))
     assert os.listdir(tmp_path) == []

@@ -98,13 +98,17 @@ def test_a_name_has_a_user_and_a_host(name: str, user: str | None, parts: tuple[
 @pytest.mark.parametrize(
     ("name", "user", "said"),
     [
-        ("ann.lab.example", None, "'ann.lab.example' has several dots, so it does not say where its user ends"),
-        ("ann.lab.example", "lab", "the user of 'ann.lab.example' is 'lab'; expected the beginning of the name"),
-        ("ann.labhost", "", "is ''; expected the beginning"),
-        ("labhost", None, "'labhost' is not a node's name; expected USER.HOST, of A-Za-z0-9_- with dots between"),
-        ("ann..labhost", "ann", "not a node's name"),
-        ("änn.labhost", None, "not a node's name"),
-        ("a." + "h" * 254, None, "not a node's name"),
+        ("ann.lab.example", None, "'ann.lab.example' has more than one dot, so its user part is ambiguous"),
+        ("ann.lab.example", "lab", "the user of 'ann.lab.example' is 'lab'; expected a prefix of the name"),
+        ("ann.labhost", "", "is ''; expected a prefix"),
+        (
+            "labhost",
+            None,
+            "'labhost' is not a valid node name; expected USER.HOST, with characters from A-Za-z0-9_-",
+        ),
+        ("ann..labhost", "ann", "not a valid node name"),
+        ("änn.labhost", None, "not a valid node name"),
+        ("a." + "h" * 254, None, "not a valid node name"),
     ],
 )
 def test_a_name_that_is_none_is_refused_and_never_taken_apart_by_guessing(
@@ -148,45 +152,45 @@ def test_what_has_no_scheme_or_cannot_stand_in_the_file_is_no_address(address: s
 
 
 WRONG = [
-    ("[pers]\n", 1, "there is no table or key 'pers' at the top; expected [peers.\"USER.HOST\"] alone"),
+    ("[pers]\n", 1, "unknown top-level table or key 'pers'; expected only [peers.\"USER.HOST\"] tables"),
     ("peers = 3\n", 1, 'peers is 3; expected a table for each peer, [peers."USER.HOST"]'),
-    ("\n[peers.ann.labhost]\npublic_key = 'x'\n", 2, '[peers."ann"] has tables in it; put the whole name into quotes'),
-    ('[peers]\n"ann.labhost" = 3\n', 2, '[peers."ann.labhost"] is a table, not a single value'),
-    ('[peers."ann.labhost"]\nrole = "hub"\n', 1, "lacks the key 'public_key'; expected 40 characters"),
+    ("\n[peers.ann.labhost]\npublic_key = 'x'\n", 2, '[peers."ann"] contains nested tables; quote the whole name'),
+    ('[peers]\n"ann.labhost" = 3\n', 2, '[peers."ann.labhost"] must be a table, not a single value'),
+    ('[peers."ann.labhost"]\nrole = "hub"\n', 1, "is missing the key 'public_key'; expected 40 Z85 characters"),
     (f'[peers."ann.labhost"]\npublickey = "{ONE}"\n', 2, "has no key 'publickey'; did you mean 'public_key'?"),
-    ('[peers."ann.labhost"]\npublic_key = 7\n', 2, "public_key cannot be used (its value is not shown); expected text"),
+    ('[peers."ann.labhost"]\npublic_key = 7\n', 2, "public_key is invalid (value not shown); expected a quoted string"),
     (
         '[peers."ann.labhost"]\npublic_key = "short"\n',
         2,
-        "public_key cannot be used (its value is not shown); expected 40",
+        "public_key is invalid (value not shown); expected 40",
     ),
     (f'[peers."ann.labhost"]\npublic_key = "{ONE}"\nrole = "boss"\n', 3, "role is 'boss'; expected one of hub, linked"),
-    (f'[peers."ann.labhost"]\npublic_key = "{ONE}"\nrole = true\n', 3, "role is True; expected text in quotes"),
+    (f'[peers."ann.labhost"]\npublic_key = "{ONE}"\nrole = true\n', 3, "role is True; expected a quoted string"),
     (
         f'[peers."ann.labhost"]\npublic_key = "{ONE}"\naddress = "lab"\n',
         3,
         "address is 'lab'; expected SCHEME:REST",
     ),
-    (f'[peers."ann.a.b"]\npublic_key = "{ONE}"\n', 1, 'does not say where its user ends; add user = "..."'),
+    (f'[peers."ann.a.b"]\npublic_key = "{ONE}"\n', 1, 'its user part is ambiguous; add user = "..."'),
     (f'[peers."ann.a.b"]\nuser = "bob"\npublic_key = "{ONE}"\n', 2, "the user of 'ann.a.b' is 'bob'"),
-    (f'[peers."ann"]\npublic_key = "{ONE}"\n', 1, "'ann' is not a node's name; expected USER.HOST"),
-    (f'[peers.x."y z"]\npublic_key = "{ONE}"\n', 1, "has tables in it; put the whole name into quotes"),
+    (f'[peers."ann"]\npublic_key = "{ONE}"\n', 1, "'ann' is not a valid node name; expected USER.HOST"),
+    (f'[peers.x."y z"]\npublic_key = "{ONE}"\n', 1, "contains nested tables; quote the whole name"),
     (
         f'[peers."ann.box"]\npublic_key = "{ONE}"\n[peers."ann.BOX"]\npublic_key = "{TWO}"\n',
         3,
-        '[peers."ann.BOX"] is [peers."ann.box"] too: hosts compare without case',
+        '[peers."ann.BOX"] duplicates [peers."ann.box"]; host names are case-insensitive',
     ),
     (
         f'[peers."ann.box"]\npublic_key = "{ONE}"\n[peers."bob.box"]\npublic_key = "{ONE}"\n',
         4,
-        '[peers."bob.box"] has the public key of [peers."ann.box"]',
+        '[peers."bob.box"] has the same public key as [peers."ann.box"]',
     ),
     (
         f'[peers."a.b"]\npublic_key = "{ONE}"\nrole="hub"\n[peers."c.d"]\npublic_key = "{TWO}"\nrole="hub"\n',
         6,
-        '[peers."c.d"] is a hub, and [peers."a.b"] is one; there is one hub',
+        '[peers."c.d"] and [peers."a.b"] both have the role hub; only one hub is allowed',
     ),
-    ('[peers."ann.labhost"\n', 1, "is not TOML: "),
+    ('[peers."ann.labhost"\n', 1, "invalid TOML: "),
 ]
 
 
@@ -225,7 +229,7 @@ def test_a_byte_order_mark_of_an_editor_is_passed_over(path: Path) -> None:
 def test_a_file_that_is_no_utf8_is_refused_with_its_line(path: Path) -> None:
     written(path, "")
     path.write_bytes(b"# one\n\xff\n")
-    with pytest.raises(ConfigError, match=r"vm\.peers\.toml:2: is not UTF-8 at byte 6"):
+    with pytest.raises(ConfigError, match="vm\\.peers\\.toml:2: invalid UTF-8 at byte 6"):
         peers.read(str(path))
 
 
@@ -233,7 +237,7 @@ def test_a_file_that_is_no_utf8_is_refused_with_its_line(path: Path) -> None:
 def test_a_file_that_others_may_write_is_refused(path: Path, mode: int) -> None:
     written(path, FILE)
     path.chmod(mode)
-    with pytest.raises(ConfigError, match="others may write it, and so say whom to trust"):
+    with pytest.raises(ConfigError, match="writable by other users, who could add trusted peers"):
         peers.read(str(path))
     path.chmod(0o644)
     assert len(peers.read(str(path))) == 2
@@ -266,7 +270,7 @@ def test_what_is_written_is_read_again_with_mode_0600_in_a_folder_of_0700(path: 
 
 def test_what_could_not_be_read_is_not_written(path: Path) -> None:
     written(path, FILE)
-    with pytest.raises(ConfigError, match="has the public key of"):
+    with pytest.raises(ConfigError, match="has the same public key as"):
         peers_edit.put(str(path), Peer("x", "y", ONE))
     with pytest.raises(ConfigError):
         peers_edit.put(str(path), Peer('a"', "b", "0" * 40))
@@ -347,7 +351,7 @@ def test_any_series_of_edits_keeps_the_other_peers_and_every_comment_line(path, 
 
 def test_a_file_that_is_wrong_is_not_changed(path: Path) -> None:
     written(path, f"{FILE}[other]\n")
-    with pytest.raises(ConfigError, match="there is no table or key 'other'"):
+    with pytest.raises(ConfigError, match="unknown top-level table or key 'other'"):
         peers_edit.put(str(path), Peer("c", "box3", "0" * 40))
     assert path.read_text() == f"{FILE}[other]\n"
 
@@ -389,7 +393,7 @@ def test_a_change_waits_for_another_one_no_longer_than_its_bound(path: Path, mon
     monkeypatch.setattr(peers_edit, "LOCK_WAIT_S", 0.05)
     with (
         peers_edit._locked(str(path)),
-        pytest.raises(ConfigError, match=r"another process has been changing it for 0\.05s"),
+        pytest.raises(ConfigError, match="locked by another process for more than 0\\.05s"),
     ):
         peers_edit.remove(str(path), "ann.labhost")
     assert path.read_text() == FILE
@@ -403,9 +407,9 @@ def test_a_change_waits_for_another_one_no_longer_than_its_bound(path: Path, mon
         ("peer", "peer", ""),
         ("linked", "", ""),
         ("linked", "a role of another release", ""),
-        ("linked", "linked", "both ends call each other linked: "),
-        ("hub", "hub", "both ends call each other hub: "),
-        ("guest", "linked", "it is guest here, and calls this node linked: "),
+        ("linked", "linked", "both nodes give each other the role linked: "),
+        ("hub", "hub", "both nodes give each other the role hub; "),
+        ("guest", "linked", "the peer has the role guest here, but gives this node the role linked; "),
     ],
 )
 def test_two_ends_fit_together_or_it_is_said_why_not(role: str, called: str, words: str) -> None:
@@ -428,8 +432,8 @@ def test_an_entry_with_every_key_is_written_and_read_back(path):
 @pytest.mark.parametrize(
     ("text", "line", "said"),
     [
-        (f'{ENTRY}nickname = "a.b"\n', 3, "without dots"),
-        (f'{ENTRY}nickname = ""\n', 3, "without dots"),
+        (f'{ENTRY}nickname = "a.b"\n', 3, "characters from A-Za-z0-9_-"),
+        (f'{ENTRY}nickname = ""\n', 3, "characters from A-Za-z0-9_-"),
         (f'{ENTRY}allow = "send"\n', 3, "a list of any of"),
         (f'{ENTRY}allow = ["send", "admin"]\n', 3, "a list of any of"),
         (f"{ENTRY}allow = [[1]]\n", 3, "a list of any of"),
@@ -439,7 +443,7 @@ def test_an_entry_with_every_key_is_written_and_read_back(path):
         (f"{ENTRY}default_route = true\n", 3, "no effect without allow"),
         (f'{ENTRY}same_user = "yes"\n', 3, "true or false"),
         (f"{ENTRY}view = 0\n", 3, "true or false"),
-        (f'{ENTRY}nickname = "x"\n{SECOND}nickname = "X"\n', 6, "has the nickname of"),
+        (f'{ENTRY}nickname = "x"\n{SECOND}nickname = "X"\n', 6, "has the same nickname as"),
         (
             f"{ENTRY}allow = []\ndefault_route = true\n{SECOND}allow = []\ndefault_route = true\n",
             8,

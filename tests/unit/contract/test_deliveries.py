@@ -112,14 +112,14 @@ async def test_the_fake_raises_what_it_is_told_to_once_and_files_nothing_then() 
 
 async def test_the_fake_waits_its_delay_and_fails_past_its_deadline(autojump_clock: object) -> None:
     fake = FakeDelivery(delay_s=10.0)
-    with pytest.raises(FilingFailed, match="within 5s"):
+    with pytest.raises(FilingFailed, match="timed out after 5s"):
         await fake.deliver(FILING, 5.0)
     assert (await fake.deliver(FILING, 15.0)).outcome == "delivered"
 
 
 async def test_what_arrives_at_the_fake_is_answered_by_whom_it_serves() -> None:
     fake, inbound = FakeDelivery(), FakeInbound()
-    with pytest.raises(SotbusError, match="nobody serves"):
+    with pytest.raises(SotbusError, match="is not serving"):
         await fake.arrive("peer", b"hello")
     async with trio.open_nursery() as serving:
         serving.start_soon(fake.serve, inbound)

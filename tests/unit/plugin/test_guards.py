@@ -198,7 +198,7 @@ def test_an_interrupt_is_the_callers(contract: type, member: str) -> None:
 
 
 def test_a_prepare_that_returns_nothing_to_call_is_an_error_before_anything_is_changed() -> None:
-    with pytest.raises(PluginError, match="prepare answered 5, which cannot be called"):
+    with pytest.raises(PluginError, match="prepare returned 5, which is not callable"):
         guarded(Transport, Answering(5), []).prepare(BOX)
 
 
@@ -356,7 +356,7 @@ def test_a_lock_that_raises_when_it_is_given_back_is_named() -> None:
         guarded(LockManager, Locks(RuntimeError("boom")), []).hold("/x.lock", True, 0),
     ):
         pass
-    assert str(raised.value) == f"{WHO}: the end of hold raised RuntimeError: boom"
+    assert str(raised.value) == f"{WHO}: releasing hold raised RuntimeError: boom"
 
 
 # ---- the others go on

@@ -168,7 +168,7 @@ async def test_whatever_else_a_transport_does_after_it_was_asked_leaves_the_outc
 
     transport: Any = GuardedTransport("plugin 'x'", Failing("near"), lambda _: None) if guarded else Failing("near")
     delivery = LinkDelivery(transport)
-    with pytest.raises(SotbusError, match=r"x|far gave no answer|far did not answer") as caught:
+    with pytest.raises(SotbusError, match=r"x|request to far failed|far did not answer") as caught:
         await delivery.deliver(FILING, 5.0)
     assert caught.value.outcome_unknown
     assert "the outcome is unknown" in str(caught.value)

@@ -39,7 +39,7 @@ async def open_agent(config: Any, *, tools: bool = False, interactive: bool = Tr
 
     installer = harness.make().installer(os.environ)
     if tools and not installer.mcp_command:
-        raise ValueError("tools=True needs sotbus's extra 'mcp'")
+        raise ValueError("tools=True requires the sotbus extra 'mcp'")
     environ = {**os.environ, **(config.env or {})}
     async with AsyncExitStack() as stack:
         session = None
@@ -47,7 +47,7 @@ async def open_agent(config: Any, *, tools: bool = False, interactive: bool = Tr
             try:
                 runner = await stack.enter_async_context(Runner(extension.engine_path(environ), installer.command))
             except OSError as error:
-                logging.getLogger(__name__).warning("the agent runs without sotbus: %s", error)
+                logging.getLogger(__name__).warning("running the agent without sotbus: %s", error)
             else:
                 config = extension.with_id(config)
                 session = Session(runner, config.conversation_id, config.workspaces, interactive=interactive)

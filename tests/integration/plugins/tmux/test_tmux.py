@@ -93,13 +93,15 @@ async def test_the_line_and_an_enter_go_into_a_free_prompt_once(tmux: Tmux, how:
     assert await pane.wake(owed="1") is WakeOutcome.WOKEN
     until(lambda: pane.keys.endswith("\r"))
     until(lambda: "❯" in (screen := tmux.run("capture-pane", "-p", "-t", pane.name)) and LINE not in screen)
-    with pytest.raises(SotbusError, match="is not in its prompt now"):  # it was killed before it noted the Enter
+    with pytest.raises(SotbusError, match="is no longer in the prompt"):  # it was killed before it noted the Enter
         await pane.wake(owed="1")
     assert pane.keys == f"{LINE}\r"
 
 
 @pytest.mark.spec("S99")
-@pytest.mark.parametrize(("how", "why"), [("draft", "a draft is in the prompt"), ("changing", "its screen changes")])
+@pytest.mark.parametrize(
+    ("how", "why"), [("draft", "the prompt contains a draft"), ("changing", "the screen is still changing")]
+)
 async def test_nothing_is_typed_into_a_draft_or_a_screen_that_changes(
     tmux: Tmux, how: str, why: str, monkeypatch
 ) -> None:
@@ -113,7 +115,7 @@ async def test_nothing_is_typed_into_a_draft_or_a_screen_that_changes(
 @pytest.mark.spec("S101")
 async def test_nothing_is_typed_into_codex(tmux: Tmux) -> None:
     pane = tmux.pane()
-    with pytest.raises(SotbusError, match="its screen shows no prompt"):
+    with pytest.raises(SotbusError, match="the screen shows no prompt"):
         await pane.wake(harness="codex")
     assert pane.keys == ""
 
@@ -127,7 +129,7 @@ async def test_nothing_is_typed_in_copy_mode_into_a_shell_or_into_another_sessio
     assert await pane.wake() is WakeOutcome.REFUSED
     assert pane.keys == ""
     name, pid = tmux.run("new-session", "-d", "-P", "-F", "#{pane_id} #{pane_pid}", "sh").split()
-    with pytest.raises(SotbusError, match="its screen shows no prompt"):
+    with pytest.raises(SotbusError, match="the screen shows no prompt"):
         await PaneProgram(tmux, name, pid, Path(os.devnull)).wake()
     assert LINE not in tmux.run("capture-pane", "-p", "-t", name)
 
@@ -159,7 +161,7 @@ async def test_what_happens_while_the_waker_waits_keeps_it_from_typing(
 
     monkeypatch.setattr(Pane, "view", view_then_change)
     monkeypatch.setattr(timing, "STILL_S", WAIT_S)
-    with pytest.raises(SotbusError, match="its screen changes"):
+    with pytest.raises(SotbusError, match="the screen is still changing"):
         await pane.wake()
     assert pane.keys == keys
 
@@ -168,7 +170,7 @@ async def test_a_draft_of_several_rows_is_no_prompt(tmux: Tmux) -> None:
     pane = tmux.pane()
     tmux.run("send-keys", "-t", pane.name, "-l", "x" * 100)
     until(lambda: "x" * 20 in tmux.run("capture-pane", "-p", "-t", pane.name))
-    with pytest.raises(SotbusError, match="its screen shows no prompt"):
+    with pytest.raises(SotbusError, match="the screen shows no prompt"):
         await pane.wake()
     assert pane.keys == "x" * 100
 
@@ -195,7 +197,7 @@ async def test_an_owed_enter_comes_only_where_the_prompt_holds_exactly_the_line(
     assert await slow.wake(owed="1") is WakeOutcome.WOKEN
     until(lambda: slow.keys == f"{LINE}\r")
     other = tmux.pane("draft")
-    with pytest.raises(SotbusError, match="a draft is in the prompt"):
+    with pytest.raises(SotbusError, match="the prompt contains a draft"):
         await other.wake(owed="1")
     assert other.keys == ""
 
