@@ -19,7 +19,7 @@ from sotbus.config.schema import FORMER_NAMES, PLUGIN
 from sotbus.config.table import Problem, is_secret, quoted, shown
 from sotbus.config.toml_lines import line_of
 from sotbus.errors import EX_FAILED, ConfigError, FolderError, PluginError, SotbusError
-from sotbus.machine import IS_MACOS, harnesses
+from sotbus.machine import IS_MACOS, harnesses, installation
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from sotbus.config.loader import Config
     from sotbus.config.peers import Peer
     from sotbus.machine.box import Box
+    from sotbus.plugin.manager import Plugins
 
 HIDDEN = "(not shown)"
 """Printed instead of the value of a key that has a secret's name."""
@@ -156,7 +157,26 @@ def _problems(file: str) -> list[Problem]:
             report(error)
     for found in plugins.read_settings(config).values():
         problems += found
+    problems += _missing_extras(file, config, plugins)
     return sorted(problems, key=lambda problem: (problem.line is None, problem.line))
+
+
+def _missing_extras(file: str, config: Config, plugins: Plugins) -> Iterator[Problem]:
+    """A problem for each extra that the config needs and that is not installed.
+
+    A bundled plugin needs the extra of its own name, if there is one.
+    """
+    needs: list[tuple[str, str, tuple[str, ...]]] = [
+        (one.name, f"the plugin {one.name!r}", ("plugins",)) for one in plugins.loaded if one.distribution == "sotbus"
+    ]
+    if config.http_socket or config.http_listen:
+        key = "socket" if config.http_socket else "listen"
+        needs.append(("http", f"[http] {key}", ("http", key)))
+    for extra, setting, path in needs:
+        if missing := ", ".join(installation.missing_packages(extra)):
+            hint = installation.install_hint(extra)
+            text = f"{setting} needs the extra {extra!r} (missing: {missing}); to install it: {hint}"
+            yield Problem(file, line_of(path, config.lines), text)
 
 
 def _show(given: Namespace, here: Box) -> int:

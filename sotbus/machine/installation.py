@@ -29,6 +29,15 @@ def install_hint(extra: str) -> str:
     return line if source else f"in a checkout of sotbus: {line}"
 
 
+def missing_packages(extra: str) -> list[str]:
+    """The packages of one of sotbus's extras that are not installed; none if there is no such extra."""
+    import re
+    from importlib.metadata import distributions
+
+    wanted = re.compile(rf"^Requires-Dist: ([\w.-]+)[^;\n]*; extra == ['\"]{re.escape(extra)}['\"]$", re.MULTILINE)
+    return [name for name in wanted.findall(_metadata("METADATA")) if not list(distributions(name=name))]
+
+
 def _source() -> tuple[str, bool]:
     """The path or URL that this was installed from (PEP 610), ``""`` if unknown or gone; and whether it is editable."""
     import json

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib.metadata
 import json
 import os
 import re
@@ -522,6 +523,39 @@ def test_check_reports_the_problems_of_core_keys_plugins_and_their_tables_togeth
     assert (done.returncode, result["ok"]) == (1, False)
     assert [problem["line"] for problem in result["problems"]] == [1, 3, 4, 5, 7]
     assert "did you mean 'listen'" in result["problems"][1]["text"]
+
+
+NATS = (
+    'plugins = ["nats", "zmq"]\n[plugin.nats]\nservers = ["tls://one:4222"]\n'
+    'ca_file = "/none/ca"\ncert_file = "/none/crt"\nkey_file = "/none/key"\n'
+)
+
+
+@pytest.mark.parametrize(
+    ("text", "absent", "expected"),
+    [
+        (NATS, "nats-py", [(1, "the plugin 'nats' needs the extra 'nats' (missing: nats-py)")]),
+        (NATS, "hypercorn", []),
+        ("[http]\nsocket = true\n", "hypercorn", [(2, "[http] socket needs the extra 'http' (missing: hypercorn)")]),
+        (
+            '[http]\nsocket = false\nlisten = "127.0.0.1:8765"\n',
+            "starlette",
+            [(3, "[http] listen needs the extra 'http' (missing: starlette)")],
+        ),
+        ("[http]\nsocket = true\n", "nats-py", []),
+        ("[http]\nsocket = false\n", "hypercorn", []),
+    ],
+)
+def test_check_reports_a_missing_extra_only_if_the_config_needs_it(file, monkeypatch, capsys, text, absent, expected):
+    installed = importlib.metadata.distributions
+    monkeypatch.setattr(
+        importlib.metadata, "distributions", lambda **asked: () if asked.get("name") == absent else installed(**asked)
+    )
+    file.write_text(text)
+    assert main(["config", "check", "--json", str(file)]) == (1 if expected else 0)
+    [result] = json.loads(capsys.readouterr().out)
+    assert [(one["line"], one["text"].partition(";")[0]) for one in result["problems"]] == expected
+    assert all(" install " in one["text"].partition("to install it:")[2] for one in result["problems"])
 
 
 def test_the_key_file_is_read_under_its_former_name(file):
