@@ -246,6 +246,9 @@ class Pairing:
             self.say(f"Removed {name} from {side.facts.name}.")
         if there is None:
             self.say(by_hand)
+        if not entry.public_key:  # known by a certificate, which the transport's servers check
+            self.say(f"The servers still accept the certificate of {entry.name}.")
+            self.say("To revoke it, reload them with the output of 'sotbus config server'.")
 
 
 def _select(box: Facts, node: str) -> Peer:

@@ -105,6 +105,14 @@ def test_link_leaves_a_nats_peer_alone(desk):
     assert "already reaches bob.lab" in refusal(desk, "link", "--accept", line, "--yes", "--no-listen")
 
 
+def test_unlink_says_that_the_servers_need_a_reload_only_for_a_nats_peer(desk):
+    ok(desk, "keys", "trust", "bob.lab", "--address", BOB)
+    ok(desk, "keys", "trust", "cy.lab", KeyPair.new().public)
+    assert "config server" not in ok(desk, "unlink", "cy.lab", "--local", "--yes")
+    assert "sotbus config server" in ok(desk, "unlink", "bob.lab", "--local", "--yes")
+    assert not peers.read(desk.peers_file)
+
+
 def test_link_does_not_make_a_hub_of_a_node_that_is_not_named_after_its_box(desk, monkeypatch):
     monkeypatch.setattr("os.environ", desk.environ())
     box = LocalBox(desk.box())
