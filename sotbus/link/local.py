@@ -62,7 +62,10 @@ class LocalBox:
         # Even a home on a local disk may be exported to other boxes, so the common file is never changed.
         self._config = os.environ.get("SOTBUS_CONFIG") or own
         if self._config == self._common:
-            raise ConfigError(f"other boxes may read {self._common} too", hint=f"copy it to {own}, and use that")
+            raise ConfigError(
+                f"cannot change {self._common}, because other boxes may share it",
+                hint=f"copy it to {own} and use that file",
+            )
         self._peers = peers.peers_file(folder, host)
         self._key_file = key_file.key_path(self.node.config.node_key_file, folder, host)
         self._memo = own.removesuffix(".toml") + ".links.json"
@@ -182,7 +185,7 @@ class LocalBox:
         own, host = OwnNode.of(self.node.config, self.node.box.declared_host), self.node.box.declared_host
         if hub.lower() == own.host.lower() != host.lower():
             raise ConfigError(
-                f"the node {own.name} cannot be a hub on the box {host}: a hub is known by its box's host name",
+                f"the node {own.name} cannot be a hub on the box {host}: a hub's name must match its box's host name",
                 hint=f"set SOT_SELF_HOST={own.host} on that box, or link with --peer",
             )
         if not self._was_set_up:
@@ -241,7 +244,7 @@ class LocalBox:
         node_steps.install(plan, self.node, [], None)
         for step in plan.steps:
             step.apply()
-        return [*plan.notes, "To connect your coding agents, run: sotbus setup"]
+        return [*plan.notes, "To connect your coding agents, run 'sotbus setup'."]
 
     def refresh(self) -> None:
         """Make a running node use the new files; do not start one."""
@@ -305,7 +308,7 @@ class LocalBox:
         if not os.path.lexists(self._key_file):
             key_file.create(self._key_file, lambda: self._key)
         if key_file.load_key_pair(self._key_file).public != self._key.public:
-            raise SotbusError("the node's key has changed meanwhile", hint="run this command again")
+            raise SotbusError("the node's key changed during linking", hint="run this command again")
 
 
 def _content(path: str) -> bytes | None:

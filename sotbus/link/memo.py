@@ -36,7 +36,7 @@ class Memo:
             if any(len(pair) != 2 for pair in (*memo.ssh.values(), memo.invited or ["", ""])):
                 raise ValueError("expected pairs of strings")
         except (OSError, ValueError) as error:
-            raise ConfigError(f"{path} cannot be used: {error}", hint="delete it; your links keep working") from error
+            raise ConfigError(f"cannot use {path}: {error}", hint="delete it; your links keep working") from error
         return memo
 
     def save(self, path: str) -> None:

@@ -104,7 +104,7 @@ class Pairing:
                 continue
             if entry.is_called(side.facts.name) and entry.public_key in ("", side.facts.public_key):
                 return side
-            self.say(f"  the node there, {side.facts.name}, does not have the name and the key of {entry.name}")
+            self.say(f"  the node there, {side.facts.name}, does not match the name and key of {entry.name}")
         return None
 
     def _pair(self, first: Side, second: Side, options: Options) -> None:
@@ -121,7 +121,7 @@ class Pairing:
         changes = planning.plan(first.facts, second.facts, routes, options, same_folder=same_folder)
         halves = [(first, changes[0]), (second, changes[1])]
         if reason:
-            self.say(f"The nodes become peers, because {reason}.")
+            self.say(f"The nodes will be linked as peers, because {reason}.")
         for side, change in halves:
             self._show(report.describe(side.facts, change, side.title))
         self.confirm()
@@ -169,7 +169,9 @@ class Pairing:
         self.here.do("commit")
         self._show_invitation(address)
         if address:
-            self.say(f"They will dial {address}. If they know this box by another name, invite again with --address.")
+            self.say(
+                f"They will connect to {address}. If they know this box by another name, invite again with --address."
+            )
         self.say("Then run the line that their 'sotbus link --invite' prints.")
 
     def _offer(self, options: Options) -> list[str]:
@@ -185,9 +187,9 @@ class Pairing:
 
     def _show_invitation(self, address: str) -> None:
         own = self.here.facts
-        self.say("Send this line to the other person. It holds no secret.")
+        self.say("Send this line to the other person. It contains no secret.")
         self.say(f"  {shlex.join(['sotbus', 'link', '--accept', invitation.write(own, address)])}")
-        self.say(f"It shows them the key {fingerprint(own.public_key)}; compare that by another channel.")
+        self.say(f"They will see the key fingerprint {fingerprint(own.public_key)}; verify it over another channel.")
 
     def accept(self, text: str, options: Options) -> None:
         here, (other, other_address) = self.here, invitation.read(text)
@@ -232,9 +234,9 @@ class Pairing:
         if there and there.facts.entry_for(here.facts):
             halves.append((there, here.facts.name))
         for side, name in halves:
-            self.say(f"On {side.facts.name} ({side.title}): remove {name} and the settings that only it needs.")
+            self.say(f"On {side.facts.name} ({side.title}): remove {name} and any settings that no other link needs.")
         self.confirm()
-        by_hand = f"To remove the other half, run on {entry.host}: sotbus unlink --local {here.facts.name}"
+        by_hand = f"To finish, run 'sotbus unlink --local {here.facts.name}' on {entry.host}."
         for side, name in halves:
             try:
                 side.do("remove", name)
@@ -261,5 +263,5 @@ def _select(box: Facts, node: str) -> Peer:
     if len(found) == 1:
         return found[0]
     names = ", ".join(peer.name for peer in found or box.peers)
-    problem = "names several nodes" if found else "is not linked with this box"
+    problem = "matches several nodes" if found else "is not linked with this box"
     raise BadRequest(f"{quoted(node)} {problem}", hint=f"choose one of: {names}" if names else "")

@@ -55,8 +55,8 @@ def check_distinct(first: Facts, second: Facts) -> None:
         )
     if first.public_key == second.public_key:
         raise BadRequest(
-            f"{second.name} has the key of {first.name}",
-            hint="run on one of them: sotbus keys new --replace",
+            f"{second.name} has the same key as {first.name}",
+            hint="run 'sotbus keys new --replace' on one of them",
         )
 
 
@@ -96,7 +96,8 @@ def plan(
     if not routes:
         raise BadRequest(
             f"neither {first.name} nor {second.name} can connect to the other; nothing was changed",
-            hint="open a TCP port on one of them and name it with --port; give its name or IP address with --address",
+            hint="open a TCP port on one of them and pass it with --port; give that box's name or IP address with "
+            "--address",
         )
     hub = None if why_peers(first, second, options) else _choose_hub(first, second, routes, options, same_folder)
     listener = _choose_listener(first, second, routes, hub)
@@ -170,19 +171,19 @@ def _entry(box: Facts, other: Facts, role: str, options: Options, *, same_user: 
     if old and not old.public_key:
         raise BadRequest(
             f"{box.name} already reaches {old.name} at {old.address}; nothing was changed",
-            hint=f"to link the two directly instead, first run on {box.host}: sotbus keys trust {old.name} --remove",
+            hint=f"to link them directly, first run 'sotbus keys trust {old.name} --remove' on {box.host}",
         )
     if old and old.public_key != other.public_key and not options.replace:
         raise BadRequest(
-            f"{box.name} knows {old.name} by another key (fingerprint {fingerprint(old.public_key)}, "
-            f"now {fingerprint(other.public_key)}); nothing was changed",
+            f"{box.name} has a different key for {old.name} (fingerprint {fingerprint(old.public_key)}, now "
+            f"{fingerprint(other.public_key)}); nothing was changed",
             hint="if that node really has a new key, add --replace",
         )
     entry = replace(old or Peer(other.user, other.host, other.public_key), public_key=other.public_key, role=role)
     if old and (old.is_federated or old.role != PEER) and GRANTS[old.role] != GRANTS[role]:
         raise BadRequest(
             f"{old.name} has the role {old.role} on {box.name}, and would become {role}; nothing was changed",
-            hint=f"first run on {box.host}: sotbus unlink {old.name}",
+            hint=f"first run 'sotbus unlink {old.name}' on {box.host}",
         )
     if entry.is_federated:
         return replace(entry, same_user=False) if options.peer else entry
@@ -196,7 +197,8 @@ def _customized(entry: Peer, options: Options) -> Peer:
         grants = GRANTS[entry.role]
         if extra := [right for right in options.allow if right not in grants]:
             raise BadRequest(
-                f"--allow can only narrow the rights of {entry.name} ({entry.role}), which lack {', '.join(extra)}",
+                f"--allow can only narrow the rights of {entry.name} ({entry.role}), which do not include "
+                f"{', '.join(extra)}",
                 hint=f"choose from {','.join(grants)}; 'sotbus keys trust' can grant more",
             )
         entry = replace(entry, allow=options.allow)

@@ -9,7 +9,7 @@ from sotbus.config.key_file import fingerprint
 from sotbus.link import endpoints
 from sotbus.link.facts import Change, Facts
 
-ROLES = {HUB: "its hub", LINKED: "a linked box", GUEST: "a guest of its comm folder", PEER: "a peer"}
+ROLES = {HUB: "this box's hub", LINKED: "a linked box", GUEST: "a guest of this box's comm folder", PEER: "a peer"}
 
 
 def describe(box: Facts, change: Change, title: str) -> Iterator[str]:
@@ -23,13 +23,13 @@ def _rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
     nickname = f', nicknamed "{entry.nickname}"' if entry.nickname else ""
     yield (
         "trust",
-        f"{entry.name} as {ROLES[entry.role]}, of {'the same' if entry.same_user else 'another'} user{nickname}",
+        f"{entry.name} as {ROLES[entry.role]} ({'same' if entry.same_user else 'another'} user){nickname}",
     )
     yield "key", fingerprint(entry.public_key)
     targets = f"; only for {', '.join(entry.targets) or 'no recipient'}" if entry.targets is not None else ""
-    handles = "; and mail to any @handle" if entry.role != PEER else ""
+    handles = "; also mail to any @handle" if entry.role != PEER else ""
     yield "grant", f"{', '.join(entry.allow or ()) or 'nothing'}{targets}{handles}"
-    route = "; it forwards mail for other nodes" if entry.default_route else ""
+    route = "; mail for other nodes is routed through it" if entry.default_route else ""
     yield "names", f"bare names are {'' if entry.view else 'not '}looked up there{route}"
     if entry.address:
         yield "dial", entry.address
@@ -38,7 +38,7 @@ def _rows(box: Facts, change: Change) -> Iterator[tuple[str, str]]:
         where = "all interfaces" if host in endpoints.ALL_INTERFACES else host
         yield "port", f"{'keep' if box.listen else 'open'} TCP port {port} on {where}, for trusted keys only"
     else:
-        yield "port", "open no further one" if box.listen else "open none"
-    copy = f", a new copy of {box.copy_of}, which this host then no longer reads" if box.copy_of else ""
+        yield "port", "no new port opened" if box.listen else "no port opened"
+    copy = f" (a new copy of {box.copy_of}, which this host will stop reading)" if box.copy_of else ""
     yield "config", f"{box.config}{copy}"
     yield "node", "restart it" if box.is_set_up else "set it up, start it and keep it running"

@@ -56,13 +56,14 @@ SSH_FAILED, NOT_FOUND = 255, (126, 127)
 def connect(destination: str, command: str = "", *, is_guess: bool = False) -> Iterator[Side]:
     """:param command: how to run sotbus there, split into words as a shell would. *Errors*: SotbusError."""
     if not destination or destination.startswith("-") or " " in destination or not destination.isprintable():
-        raise BadRequest(f"{quoted(destination)} is not an ssh destination", hint="write [USER@]HOST, or an ssh alias")
+        raise BadRequest(f"{quoted(destination)} is not an ssh destination", hint="use [USER@]HOST or an ssh alias")
     ssh = ["ssh", *OPTIONS, *([f"-oConnectTimeout={CONNECT_S}"] if is_guess else []), "--", destination]
     with closing(_Connection([*ssh, remote_command(command)], destination)) as connection:
         greeting = connection.read()
         if greeting.get("protocol") != PROTOCOL:
             raise SotbusError(
-                f"sotbus on {destination} links boxes in another way", hint="install the same version on both boxes"
+                f"sotbus on {destination} uses an incompatible link protocol",
+                hint="install the same version on both boxes",
             )
         connection.is_greeted = True
         client, _, server, *_ = [*str(greeting.get("connection")).split(), "", "", ""]
@@ -77,7 +78,7 @@ def remote_command(command: str) -> str:
     try:
         words = [*shlex.split(command), "link", "--stdio"] if command.strip() else ["sh", "-c", FIND]
     except ValueError as error:
-        raise BadRequest(f"invalid --remote-command: {error}", hint="quote it as for a shell") from None
+        raise BadRequest(f"invalid --remote-command: {error}", hint="check its shell quoting") from None
     return " ".join(f"~/{shlex.quote(word[2:])}" if word.startswith("~/") else shlex.quote(word) for word in words)
 
 
@@ -93,7 +94,7 @@ class _Connection:
         try:  # ssh asks for passwords on the terminal, not on these pipes
             process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         except OSError as error:
-            hint = "install an OpenSSH client, or use: sotbus link --invite"
+            hint = "install an OpenSSH client, or use 'sotbus link --invite'"
             raise SotbusError(f"cannot run ssh: {error.strerror}", hint=hint) from error
         assert process.stdin is not None
         assert process.stdout is not None
@@ -130,7 +131,7 @@ class _Connection:
         if self.is_greeted:
             return SotbusError("the ssh connection was lost", hint="run this command again")
         if status == SSH_FAILED:
-            hint = f"check that 'ssh {shlex.quote(where)}' works; without ssh, use: sotbus link --invite"
+            hint = f"check that 'ssh {shlex.quote(where)}' works, or use 'sotbus link --invite', which needs no ssh"
             return SotbusError(f"cannot connect to {where} with ssh", hint=hint)
         problem = "was not found" if status in NOT_FOUND else "is too old" if status == EX_USAGE else "did not start"
         hint = "install this version of sotbus there, or give its path with --remote-command"

@@ -66,7 +66,7 @@ def _checks(setup: Setup) -> Iterator[Line]:
     client = setup.make_client()
     yield Line("node", setup.name)
     yield from _former_hosts(setup, client)
-    yield Line("config", setup.config.path or "none: defaults")
+    yield Line("config", setup.config.path or "none (using defaults)")
     yield from _plugins(setup)
     running = _own_node(setup, client)
     yield from _conditions(setup, client, running)
@@ -82,15 +82,15 @@ def _former_hosts(setup: Setup, client: Client) -> Iterator[Line]:
     except RegistryUnreadable:
         agents = {}
     for host in former_hosts(client.folder, setup.box, config_folder(setup.environ), agents):
-        text = f"this machine was called {host}, and has files under that name that this node does not find"
-        yield Line("host", text, WARNING, f"sotbus init --rename {shlex.quote(host)}")
+        text = f"files under this machine's former name {host} are not used by this node"
+        yield Line("host", text, WARNING, f"run 'sotbus init --rename {shlex.quote(host)}'")
 
 
 def _plugins(setup: Setup) -> Iterator[Line]:
     before = len(setup.troubles)  # with these a node starts
     names = [name for name, _ in setup.plugins.deliveries(setup.facts())]
     loaded = ", ".join(one.name for one in setup.plugins.loaded) or "none"
-    yield Line("plugins", f"{loaded}; mail by {', '.join(names)}" if names else loaded)
+    yield Line("plugins", f"{loaded}; delivery by {', '.join(names)}" if names else loaded)
     for number, trouble in enumerate(setup.troubles):
         yield Line("plugins", str(trouble), WARNING if number < before else FAULT, trouble.hint)
 
@@ -99,18 +99,20 @@ def _record(client: Client) -> Line:
     folder, box = client.folder, client.box
     manager = inbox_lock_manager(folder.inboxes, box)
     if manager is None:
-        return Line("record", "to be made: the folder is not there yet")
+        return Line("record", "will be created with the comm folder")
     try:
         record = manager_record.read(folder)
     except OSError as error:
-        text = f"{folder.manager_record} cannot be read, so all mail is FAILED: {error.strerror or error}"
-        return Line("record", text, WARNING, f"look at it: ls -l {shlex.quote(folder.manager_record)}")
+        text = f"cannot read {folder.manager_record}, so every send will fail: {error.strerror or error}"
+        return Line("record", text, WARNING, f"check its permissions with 'ls -l {shlex.quote(folder.manager_record)}'")
     if manager_record.allows(record, manager.identity):
         return Line("record", f"names this box's lock manager, {manager.identity}")
     if client.topology.role(manager.identity, box.declared_host) == GUEST:
-        return Line("record", f"another box's; this one ({manager.identity}) hands its mail to the hub")
+        return Line(
+            "record", f"names another box's lock manager; this box ({manager.identity}) forwards mail to the hub"
+        )
     if record is None or record.writer == box.machine_id:
-        return Line("record", f"to be written: {manager.identity}")
+        return Line("record", f"will be written: {manager.identity}")
     hint = "" if client.topology.configured else manager_record.MOUNT_ALIKE
     return Line("record", manager_record.refusal(folder, box, manager.identity, record), WARNING, hint)
 
@@ -124,7 +126,7 @@ def _conditions(setup: Setup, client: Client, running: RunningNode | None) -> It
             if name in CLAIMS and running is None and not named:
                 CLAIMS[name](setup)
             elif name == "socket":
-                text = f"{running.socket if running else text}: a node serves it now ({running})"
+                text = f"{running.socket if running else text}: in use by the running node ({running})"
             yield Line(name, text)
             if name == "folder":
                 yield _record(client)
@@ -143,7 +145,7 @@ def _unnamed(node: RunningNode | None) -> str:
     """A note about a running node that no client can find."""
     if node is None or os.path.lexists(node.socket):
         return ""
-    return f"; its socket {node.socket} is gone, and it makes it again within {LOOK_S:g}s"
+    return f"; its socket {node.socket} is missing and will be recreated within {LOOK_S:g}s"
 
 
 def _own_node(setup: Setup, client: Client) -> RunningNode | None:
@@ -173,8 +175,8 @@ def _listeners(setup: Setup) -> Iterator[Line]:
             continue
         trouble = _unbindable(listen)
         if trouble:
-            hint = f"see which program has the port (ss -ltnp), or give [plugin.{name}] listen another one"
-            text = f"the node cannot listen on {listen} now, and will try again and again: {trouble}"
+            hint = f"run 'ss -ltnp' to see what uses the port, or change listen in [plugin.{name}]"
+            text = f"cannot listen on {listen}: {trouble}; the node will keep retrying"
             yield Line("listen", text, WARNING, hint)
         else:
             yield Line("listen", listen)
@@ -206,9 +208,10 @@ def _peers(setup: Setup, client: Client) -> Iterator[Line]:
     if why:
         hub = client.topology.hub or "HUB"
         hint = (
-            f"sotbus keys trust USER.{hub} KEY --role hub --address tcp://{hub}:PORT; 'sotbus keys show' there has KEY"
+            f"run 'sotbus keys trust USER.{hub} KEY --role hub --address tcp://{hub}:PORT' with the KEY from 'sotbus "
+            "keys show' on the hub"
         )
-        yield Line("peers", f"none of them is the hub, and {why}", WARNING, hint)
+        yield Line("peers", f"no peer has the role hub, so {why}", WARNING, hint)
 
 
 def _misplaced(setup: Setup, client: Client) -> Iterator[Line]:
@@ -216,10 +219,10 @@ def _misplaced(setup: Setup, client: Client) -> Iterator[Line]:
     topology, host = client.topology, setup.box.declared_host
     linked = [peer.name for peer in setup.peers if peer.role == LINKED]
     if linked and topology.configured and not topology.names(host):
-        text = (
-            f"{', '.join(linked)} linked to this box, though {topology.hub_name} is the topology's hub: {BOTH_LINKED}"
+        text = f"this box has linked boxes ({', '.join(linked)}), but the hub is {topology.hub_name}: {BOTH_LINKED}"
+        yield Line(
+            "peers", text, WARNING, "run 'sotbus keys trust NAME KEY --role peer', or use --role hub for the hub itself"
         )
-        yield Line("peers", text, WARNING, "sotbus keys trust NAME KEY --role peer, or --role hub for the hub itself")
 
 
 def _clashes(setup: Setup, socket_path: str) -> Iterator[Line]:
@@ -228,7 +231,7 @@ def _clashes(setup: Setup, socket_path: str) -> Iterator[Line]:
         status = NodeClient({}, setup.box.declared_host, socket=socket_path).call(StatusRequest(), ASK_S).status
     except SotbusError:
         return
-    hint = "say so on one of the two: sotbus keys trust NAME KEY --role ROLE, then reload the node there (SIGHUP)"
+    hint = "on one of the two boxes, run 'sotbus keys trust NAME KEY --role ROLE' and reload the node (SIGHUP)"
     for link in status.links if status else ():
         if link.clash:
             yield Line("links", f"{link.node}: {link.clash}", WARNING, hint)
@@ -241,11 +244,11 @@ def _needs_hub(client: Client) -> str:
     if manager is None:
         return ""  # its role depends on the folder's mount
     if topology.is_linked(manager.identity, box.declared_host):
-        return "mail for sessions that this box does not list does not reach the topology's hub"
+        return "mail for sessions on other boxes cannot be forwarded"
     try:
         own = manager_record.allows(manager_record.read(folder), manager.identity)
     except OSError:
         own = False
     if own or topology.role(manager.identity, box.declared_host) != GUEST:
         return ""
-    return "this box is a guest: every send that its node is handed is FAILED"
+    return "every send through this guest's node will fail"

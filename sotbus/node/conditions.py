@@ -30,37 +30,37 @@ if TYPE_CHECKING:
 
     from sotbus.node.setup import Setup
 
-WILL_BE_MADE = "(will be made)"
+WILL_BE_MADE = "(will be created)"
 
 
 def comm_folder(setup: Setup) -> str:
     """The comm folder and its parts are this user's folders, or can be made. *Errors*: FolderError."""
     folder = setup.make_client().folder
     folder.check_owner()
-    hint = "name another folder with SOT_COMM_HOME or comm.home in the config"
+    hint = "choose another folder with SOT_COMM_HOME, or comm.home in the config"
     if not _is_folder(folder.root, "the comm folder", hint):
         return f"{folder.root} {WILL_BE_MADE}"
     for name in MADE_FOLDERS:
         path = f"{folder.root}/{name}"
-        _is_folder(path, f"the folder {name}/ of the comm folder", hint)
+        _is_folder(path, f"the {name} folder", hint)
     if not os.path.lexists(folder.registry) and not _may_write(folder.root):
-        raise FolderError(f"the registry {folder.registry} cannot be made: this user may not write there", hint=hint)
+        raise FolderError(f"cannot create the registry {folder.registry}: its folder is not writable", hint=hint)
     return folder.root
 
 
 def socket(setup: Setup) -> str:
     """The socket can be made, in a folder that is private. *Errors*: FolderError."""
     check_socket_path(setup.socket)
-    hint = "name another socket with node.socket in the config, or set XDG_RUNTIME_DIR to a folder of your own"
+    hint = "set node.socket in the config, or set XDG_RUNTIME_DIR to a folder that you own"
     for folder in dict.fromkeys((os.path.dirname(setup.socket), setup.runtime)):
         if os.path.lexists(folder):
             check_private_folder(folder)
             if not _may_write(folder):
-                raise FolderError(f"the folder for sockets {folder} cannot be written by this user", hint=hint)
+                raise FolderError(f"the socket folder {folder} is not writable", hint=hint)
         elif not _may_write(os.path.dirname(folder)):  # only its last part is made
             above = os.path.dirname(folder)
-            why = "cannot be written by this user" if is_there(above) else "is not there"
-            raise FolderError(f"the folder for sockets {folder} cannot be made: {above} {why}", hint=hint)
+            why = "is not writable" if is_there(above) else "does not exist"
+            raise FolderError(f"cannot create the socket folder {folder}: {above} {why}", hint=hint)
     is_left_over(setup.socket)
     return setup.socket
 
@@ -71,12 +71,12 @@ def state(setup: Setup) -> str:
     *Errors*: StoreError, FolderError.
     """
     folder = os.path.dirname(setup.store)
-    hint = "name another folder with state in the table [node] of the config"
+    hint = "choose another folder with node.state in the config"
     if not _is_folder(folder, "the state folder", hint):
         return f"{folder} {WILL_BE_MADE}"
     check_folder(folder)
     if not _may_write(folder):
-        raise StoreError(f"the state folder {folder} cannot be written by this user", hint=hint)
+        raise StoreError(f"the state folder {folder} is not writable", hint=hint)
     check_store(setup.store)
     return folder
 
@@ -133,10 +133,10 @@ def _is_folder(path: str, what: str, hint: str) -> bool:
     except (FileNotFoundError, NotADirectoryError):
         pass
     except OSError as error:
-        raise FolderError(f"{what} {path} cannot be read ({error.strerror})", hint=hint) from error
+        raise FolderError(f"cannot read {what} {path}: {error.strerror}", hint=hint) from error
     why = why_not_makeable(path)
     if why:
-        raise FolderError(f"{what} {path} cannot be made: {why}", hint=hint)
+        raise FolderError(f"cannot create {what} {path}: {why}", hint=hint)
     return False
 
 
@@ -146,7 +146,7 @@ def why_not_makeable(path: str) -> str:
     That depends on the nearest parent that exists (mkdir(2): ENOTDIR, EACCES, EROFS).
     """
     if os.path.islink(path):
-        return f"{path} is a symbolic link that leads nowhere"
+        return f"{path} is a broken symbolic link"
     above = os.path.dirname(path)
     while not os.path.lexists(above) and above != os.path.dirname(above):
         above = os.path.dirname(above)
@@ -160,7 +160,7 @@ def why_not_makeable(path: str) -> str:
         return ""
     if os.statvfs(above).f_flag & os.ST_RDONLY:
         return f"{above}: {os.strerror(errno.EROFS)}"
-    return f"this user (uid {os.geteuid()}) may not write in {above}"
+    return f"{above} is not writable by uid {os.geteuid()}"
 
 
 def _may_write(folder: str) -> bool:
@@ -181,7 +181,7 @@ def check_store(path: str) -> None:
     except FileNotFoundError:
         return
     except OSError as error:
-        raise StoreError(f"the node's store {path} cannot be opened: {error.strerror or error}") from error
+        raise StoreError(f"cannot open the node's store {path}: {error.strerror or error}") from error
     still = "" if os.path.exists(path + "-wal") else "&immutable=1"
     with schema.sqlite_errors(path):
         database = sqlite3.connect(f"file:{quote(os.fsencode(path))}?mode=ro{still}", uri=True, timeout=1)

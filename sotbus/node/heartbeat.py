@@ -79,7 +79,7 @@ class Heartbeat:
     def trouble(self) -> str:
         """The error of the comm folder, or ``""``. No I/O."""
         waited_s = trio.current_time() - self._looks_since
-        return f"it has not answered for {waited_s:.0f}s" if waited_s >= HANG_S else self._trouble
+        return f"no response for {waited_s:.0f}s" if waited_s >= HANG_S else self._trouble
 
     async def watch(self) -> None:
         """Log when the folder hangs, and when it answers again, until cancelled."""
@@ -138,7 +138,7 @@ class Heartbeat:
     def _look(self) -> frozenset[str]:
         root = self._client.folder.root
         if not is_there(root):
-            raise FolderError(f"the comm folder {root} is gone: it was moved away, removed or unmounted")
+            raise FolderError(f"the comm folder {root} was moved, removed or unmounted")
         self._client.registry.lock.free_dead()
         if self._registry.changed():
             try:

@@ -115,7 +115,7 @@ class Node:
                     except SotbusError as error:
                         refusal = error  # raised below, outside of an exception group
                 if self._run_scope.cancelled_caught:
-                    self.log.info("stopped", node=self.setup.name, reason="it was told to end before it had started")
+                    self.log.info("stopped", node=self.setup.name, reason="stop requested during startup")
                 listening.cancel_scope.cancel()
         if refusal is not None:
             raise refusal
@@ -169,7 +169,7 @@ class Node:
             agents = self.addresses.open(router, folder, lambda: self._workers(on_state), self.log)
             for writer in self.addresses.writers.values():
                 await background.start(writer.run)
-            standstill = Standstill(noticed=lambda length_s: self.log.warning("stood still", took_s=round(length_s, 1)))
+            standstill = Standstill(noticed=self._stood_still)
             self.service = Service(agents, self.rows, self.log, self.status)
             self.inbound = NodeInbound(
                 self.service,
@@ -208,7 +208,7 @@ class Node:
                     background.start_soon(self._keep_serving, name, delivery)
                 self.started_at = trio.current_time()
                 self.log.info("started", node=setup.name, socket=setup.socket, version=__version__)
-                await self.notifier.tell(self.notifier.ready, f"{setup.name} serves {client.folder.root}")
+                await self.notifier.tell(self.notifier.ready, f"{setup.name} is serving {client.folder.root}")
                 task_status.started(setup.socket)
                 try:
                     await self._ending.wait()
@@ -272,7 +272,9 @@ class Node:
         """:param limiter: of the mount that the mailboxes are on."""
         return Workers(
             limiter,
-            on_cut=lambda handle, cut: self.log.warning("torn tail cut", handle=handle, size_bytes=cut),
+            on_cut=lambda handle, cut: self.log.warning(
+                "torn tail cut", handle=handle, size_bytes=cut, reason="removed an incomplete last line"
+            ),
             on_fault=lambda handle, error: self.log.exception("append failed", error, handle=handle),
         )
 
@@ -292,7 +294,8 @@ class Node:
         if settled.filed or settled.not_filed or settled.left:
             self.log.info("settled", count=settled.filed + settled.not_filed)
         for handle, trouble in settled.left.items():
-            self.log.warning("not settled", handle=handle, error=str(trouble))
+            reason = "cannot tell whether interrupted writes were filed"
+            self.log.warning("not settled", handle=handle, reason=reason, error=str(trouble))
 
     async def _keep_serving(self, name: str, delivery: Delivery) -> None:
         """Run a delivery's ``serve``, and restart it when it ends."""
@@ -313,13 +316,16 @@ class Node:
 
         await keep_running(serve, ended, may_return=True)
 
+    def _stood_still(self, length_s: float) -> None:
+        self.log.warning("stood still", took_s=round(length_s, 1), reason="the node was suspended or overloaded")
+
     def _task_ended(self, task: str, error: Exception | None, wait_s: float) -> None:
         if error is not None:
             self.log.exception("task ended", error, task=task, retry_s=wait_s)
 
     async def _close_store(self) -> None:
         if not await _bounded(self.store.close):
-            self.log.error("store not closed", error=f"{self.setup.store} did not answer within {CLOSE_S:g}s")
+            self.log.error("store not closed", error=f"{self.setup.store} did not respond within {CLOSE_S:g}s")
 
     def _links_changed(self) -> None:
         """After a reload: exchange roles again with the peers whose links are up."""
@@ -352,7 +358,7 @@ class Node:
                 await run_in_thread(self.store.expire, self._store_limiter)
                 await run_in_thread(self.addresses.expire, self._store_limiter)
             except SotbusError as error:
-                self.log.warning("message IDs kept", error=str(error))
+                self.log.warning("message IDs kept", reason="cannot delete expired message IDs", error=str(error))
 
     async def _sign_of_life(self) -> None:
         watchdog_s = self.notifier.watchdog_s

@@ -96,7 +96,7 @@ async def in_thread(work: Callable[[], R], bound_s: float, threads: trio.Capacit
 
 def hung(bound_s: float) -> MountHung:
     return MountHung(
-        f"the node's store did not answer within {seconds(bound_s)}; the outcome is unknown",
-        hint="look at the disk of the state folder; the same request may be sent again",
+        f"the node's store did not respond within {seconds(bound_s)}; the outcome is unknown",
+        hint="check the state folder's disk; the request is safe to retry",
         outcome_unknown=True,
     )

@@ -104,11 +104,11 @@ class Service:
         try:
             operation = operation_for(name, caller.kind)
             if self.draining:
-                raise Busy("this node is ending and takes nothing new; nothing was done")
+                raise Busy("the node is stopping; nothing was done")
             if age_s >= caller.waits_s and operation.bound_s < math.inf and name != ops.StatusRequest.op:
                 raise FilingFailed(
-                    f"too late: the request may be {age_s:.0f}s old, since this node did not run or had too much to "
-                    f"do, and its sender waits {seconds(caller.waits_s)}; nothing was filed"
+                    f"request expired: it may be {age_s:.0f}s old and the sender's timeout is "
+                    f"{seconds(caller.waits_s)} (the node was suspended or overloaded); nothing was filed"
                 )
             bound_s = max(0.0, min(operation.bound_s, caller.bound_s) - age_s)
             request = operation.read(payload)
@@ -161,11 +161,11 @@ class Service:
             with trio.fail_after(bound_s):
                 seen = await self.pipeline.router.view.look(since=begun)
         except OSError as error:
-            raise FolderError(f"the comm folder cannot be read: {error.strerror or error}") from error
+            raise FolderError(f"cannot read the comm folder: {error.strerror or error}") from error
         except trio.TooSlowError:
             raise MountHung(
-                f"the comm folder did not answer within {seconds(bound_s)}; nothing was declared",
-                hint="look at the folder's mount; the same agent.join may be sent again",
+                f"the comm folder did not respond within {seconds(bound_s)}; nothing was declared",
+                hint="check the folder's mount; agent.join is safe to retry",
             ) from None
         if not request.workspace_id:
             self._rows.ask(request.handle, seen.agents, request.own_row)
@@ -183,7 +183,7 @@ class Service:
         """
         await trio.lowlevel.checkpoint()
         if names_handle(payload):
-            raise Refused("agent.send carries no mail: a message for a handle is comm.file", "mail_requires_comm_file")
+            raise Refused("agent.send cannot send mail; use comm.file", "mail_requires_comm_file")
         self.notices += 1
         self._log.info("notice", client=caller.name)
         return {"receivers": []}
@@ -288,7 +288,7 @@ def operation_for(name: str, kind: str) -> Operation[Service, Any]:
     if operation is not None and kind in operation.callers:
         return operation
     if operation is not None and kind == PEER and operation.callers >= BOXES:
-        raise Refused(f"{name} is for a hub and its boxes; a peer does not use it", "op_denied")
+        raise Refused(f"{name} is allowed only between a hub and its boxes, not for peers", "op_denied")
     raise Refused(f"unknown op: {bounded(name)}", "unknown_op")
 
 

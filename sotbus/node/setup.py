@@ -102,7 +102,9 @@ def read(
     box = Box.here(environ)
     problem = host_problem(box.declared_host)
     if problem:
-        raise FolderError(f"{problem}, so it cannot name a node", hint="set SOT_SELF_HOST to a plain host name")
+        raise FolderError(
+            f"{problem}, so it cannot be used in a node name", hint="set SOT_SELF_HOST to a plain host name"
+        )
     step("config")
     config = configuration.load(configuration.find(environ, box.declared_host, option))
     step("plugins")
@@ -142,7 +144,7 @@ def listening_path(environ: Mapping[str, str], config: Config, host: str) -> str
         return NodeClient(environ, host, socket=config.node_socket).path
     except NoDaemonError as error:
         raise ConfigError(
-            f"the node cannot listen where ${SOCKET} says: {error}", hint=f"unset {SOCKET}, or name a path in it"
+            f"cannot listen on ${SOCKET}: {error}", hint=f"unset {SOCKET}, or set it to a socket path"
         ) from error
 
 

@@ -33,7 +33,7 @@ class Ambiguous(SotbusError):
 
     def __init__(self, text: str, candidates: Iterable[object]) -> None:
         self.candidates = tuple(map(str, candidates))
-        super().__init__(text, hint=f"name one of them: {', '.join(self.candidates)}")
+        super().__init__(text, hint=f"use one of: {', '.join(self.candidates)}")
 
 
 class UnknownNode(SotbusError):

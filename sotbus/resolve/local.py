@@ -125,14 +125,14 @@ class _Search:
         rule, best = rank(wanted, claims_on(wanted, self._in))
         if rule == LIVE and len(best) > 1 and not self._exact:  # which has one mailbox all the same
             self._note("ID", f"{len(best)} live sessions")
-            raise Ambiguous(f"{wanted} runs in {len(best)} harnesses", [self._at(subagent or wanted)])
+            raise Ambiguous(f"{wanted} is running in {len(best)} agents", [self._at(subagent or wanted)])
         if rule == LIVE:
-            self._note("ID", f"a live session of {best[0].harness}")
+            self._note("ID", f"a live {best[0].harness} session")
             return Destination(INSTANCE, self._at(wanted))
         if rule == FORKS and not self._exact and subagent is None:
-            self._note("ID", f"the plain ID is free; {len(best)} forks of it are live")
+            self._note("ID", f"not running; live forks: {len(best)}")
             forks = [self._at(fork.recipient) for fork in best]
-            raise Ambiguous(f"no session runs as {wanted} itself, and forks of it do", forks)
+            raise Ambiguous(f"only forks of {wanted} are running", forks)
         self._note("ID", "no live session")
         seen = self._in.sessions.get(wanted.uuid, ())
         return self._not_running(wanted, [session for session in seen if session.instance == wanted])
@@ -141,18 +141,18 @@ class _Search:
         if not seen:
             self._note("seen before", "no")
             raise NotFound(
-                f"no session {wanted} is known here, or it was forgotten since nobody had seen it for so long",
+                f"unknown session {wanted}; it was never seen here, or has been inactive too long",
                 hint=LIST_HINT,
             )
         last = seen[-1]
         if wanted.fork > 1:
             self._note("seen before", "a fork that has ended")
-            raise Gone(f"{wanted} was a fork of its conversation and has ended; nothing waits for it")
+            raise Gone(f"the fork {wanted} has ended and cannot be resumed")
         if not is_resumable(wanted, self._in):
-            what = f"a session of {last.harness}" if last.harness else "a terminal or a program"
+            what = f"a {last.harness} session" if last.harness else "a terminal or program"
             self._note("seen before", f"{what} that has ended")
-            raise Gone(f"{wanted} was {what} and has ended; nothing waits for it")
-        self._note("seen before", f"a parked conversation of {last.harness}")
+            raise Gone(f"{wanted} was {what} that has ended and cannot be resumed")
+        self._note("seen before", f"a parked {last.harness} conversation")
         return Destination(INSTANCE, self._at(wanted), f"the conversation is parked; {last.harness} can resume it")
 
     def _subagent(self, wanted: Subagent) -> Destination:
@@ -162,11 +162,11 @@ class _Search:
         if child is None and self._exact:
             child = Child(wanted.parent, "", wanted.child)
         if child is None:
-            self._note("subagent", "not bound under its parent")
-            raise NotFound(f"no subagent {bounded(wanted.child)} is bound under {wanted.parent}")
+            self._note("subagent", "not found in the parent session")
+            raise NotFound(f"{wanted.parent} has no subagent {bounded(wanted.child)}")
         if child.active:
             self._note("subagent", "in a turn")
-            return Destination(SUBAGENT, self._at(wanted), "the subagent reads it in its turn", child)
+            return Destination(SUBAGENT, self._at(wanted), "the subagent will read it during its turn", child)
         self._note("subagent", "not in a turn, so its parent gets the mail")
         return replace(self._instance(wanted.parent, wanted), child=child)
 
@@ -175,7 +175,7 @@ class _Search:
         if len(found) > 1:
             self._note("subagent", f"{len(found)} with that name")
             raise Ambiguous(
-                f"{len(found)} subagents of {parent} have the name {bounded(text)}",
+                f"{len(found)} subagents of {parent} are named {bounded(text)}",
                 [self._at(Subagent(parent, child.agent_id)) for child in found],
             )
         return found[0] if found else None
@@ -190,9 +190,9 @@ class _Search:
             found = children_named(self._in.children.get(fork.instance, ()), wanted.child)
             having += [Subagent(fork.instance, one.agent_id if len(found) > 1 else wanted.child) for one in found]
         if having:
-            self._note("subagent", f"{len(having)} under live forks of its parent")
+            self._note("subagent", f"{len(having)} in live forks of the parent")
             raise Ambiguous(
-                f"no session runs as {wanted.parent} itself, and forks of it have that subagent",
+                f"only forks of {wanted.parent} are running with that subagent",
                 map(self._at, sorted(having)),
             )
 
@@ -203,11 +203,11 @@ class _Search:
             if best[0].live:
                 self._note("service", "up")
                 return Destination(SERVICE, self._at(name))
-            self._note("service", "registered, and down")
-            raise Unavailable(f"the service {name} is down", hint=f"start it, or: sotbus service release {name}")
+            self._note("service", "registered, but down")
+            raise Unavailable(f"the service {name} is down", hint=f"start it, or run 'sotbus service release {name}'")
         self._note("service", "none")
         if self._exact:
-            raise Gone(f"the service {bounded(text)} was released; nothing waits for it")
+            raise Gone(f"the service {bounded(text)} was released and no longer receives mail")
         if best and rule != BY_LABEL:
             return self._handle(text, best[0])
         self._note("handle", "none")
@@ -218,22 +218,24 @@ class _Search:
             self._note("handle", "live")
             return Destination(HANDLE, self._at(Name(text)))
         if (dead := self._in.handles[text].dead) is not None:
-            self._note("handle", f"its process has ended; its session was {dead}")
+            self._note("handle", f"its process has exited; its session was {dead}")
             return self._instance(dead)
         if claim.parked:
             self._note("handle", "its conversation is parked")
             return Destination(HANDLE, self._at(Name(text)), "its conversation is parked and can be resumed")
-        self._note("handle", "listed, and not live")
+        self._note("handle", "registered, but not live")
         raise NoLiveSession(f"no live session holds @{text}")
 
     def _label(self, text: str, live: list[Claim]) -> Destination:
         if len(live) == 1:
-            self._note("label", "of one live session")
+            self._note("label", "one live session")
             return Destination(INSTANCE, self._at(live[0].recipient))
-        self._note("label", f"of {len(live)} live sessions" if live else "none")
+        self._note("label", f"{len(live)} live sessions" if live else "none")
         if live:
             candidates = [self._at(one.recipient) for one in live]
             raise Ambiguous(f"{len(live)} live sessions have the label {bounded(text)}", candidates)
         if text == ANONYMOUS:
-            raise NotFound("an anonymous sender has no mailbox", hint="reply to its message: sotbus reply ID TEXT")
-        raise NotFound(f"nobody here has the name {bounded(text)}", hint=LIST_HINT)
+            raise NotFound(
+                "an anonymous sender has no mailbox", hint="run 'sotbus reply ID TEXT' to reply to its message"
+            )
+        raise NotFound(f"unknown recipient {bounded(text)}", hint=LIST_HINT)

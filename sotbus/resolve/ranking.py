@@ -24,7 +24,7 @@ class Claim(NamedTuple):
 
 
 LIVE, PARKED, FORKS = "a live session", "a parked conversation", "only forks are live"
-BY_SERVICE, BY_LABEL = "services come first", "no service or handle has the name, so labels count"
+BY_SERVICE, BY_LABEL = "services come first", "a label, since no service or handle matches"
 LIVE_HANDLE, PARKED_HANDLE, ENDED_HANDLE = "a live handle", "a parked handle", "a handle without a session"
 
 

@@ -71,13 +71,15 @@ def decide(wanted: Recipient, here: str, answers: Sequence[Answer]) -> Decision:
     if failed := [one for one in answers if one.failure]:
         return Decision(_unavailable(wanted, failed, best), "every node in view must answer")
     if not best:
-        return Decision(NotFound(f"no node in view lists {bounded(str(wanted))}"), "no node lists it")
+        return Decision(NotFound(f"unknown recipient {bounded(str(wanted))}"), "no node lists it")
     if not isinstance(wanted, Name) and rule != FORKS:
         users = dict.fromkeys(one.user for one in answers)
         ranked = [_rank(wanted, [one for one in answers if one.user == user]) for user in users]
         if len(listing := [claims for found, claims in ranked if found not in ("", FORKS)]) > 1:
             best = [claim for claims in listing for claim in claims]
-            error = _ambiguous(f"{len(listing)} users list {looked_up(wanted)}", wanted, best)
+            error = _ambiguous(
+                f"{looked_up(wanted)} exists on the nodes of {len(listing)} different users", wanted, best
+            )
             return Decision(error, "different users list the ID", best)
     return Decision(choose(wanted, here, rule, best), rule, best)
 
@@ -85,11 +87,11 @@ def decide(wanted: Recipient, here: str, answers: Sequence[Answer]) -> Decision:
 def choose(wanted: Recipient, here: str, rule: str, best: Sequence[Claim]) -> Claim | SotbusError:
     """The one recipient among the claims that :func:`rank` returned."""
     if rule == FORKS:
-        return _ambiguous(f"no session runs as {looked_up(wanted)} itself, and forks of it do", wanted, best)
+        return _ambiguous(f"only forks of {looked_up(wanted)} are running", wanted, best)
     if rule in (PARKED, ENDED_HANDLE):
         return min(best, key=lambda one: (one.node != here, one.node))
     if len(best) > 1:
-        return _ambiguous(f"{len(best)} recipients answer to {bounded(str(looked_up(wanted)))}", wanted, best)
+        return _ambiguous(f"{len(best)} recipients match {bounded(str(looked_up(wanted)))}", wanted, best)
     return best[0]
 
 
@@ -102,11 +104,11 @@ def _ambiguous(text: str, wanted: Recipient, claims: Sequence[Claim]) -> Ambiguo
 
 
 def _unavailable(wanted: Recipient, failed: Sequence[Answer], best: Sequence[Claim]) -> Unavailable:
-    why = "; ".join(f"{one.node} could not be asked ({one.failure})" for one in failed)
+    why = "; ".join(f"cannot query {one.node} ({one.failure})" for one in failed)
     if known := [str(address_of(one, wanted)) for one in best if one.live or one.parked]:
-        hint = f"name the node: {' or '.join(dict.fromkeys(known))}"
+        hint = f"add the node: {' or '.join(dict.fromkeys(known))}"
     else:
-        hint = f"no node that answered lists it; if it is on {failed[0].node}, use {Address(wanted, failed[0].node)}"
+        hint = f"use {Address(wanted, failed[0].node)} if it is there; no reachable node has it"
     error = Unavailable(f"{why}, so {bounded(str(wanted))} cannot be resolved; nothing was sent", hint=hint)
     error.nodes = tuple(one.node for one in failed)
     return error

@@ -27,6 +27,6 @@ def start_daemon_thread(work: Callable[[], object], name: str) -> threading.Thre
 def no_thread(error: Exception) -> NoThread:
     """The error for one that a shortage of threads has raised."""
     return NoThread(
-        f"this process can start no more threads ({error or type(error).__name__}); nothing was done",
-        hint="raise its limit of processes (ulimit -u, TasksMax= of the unit, pids.max of the container)",
+        f"cannot start a thread ({error or type(error).__name__}); nothing was done",
+        hint="raise the process limit (ulimit -u, TasksMax= in the unit, or the container's pids.max)",
     )

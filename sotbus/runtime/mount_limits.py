@@ -132,8 +132,8 @@ class Worker:
         self._mutex.release()
 
     def _hung(self, *, begun: bool) -> MountHung:
-        what = "the outcome is unknown" if begun else "nothing was begun"
-        return MountHung(f"the file system did not answer within {self._bound_s:g}s; {what}", outcome_unknown=begun)
+        what = "the outcome is unknown" if begun else "nothing was done"
+        return MountHung(f"the file system did not respond within {self._bound_s:g}s; {what}", outcome_unknown=begun)
 
 
 class _Job(Generic[T]):

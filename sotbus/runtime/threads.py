@@ -28,7 +28,7 @@ def check_trio() -> None:
         oldest = ".".join(map(str, OLDEST_TRIO))
         raise SotbusError(
             f"trio {trio.__version__} in {trio.__path__[0]} is too old; sotbus needs {oldest} or newer",
-            hint=f"take its folder out of PYTHONPATH, or upgrade it: pip install 'trio>={oldest}'",
+            hint=f"remove its folder from PYTHONPATH, or run: pip install 'trio>={oldest}'",
         )
 
 
@@ -36,13 +36,13 @@ check_trio()  # here, since the node, the API and 'watch' all import this module
 
 
 async def run_in_thread(work: Callable[[], T], limiter: trio.CapacityLimiter, *, abandon_on_cancel: bool = True) -> T:
-    """The result of ``work``, or its exception, from a worker thread.
+    """Run ``work`` in a worker thread, and return its result or raise its exception.
 
-    :param limiter: bounds the threads for this kind of work; never trio's default one, which everybody would share.
-    :param abandon_on_cancel: whether a cancelled call leaves work that has begun to its thread.
+    :param limiter: limits the threads for this kind of work. Do not pass trio's default limiter, which is shared.
+    :param abandon_on_cancel: whether a cancelled call returns at once and leaves ``work`` running.
 
-    *Errors*: :class:`NoThread`: no thread could be started, and the work has not begun.
-    *Cancellation*: work that waits for a thread never begins. Work that has begun is abandoned, or waited for where
+    *Errors*: :class:`NoThread` if no thread could be started; ``work`` has not run.
+    *Cancellation*: work that is still waiting for a thread never runs. Running work is abandoned, or awaited if
     ``abandon_on_cancel`` is false.
     """
     begun = False

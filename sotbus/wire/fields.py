@@ -27,12 +27,12 @@ else:
 
 
 TYPE_NAMES: dict[object, str] = {
-    str: "text",
-    str | None: "text",
-    int: "a whole number",
+    str: "a string",
+    str | None: "a string",
+    int: "an integer",
     float: "a number",
     bool: "true or false",
-    list[str]: "a list of texts",
+    list[str]: "a list of strings",
     dict[str, "Any"]: "an object",
 }
 """The types of a request's fields, as errors name them."""
@@ -129,14 +129,16 @@ class Request(Generic[R]):
             payload = {name: payload[name] for name in cls.fields if name in payload}
         for name, value in payload.items():
             if name not in cls.fields:
-                raise BadRequest(f"{cls.op} has no field {quoted(name)}; it has {', '.join(cls.fields) or 'none'}")
+                raise BadRequest(
+                    f"{cls.op}: unknown field {quoted(name)}; valid fields: {', '.join(cls.fields) or 'none'}"
+                )
             try:
                 convert(cls.fields[name], value)
             except ValueError:
                 expected = TYPE_NAMES[cls.fields[name]]
-                raise BadRequest(f"{cls.op} takes {name} as {expected}, not {quoted(value)}") from None
+                raise BadRequest(f"{cls.op}: '{name}' must be {expected}, not {quoted(value)}") from None
         if not cls.required <= payload.keys():
-            raise BadRequest(f"{cls.op} needs {next(name for name in cls.fields if name not in payload)}")
+            raise BadRequest(f"{cls.op}: '{next(name for name in cls.fields if name not in payload)}' is required")
         return cls(**payload)
 
     def payload(self) -> dict[str, Any]:

@@ -47,7 +47,7 @@ class FrameLines:
             return None
         end = self._buffer.find(b"\n", self._searched)
         if (len(self._buffer) if end < 0 else end) > self.max_bytes:
-            raise LineError(f"a frame of more than {self.max_bytes} bytes")
+            raise LineError(f"longer than {self.max_bytes} bytes")
         if end < 0:
             self._searched = len(self._buffer)
             return None
@@ -70,5 +70,5 @@ def blob_bytes(payload: object) -> int:
         return 0
     size = blob["len"]
     if type(size) is not int or not 0 <= size <= MAX_BLOB_BYTES:
-        raise LineError(f"blob.len is not a number of bytes from 0 to {MAX_BLOB_BYTES}")
+        raise LineError(f"blob.len must be an integer from 0 to {MAX_BLOB_BYTES}")
     return size

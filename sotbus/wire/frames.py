@@ -106,13 +106,13 @@ def encode(number: int, kind: str, op: str, payload: dict[str, Any]) -> bytes:
     frame = {"v": VERSION, "id": number, "kind": kind, "op": op, "payload": payload}
     try:
         if blob_bytes(payload):
-            raise LineError("it promises raw bytes, which are never sent")
+            raise LineError("blobs are not supported")
         data = strict_json.encode(frame).encode("utf-8")
     except (ValueError, RecursionError) as error:
         why = str(error) if isinstance(error, LineError) else "it is not valid Unicode or JSON"
-        raise FrameError(f"the payload of {bounded(op)} cannot be sent: {why}") from error
+        raise FrameError(f"cannot send the payload of {bounded(op)}: {why}") from error
     if len(data) >= MAX_FRAME_BYTES:
-        raise FrameError(f"a frame of {len(data) + 1} bytes; the wire takes {MAX_FRAME_BYTES}")
+        raise FrameError(f"the frame is too large: {len(data) + 1} bytes (limit: {MAX_FRAME_BYTES})")
     return data + b"\n"
 
 
@@ -130,7 +130,7 @@ def _frame(line: bytes) -> Frame:
     if number is None and kind == "evt":
         number = 0
     if type(number) is not int or not 0 <= number <= MAX_ID:
-        raise LineError("id is not a whole number from 0 of at most 64 bits")
+        raise LineError("id is not an unsigned 64-bit integer")
     if not isinstance(op, str):
         raise LineError("op is not a string")
     if payload is None:

@@ -42,9 +42,9 @@ def _encode(document: dict[str, Any]) -> bytes:
     try:
         data = encode(document).encode("utf-8")
     except (UnicodeEncodeError, ValueError) as error:
-        raise BadRequest(f"it is not valid Unicode or JSON: {error}") from error
+        raise BadRequest(f"the frame is not valid Unicode or JSON: {error}") from error
     if len(data) > MAX_BYTES:
-        raise BadRequest(f"it has {len(data)} bytes and a link carries at most {MAX_BYTES}")
+        raise BadRequest(f"the frame is too large for a link: {len(data)} bytes (limit: {MAX_BYTES})")
     return data
 
 
@@ -53,7 +53,7 @@ def decode_request(data: bytes) -> Request:
     document = _decode(data)
     op = document.get("op")
     if not isinstance(op, str):
-        raise BadRequest("it names no op")
+        raise BadRequest("the frame has no op")
     left_s = document.get("left_s")
     if left_s is not None and (isinstance(left_s, bool) or not isinstance(left_s, (int, float))):
         raise BadRequest("left_s is not a number of seconds")
@@ -68,16 +68,16 @@ def decode_response(data: bytes) -> dict[str, Any]:
 
 def _decode(data: bytes) -> dict[str, Any]:
     if len(data) > MAX_BYTES:
-        raise BadRequest(f"it has {len(data)} bytes and a link carries at most {MAX_BYTES}")
+        raise BadRequest(f"the frame is too large for a link: {len(data)} bytes (limit: {MAX_BYTES})")
     try:
         document = parse(data)
     except JSONError as error:
-        raise BadRequest(f"it cannot be read: {error}") from error
+        raise BadRequest(f"cannot parse the frame: {error}") from error
     if not isinstance(document, dict):
-        raise BadRequest("it is not a JSON object")
+        raise BadRequest("the frame is not a JSON object")
     version = document.get("v")
     if type(version) is not int or version != VERSION:  # true and 1.0 equal 1 too
-        raise BadRequest(f"it is of version {quoted(version)}, and this node speaks version {VERSION}")
+        raise BadRequest(f"unsupported frame version {quoted(version)}; this node uses version {VERSION}")
     if not isinstance(document.get("payload"), dict):
-        raise BadRequest("it has no payload")
+        raise BadRequest("the frame has no payload")
     return document

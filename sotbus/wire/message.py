@@ -95,13 +95,14 @@ def check_message_id(message_id: str) -> None:
     """Refuse an invalid message ID. *Errors*: :class:`BadRequest`."""
     if not message_id.isprintable() or not 0 < len(message_id.encode("utf-8", "replace")) <= MAX_ID_BYTES:
         raise BadRequest(
-            f"the message ID {quoted(message_id)} is not 1 to {MAX_ID_BYTES} bytes of printable text; nothing was filed"
+            f"the message ID {quoted(message_id)} must be 1 to {MAX_ID_BYTES} bytes of printable text; nothing was "
+            "filed"
         )
 
 
 def _message_id(given: object) -> str:
     if not isinstance(given, str):
-        raise BadRequest(f"a message ID in sotbus is text, not {quoted(given)}; nothing was filed")
+        raise BadRequest(f"a message ID in 'sotbus' must be a string, not {quoted(given)}; nothing was filed")
     check_message_id(given)
     return given
 
@@ -117,19 +118,21 @@ def _origin(given: object) -> dict[str, object]:
     found = {key: given[key] for key in ORIGIN_FIELDS if key in given} if isinstance(given, dict) else {}
     usable = all(isinstance(value, str) and len(value) <= MAX_ORIGIN_CHARACTERS for value in found.values())
     if not usable or not found.keys() >= set(ORIGIN_FIELDS[:3]):
-        raise BadRequest(f"origin in sotbus does not name a sender: {quoted(given)}; nothing was filed")
+        raise BadRequest(f"'sotbus.origin' is not a valid sender: {quoted(given)}; nothing was filed")
     return {**found, "attested": found["kind"] != "anonymous"}
 
 
 def _expiry(given: object) -> str:
     if not isinstance(given, str) or not is_stamp(given):
-        raise BadRequest(f"exp in sotbus is like 2026-05-29T17:00:00Z, not {quoted(given)}; nothing was filed")
+        raise BadRequest(
+            f"'sotbus.exp' must be a time such as 2026-05-29T17:00:00Z, not {quoted(given)}; nothing was filed"
+        )
     return given
 
 
 def _quiet(given: object) -> bool:
     if given is not True:
-        raise BadRequest(f"quiet in sotbus is true, or missing, not {quoted(given)}; nothing was filed")
+        raise BadRequest(f"'sotbus.quiet' must be true or omitted, not {quoted(given)}; nothing was filed")
     return True
 
 
@@ -152,7 +155,7 @@ NO_FIELDS: Mapping[str, object] = {}
 def check_fields(given: object) -> dict[str, Any]:
     """The fields in a request's ``sotbus``; keys of a newer release are ignored. *Errors*: BadRequest."""
     if not isinstance(given, dict):
-        raise BadRequest(f"sotbus is an object, not {quoted(given)}; nothing was filed")
+        raise BadRequest(f"'sotbus' must be an object, not {quoted(given)}; nothing was filed")
     return {key: read(given[key]) for key, read in FIELDS.items() if key in given}
 
 

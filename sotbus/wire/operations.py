@@ -52,11 +52,11 @@ class FileRequest(Request[Result], op="comm.file", for_agents=False):
             raise Refused(f"not a handle: {quoted(to)}", "bad_handle")
         sender, text = get("from"), get("text")
         if not isinstance(sender, str) or not isinstance(text, str):
-            raise BadRequest("comm.file needs from, to and text, each a string; nothing was filed")
+            raise BadRequest("comm.file: 'from', 'to' and 'text' must be strings; nothing was filed")
         check_sender(sender)
         broadcast, forwarded, offer = get("broadcast", False), get("forwarded", False), get("offer", False)
         if not (isinstance(broadcast, bool) and isinstance(forwarded, bool) and isinstance(offer, bool)):
-            raise BadRequest("broadcast, forwarded and offer are true or false; nothing was filed")
+            raise BadRequest("comm.file: 'broadcast', 'forwarded' and 'offer' must be true or false; nothing was filed")
         if "sotbus" not in payload:
             return cls(sender, to, text, broadcast, None, forwarded, offer)
         more = check_fields(payload["sotbus"])
@@ -100,7 +100,7 @@ class JoinRequest(Request[Result], op="agent.join", for_agents=False):
         """The request of a payload. *Errors*: BadRequest."""
         workspace_id, handle = payload.get("workspace_id"), payload.get("handle")
         if not isinstance(workspace_id, str) or not isinstance(handle, str):
-            raise BadRequest("agent.join needs workspace_id and handle, each a string")
+            raise BadRequest("agent.join: 'workspace_id' and 'handle' must be strings")
         more = payload.get("sotbus")
         own_row = more.get("row") if isinstance(more, dict) else None
         return cls(workspace_id, handle, own_row if isinstance(own_row, str) else "")

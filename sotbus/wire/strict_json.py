@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 MAX_DEPTH = 32
 """Objects and lists within each other, the outermost included: more than any operation needs."""
 
-TOO_DEEP = f"more than {MAX_DEPTH} objects and lists within each other"
+TOO_DEEP = f"nested more than {MAX_DEPTH} levels deep"
 
 
 class JSONError(ValueError):
@@ -55,7 +55,7 @@ def parse(data: bytes) -> Any:
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     value = dict(pairs)
     if len(value) != len(pairs):
-        raise JSONError("an object has one key twice")
+        raise JSONError("duplicate key in an object")
     return value
 
 

@@ -224,7 +224,7 @@ def test_a_programs_deadline_ends_a_send_and_a_leave_on_a_mount_that_hangs(hang:
 
 def test_a_programs_send_without_a_deadline_of_its_own_ends_at_the_bound_of_the_bus(hang: Hang) -> None:
     bound_s = WAIT_S + MOUNT_WAIT_S
-    assert hang.patient["said"] == f"the file system did not answer within {bound_s:g}s; the outcome is unknown"
+    assert hang.patient["said"] == f"the file system did not respond within {bound_s:g}s; the outcome is unknown"
     assert hang.patient["seconds"] >= bound_s
 
 

@@ -35,7 +35,7 @@ memory, by an amount that depends on timing."""
 LATE_FILES = 4
 """Files that the hub opens at their first use, which may be late, and keeps: the message index, a session's process."""
 
-GOODBYE = "it said goodbye: it stops"
+GOODBYE = "it disconnected: its node is stopping"
 """It has a tenth of a second to go out, and not every one of fifty ends on a busy machine gets to it."""
 
 
@@ -114,7 +114,7 @@ def test_an_hour_of_reconnects_and_two_hundred_clients_leave_nothing_behind(node
         hub.until_at_rest()
         after = hub.memory()
         links = nodes.state()["links"]
-        assert {GOODBYE} <= {link["why"] for link in links} <= {GOODBYE, "the connection has ended"}
+        assert {GOODBYE} <= {link["why"] for link in links} <= {GOODBYE, "the connection was closed"}
         assert all(link["taken_per_s"] > 0 for link in links)
         assert any(link["round_trip_s"] for link in links)  # one that goes soon may not have been asked
         print(f"\n{LINKS} links, {RECONNECTS} reconnects of each: {before / 2**20:.1f}, then {after / 2**20:.1f} MiB")

@@ -226,7 +226,7 @@ def test_nodes_that_are_down_block_another_users_id_until_its_node_is_named(view
     view.live(BOB, x)
     with view.down(*failed):
         error = view.refused(x, "unavailable")
-        assert (error["nodes"], error["hint"]) == (list(failed), f"name the node: {x}@{BOB}")
+        assert (error["nodes"], error["hint"]) == (list(failed), f"add the node: {x}@{BOB}")
         assert view.sent(f"{x}@{BOB}") == ("delivered", f"{x}@{BOB}")
 
 
@@ -325,7 +325,7 @@ def test_a_node_that_is_down_blocks_the_name_of_a_local_service_until_its_node_i
     view.service(DESK, name)
     with view.down(failed):
         error = view.refused(name, "unavailable")
-        assert (error["nodes"], error["hint"]) == ([failed], f"name the node: {name}@{DESK}")
+        assert (error["nodes"], error["hint"]) == ([failed], f"add the node: {name}@{DESK}")
         assert view.sent(f"{name}@{DESK}") == ("delivered", f"{name}@{DESK}")
 
 

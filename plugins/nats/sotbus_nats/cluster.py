@@ -168,7 +168,7 @@ class Cluster:
             await self._keep(connection)
         finally:
             self.connection = None
-            self.why = f"NATS server {connection.server}: {connection.why or 'the connection ended'}"
+            self.why = f"NATS server {connection.server}: {connection.why or 'the connection was closed'}"
             self._grace_until = trio.current_time() + GRACE_S
             self._user.disconnected(connection)
 

@@ -202,7 +202,7 @@ class Connection:
             error = self._error
         text = str(error or "").lower()
         if isinstance(error, (trio.TooSlowError, TimeoutError)):
-            return "it does not respond"
+            return "it is not responding"
         if isinstance(error, ssl.SSLCertVerificationError):
             return f"its certificate is not trusted ({error.verify_message}); check ca_file and the name in servers"
         if isinstance(error, nats.errors.SecureConnWantedError):
@@ -214,7 +214,7 @@ class Connection:
         if "authorization violation" in text or isinstance(error, nats.errors.AuthorizationError):
             return f"it does not admit this node; add the node to a peers file, and {REGENERATE}"
         if "expecting info" in text or "info message" in text:
-            return "it does not greet as a NATS server does; check the client port in servers"
+            return "it is not a NATS server; check the client port in servers"
         if isinstance(error, ConnectionRefusedError):
             return "connection refused"
         if error is None or isinstance(

@@ -23,8 +23,8 @@ WARN_S, WARN_SHARE = 14 * 86400, 1 / 6
 """``doctor`` warns this long before expiry, or in this last share of a shorter lifetime. Automatic renewal usually
 comes when a third is left."""
 
-FILE_HINT = "put the right file there, or correct the path in the config"
-RENEW = "replace the certificate; the node reads it again by itself"
+FILE_HINT = "install the correct file, or fix the path in the config"
+RENEW = "replace the certificate; the node reloads it automatically"
 
 
 @dataclass(frozen=True)
@@ -58,7 +58,7 @@ def read_certificate(settings: Settings) -> Certificate:
         [identity] = (spiffe.identify(spiffe.address_of(uri)) for uri in uris)
     except ValueError:
         raise BadRequest(
-            f"the certificate {path} does not name one node: its URIs are {uris or 'missing'}",
+            f"the certificate {path} must have exactly one node URI; its URIs are {uris or 'missing'}",
             hint=f"issue it with one URI as a subject alternative name, {' or '.join(spiffe.FORMS)}; "
             "only DOMAIN may contain dots. In a chain, it must come first",
         ) from None
@@ -86,7 +86,7 @@ def tls_context(settings: Settings) -> ssl.SSLContext:
     except OSError as error:
         raise BadRequest(
             f"[plugin.nats] key_file {settings.key_file} cannot be used with {settings.cert_file}: {error}",
-            hint="name the certificate's private key, in PEM format",
+            hint="set key_file to the certificate's private key, in PEM format",
         ) from None
     return context
 
@@ -100,8 +100,8 @@ def check(settings: Settings) -> str:
     if one.expires - time.time() < min(WARN_S, WARN_SHARE * (one.expires - one.valid_from)):
         raise SotbusError(f"the certificate {one.path} expires soon, on {stamp(one.expires)}", hint=RENEW)
     if os.stat(settings.key_file).st_mode & stat.S_IROTH:
-        hint = f"chmod 600 {shlex.quote(settings.key_file)}; in a pod, set the volume's defaultMode"
-        raise SotbusError(f"every user may read the key {settings.key_file}", hint=hint)
+        hint = f"run 'chmod 600 {shlex.quote(settings.key_file)}'; in a pod, set the volume's defaultMode"
+        raise SotbusError(f"the key {settings.key_file} is readable by all users", hint=hint)
     return f"the certificate of {spiffe.uri_of(one.identity.address)} is valid until {stamp(one.expires)}"
 
 
@@ -116,6 +116,4 @@ def _read(key: str, path: str) -> bytes:
         with open(path, "rb") as file:
             return file.read()
     except OSError as error:
-        raise BadRequest(
-            f"[plugin.nats] {key} {path} cannot be read: {error.strerror or error}", hint=FILE_HINT
-        ) from None
+        raise BadRequest(f"cannot read [plugin.nats] {key} {path}: {error.strerror or error}", hint=FILE_HINT) from None

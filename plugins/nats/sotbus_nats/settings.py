@@ -43,7 +43,7 @@ class Settings:
                 raise ValueError(f'{name} is {given!r}; expected an absolute path, or one that begins with "~"')
             object.__setattr__(self, name, path)
         if not _PREFIX.fullmatch(self.subject_prefix):
-            raise ValueError(f"subject_prefix is {self.subject_prefix!r}; expected A-Za-z0-9_- with dots between")
+            raise ValueError(f"subject_prefix is {self.subject_prefix!r}; expected dot-separated words of A-Za-z0-9_-")
         if self.heartbeat_s <= 0:
             raise ValueError(f"heartbeat_s is {self.heartbeat_s:g}; expected more than 0")
         if self.dead_after_s <= self.heartbeat_s:

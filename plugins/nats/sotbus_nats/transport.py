@@ -39,8 +39,11 @@ PINGS_PER_BEAT = 4
 """Peers are pinged in turn, so that an idle node costs the same in a cluster of any size."""
 
 ABSENT = "no node with the identity {} is connected to the NATS cluster"
-NOT_LISTED = "its peers file does not name this node's identity; 'sotbus keys show' prints the command to run there"
-NO_RESPONSE = {TOO_LARGE: "its response is larger than the NATS server's max_payload", FAILED: "see its node's log"}
+NOT_LISTED = "this node is not in its peers file; 'sotbus keys show' prints the command to run there"
+NO_RESPONSE = {
+    TOO_LARGE: "its response is larger than the NATS server's max_payload",
+    FAILED: "its node failed; see its log",
+}
 
 
 @dataclass
@@ -110,11 +113,11 @@ class NatsTransport:
         if peer is None:
             why = "it is not one of this node's NATS peers"
         elif connection is None:
-            why = self._cluster.why or "the connection to NATS has just ended"
+            why = self._cluster.why or "the connection to NATS was just closed"
         elif len(request) > connection.max_payload:
             why = f"the request has {len(request)} bytes, and the server's max_payload is {connection.max_payload}"
         elif deadline <= trio.current_time():
-            why = "no time is left"
+            why = "timed out"
         else:
             return await self._ask(connection, peer, request, deadline)
         await trio.lowlevel.cancel_shielded_checkpoint()
@@ -137,7 +140,7 @@ class NatsTransport:
     async def serve(self, inbound: Inbound) -> None:
         """Stay connected, and hand the peers' requests to ``inbound``, until cancelled."""
         if self._serving is not None:
-            raise RuntimeError("this transport is serving already")
+            raise RuntimeError("this transport is already serving")
         try:
             async with trio.open_nursery() as nursery:
                 self._serving = inbound, nursery
@@ -221,7 +224,7 @@ class NatsTransport:
         try:
             response = await inbound.answer(peer.name, request.data)
         except Exception:  # one request must not end the links to all peers
-            log.exception("a request was not answered", extra={"peer": peer.name})
+            log.exception("failed to handle a request", extra={"peer": peer.name})
             connection.publish(request.reply, headers={HEADER: FAILED})
             return
         if not connection.is_open:
@@ -254,7 +257,7 @@ class NatsTransport:
         if peer.pinged_at is None:
             peer.pinged_at = now
         elif now - peer.pinged_at >= self._cluster.settings.dead_after_s:
-            self._down(peer, "it does not respond")
+            self._down(peer, "it is not responding")
         reply = self._subjects.response_from(peer.token, PING)
         connection.publish(self._subjects.request_to(peer.token), reply=reply, headers={HEADER: PING})
 

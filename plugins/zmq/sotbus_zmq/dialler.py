@@ -46,7 +46,7 @@ async def _dial(serving: Serving, state: PeerState) -> Link | None:
         addresses = await _addresses(endpoint, state.names)
     except (OSError, UnicodeError, SotbusError) as error:
         why = getattr(error, "strerror", None) or error
-        state.note_dial(Failure("no address", f"the name {endpoint.host} cannot be resolved: {why}"))
+        state.note_dial(Failure("no address", f"cannot resolve {endpoint.host}: {why}"))
         return None
     for one in addresses:
         connection = Connection(serving, state, one)
@@ -72,7 +72,7 @@ async def _addresses(endpoint: Endpoint, names: trio.CapacityLimiter) -> list[En
         with trio.move_on_after(GREETING_S) as bound:
             answers = await run_in_thread(lambda: _look_up(endpoint), names)
         if bound.cancelled_caught:
-            raise TimeoutError(errno.ETIMEDOUT, f"no name server has answered within {GREETING_S:g}s") from None
+            raise TimeoutError(errno.ETIMEDOUT, f"DNS lookup timed out after {GREETING_S:g}s") from None
     hosts = dict.fromkeys(str(where[0]) for *_, where in answers)
     return [Endpoint(host, endpoint.port) for host in hosts][:MAX_ADDRESSES]
 
@@ -120,10 +120,10 @@ class Connection:
             socket.connect(str(self._where))
             await self._run()
         except zmq.ZMQError as error:  # of connect: an address of a kind that this machine does not have
-            self._fail(Failure("no address", f"{self._where} cannot be dialled from here: {error.strerror}"))
+            self._fail(Failure("no address", f"cannot connect to {self._where}: {error.strerror}"))
         finally:
             if self._link is not None:
-                self._link.close("stopped", "this node ends the connection", Reason.STOPPING)
+                self._link.close("stopped", "this node closed the connection", Reason.STOPPING)
             bye = self._link.bye if self._link is not None else None
             if bye is not None:
                 with suppress(zmq.ZMQError):  # it has gone
@@ -197,10 +197,10 @@ class Connection:
                 raise MalformedError(f"a message of {len(parts)} parts")
             frame = frames.decode(parts[0].bytes)
             if frame.kind is Kind.BYE:
-                self._fail(Failure("bye", f"it said goodbye: {frames.reason_words(frame.number)}"))
+                self._fail(Failure("bye", f"it disconnected: {frames.reason_words(frame.number)}"))
                 return
             if frame.kind is not Kind.WELCOME:
-                raise MalformedError(f"a {frame.kind.name} before its welcome")
+                raise MalformedError(f"a {frame.kind.name} frame before WELCOME")
         except OtherVersionError:
             self._fail(Failure("other version", Reason.VERSION.words))
         except MalformedError as error:
@@ -215,4 +215,4 @@ class Connection:
 
 def _no_socket(error: zmq.ZMQError) -> Failure:
     """The failure where no descriptor is left, which must not end the other links."""
-    return Failure("no socket", f"this node cannot open another socket: {error.strerror}")
+    return Failure("no socket", f"cannot open another socket: {error.strerror}")

@@ -32,7 +32,7 @@ class Endpoint:
         """A peer's address. *Errors*: ValueError with what was expected."""
         host, port = _split(text)
         if host in ("*", "") or port == 0:
-            raise ValueError("tcp://HOST:PORT, a name or an address and a port from 1 to 65535")
+            raise ValueError("tcp://HOST:PORT, with a host name or IP address and a port from 1 to 65535")
         return cls(host, port)
 
     @classmethod
@@ -40,7 +40,7 @@ class Endpoint:
         """This box's own address, never a name, whose address may change. *Errors*: ValueError."""
         host, port = _split(text)
         if host != "*" and _version(host) is None:
-            raise ValueError("tcp://ADDRESS:PORT, an address of this box (0.0.0.0 or * for all) and a port")
+            raise ValueError("tcp://ADDRESS:PORT, with an IP address of this box (0.0.0.0 or * for all)")
         return cls(host, port)
 
     @property
@@ -64,7 +64,7 @@ def _split(text: str) -> tuple[str, int]:
     good_port = port.isascii() and port.isdigit() and len(port) <= 5 and int(port) <= MAX_PORT
     good_host = 0 < len(host) <= 253 and bracketed == (":" in host) and not set(host) & set("/[]@,; \t\r\n\0")
     if scheme != "tcp" or not colon or not good_port or not good_host or (bracketed and _version(host) != 6):
-        raise ValueError("tcp://HOST:PORT, an IPv6 address in brackets")
+        raise ValueError("tcp://HOST:PORT (write an IPv6 address in brackets)")
     return host, int(port)
 
 

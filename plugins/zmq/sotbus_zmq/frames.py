@@ -64,12 +64,12 @@ class Reason(IntEnum):
 
 
 _WORDS = {
-    Reason.STOPPING: "it stops",
-    Reason.REPLACED: "a newer connection with this node's key has taken its place (does another box use the key too?)",
-    Reason.REMOVED: "its list no longer has this node's key",
-    Reason.VERSION: f"it speaks another version of the link's protocol than {VERSION}",
-    Reason.MALFORMED: "it could not read what this node sent",
-    Reason.SILENT: "it heard nothing from this node",
+    Reason.STOPPING: "its node is stopping",
+    Reason.REPLACED: "a newer connection with this node's key replaced this one (does another box use the same key?)",
+    Reason.REMOVED: "this node's key was removed from its peers file",
+    Reason.VERSION: f"incompatible link protocol (this node uses version {VERSION})",
+    Reason.MALFORMED: "it could not parse a frame from this node",
+    Reason.SILENT: "it timed out waiting for this node",
 }
 
 
@@ -97,9 +97,9 @@ def encode(kind: Kind, number: int = 0, body: bytes = b"") -> bytes:
 def decode(data: bytes) -> Frame:
     """Read a frame. *Errors*: MalformedError, OtherVersionError."""
     if len(data) < _HEADER.size:
-        raise MalformedError(f"a frame of {len(data)} bytes, fewer than its header has")
+        raise MalformedError(f"a truncated frame of {len(data)} bytes")
     if len(data) > MAX_FRAME_BYTES:
-        raise MalformedError(f"a frame of {len(data)} bytes, more than {MAX_FRAME_BYTES}")
+        raise MalformedError(f"an oversized frame of {len(data)} bytes (limit: {MAX_FRAME_BYTES})")
     version, kind, number = _HEADER.unpack_from(data)
     body = data[_HEADER.size :]
     if kind == Kind.BYE:
@@ -107,9 +107,9 @@ def decode(data: bytes) -> Frame:
     if version != VERSION:
         raise OtherVersionError(f"a frame of version {version}")
     if kind not in _KINDS:
-        raise MalformedError(f"a frame of the unknown kind {kind}")
+        raise MalformedError(f"a frame of unknown kind {kind}")
     if body and kind not in BODIES:
-        raise MalformedError(f"a {Kind(kind).name} with a body")
+        raise MalformedError(f"a {Kind(kind).name} frame with a body")
     return Frame(Kind(kind), number, body)
 
 
@@ -118,4 +118,4 @@ def reason_words(number: int) -> str:
     try:
         return Reason(number).words
     except ValueError:
-        return f"its reason {number} is not known here"
+        return f"unknown reason code {number}"

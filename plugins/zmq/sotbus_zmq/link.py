@@ -121,10 +121,10 @@ class Link:
             self._put(Kind.REQUEST, pending.number, body)
         except zmq.Again:
             self.forget(pending)
-            raise BusyError(f"the connection to {self.peer} takes nothing more just now; nothing was sent") from None
+            raise BusyError(f"the send buffer for {self.peer} is full; nothing was sent") from None
         except zmq.ZMQError:
             self.forget(pending)
-            raise NotSentError(f"the connection to {self.peer} has ended; nothing was sent") from None
+            raise NotSentError(f"the connection to {self.peer} is closed; nothing was sent") from None
         self._counts.asked += 1
         return pending
 
@@ -160,16 +160,18 @@ class Link:
             if sent is not None:
                 self._counts.note_round_trip(self.heard - sent)
         elif frame.kind is Kind.REFUSED:
-            busy = BusyError(f"{self.peer} has as much under way as may be; it has not read the request")
+            busy = BusyError(f"{self.peer} has too many requests in progress and did not read this one")
             self._settle(frame.number, error=busy)
         elif frame.kind is Kind.LOST:
-            lost = OutcomeUnknownError(f"{self.peer} took the request and has no answer to it; the outcome is unknown")
+            lost = OutcomeUnknownError(
+                f"{self.peer} received the request but failed to respond; the outcome is unknown"
+            )
             self._settle(frame.number, error=lost)
         elif frame.kind is Kind.BYE:
             self.peer_stopped = frame.number == Reason.STOPPING
-            self.close("bye", f"it said goodbye: {frames.reason_words(frame.number)}")
+            self.close("bye", f"it disconnected: {frames.reason_words(frame.number)}")
         else:
-            raise MalformedError(f"a {frame.kind.name} in the middle of a connection")
+            raise MalformedError(f"an unexpected {frame.kind.name} frame")
 
     def _settle(
         self, number: int, *, answer: bytes | None = None, error: NotSentError | OutcomeUnknownError | None = None
@@ -177,7 +179,7 @@ class Link:
         pending = self._pending.pop(number, None)
         if pending is None:
             if not 0 < number <= self._number:
-                raise MalformedError("an answer to what was never asked")
+                raise MalformedError("a response to an unknown request")
             self._counts.late += 1
             return
         if answer is not None:
@@ -200,14 +202,14 @@ class Link:
             answer = await self._inbound.answer(self.peer, request)
         except Exception as error:
             # One request that cannot be answered must not end the links to all peers; its text may quote the request.
-            log.error("a request of %s was not answered: %s", self.peer, type(error).__name__)
-            log.debug("a request of %s was not answered", self.peer, exc_info=error)
+            log.error("failed to handle a request from %s: %s", self.peer, type(error).__name__)
+            log.debug("failed to handle a request from %s", self.peer, exc_info=error)
             self._try_put(Kind.LOST, number)
             return
         finally:
             self._answering.now -= 1
         if len(answer) > frames.MAX_BODY_BYTES:
-            log.error("an answer to %s has %d bytes and is not sent", self.peer, len(answer))
+            log.error("dropped an oversized response to %s (%d bytes)", self.peer, len(answer))
             self._try_put(Kind.LOST, number)
         else:
             self._try_put(Kind.ANSWER, number, answer)
@@ -224,7 +226,7 @@ class Link:
         try:
             self._put(kind, number, body)
         except zmq.Again:
-            self.close("not reading", "it does not read what it is sent", Reason.SILENT)
+            self.close("not reading", "it is not reading from the connection", Reason.SILENT)
         except zmq.ZMQError:
             pass  # the connection's owner ends the link
 
@@ -242,7 +244,7 @@ class Link:
         if stood_still:
             self.heard = now
         if now >= self.heard + dead_after_s:
-            self.close("silent", f"nothing was heard from it for {dead_after_s:g}s", Reason.SILENT)
+            self.close("silent", f"no response for {dead_after_s:g}s", Reason.SILENT)
         if self._pings:
             self._pings = {number: at for number, at in self._pings.items() if at > now - dead_after_s}
         return self.up
@@ -282,7 +284,7 @@ class Link:
         self.ended.set()
         for pending in self._pending.values():
             pending.error = OutcomeUnknownError(
-                f"the connection to {self.peer} ended before the answer came ({why}); the outcome is unknown"
+                f"the connection to {self.peer} closed before it responded ({why}); the outcome is unknown"
             )
             pending.done.set()
         self._pending.clear()

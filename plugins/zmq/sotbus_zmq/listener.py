@@ -101,8 +101,8 @@ class Listener:
             socket.bind(str(where))
         except zmq.ZMQError as error:
             raise SotbusError(
-                f"the node cannot listen on {where}: {os.strerror(error.errno or 0)}",
-                hint="see which program has the port (ss -ltnp), or give [plugin.zmq] listen another one",
+                f"cannot listen on {where}: {os.strerror(error.errno or 0)}",
+                hint="run 'ss -ltnp' to see what uses the port, or change listen in [plugin.zmq]",
             ) from None
         bound = bytes(socket.getsockopt(zmq.LAST_ENDPOINT))
         self.where = self._serving.listening = Endpoint.to_listen(bound.rstrip(b"\0").decode("ascii"))
@@ -138,7 +138,7 @@ class Listener:
         finally:
             self._stopping = True
             for one in tuple(self._accepted.values()):
-                one.link.close("stopped", "this node stops", Reason.STOPPING)
+                one.link.close("stopped", "this node is stopping", Reason.STOPPING)
             self.close()
 
     def _event(self, parts: Parts) -> None:
@@ -191,7 +191,7 @@ class Listener:
                 raise MalformedError(f"a message of {len(parts)} parts")
             frame = frames.decode(parts[0].bytes)
             if frame.kind is not Kind.HELLO:
-                raise MalformedError(f"a {frame.kind.name} before its hello")
+                raise MalformedError(f"a {frame.kind.name} frame before HELLO")
         except OtherVersionError:
             state.note(monitor.Failure("other version", Reason.VERSION.words))
             self._refuse(route, tcp, Reason.VERSION)
@@ -206,7 +206,7 @@ class Listener:
         """Make a link of a connection, in place of the peer's older one."""
         for older in state.links:
             if older.way == ACCEPTED:
-                older.close("replaced", "a newer connection of it has taken its place", Reason.REPLACED)
+                older.close("replaced", "replaced by a newer connection", Reason.REPLACED)
                 state.note_replaced(address)
         try:
             self._pump.send(route, frames.encode(Kind.WELCOME))
@@ -254,7 +254,7 @@ class Listener:
             self._draining = False
             gone, self._gone = self._gone, set()
             for route in gone & self._accepted.keys():
-                self._accepted[route].link.close("closed", "the connection has ended")
+                self._accepted[route].link.close("closed", "the connection was closed")
 
     def _ended(self, route: bytes, link: Link) -> None:
         one = self._accepted.pop(route)

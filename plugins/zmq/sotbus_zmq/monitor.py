@@ -33,14 +33,14 @@ class Failure(NamedTuple):
     words: str
 
 
-NOBODY = Failure("nobody listens", "nobody listens there, or it cannot be reached")
-NO_ANSWER = Failure("no answer", "it took the connection and did not answer in time")
+NOBODY = Failure("nobody listens", "connection refused, or host unreachable")
+NO_ANSWER = Failure("no answer", "the handshake timed out")
 WRONG_KEY = Failure(
     "wrong server key",
-    "the handshake failed: it ended the connection, most likely because its key is not the one in the peers file",
+    "the handshake failed: its key probably differs from the one in the peers file",
 )
-NOT_ON_LIST = Failure("not on its list", "the handshake failed: this node's key is not on its list of peers")
-NOT_CURVE = Failure("not a CURVE link", "the handshake failed: what listens there is no sotbus node, or not encrypted")
+NOT_ON_LIST = Failure("not on its list", "the handshake failed: this node's key is not in its peers file")
+NOT_CURVE = Failure("not a CURVE link", "the handshake failed: the listener is not a sotbus node, or is not encrypted")
 CLOSED = Failure("closed", "it closed the connection")
 
 

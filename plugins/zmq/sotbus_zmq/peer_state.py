@@ -108,7 +108,10 @@ class PeerState:
         if len(times) < REPLACED_TIMES:
             return ""
         where = " and ".join(sorted({address for _, address in self._replaced}))
-        return f"two boxes use its key and cut each other off (from {where}): give one its own: sotbus keys new"
+        return (
+            f"two boxes share its key and keep disconnecting each other (from {where}); run 'sotbus keys new "
+            "--replace' on one of them"
+        )
 
     def _hasten(self) -> None:
         """A request needs a link: end the wait for the next dial, unless the last one began just now."""
@@ -177,23 +180,21 @@ class PeerState:
         """Count one more request in flight. *Errors*: BusyError."""
         if self.in_flight >= self._max_in_flight:
             self.counts.busy += 1
-            raise BusyError(f"{self.in_flight} requests to {self.name} wait for an answer already; nothing was sent")
+            raise BusyError(f"too many requests to {self.name} are in progress ({self.in_flight}); nothing was sent")
         self.in_flight += 1
 
     def reason(self) -> str:
-        """Why the peer is not up, in words."""
+        """Why the peer is not up: the last failure first, then what happens next."""
         address = self.peer.address
         if self._state == CONNECTING:
-            text = f"{address} is being dialled"
+            text = f"connecting to {address}"
         elif address is None:
-            text = "it has not dialled in"
+            text = "waiting for it to connect"
+        elif self._state == WAITING and self.next_dial is not None:
+            text = f"retrying {address} in {max(0.0, self.next_dial - trio.current_time()):.0f}s"
         else:
-            text = f"it was dialled at {address}"
-        if self.why:
-            text += f"; {self.why}"
-        if self._state == WAITING and self.next_dial is not None:
-            text += f"; the next try is in {max(0.0, self.next_dial - trio.current_time()):.0f}s"
-        return text
+            text = f"its address is {address}"
+        return f"{self.why}; {text}" if self.why else text
 
     def statistics(self, now: float) -> PeerStatistics:
         """The peer as it is at a time of trio's clock."""
@@ -252,9 +253,9 @@ class PeerBook:
             if not is_public_key(peer.public_key):
                 raise BadRequest(f"the public key of the peer {peer.name} is not 40 characters of Z85")
             if own_key is not None and peer.public_key == own_key.public:
-                raise BadRequest(f"the public key of the peer {peer.name} is this node's own")
+                raise BadRequest(f"the peer {peer.name} has this node's own public key")
             if peer.public_key in keys:
-                raise BadRequest(f"the peers {keys[peer.public_key]} and {peer.name} have one public key")
+                raise BadRequest(f"the peers {keys[peer.public_key]} and {peer.name} have the same public key")
             keys[peer.public_key] = peer.name
             if peer.address is not None:
                 try:

@@ -47,7 +47,7 @@ REFUSED_KEPT = 8
 MAX_IN_FLIGHT = 128
 """Requests to one peer that may wait at a time."""
 
-NEW = "make one with 'sotbus keys new'"
+NEW = "run 'sotbus keys new' to create one"
 
 
 class ZmqTransport:
@@ -138,7 +138,7 @@ class ZmqTransport:
         """
         state = self._book.find(node)
         if state is None:
-            raise NotSentError(f"no link leads to {node}: it is not one of this node's {len(self._book)} peers")
+            raise NotSentError(f"no link to {node}: it is not one of this node's {len(self._book)} peers")
         await trio.lowlevel.checkpoint_if_cancelled()
         deadline = trio.current_time() + deadline_s
         try:
@@ -158,11 +158,13 @@ class ZmqTransport:
     async def _ask(self, state: PeerState, request: bytes, deadline: float, deadline_s: float) -> bytes:
         """The answer. *Errors*: NotSentError, OutcomeUnknownError."""
         if len(request) > frames.MAX_BODY_BYTES:
-            raise NotSentError(f"the request has {len(request)} bytes, and a link carries {frames.MAX_BODY_BYTES}")
+            raise NotSentError(
+                f"the request is too large for a link: {len(request)} bytes (limit: {frames.MAX_BODY_BYTES})"
+            )
         if self._serving is None:
-            raise NotSentError(f"{state.name} is not connected: this node's links are not served; nothing was sent")
+            raise NotSentError(f"{state.name} is not connected: the zmq transport is not running; nothing was sent")
         if deadline <= trio.current_time():
-            raise NotSentError(f"there is no time left to ask {state.name}; nothing was sent")
+            raise NotSentError(f"timed out before contacting {state.name}; nothing was sent")
         link, pending = await self._send(state, request, deadline)
         try:
             with trio.move_on_at(deadline):
@@ -173,7 +175,7 @@ class ZmqTransport:
             raise pending.error
         if pending.answer is None:
             raise OutcomeUnknownError(
-                f"{state.name} has not answered within {round(deadline_s, 1):g}s; the outcome is unknown"
+                f"{state.name} did not answer within {round(deadline_s, 1):g}s; the outcome is unknown"
             )
         return pending.answer
 
@@ -196,7 +198,7 @@ class ZmqTransport:
         fraction of a second whatever the peers do.
         """
         if self._serving is not None:
-            raise RuntimeError(f"{self!r} serves already")
+            raise RuntimeError(f"{self!r} is already serving")
         self._check_listener()
         context = new_context()
         try:
@@ -268,7 +270,7 @@ class ZmqTransport:
         """
         gone, new = self._book.swap(valid)
         for state in gone:
-            self._end(state, "removed", "it was taken off this node's list", Reason.REMOVED)
+            self._end(state, "removed", "it was removed from the peers file", Reason.REMOVED)
         if key is not None and (self._key is None or key.public != self._key.public or key.secret != self._key.secret):
             self._key = key
             self._take_key(key, [state for state in self._book if state not in new])
@@ -307,12 +309,12 @@ class ZmqTransport:
         while len(self._refused_keys) > REFUSED_KEPT:
             del self._refused_keys[next(iter(self._refused_keys))]
         fields = {"event": "key refused", "key_fingerprint": shown, "address": address}
-        log.warning("no peer in this node's peers file has this key", extra=fields)
+        log.warning("this key is not in the peers file", extra=fields)
 
     def _validate(self, peers: Iterable[Peer], key: KeyPair | None) -> tuple[Peer, ...]:
         valid = self._book.validate(peers, key)
         if valid and key is None:
-            raise BadRequest("this node has peers and no key of its own", hint=NEW)
+            raise BadRequest("this node has peers but no key", hint=NEW)
         return valid
 
     def _check_listener(self) -> None:
@@ -320,11 +322,11 @@ class ZmqTransport:
         if self.settings.listen is None:
             return
         if self._key is None:
-            raise BadRequest(f"the node cannot listen on {self.settings.listen}: it has no key of its own", hint=NEW)
+            raise BadRequest(f"cannot listen on {self.settings.listen}: this node has no key", hint=NEW)
         if not len(self._book):
             raise BadRequest(
-                f"the node cannot listen on {self.settings.listen}: nobody is on its list of peers, so nobody may come",
-                hint="name a peer with 'sotbus keys trust', or take listen out of [plugin.zmq]",
+                f"cannot listen on {self.settings.listen}: this node has no peers",
+                hint="add a peer with 'sotbus keys trust', or remove listen from [plugin.zmq]",
             )
 
 

@@ -75,7 +75,7 @@ class FolderWriter:
         if manager is not None:
             self.target.manager = manager
         if self._workers.nursery is None:
-            raise FilingFailed("the node does not write now — nothing was appended")
+            raise FilingFailed("the node is not accepting mail — nothing was appended")
         writer = self._writers.get(filing.to)
         if writer is None:
             writer = MailboxWriter(self.target, filing.to, self._workers, self._now_idle)

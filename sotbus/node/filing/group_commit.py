@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from sotbus.node.filing.unread_limit import UnreadLimit
     from sotbus.node.store.store import Store
 
-STILL_OPEN = "an earlier filing with this message ID may stand and could not be looked for, so the outcome is unknown"
+STILL_OPEN = "cannot check whether a message with this ID was already filed, so the outcome is unknown"
 
 
 @dataclass
@@ -97,7 +97,7 @@ class GroupCommit:
 
     def end(self) -> list[WaitingFiling]:
         """For the trio thread: the filings that have their result; where the run still hangs, all that it took."""
-        why = "the node stopped while the line was written; the outcome is unknown"
+        why = "the node stopped while writing the message; the outcome is unknown"
         if hung := [waiting for waiting in self._taken if waiting.state == TAKEN]:
             self._decide(hung, FilingFailed(why, outcome_unknown=True))
         with self._queue.lock:
@@ -177,7 +177,7 @@ class GroupCommit:
         self._taken, late = self._queue.take(self._target.limits, now)
         self.longest_wait_s = max((now - one.asked_at for one in (*self._taken, *late)), default=0.0)
         if late:
-            why = f"the batch for @{self._handle} began after the message's deadline — nothing was appended"
+            why = f"timed out waiting to write to @{self._handle} — nothing was appended"
             self._decide(late, FilingFailed(why))
         written: list[WaitingFiling] = self._taken
         sure: set[WaitingFiling] = set()

@@ -170,15 +170,15 @@ class MailboxWriter:
             return self._receipt
         within = seconds(deadline_s)
         if not withdrawn:
-            why = f"the append for @{self.handle} did not end within {within}, so the outcome is unknown"
+            why = f"the append for @{self.handle} did not finish within {within}, so the outcome is unknown"
             raise FilingFailed(why, outcome_unknown=True)
         commit = self._commit or self._awaits_thread
         if commit is not None and commit.lock_is_held:
             raise FilingFailed(
-                f"another process held the inbox lock for @{self.handle}, and the message waited {within} for it — "
-                "nothing was appended"
+                f"timed out after {within}: another process held the inbox lock for @{self.handle} — nothing was "
+                "appended"
             )
-        raise FilingFailed(f"the batch for @{self.handle} did not begin within {within} — nothing was appended")
+        raise FilingFailed(f"timed out after {within} waiting to write to @{self.handle} — nothing was appended")
 
     def _join(self, asked: WaitingFiling) -> WaitingFiling:
         """The filing with the same message ID that is under way. *Errors*: Conflict."""
@@ -193,7 +193,9 @@ class MailboxWriter:
         """Put a new filing into the queue, and start a thread if none works. *Errors*: Busy."""
         if not self._queue.put(waiting, self._target.limits):
             self._counts.busy += 1
-            raise Busy(f"{len(self._queue)} filings wait for @{self.handle} already; nothing was filed")
+            raise Busy(
+                f"too many messages are waiting to be filed for @{self.handle} ({len(self._queue)}); nothing was filed"
+            )
         if waiting.message_id is not None:
             self._target.store.flights[waiting.message_id] = waiting
         if self._commit is None and self._awaits_thread is None:

@@ -78,9 +78,9 @@ class UnreadLimit:
     def refusal(self, key: str) -> MailboxFull:
         """Why a message for a full mailbox is not filed."""
         return MailboxFull(
-            f"the mailbox of {key} is full: it takes {self.max_lines} unread messages and {self.max_bytes} bytes; "
+            f"the mailbox of {key} is full (limit: {self.max_lines} unread messages or {self.max_bytes} bytes); "
             "nothing was filed",
-            hint="it takes more once its session has read: sotbus poll",
+            hint="the recipient must run 'sotbus poll' first",
         )
 
 

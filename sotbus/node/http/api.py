@@ -85,9 +85,9 @@ class Api:
             service = self._guard.check(request)
             if route.callers == SERVICE and service is None:
                 raise Refused(
-                    "this is for a service, with its token: Authorization: Bearer TOKEN",
+                    "this route requires a service token (Authorization: Bearer TOKEN)",
                     "unauthorized",
-                    hint="sotbus service register NAME --token",
+                    hint="run 'sotbus service register NAME --token' to get a token",
                 )
             given = await self._given(route, request)
             sender = _sender(service, self._doors.service.name, given)
@@ -106,11 +106,11 @@ class Api:
         """The arguments in the query or the body. *Errors*: BadRequest, TooLarge, Refused."""
         names = [name for name, _ in request.query_params.multi_items()]
         if len(names) != len(set(names)):
-            raise BadRequest("each argument is given once")
+            raise BadRequest("duplicate query parameter")
         if route.method != "POST":
             return route.of_query(dict(request.query_params))
         if names:
-            raise BadRequest("the arguments are in the body, and none in the query")
+            raise BadRequest("POST arguments belong in the body, not in the query")
         return await body_of(request)
 
     async def _ask(self, sender: Sender, operation: str, payload: Mapping[str, Any]) -> dict[str, Any]:
@@ -171,14 +171,16 @@ class Api:
         *Errors*: Busy where too many wait; BadRequest; those of ``look``.
         """
         if wait_s > LONGEST_WAIT_S:
-            raise BadRequest(f"a request waits for at most {LONGEST_WAIT_S:g}s")
+            raise BadRequest(f"wait must be at most {LONGEST_WAIT_S:g}s")
         doors = self._doors
         if not wait_s or request.method == "HEAD":
             return await look()
         if doors.waiting >= MOST_WAITERS:
             if (found := await look())[name]:
                 return found
-            raise Busy(f"{MOST_WAITERS} requests wait already", hint="ask without wait, or use /v1/events")
+            raise Busy(
+                f"too many waiting requests (limit: {MOST_WAITERS})", hint="retry without wait, or use /v1/events"
+            )
 
         async def disconnected() -> None:
             while (await request.receive())["type"] != "http.disconnect":
@@ -252,10 +254,10 @@ def _sender(service: str | None, node: str, given: dict[str, Any]) -> Sender:
     named = given.pop("from", None)
     if service is not None:
         if named is not None:
-            raise BadRequest(f"your token says who you are, {service}, so that there is no from")
+            raise BadRequest(f"'from' cannot be used with a service token; the sender is {service}")
         return Sender(local.SERVICE, Name(service), node)
     if named is not None and not isinstance(named, str):
-        raise BadRequest(f"send takes from as text, not {quoted(named)}")
+        raise BadRequest(f"send: 'from' must be a string, not {quoted(named)}")
     return anonymous(clean_from(named) if named is not None else "", node)
 
 

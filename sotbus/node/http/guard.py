@@ -57,22 +57,22 @@ class Guard:
         """
         version = request.scope["http_version"]
         if version not in VERSIONS:
-            raise BadRequest(f"this is HTTP/1.1, not HTTP/{version}")
+            raise BadRequest(f"HTTP/{version} is not supported; use HTTP/1.1")
         headers = request.headers
         if len(headers) > MAX_HEADERS:
-            raise BadRequest(f"a request has at most {MAX_HEADERS} headers, and this one has {len(headers)}")
+            raise BadRequest(f"too many headers: {len(headers)} (limit: {MAX_HEADERS})")
         host = headers.get("host", "localhost").lower()  # optional in HTTP/1.0; h11 refuses a second one
         if "authorization" not in headers and not self._is_own(host):  # a token is verified below
             hint = f"send a token, or use {', '.join(sorted(self._names))} or an IP address"
             raise Refused(f"the host {quoted(host)} is not accepted without a token", "op_denied", hint=hint)
         origin = headers.get("origin")
         if origin is not None and origin.lower() not in (f"http://{host}", f"https://{host}"):
-            raise Refused("another site's page may not ask here", "op_denied")
+            raise Refused("cross-origin requests are not allowed", "op_denied")
         if "transfer-encoding" in headers and "content-length" in headers:
-            raise BadRequest("a request has either Content-Length or Transfer-Encoding")
+            raise BadRequest("a request cannot have both Content-Length and Transfer-Encoding")
         length = headers.get("content-length", "0")
         if length.isdigit() and int(length[:20]) > MAX_BODY:
-            raise TooLarge(f"the body has {length[:20]} bytes, and a request takes {MAX_BODY}; nothing of it was read")
+            raise TooLarge(f"the body is too large: {length[:20]} bytes (limit: {MAX_BODY}); it was not read")
         return self._authorized(request)
 
     def _is_own(self, host: str) -> bool:
@@ -88,15 +88,17 @@ class Guard:
         needed = self._token()
         if given:
             if len(given) > 1 or scheme.lower() != "bearer":
-                raise Refused("the header is Authorization: Bearer TOKEN", "unauthorized")
+                raise Refused("invalid Authorization header; expected 'Bearer TOKEN'", "unauthorized")
             service = self._service_of(shown.strip())
             if service is not None:
                 return service
             if needed and hmac.compare_digest(shown.strip().encode(), needed.encode()):
                 return None
-            raise Refused("that token is not valid here", "unauthorized", hint="sotbus service register NAME --token")
+            raise Refused(
+                "invalid token", "unauthorized", hint="run 'sotbus service register NAME --token' to get a token"
+            )
         if needed and request.scope["path"] not in OPEN_PATHS:
-            raise Refused("this address needs a token: Authorization: Bearer TOKEN", "unauthorized")
+            raise Refused("a token is required (Authorization: Bearer TOKEN)", "unauthorized")
         return None
 
 
@@ -123,7 +125,7 @@ async def body_of(request: Request) -> dict[str, Any]:
     try:
         given = strict_json.parse(_as_utf8(data, request.headers.get("content-type", "")))
     except strict_json.JSONError as error:
-        raise BadRequest(f"the body is {error}") from None
+        raise BadRequest(f"invalid request body: {error}") from None
     if not isinstance(given, dict | None):
         raise BadRequest(f"the body must be a JSON object, not {quoted(given)}")
     return given or {}
@@ -154,7 +156,7 @@ def _as_utf8(data: bytes, content_type: str) -> bytes:
         try:
             return data.decode("utf-16").encode()
         except UnicodeDecodeError as error:
-            raise BadRequest(f"the body is not UTF-16 at byte {error.start}") from None
+            raise BadRequest(f"the body is not valid UTF-16 at byte {error.start}") from None
     if not data.isascii() and (charset := header.get_content_charset("utf-8")) not in ("utf-8", "utf8"):
         raise Refused(f"send the body in UTF-8, not {quoted(charset)}", "unsupported_media_type")
     return data

@@ -39,10 +39,10 @@ class Metrics(Collector):
 
     def collect(self) -> Iterator[Metric]:
         status = self._status()
-        yield GaugeMetricFamily("sotbus_up_seconds", "How long the node has run.", status.up_s)
+        yield GaugeMetricFamily("sotbus_up_seconds", "Time since the node started, in seconds.", status.up_s)
         requests = CounterMetricFamily(
             "sotbus_requests",
-            "Requests by operation, and by 'ok' or the code of the refusal.",
+            "Requests by operation and outcome ('ok' or the error code).",
             labels=("op", "outcome"),
         )
         for (operation, outcome), count in sorted(self._requests.items()):
@@ -53,10 +53,10 @@ class Metrics(Collector):
             filings.add_metric((outcome,), count)
         yield filings
         mailboxes = status.mailboxes
-        yield GaugeMetricFamily("sotbus_filings_waiting", "Messages that wait to be written now.", mailboxes.depth)
-        yield CounterMetricFamily("sotbus_lines_written", "Lines that were written and synced.", mailboxes.lines)
-        yield CounterMetricFamily("sotbus_syncs", "Syncs of mailboxes.", mailboxes.syncs)
-        links = GaugeMetricFamily("sotbus_links", "Links to other nodes, by whether they are up.", labels=("state",))
+        yield GaugeMetricFamily("sotbus_filings_waiting", "Messages waiting to be written.", mailboxes.depth)
+        yield CounterMetricFamily("sotbus_lines_written", "Messages written and synced to disk.", mailboxes.lines)
+        yield CounterMetricFamily("sotbus_syncs", "Mailbox syncs to disk.", mailboxes.syncs)
+        links = GaugeMetricFamily("sotbus_links", "Links to other nodes, by state (up or down).", labels=("state",))
         up = sum(link.up for link in status.links)
         links.add_metric(("up",), up)
         links.add_metric(("down",), len(status.links) - up)

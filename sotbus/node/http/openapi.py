@@ -26,10 +26,14 @@ REFUSAL = {
     "type": "object",
     "properties": {
         "error": {"type": "string", "enum": list(STATUSES)},
-        "detail": {"type": "string"},
-        "hint": {"type": "string", "description": "what to do about it"},
-        "candidates": {"type": "array", "items": {"type": "string"}, "description": "addresses that would work"},
-        "outcome_unknown": {"type": "boolean", "description": "it may have been done all the same"},
+        "detail": {"type": "string", "description": "the error message"},
+        "hint": {"type": "string", "description": "how to fix the error"},
+        "candidates": {
+            "type": "array",
+            "items": {"type": "string"},
+            "description": "the addresses that match an ambiguous recipient",
+        },
+        "outcome_unknown": {"type": "boolean", "description": "the request may have succeeded despite the error"},
     },
     "required": ["error", "detail"],
 }
@@ -70,13 +74,15 @@ def _described(route: Route) -> dict[str, Any]:
         if name in in_path or route.method == "GET"
     ]
     if route.gives == EVENTS:
-        parameters.append({"name": "Last-Event-ID", "in": "header", "required": False, "schema": {"type": "string"}})
+        position = {"type": "string", "description": "resume after the message at this position"}
+        parameters.append({"name": "Last-Event-ID", "in": "header", "required": False, "schema": position})
     found: dict[str, Any] = {
         "operationId": f"{route.method.lower()}_{one.name}",
-        "summary": one.says,
+        "summary": one.says.partition(". ")[0].removesuffix("."),
+        "description": one.says,
         "parameters": parameters,
         "responses": {
-            str(route.status): {"description": "done", "content": {route.gives: {"schema": one.result}}},
+            str(route.status): {"description": "success", "content": {route.gives: {"schema": one.result}}},
             **_refusals((*EVERYWHERE, *one.errors, *(WITH_BODY if route.method == "POST" else ()))),
         },
         "security": [{"token": []}] if route.callers == SERVICE else [{}, {"token": []}],

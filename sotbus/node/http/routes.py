@@ -21,9 +21,9 @@ JSON, EVENTS, PLAIN = "application/json", "text/event-stream", "text/plain"
 ANYBODY, SERVICE = "anybody", "a service"
 """Who may ask: with a service's token, the caller is that service; without one, it is anonymous."""
 
-FROM = Argument("what the sender calls itself; it is shown as not attested", longest=256)
-AFTER = Argument("the position of the last message that you have; all up to it count as read")
-WAIT = Argument("how long to wait for the first one, at most 60s", DURATION)
+FROM = Argument("display name of an anonymous sender; it is not verified", longest=256)
+AFTER = Argument("mark messages as read up to and including this position")
+WAIT = Argument("how long to wait for a message, such as 30s; at most 60s", DURATION)
 
 
 @dataclass(frozen=True)
@@ -46,7 +46,7 @@ class Route:
         """The arguments as the fields of a request. *Errors*: BadRequest."""
         twice = sorted(set(in_path) & set(given))
         if twice:
-            raise BadRequest(f"{twice[0]} is in the path, and nowhere else")
+            raise BadRequest(f"'{twice[0]}' is already given in the path")
         return self.operation.payload({**in_path, **given})
 
     def of_query(self, query: Mapping[str, str]) -> dict[str, Any]:
@@ -59,7 +59,7 @@ def _typed(operation: Operation, name: str, value: str) -> object:
     if kind == FLAG and value.lower() in ("true", "false"):
         return value.lower() == "true"
     if kind == FLAG:
-        raise BadRequest(f"{name} is true or false, not {quoted(value)}")
+        raise BadRequest(f"'{name}' must be true or false, not {quoted(value)}")
     return value
 
 
@@ -82,7 +82,7 @@ _OWN_MESSAGE: Schema = {
 }
 INBOX = Operation(
     "inbox",
-    "The next messages in your mailbox. Nothing counts as read until you name its position in the next request.",
+    "Fetch unread messages. They stay unread until you pass the last position as 'after' in the next request.",
     MailRequest.op,
     {"after": AFTER, "wait": WAIT},
     (),
@@ -90,10 +90,10 @@ INBOX = Operation(
 )
 EVENT_STREAM = Operation(
     "events",
-    "Your new messages as server-sent events, each as in the inbox, as they come. The id of an event is the position "
-    "of its message; with it in Last-Event-ID the stream goes on after that message.",
+    "Stream new messages as server-sent events, in the same format as the inbox. An event's id is the message's "
+    "position; send it in Last-Event-ID to resume after that message.",
     MailRequest.op,
-    {"confirm": Argument("messages stay unread until you confirm them at /v1/inbox/confirm", FLAG, field="peek")},
+    {"confirm": Argument("keep messages unread until you confirm them at /v1/inbox/confirm", FLAG, field="peek")},
     (),
     _OWN_MESSAGE,
 )
@@ -107,11 +107,11 @@ CONFIRM = Operation(
 )
 REPLIES = Operation(
     "replies",
-    "The replies to a message that you have sent, oldest first.",
+    "List the replies to a message that you sent, oldest first.",
     RepliesRequest.op,
     {
         "id": OPERATIONS["message"].arguments["id"],
-        "after": Argument("the id of the last reply that you have"),
+        "after": Argument("return only replies after the one with this ID"),
         "wait": WAIT,
     },
     ("id",),
@@ -124,11 +124,11 @@ SEND = replace(_SEND, arguments={**_SEND.arguments, "from": FROM}, errors=(*_SEN
 REPLY = _without(OPERATIONS["reply"], "as")
 ACK = _without(OPERATIONS["ack"], "as")
 RESOLVE = replace(OPERATIONS["resolve"], errors=("bad_handle", "unknown_node", "file_failed"))
-HEALTH = Operation("healthz", "Whether the node serves.", "", {}, (), _object(status=_TEXT), changes=False)
+HEALTH = Operation("healthz", "Check that the node is running.", "", {}, (), _object(status=_TEXT), changes=False)
 METRICS = Operation(
-    "metrics", "Counters for Prometheus, without addresses and texts.", "", {}, (), _TEXT, changes=False
+    "metrics", "Get Prometheus metrics. They contain no addresses or message text.", "", {}, (), _TEXT, changes=False
 )
-DOCUMENT = Operation("openapi", "This document.", "", {}, (), {"type": "object"}, changes=False)
+DOCUMENT = Operation("openapi", "Get this OpenAPI document.", "", {}, (), {"type": "object"}, changes=False)
 
 ROUTES = (
     Route("POST", "/v1/messages", SEND, 202),

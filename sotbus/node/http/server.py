@@ -122,7 +122,7 @@ class HttpServer:
                 return await api.respond(route, request)
             except Exception as error:
                 self._log.exception("request failed", error, path=route.path)
-                return refusal({"code": "internal", "error": "a fault of the node, which is in its log"})
+                return refusal({"code": "internal", "error": "internal error; see the node's log"})
 
         return respond
 
@@ -147,10 +147,10 @@ async def _no_route(_: Request, error: Exception) -> Response:
     """A path that there is not, or a method that it does not have."""
     assert isinstance(error, HTTPException)
     if error.status_code == 405:
-        made = refusal({"code": "method_not_allowed", "error": "this path has no such method"})
+        made = refusal({"code": "method_not_allowed", "error": "method not allowed for this path"})
         made.headers.update(error.headers or {})
         return made
-    return refusal({"code": "not_found", "error": "there is no such path", "hint": "/v1/openapi.json lists them"})
+    return refusal({"code": "not_found", "error": "no such path", "hint": "see /v1/openapi.json for the routes"})
 
 
 def _hypercorn_config() -> HypercornConfig:

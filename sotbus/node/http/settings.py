@@ -24,12 +24,12 @@ def check_http(config: Config) -> str:
         return "off"
     for package in PACKAGES:
         if find_spec(package) is None:
-            raise ConfigError(f"the config has [http], which needs {package}", hint=install_hint("http"))
+            raise ConfigError(f"[http] in the config requires the package {package}", hint=install_hint("http"))
     if config.http_token_file is not None:
         read_token(config.http_token_file)
     elif listen is not None and not is_loopback(listen[0]):
         raise ConfigError(
-            f"other machines can reach {listen[0]}, so each request has to show a token",
+            f"listening on {listen[0]} requires a token, because other machines can connect",
             hint="set [http] token_file in the config",
         )
     return ", ".join(places)
@@ -43,11 +43,11 @@ def read_token(path: str) -> str:
             token = file.read(1024).strip()
     except (OSError, ValueError) as error:
         why = error.strerror if isinstance(error, OSError) else "it is not ASCII"
-        raise ConfigError(f"the token file {path} cannot be read: {why}") from error
+        raise ConfigError(f"cannot read the token file {path}: {why}") from error
     if stat.S_IMODE(mode) & 0o077:
-        raise ConfigError(f"the token file {path} is open to other users", hint=f"chmod 600 {path}")
+        raise ConfigError(f"the token file {path} is accessible to other users", hint=f"run 'chmod 600 {path}'")
     if len(token) < 16:
-        raise ConfigError(f"the token file {path} has no token of 16 characters or more")
+        raise ConfigError(f"the token in {path} must have at least 16 characters")
     return token
 
 

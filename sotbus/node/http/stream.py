@@ -38,7 +38,7 @@ class HttpStream(UnixStream):
         with trio.move_on_after(WRITE_S):
             await super().send_all(rest)
             return
-        raise trio.BrokenResourceError(f"the client has not read what was written to it for {WRITE_S:g}s")
+        raise trio.BrokenResourceError(f"the client has not read any data for {WRITE_S:g}s")
 
     async def aclose(self) -> None:
         """Close it once the client has read the last response: one that still sends would lose that with the connection

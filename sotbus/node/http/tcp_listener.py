@@ -47,8 +47,8 @@ class TcpListener(trio.abc.Listener[HttpStream]):
         except OSError as error:
             sock.close()
             raise ConfigError(
-                f"the node cannot listen at {address[0]} port {address[1]}: {error.strerror}",
-                hint="name another address in the config: [http] listen",
+                f"cannot listen on {address[0]} port {address[1]}: {error.strerror}",
+                hint="change [http] listen in the config",
             ) from error
         self._socket = trio.socket.from_stdlib_socket(sock)
         self._thread = trio.CapacityLimiter(1)

@@ -193,7 +193,7 @@ class _LibraryHandler(logging.Handler):
         try:
             fields["reason"] = record.getMessage()
         except Exception:
-            fields["reason"] = f"a message that cannot be formatted, at {record.filename}:{record.lineno}"
+            fields["reason"] = f"cannot format the log message at {record.filename}:{record.lineno}"
         if record.exc_info and record.exc_info[0] is not None:
             fields["error_type"] = record.exc_info[0].__name__
         level = next((name for name in reversed(LEVELS) if record.levelno >= LEVELS[name]), "debug")

@@ -27,7 +27,7 @@ class Sink:
             self._fd = _opened(path)
         except OSError as error:
             raise FolderError(
-                f"the log file {path} cannot be opened ({error.strerror})", hint="name another file"
+                f"cannot open the log file {path}: {error.strerror}", hint="choose another file with --log"
             ) from error
 
     @property

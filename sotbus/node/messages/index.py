@@ -218,7 +218,7 @@ class MessageIndex:
         except FileNotFoundError:
             return None
         except OSError as error:
-            raise SotbusError(f"{path} cannot be read: {error.strerror or error}") from error
+            raise SotbusError(f"cannot read {path}: {error.strerror or error}") from error
         more = (message.parse(line) or {}).get("sotbus")
         return line if isinstance(more, dict) and more.get("id") == one.message_id else None
 
@@ -296,7 +296,7 @@ class MessageIndex:
         except FileNotFoundError:
             return []
         except OSError as error:
-            raise StoreError(f"{folder} cannot be read: {error.strerror or error}") from error
+            raise StoreError(f"cannot read {folder}: {error.strerror or error}") from error
         left = [stem for stem in changed if not self.update_mailbox(kind, stem)]
         if not left:
             self._scanned_to[kind] = newest
@@ -340,7 +340,7 @@ class MessageIndex:
                     read = _Read(read.inode, read.end + len(block), read.lines + block.count(b"\n"))
                     self._save(path, read, rows)
             except OSError as error:
-                raise SotbusError(f"{path} cannot be read: {error.strerror or error}") from error
+                raise SotbusError(f"cannot read {path}: {error.strerror or error}") from error
 
     def _restart(self, kind: str, mailbox: str, path: str) -> None:
         """Forget the old messages of a mailbox that is read again; those that are still there come back."""
@@ -399,7 +399,7 @@ class MessageIndex:
             database.execute("PRAGMA cache_size = -512")  # KiB; the kernel caches the rest
             database.execute("PRAGMA synchronous = NORMAL")  # a power loss may lose the last rows, which are read again
             if (version := database.execute("PRAGMA user_version").fetchone()[0]) > VERSION:
-                raise sqlite3.DatabaseError(f"its version is {version}")
+                raise sqlite3.DatabaseError(f"unsupported schema version {version}")
             for number, statements in enumerate(_MIGRATIONS[version:], version + 1):
                 with transaction(database):
                     for statement in (*statements, f"PRAGMA user_version = {number}"):
@@ -421,7 +421,7 @@ class MessageIndex:
             self._database = None
         if isinstance(error, sqlite3.DatabaseError) and not isinstance(error, sqlite3.OperationalError):
             self._remove()
-        return StoreError(f"the index of messages {self._path} cannot be used: {error}", hint="run it again")
+        return StoreError(f"cannot use the message index {self._path}: {error}", hint="try again")
 
 
 def _mtime(entry: os.DirEntry[str]) -> float:

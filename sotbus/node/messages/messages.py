@@ -101,9 +101,13 @@ class Messages:
         if one is None:
             raise unknown(message_id)
         if not party.has_got(one):
-            whose = "your subagent has it" if party.may_see(one) and not party.has_sent(one) else "you have not got it"
-            hint = f"in its name: --as {one.mailbox.partition('/')[2]}" if "subagent" in whose else ""
-            raise Refused(f"{bounded(message_id)} is not yours to respond to: {whose}", "not_recipient", hint=hint)
+            whose = (
+                "it was sent to your subagent"
+                if party.may_see(one) and not party.has_sent(one)
+                else "you are not its recipient"
+            )
+            hint = f"respond as the subagent with --as {one.mailbox.partition('/')[2]}" if "subagent" in whose else ""
+            raise Refused(f"cannot respond to {bounded(message_id)}: {whose}", "not_recipient", hint=hint)
         return recent or self._index.first_of(one)
 
     def ack(self, party: Party, message_ids: Iterable[str], note: str) -> list[Indexed]:
@@ -125,7 +129,7 @@ class Messages:
         if one.kind == HANDLE:
             self._index.update_mailbox(HANDLE, one.mailbox)
         if not party.may_see(one):
-            raise Refused(f"{bounded(message_id)} is neither from you nor for you", "not_recipient")
+            raise Refused(f"you are not the sender or recipient of {bounded(message_id)}", "not_recipient")
         one = self._index.first_of(one)
         facts = self.receipts.of(one)
         return Receipt(id=message_id, state=state_of(facts), address=f"{one.mailbox}@{self.receipts.node}", facts=facts)
@@ -138,7 +142,7 @@ class Messages:
             return None
         origin = value["sotbus"]["origin"]
         if (origin["node"], origin["id"]) != (party.node, party.address):
-            raise Refused(f"{bounded(message_id)} is neither from you nor for you", "not_recipient")
+            raise Refused(f"you are not the sender or recipient of {bounded(message_id)}", "not_recipient")
         fact = Fact(state=FILED, at=str(value["ts"]), by=f"kept with {kept[0]}")
         return Receipt(id=message_id, state=FILED, address=f"{value['to']}@{self.receipts.node}", facts=[fact])
 
@@ -151,7 +155,7 @@ class Messages:
         ids = [reply.id for reply in found]
         after = canonical_id(after, ids.__contains__)
         if after and after not in ids:
-            raise NotFound(f"{bounded(after)} is no reply to {bounded(message_id)}")
+            raise NotFound(f"{bounded(after)} is not a reply to {bounded(message_id)}")
         now = message.stamp(time.time())
         return [Message(**as_data(reply, now)) for reply in found[ids.index(after) + 1 if after else 0 :]]
 
@@ -175,7 +179,7 @@ class Messages:
         if one is None:
             raise unknown(message_id)
         if not party.has_sent(one):
-            raise Refused(f"{bounded(message_id)} is not yours, so that its replies are not for you", "not_recipient")
+            raise Refused(f"only the sender of {bounded(message_id)} can read its replies", "not_recipient")
         self._index.update(*FOLDERS)
         names = [name for name in (one.message_id, one.moved) if name]
         lines = [self._index.line_of(reply) or b"" for reply in self._index.replies_to(*names)]
@@ -200,7 +204,7 @@ class Messages:
         if not several:
             raise unknown(message_id)
         if not any(map(party.may_see, several)):
-            raise Refused(f"{bounded(message_id)} is in no thread of yours", "not_recipient")
+            raise Refused(f"you are not a participant in the thread of {bounded(message_id)}", "not_recipient")
         lines: list[str] = []
         kept = self.receipts.kept(thread)
         size = 0
@@ -247,8 +251,8 @@ def _in_order(here: list[Indexed], away: Iterable[Crossing]) -> list[Indexed]:
 def unknown(message_id: str) -> NotFound:
     """The error for an ID that is no message's."""
     return NotFound(
-        f"no message {bounded(message_id)} is in a mailbox of this node",
-        hint="'sotbus poll' shows the ID of each message that was sent to an address",
+        f"message {bounded(message_id)} not found on this node",
+        hint="'sotbus poll' shows the ID of each message sent to an address",
     )
 
 
@@ -257,4 +261,4 @@ def _text_of(stored: bytes) -> str:
     line = stored.replace(b"\0", b"").decode("utf-8", "replace")
     if len(json.dumps(line)) <= MAX_LINE_BYTES:
         return line
-    return json.dumps({**json.loads(line), "msg": "(too long to be shown here; 'sotbus log' shows it)"})
+    return json.dumps({**json.loads(line), "msg": "(too long to show here; run 'sotbus log' to read it)"})

@@ -89,7 +89,7 @@ class Receipts:
         *Errors*: BadRequest for a note that is too long.
         """
         if len(note) > MAX_NOTE:
-            raise BadRequest(f"a note has at most {MAX_NOTE} characters; nothing was noted")
+            raise BadRequest(f"the note is longer than {MAX_NOTE} characters; nothing was acknowledged")
         values = [(message_id, note, self._clock()) for message_id in message_ids]
 
         def work(database: sqlite3.Connection) -> None:
@@ -149,16 +149,16 @@ class Receipts:
         moved = self.index.moved_to(one)
         is_moving = moved is None and bool(one.moved) and self._store.intent_of(one.moved) is not None
         if moved is not None or is_moving:
-            place = self._place(moved) if moved is not None else "its session's mailbox, which is being written"
+            place = self._place(moved) if moved is not None else "being moved to the parent session's mailbox"
             facts.append(_fact(HANDED_OVER, moved.ts if moved is not None else "", place))
         later = self.responses(one)
         seen = None if is_moving else self._seen(moved or one, [fact.at for fact in later])
         facts += [seen, *later] if seen is not None else later
         if (seen is None or seen.state != SHOWN) and one.exp and one.exp <= message.stamp(self._clock()):
-            facts.append(_fact(EXPIRED, one.exp, "nobody has read it before"))
+            facts.append(_fact(EXPIRED, one.exp, "not read before it expired"))
         sender = one.sender if one.node == self.node else f"{one.sender}@{one.node}"
         if self._mutes.until(one.mailbox.partition("/")[0], sender) is not None:
-            facts.append(_fact(MUTED, "", "its recipient takes nothing from its sender now"))
+            facts.append(_fact(MUTED, "", "the recipient has muted the sender"))
         return facts
 
     def responses(self, one: Indexed, *, fresh: bool = False) -> list[Fact]:
@@ -175,7 +175,7 @@ class Receipts:
         replies = (*self.index.replies_to(*names), *(reply.indexed() for reply in sent))
         found += [_fact(REPLIED, reply.ts, reply.message_id) for reply in replies]
         return found + [
-            _fact(REPLIED, message.stamp(at), f"{reply}, kept here: {_why_kept(one)}") for at, reply in kept
+            _fact(REPLIED, message.stamp(at), f"{reply}, stored on this node: {_why_kept(one)}") for at, reply in kept
         ]
 
     def _folder(self, one: Indexed) -> Folder:
@@ -199,23 +199,23 @@ class Receipts:
             os.close(open_regular(path))
             read = cursor.read(path)
             if read.stamp:
-                return _fact(UNKNOWN, "", f"{path} has a time and no count")
+                return _fact(UNKNOWN, "", f"the cursor {path} has a timestamp instead of a line count")
         except FileNotFoundError:
             return None
         except OSError as error:
-            return _fact(UNKNOWN, "", f"{error.filename or path} cannot be read: {error.strerror}")
+            return _fact(UNKNOWN, "", f"cannot read {error.filename or path}: {error.strerror}")
         if (read.count or 0) < one.number:
             return None
         if read.count == one.number and read.hash and read.hash != cursor.cksum(self.index.line_of(one) or b""):
             return None  # the line that it counted was cut back, and this one is new
         if (read.count or 0) > self.index.lines_in(folder.inbox(one.mailbox)):
-            return _fact(UNKNOWN, "", f"{path} counts more lines than the mailbox has")
+            return _fact(UNKNOWN, "", f"the cursor {path} is past the end of the mailbox")
         return _fact(SHOWN, min([at, *later]), f"the cursor {path}")
 
 
 def _why_kept(one: Indexed) -> str:
     """Why replies to a message are in no mailbox."""
-    return "its recipient asks for it" if one.sender == ANONYMOUS else "its recipient has gone"
+    return "the anonymous sender must fetch it" if one.sender == ANONYMOUS else "the sender is gone"
 
 
 def state_of(facts: list[Fact]) -> str:

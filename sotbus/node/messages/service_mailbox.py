@@ -80,5 +80,5 @@ def _parsed(position: str) -> Cursor:
 
 def _unknown(position: str) -> BadRequest:
     return BadRequest(
-        f"{quoted(position)} is no position in this mailbox", hint="use the position of a message that you have got"
+        f"{quoted(position)} is not a position in this mailbox", hint="use the position of a message that you received"
     )

@@ -94,17 +94,17 @@ class NodeInbound:
         others = self._in_flight[peer] - 1
         if others >= MAX_IN_FLIGHT:
             self.counts["busy"] += 1
-            raise Busy(f"this node works on {others} requests of {peer} already; nothing was done")
+            raise Busy(f"too many requests from {peer} are in progress ({others}); nothing was done")
         try:
             op, payload, left_s = link_frames.decode_request(request)
         except BadRequest as error:
             self.counts["malformed"] += 1
             self._log("malformed request", peer=peer, error=str(error))
-            raise BadRequest(f"this is no request of a link: {error}") from error
+            raise BadRequest(f"invalid link request: {error}") from error
         role = self._links.role(peer)
         if not role:
             self.counts["refused"] += 1
-            raise Refused(f"this node does not know {peer}", "peer_rejected")
+            raise Refused(f"{peer} is not a peer of this node", "peer_rejected")
         self._links.taken[peer].note()
         if role == PEER and self._rates is not None:
             self._rates.take(peer)
@@ -113,7 +113,9 @@ class NodeInbound:
         waiting = self._filing[mailbox]
         if waiting > MAX_IN_FLIGHT - self._in_flight[peer]:
             self.counts["busy"] += 1
-            raise Busy(f"{waiting} requests of {peer} wait for @{bounded(mailbox[1])} already; nothing was done")
+            raise Busy(
+                f"too many requests from {peer} are waiting for @{bounded(mailbox[1])} ({waiting}); nothing was done"
+            )
         self._filing[mailbox] += 1
         try:
             response = await self._service.respond(op, payload, caller, age_s)
@@ -142,7 +144,7 @@ class NodeInbound:
             self._links.up[peer] = up
         up_s = trio.current_time() - since if since is not None else 0.0
         log = self._log if self._service.draining else self._warn
-        why = why or why_down(self._links, peer) or "its transport does not say why"
+        why = why or why_down(self._links, peer) or "no reason given"
         log("link down", peer=peer, role=self._links.role(peer), up_s=round(up_s, 1), reason=why)
 
 

@@ -127,7 +127,7 @@ class Links:
     async def call(self, node: str, operation: Request[R], bound_s: float) -> R:
         """The result of an address operation. *Errors*: as of :meth:`ask`; the node's refusal, under its own code."""
         if bound_s <= 0:
-            raise NotSentError(f"no time was left to ask {node}; nothing was sent")
+            raise NotSentError(f"timed out before contacting {node}; nothing was sent")
         response = await self.ask(node, operation, bound_s)
         if not response.ok:
             raise _refusal(node, response)
@@ -166,13 +166,13 @@ class Links:
                 failure, bound_s = failure or error, deadline - trio.current_time()
                 if bound_s <= 0:
                     break
-        raise failure or NotSentError(f"no link of this node reaches {node}; nothing was sent")
+        raise failure or NotSentError(f"no link to {node}; nothing was sent")
 
 
 def _refusal(node: str, response: Response) -> Refused:
     if response.code == "unknown_op":
-        hint = f"upgrade sotbus on {node}; mail for handles still works: sotbus send @HANDLE TEXT"
-        return Refused(f"{node}: its release does not take addresses over links", NotSentError.code, hint=hint)
+        hint = f"upgrade sotbus on {node}, or use 'sotbus send @HANDLE TEXT'"
+        return Refused(f"{node}: its sotbus is too old for addresses over links", NotSentError.code, hint=hint)
     text, unsure = f"{node}: {response.error}", response.outcome_unknown
     error = Refused(text, response.code or SotbusError.code, hint=response.hint, outcome_unknown=unsure)
     candidates, retry_after_s = response.payload.get("candidates"), response.payload.get("retry_after_s")
@@ -205,4 +205,4 @@ async def deliver_by(delivery: Delivery, filing: Filing, bound_s: float) -> None
     with trio.move_on_after(bound_s + GRACE_S):
         await delivery.deliver(filing, bound_s)
         return
-    raise OutcomeUnknownError(f"the delivery to @{filing.to} took more than {seconds(bound_s)}; the outcome is unknown")
+    raise OutcomeUnknownError(f"delivery to @{filing.to} timed out after {seconds(bound_s)}; the outcome is unknown")

@@ -96,7 +96,7 @@ async def _list(links: Links, node: str, deadline: float, to: str, wanted: Filte
         if trio.current_time() >= deadline:
             return Listing(NodeAnswer(node=node, status=TIMEOUT, detail=f"no answer within {seconds(LIST_S)}"), [])
         detail = str(error).removeprefix(f"{node}: ").removeprefix(f"{node} is ").removesuffix("; nothing was sent")
-        detail = detail.removesuffix("; the outcome is unknown") or "it gave no reason"
+        detail = detail.removesuffix("; the outcome is unknown") or "no reason given"
         return Listing(NodeAnswer(node=node, status=UNREACHABLE, detail=detail[:MAX_DETAIL]), [])
 
 

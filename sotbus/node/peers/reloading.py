@@ -66,7 +66,7 @@ class Reloading:
                 update()
             self._links.replace(peers)
         except trio.TooSlowError:
-            text = f"the peers file or a key file could not be read within {RELOAD_S:g}s"
+            text = f"timed out after {RELOAD_S:g}s reading the peers file or a key file"
             self._log.error("not reloaded", error=text, config=path)
         except (SotbusError, OSError) as error:
             self._log.error("not reloaded", error=str(error), config=path)
@@ -74,7 +74,7 @@ class Reloading:
             self._log.exception("not reloaded", error, config=path)
         else:
             if had and not peers:
-                self._log.warning("every link was cut", reason="the peers file names nobody", count=had, config=path)
+                self._log.warning("every link was cut", reason="the peers file has no entries", count=had, config=path)
             self._log.info("reloaded", peers=len(peers), config=path)
 
     def _read(self) -> tuple[tuple[Peer, ...], list[Callable[[], None]]]:
@@ -82,8 +82,8 @@ class Reloading:
         setup = self._setup
         if self._links.peers and not is_there(setup.peers_path):
             raise ConfigError(
-                f"{setup.peers_path} is gone; the peers that it named stay",
-                hint="make an empty file of that name to trust nobody",
+                f"{setup.peers_path} is missing; keeping the current peers",
+                hint="to remove all peers, create an empty file at that path",
             )
         peers = setup.read_peers()
         facts = setup.facts(peers)

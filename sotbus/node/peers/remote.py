@@ -78,7 +78,7 @@ class Remote:
             kind, address = result.to.kind, _address_on(node, result.to.address)
             if address is None or not (kind == ANONYMOUS or is_kind(kind, address.recipient)):
                 raise OutcomeUnknownError(f"{sent.node} sent an invalid response; the outcome is unknown")
-            waits = "" if result.to.live else result.waits[:MAX_WAITS] or "it is read later"
+            waits = "" if result.to.live else result.waits[:MAX_WAITS] or "it will be read later"
             filed_on = node if node == sent.node else address.node
             return one._replace(kind=kind, recipient=str(address.recipient), node=filed_on, waits=waits)
 
@@ -143,7 +143,7 @@ class Remote:
     async def ack(self, one: Indexed, origin: Mapping[str, object], note: str, deadline: float) -> None:
         """Tell the node of a message's sender that ``origin`` has acknowledged it."""
         if (peer := self._links.way_back(one.via, one.node)) is None:
-            raise Unavailable(f"no link leads to {one.node}")
+            raise Unavailable(f"no link to {one.node}")
         request = PeerAck({"origin": origin, "re": one.message_id}, one.mailbox, note)
         await self._links.call(peer, request, deadline - trio.current_time())
 
@@ -154,7 +154,7 @@ class Remote:
         origin = {"kind": "", "id": one.sender, "node": one.origin}
         try:
             if peer == ANY_BOX:
-                raise Unavailable("no box confirmed it")
+                raise Unavailable("no box confirmed delivery")
             request = PeerMessage({"origin": origin, "id": one.link_id})
             far = await self._links.call(peer, request, deadline - trio.current_time())
             facts = [_checked(fact) for fact in far.facts[:MAX_FACTS] if fact.state in STATES]

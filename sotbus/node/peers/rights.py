@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 def require(peer: Peer, right: str) -> None:
     """*Errors*: Refused under ``op_denied`` unless the peer has this right."""
     if not peer.may(right):
-        hint = f"its owner can add \"{right}\" to allow in the entry for {peer.name}, or run 'sotbus link'"
+        hint = f"ask its owner to add \"{right}\" to allow for {peer.name}, or run 'sotbus link'"
         raise Refused(f"it does not grant {peer.name} the right '{right}'", "op_denied", hint=hint)
 
 
@@ -36,7 +36,7 @@ def origin_node(origin: Mapping[str, Any], peer: Peer, here: str) -> str:
     if peer.is_called(node):
         return peer.name
     if not NODE.fullmatch(node) or "." not in node or len(node) > MAX_NAME or node.lower() == here.lower():
-        raise BadRequest(f"{peer.name} cannot send for the node {quoted(node)}; nothing was filed")
+        raise BadRequest(f"{peer.name} cannot send on behalf of the node {quoted(node)}; nothing was filed")
     return node
 
 
@@ -45,7 +45,7 @@ def sender_of(origin: Mapping[str, Any], peer: Peer, here: str) -> Sender:
     kind, address = origin["kind"], parse(origin["id"])
     is_valid = address.recipient == Name(ANON) if kind == ANONYMOUS else is_kind(kind, address.recipient)
     if not is_valid or kind == HANDLE or address.node:
-        raise BadRequest(f"the origin names no sender: {quoted(origin['id'])}; nothing was filed")
+        raise BadRequest(f"invalid sender in origin: {quoted(origin['id'])}; nothing was filed")
     label = "" if kind == SERVICE else clean(origin.get("label")) or ""
     proof = origin["proof"] if origin.get("proof") in (SAID, TOOL) else ""
     return Sender(kind, address.recipient, origin_node(origin, peer, here), label, proof=proof, is_remote=True)

@@ -58,7 +58,7 @@ class PeerService:
             return await self._roster.for_peer(peer, request.skip, deadline, Filter(request.status, request.name))
         wanted = parse(request.to).recipient
         if isinstance(wanted, Subagent):
-            raise BadRequest("recipients takes to as a name or an ID")
+            raise BadRequest("recipients: 'to' must be a name or an ID")
         return await self._roster.matches(peer, wanted, deadline)
 
     async def send(self, request: PeerSend, caller: Caller, bound_s: float) -> results.SendResult:
@@ -74,7 +74,9 @@ class PeerService:
             elif sender.node != peer.name:
                 rights.require(peer, RELAYED)
             if not is_made_by(message_id, sender.node):  # so that no node can use up the IDs of another
-                raise BadRequest(f"{bounded(message_id)} is not a message ID of {sender.node}; nothing was filed")
+                raise BadRequest(
+                    f"the message ID {bounded(message_id)} was not issued by {sender.node}; nothing was filed"
+                )
             if not request.once and message_id in self._receipts.recent:
                 raise Conflict.of(message_id)
             options = {key: given[key] for key in ("exp", "quiet") if key in given}
@@ -133,12 +135,12 @@ class PeerService:
             one = await in_thread(partial(self._messages.find_for_handle, got, link_id), bound_s, self._threads)
             if one is not None and (one.node == self._node or not is_guest):
                 return one
-        raise Refused(f"{bounded(link_id)} was not sent to {sender.identity} from here", "not_recipient")
+        raise Refused(f"this node did not send {bounded(link_id)} to {sender.identity}", "not_recipient")
 
 
 def _fields(given: dict[str, Any], needed: str) -> dict[str, Any]:
     """The checked ``sotbus`` of a request, which has an origin and this key. *Errors*: BadRequest."""
     fields = check_fields(given)
     if "origin" not in fields or needed not in fields:
-        raise BadRequest(f"sotbus needs origin and {needed}; nothing was done")
+        raise BadRequest(f"'sotbus' must contain 'origin' and '{needed}'; nothing was done")
     return fields

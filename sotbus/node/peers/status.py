@@ -65,7 +65,7 @@ async def contact_peers(links: Links, here: str, selector: str) -> list[PeerStat
     known = [KnownNode(one.user, one.host, one.nickname or "") for one in peers.values()]
     names = sorted(select(selector, known) if selector else peers)
     if selector and not names:
-        raise UnknownNode(f"no peer {bounded(selector)} is known here", hint="'sotbus peers' lists them")
+        raise UnknownNode(f"unknown peer {bounded(selector)}", hint="run 'sotbus peers' to list peers")
     found: dict[str, PeerStatus] = {}
 
     async def contact(name: str) -> None:
@@ -114,13 +114,13 @@ def _mismatch(peer: Peer, here: str, hello: Hello) -> str:
     if not peer.is_federated:
         return ""
     if not hello.version:
-        return "its release does not take addresses over links; upgrade it"
+        return "its sotbus is too old for addresses over links; upgrade it"
     if hello.allow is None:
-        return "its entry for this node has no allow, so it takes no addresses; run 'sotbus link'"
+        return "addresses are disabled: its entry for this node has no 'allow'; run 'sotbus link'"
     if not peer.is_called(hello.node):
-        return f"it calls itself {bounded(hello.node)}; its entry here must have that name"
+        return f"its name is {bounded(hello.node)}; rename its entry in this box's peers file"
     if hello.caller.lower() != here.lower():
-        return f"it calls this node {bounded(hello.caller)}; its entry there must be named {here}"
+        return f"it knows this node as {bounded(hello.caller)}; rename that entry in its peers file to {here}"
     return ""
 
 

@@ -27,7 +27,7 @@ CACHED_S = 60.0
 
 MAX_CACHED = 10_000
 
-HANDLE_HINT = "send to its handle, which works across linked boxes: sotbus send @HANDLE TEXT"
+HANDLE_HINT = "'sotbus send @HANDLE TEXT' works across linked boxes"
 
 
 def remote(address: Address, peer: str) -> Destination:
@@ -62,14 +62,14 @@ class View:
         """The error for a selector that matches no node."""
         links, hint = self._links, f"this node is {self._own.name}"
         if named := select(selector, [KnownNode(one.user, one.host) for one in links.peers.values()]):
-            hint += f"; the link to {named[0]} carries no addresses until 'sotbus link' is run for it; {HANDLE_HINT}"
+            hint += f"; run 'sotbus link' to enable addresses on the link to {named[0]}; {HANDLE_HINT}"
         elif links.default_route:
-            hint += f"; {links.default_route} forwards mail for NAME@{selector}, but not lists"
+            hint += f"; {links.default_route} forwards mail for NAME@{selector}, but cannot list its recipients"
         elif links.federated:
-            hint += "; 'sotbus peers' lists the others"
+            hint += "; run 'sotbus peers' to list the others"
         elif links.peers:
             hint += f"; {HANDLE_HINT}"
-        return UnknownNode(f"no node {selector} is known here", hint=hint)
+        return UnknownNode(f"unknown node {selector}", hint=hint)
 
     def explicit(self, address: Address, *, forwarding: bool = False) -> Destination | None:
         """The way to an address that names its node; None for this node. *Errors*: Ambiguous, UnknownNode.
@@ -83,7 +83,7 @@ class View:
         if nodes:
             return None if nodes[0] == self._own.name else remote(Address(address.recipient, nodes[0]), nodes[0])
         if forwarding:
-            raise UnknownNode(f"no node {address.node} is known here")
+            raise UnknownNode(f"unknown node {address.node}")
         if route is None:
             raise self.unknown(address.node)
         return remote(address, route)
@@ -93,15 +93,15 @@ class View:
         assert isinstance(to.address, Address)
         wanted, node = to.address.recipient, to.address.node
         if node != to.node:
-            return Resolution(to, [("node", f"not a peer; the default route {to.node} forwards a send")])
+            return Resolution(to, [("node", f"not a peer; a send would be forwarded by the default route {to.node}")])
         listing = (await list_nodes(self._links, [node], deadline, str(looked_up(wanted))))[node]
         steps = [_step(node, listing.claims(), listing.answer.detail)]
         if listing.answer.status != OK:
-            down = Unavailable(f"{node} could not be asked ({listing.answer.detail})")
+            down = Unavailable(f"cannot query {node} ({listing.answer.detail})")
             return Resolution(to if node in self._links.up else down, steps)
         rule, best = rank(looked_up(wanted), listing.claims())
         if not best:
-            return Resolution(NotFound(f"{node} does not list {bounded(str(wanted))}", hint=LIST_HINT), steps)
+            return Resolution(NotFound(f"{node} has no recipient {bounded(str(wanted))}", hint=LIST_HINT), steps)
         return _resolution(wanted, choose(wanted, node, rule, best), [*steps, ("rule", rule)])
 
     async def decide(
@@ -150,7 +150,7 @@ class View:
         text = bounded(str(wanted))
         has_handles = isinstance(wanted, Name) and (links.hub or links.linked())
         others = f"@{text} or {text}@NODE" if has_handles else f"{text}@NODE"
-        return f"if it is on a box outside this node's view, use {others}; {LIST_HINT}"
+        return f"if it is outside this node's view, use {others}; {LIST_HINT}"
 
     def cached(self, to: str) -> Destination | None:
         """The peer on which a bare ID was recently found live."""
@@ -184,7 +184,7 @@ def _resolution(wanted: Recipient, outcome: Claim | SotbusError, steps: list[tup
 def _step(node: str, claims: Sequence[Claim], failure: str) -> tuple[str, str]:
     """What a node answered, for ``sotbus resolve``."""
     if failure:
-        return node, f"could not be asked ({failure})"
+        return node, f"query failed ({failure})"
     states = ("live" if one.live else "parked" if one.parked else "down" for one in claims)
     listed = [f"{one.kind} {one.recipient} ({state})" for one, state in zip(claims, states, strict=True)]
     return node, ", ".join(listed) or "no match"

@@ -78,15 +78,17 @@ class Pruner:
         """Do one page of a prune. *Errors*: BadRequest, StoreError, FolderError, the registry's."""
         kind, _, after = (request.after or KINDS[0]).partition("/")
         if kind not in KINDS or not request.older_s > 0:
-            raise BadRequest("prune takes older_s as more than 0, and after as the next of its last response")
+            raise BadRequest(
+                "prune: 'older_s' must be positive, and 'after' must be the 'next' of the previous response"
+            )
         try:
             if os.path.realpath(request.folder) != os.path.realpath(self.client.folder.root):
-                raise BadRequest(f"this node serves the comm folder {self.client.folder.root}; nothing was pruned")
+                raise BadRequest(f"the node serves another comm folder, {self.client.folder.root}; nothing was pruned")
             return _Page(self, request).run(kind, after)
         except OSError as error:
             raise FolderError(
                 f"FAILED: cannot prune {error.filename or 'a mailbox'}: {reason_of(error)}",
-                hint="correct that and run it again; it continues where it stopped",
+                hint="fix this and run the command again; it resumes where it stopped",
             ) from error
 
     def expire(self, older_s: float) -> None:
@@ -152,7 +154,7 @@ class _Page:
             if os.path.isdir(self._client.folder.inboxes):
                 pruning.check_manager(self._client)
         except SotbusError:
-            return "the inboxes of handles stay, because the comm folder is not locked as this machine's own disk"
+            return "inboxes of handles are kept, because the comm folder does not use this machine's local disk locks"
         return ""
 
     def _keys(self, kind: str, after: str) -> Iterable[str]:

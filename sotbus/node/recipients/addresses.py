@@ -142,7 +142,7 @@ class Addresses:
         self._reconciler.recover(self._targets[INSTANCE].folder.root, time.time() - self._remember_s)
         self.services.recover(is_new_store=self._store.is_new)
         if has_run and os.path.realpath(before) != os.path.realpath(state) and os.path.isdir(before):
-            reason = "mail in the former folder is not read any more; set node.state to that folder to go back"
+            reason = "mail in the previous folder is no longer read; set node.state to that folder to restore it"
             log.warning("state folder changed", path=before, folder=state, reason=reason)
         elif has_run and self._store.is_new:
             log.warning("store rebuilt", count=len(self.instances.sessions), reason=LOST)

@@ -103,7 +103,7 @@ class AgentService:
             named = self._auth.callers.conversation(family, process, harness) if is_shared(harness) else ""
             shared, conversation = bool(named), named or request.conversation
             if (must_name or named) and not (named and request.conversation in ("", named)):
-                raise Unattested(f"{harness} has not named the conversation in the call's environment")
+                raise Unattested(f"{harness} did not set the conversation ID in the caller's environment")
             shared = shared or (not harness and family.said == f"@{request.handle}")  # one of a program's buses
             new = Registration(
                 harness, conversation, process, request.label, request.handle, cwd=request.cwd, shared=shared
@@ -124,17 +124,17 @@ class AgentService:
         """For each live agent, what keeps it from being woken or from reading its mail."""
         with trio.move_on_after(bound_s):
             return results.Wakes(sessions=await self._wakes.check())
-        raise MountHung(f"the sessions could not be checked within {seconds(bound_s)}")
+        raise MountHung(f"timed out after {seconds(bound_s)} checking the sessions")
 
     async def release(self, request: ops.ReleaseRequest, caller: Caller, bound_s: float) -> None:
         """The caller's session ends for good."""
         if request.ended not in ("closed", "released"):
-            raise BadRequest("release takes ended as closed or released")
+            raise BadRequest("release: 'ended' must be closed or released")
 
         def work() -> None:
             owner = self._auth.callers.owner(self._auth.family(caller))
             if isinstance(owner, str):
-                raise BadRequest(f"{owner} is a service", hint=f"sotbus service release {owner}")
+                raise BadRequest(f"{owner} is a service", hint=f"run 'sotbus service release {owner}'")
             self._recipients.instances.release(owner, request.ended)
             with suppress(SotbusError):  # it is tried again
                 self._hand_over.retry()
@@ -169,7 +169,7 @@ class AgentService:
                     with suppress(SotbusError):  # it is tried again
                         self._hand_over.run(f"{child.parent}/{child.agent_id}")
                 return child
-            raise BadRequest("turn takes action as begin or end")
+            raise BadRequest("turn: 'action' must be begin or end")
 
         child = await in_thread(work, bound_s, self._threads)
         return self._bound(child) if child is not None else results.Bound()
@@ -191,7 +191,7 @@ class AgentService:
             elif request.action == "end":
                 self._children.end_tool(parent, request.id)
             else:
-                raise BadRequest("tool takes action as begin or end")
+                raise BadRequest("tool: 'action' must be begin or end")
 
         await in_thread(work, bound_s, self._threads)
 
@@ -212,7 +212,7 @@ class AgentService:
                 return results.Services()
             if request.action == "list":
                 return results.Services(services=[results.Service(name=s.name, up=s.up) for s in services.listed()])
-            raise BadRequest("service takes action as register, release or list")
+            raise BadRequest("service: 'action' must be register, release or list")
 
         return await in_thread(work, bound_s, self._threads)
 
@@ -242,7 +242,7 @@ class AgentService:
         if isinstance(found.outcome, Destination) and found.outcome.kind == REMOTE and found.claim is None:
             found = await nodes.inspect(found.outcome, deadline)
         if (cached := nodes.cached(request.to)) is not None:
-            found.steps.insert(0, ("cache", f"a send tries {cached.node} first, where the ID was live a moment ago"))
+            found.steps.insert(0, ("cache", f"a send tries {cached.node} first, where the ID was recently live"))
         return results.Resolved(resolution=_resolution(found))
 
     async def recipients(self, request: ops.RecipientsRequest, _: Caller, bound_s: float) -> results.Recipients:
@@ -274,7 +274,7 @@ class AgentService:
     async def replies(self, request: ops.RepliesRequest, caller: Caller, bound_s: float) -> results.Replies:
         """The replies to a message that the caller has sent, oldest first. With ``wait_s``, wait for one."""
         if request.wait_s < 0:
-            raise BadRequest("replies takes wait_s as 0 or more")
+            raise BadRequest("replies: 'wait_s' must not be negative")
         party = self._auth.party(await self._auth.sender(caller, bound_s), caller)
         work = partial(self.messages.replies, party, await self._canonical(request.id, bound_s), request.after)
         look = partial(in_thread, work, bound_s, self._searching)
@@ -302,7 +302,7 @@ class AgentService:
         """
         sender = await self._auth.sender(caller, bound_s)
         if sender.kind != SERVICE:
-            raise Unattested("only a service has its mail this way")
+            raise Unattested("only a service can read its mail this way")
         mailbox = ServiceMailbox(self._receipts.index.clients[SERVICE], str(sender.recipient).lower())
         work = partial(mailbox.read, request.after, peek=request.peek)
         return await in_thread(work, bound_s, self._searching)
@@ -339,7 +339,7 @@ class AgentService:
         if request.action == "list":
             return results.Mutes(muted=[results.Mute(address=who, until=until) for who, until in mutes.of(recipient)])
         if request.action not in ("add", "remove") or request.for_s < 0:
-            raise BadRequest("mute takes action as add, remove or list, and for_s as 0 or more")
+            raise BadRequest("mute: 'action' must be add, remove or list, and 'for_s' must not be negative")
         remove = partial(mutes.remove, recipient)
         if request.action == "remove" and await in_thread(partial(remove, request.address), bound_s, self._threads):
             return results.Mutes(address=request.address)  # as it is listed, whoever is still there
@@ -347,7 +347,7 @@ class AgentService:
         if request.action == "add":
             await in_thread(partial(mutes.add, recipient, sender, request.for_s), bound_s, self._threads)
         elif not await in_thread(partial(remove, sender), bound_s, self._threads):
-            raise NotFound(f"{sender} is not muted", hint="sotbus mutes")
+            raise NotFound(f"{sender} is not muted", hint="run 'sotbus mutes' to list muted senders")
         return results.Mutes(address=sender)
 
     async def prune(self, request: ops.PruneRequest, _: Caller, __: float) -> results.Pruned:
@@ -372,7 +372,7 @@ def _resolution(found: Resolution) -> results.Resolution:
         claim = found.claim
         is_live = claim is not None and claim.live
         if claim is not None and not (claim.live or claim.parked):
-            return _resolution(Resolution(Unavailable(f"{one.address} is listed there, and not running"), found.steps))
+            return _resolution(Resolution(Unavailable(f"{one.address} is registered but not running"), found.steps))
         if claim is not None:
             one = replace(one, kind=claim.kind, waits="" if is_live else "the conversation is parked")
     more = _given(agent_id=one.child and one.child.agent_id, node=one.node)

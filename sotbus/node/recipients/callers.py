@@ -31,7 +31,7 @@ class Unattested(SotbusError):
     unattested = True
 
     def __init__(self, why: str) -> None:
-        super().__init__(f"this call belongs to no session: {why}", hint="run 'sotbus join' or 'sotbus register' first")
+        super().__init__(f"the caller is not in a session: {why}", hint="run 'sotbus join' or 'sotbus register' first")
 
 
 @dataclass(frozen=True)
@@ -90,7 +90,7 @@ def family_of(pid: int, processes: Processes, said: str = "") -> Family:
         own = None
     above = ancestry(pid, processes.proc)
     if own is None or not above.readable:
-        raise Unattested("its process or one of its ancestors cannot be read")
+        raise Unattested("cannot inspect its process or one of its ancestors")
     chain = (own, *above.chain)
     ids = tuple(processes.named(one.pid, int(one.start)) for one in chain)
     return Family(chain, ids, tuple(Ancestry(list(chain), readable=True, complete=True).layers()), said)
@@ -116,7 +116,7 @@ class Callers:
             sessions = self._instances.run_by(process_id)
             service = None if sessions else self._services.held_by(process_id)
             if (sessions or service) and not self.processes.runs(process_id):
-                raise Unattested(f"the session's process {process.pid} has ended")
+                raise Unattested(f"the session's process {process.pid} has exited")
             if any(one.shared and one.harness for one in sessions):
                 return self._conversation(family, process_id, sessions)
             if sessions:
@@ -125,7 +125,7 @@ class Callers:
                 return service
             if process in family.harnesses:
                 raise Unattested(f"{process.harness} (process {process.pid}) is not registered")
-        raise Unattested("no process above it is registered")
+        raise Unattested("none of its ancestor processes is registered")
 
     def conversation(self, family: Family, process: ProcessId, harness: str) -> str:
         """The conversation that a call belongs to; for a subagent with an ID of its own, its parent's."""
@@ -157,5 +157,5 @@ class Callers:
         for one in sessions:
             if named and named.lower() in (one.instance.uuid, one.native.lower()):
                 return one
-        what = f"its conversation {named} is not registered" if named else "it does not say which conversation it is of"
-        raise Unattested(f"one {harness} process runs several conversations, and {what}")
+        what = f"the conversation {named} is not registered" if named else "the caller's conversation is unknown"
+        raise Unattested(f"{what}, and this {harness} process runs several conversations")

@@ -158,11 +158,13 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
         *Errors*: BadRequest for an invalid ID; NotFound for a subagent without a turn.
         """
         if not (tool.isprintable() and 0 < len(tool) <= MAX_TOOL_ID):
-            raise BadRequest(f"a tool use has an ID of 1 to {MAX_TOOL_ID} printable characters, not {quoted(tool)}")
+            raise BadRequest(f"a tool use ID must be 1 to {MAX_TOOL_ID} printable characters, not {quoted(tool)}")
         with self._mutex:
             child = self.find(parent, agent_id)
             if child is None or not child.active:
-                raise NotFound(f"no subagent {quoted(agent_id)} of {parent} has a turn", hint="begin its turn first")
+                raise NotFound(
+                    f"the subagent {quoted(agent_id)} of {parent} is not in a turn", hint="begin its turn first"
+                )
             tools = self._tools.setdefault(parent, OrderedDict())
             tools[tool] = agent_id
             if len(tools) > MAX_TOOL_USES:
@@ -197,8 +199,8 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
         for text in (agent_id, name or agent_id):
             if not is_child(text):
                 raise BadRequest(
-                    f"not a subagent's ID or name: {quoted(text)}",
-                    hint=f"it is 1 to {MAX_CHILD_BYTES} bytes without /, @, controls and outer blanks",
+                    f"invalid subagent ID or name: {quoted(text)}",
+                    hint=f"use 1 to {MAX_CHILD_BYTES} bytes without /, @, control characters or surrounding spaces",
                 )
         there = self._bound.get(parent, {}).get(agent_id)
         if there is None:
@@ -234,5 +236,5 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
             return None
         idle = [one for one in children.values() if not self._has_turn(one)]
         if not idle:
-            raise Busy(f"{len(children)} subagents of {parent} have a turn; nothing was bound")
+            raise Busy(f"{parent} has too many active subagents ({len(children)}); nothing was bound")
         return min(idle, key=lambda one: one.since).agent_id

@@ -67,7 +67,7 @@ class Reconciler:
     def sync(self, key: str) -> None:
         """Apply one record. *Errors*: BadRequest; StoreError."""
         if not key or "/" in key or "\0" in key:
-            raise BadRequest("sync takes the key of a session record")
+            raise BadRequest("sync: 'key' must be the key of a session record")
         self._listed_at = 0.0  # if this fails, the next pass retries
         self._apply_file(self.records.path(key))
         self._hand_over.retry()

@@ -109,7 +109,7 @@ class Roster:
 
 def _page(rows: list[Listed], skip: int, omitted: int) -> Recipients:
     if skip < 0:
-        raise BadRequest("recipients takes skip as 0 or more")
+        raise BadRequest("recipients: 'skip' must not be negative")
     page = Recipients(recipients=rows[skip : skip + PAGE], more=len(rows) > skip + PAGE)
     if omitted:
         page["omitted"] = omitted

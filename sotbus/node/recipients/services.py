@@ -119,7 +119,7 @@ class Services(Mapping[str, Service]):
         try:
             replace_file(path, text.encode())
         except OSError as error:
-            raise StoreError(f"{path} cannot be written: {error.strerror}") from error
+            raise StoreError(f"cannot write {path}: {error.strerror}") from error
 
     def _save(self, one: Registered) -> None:
         values = (one.name.lower(), one.name, *one.process, one.since, one.token)
@@ -171,22 +171,23 @@ class Services(Mapping[str, Service]):
         """
         if not is_service(name):
             raise BadRequest(
-                f"not a name for a service: {quoted(name)}",
-                hint=f"use 1 to {MAX_SERVICE} of A-Za-z0-9_-; anon, sotbus, xmsg and 32 hex digits are reserved",
+                f"invalid service name: {quoted(name)}",
+                hint=f"use 1 to {MAX_SERVICE} characters from A-Za-z0-9_-; anon, sotbus, xmsg and 32 hex digits are "
+                "reserved",
             )
         with self._mutex:
             there = self.registered(name)
             if there is not None and there.process != process and self._processes.runs(there.process):
-                raise Conflict(f"the service {there.name} is up: process {there.process.pid} holds the name")
+                raise Conflict(f"the service {there.name} is already running (pid {there.process.pid})")
             if there is not None and there.token and not token:
                 raise Conflict(
-                    f"whoever has its token is the service {there.name}",
-                    hint=f"release the name first: sotbus service release {there.name}",
+                    f"the service {there.name} is registered with a token",
+                    hint=f"run 'sotbus service release {there.name}' first",
                 )
             if there is not None and there.name != name:
                 raise Conflict(
                     f"that service is registered as {there.name}",
-                    hint=f"use that name, or release it first: sotbus service release {there.name}",
+                    hint=f"use that name, or run 'sotbus service release {there.name}' first",
                 )
             made = Registered(name, process, there.since if there is not None else self._clock(), token)
             self._save(made)
@@ -203,11 +204,11 @@ class Services(Mapping[str, Service]):
         with self._mutex:
             there = self.registered(name)
             if there is None:
-                raise NotFound(f"no service {quoted(name)} is registered", hint="sotbus service lists them")
+                raise NotFound(f"no service {quoted(name)} is registered", hint="run 'sotbus service' to list services")
             if there.process not in family and self._processes.runs(there.process):
                 raise Conflict(
-                    f"the service {there.name} is up: process {there.process.pid} holds the name",
-                    hint="end that process first",
+                    f"the service {there.name} is still running (pid {there.process.pid})",
+                    hint="stop that process first",
                 )
             self._store.change(lambda database: database.execute("DELETE FROM services WHERE key = ?", (name.lower(),)))
             del self._registered[name.lower()]

@@ -31,7 +31,7 @@ class RateLimited(SotbusError):
     exit_status = EX_TRY_AGAIN
 
     def __init__(self, text: str, retry_after_s: int) -> None:
-        super().__init__(text, hint=f"the next one can go in {seconds(retry_after_s)}")
+        super().__init__(text, hint=f"retry in {seconds(retry_after_s)}")
         self.retry_after_s = retry_after_s
 
 
@@ -56,7 +56,7 @@ class Rates:
             self._left.popitem(last=False)
         if left < 1:
             wait_s = math.ceil((1 - left) * 60 / self._per_minute)
-            raise RateLimited(f"you have sent {self._per_minute} messages within a minute; nothing was filed", wait_s)
+            raise RateLimited(f"rate limit reached ({self._per_minute} messages a minute); nothing was filed", wait_s)
 
 
 class Admission:

@@ -69,8 +69,8 @@ class Authenticator:
         if child:
             named = self._children.named(parent, child) if parent is not None else []
             if len(named) != 1:
-                several = f"has {len(named)} subagents" if named else "has no subagent"
-                hint = f"use the ID of one: {', '.join(one.agent_id for one in named)}" if named else ""
+                several = f"has {len(named)} subagents named" if named else "has no subagent"
+                hint = f"use one of their IDs: {', '.join(one.agent_id for one in named)}" if named else ""
                 raise Refused(f"this session {several} {quoted(child)}; nothing was sent", "op_denied", hint=hint)
             return sender.child(named[0], SAID)
         user = self._children.user_of(parent, tool) if parent is not None and tool else None
@@ -98,7 +98,7 @@ class Authenticator:
         """
         process = caller.process
         if process is None or not process.runs():
-            raise Unattested("the process that opened the connection has ended, or cannot be seen from here")
+            raise Unattested("the calling process has exited or is not visible to the node")
         family: Family = process.family or family_of(process.pid, self.callers.processes, process.conversation)
         process.family = family
         return family
@@ -119,6 +119,6 @@ class Authenticator:
             if below.caller == process and family.caller in below.ids:
                 return process, below.chain[0].harness
         raise Refused(
-            f"process {pid} is neither of the caller's session nor below the caller; nothing was registered",
+            f"process {pid} is not in the caller's session or a descendant of the caller; nothing was registered",
             "op_denied",
         )

@@ -74,7 +74,9 @@ class Deliveries:
 
     async def _to_anonymous(self, reply: Outgoing, sent: Dispatch) -> None:
         if not await self.keep(reply, sent.message_id):
-            raise Refused(f"{MAX_KEPT} replies are kept with that thread; nothing was sent", "mailbox_full")
+            raise Refused(
+                f"the thread has reached its limit of {MAX_KEPT} stored replies; nothing was sent", "mailbox_full"
+            )
 
     async def _to_subagent(self, filing: Filing, bound_s: float) -> None:
         await self._writers[SUBAGENT].write(filing, bound_s)

@@ -162,5 +162,5 @@ class Pipeline:
     async def _resolve_reply(self, new: Outgoing, replied_to: Indexed) -> Resolution:
         found = await self.router.resolve_reply(replied_to, new.deadline)
         if isinstance(found.outcome, Gone | NotFound) and await self.deliveries.keep(new):
-            raise Gone(f"{found.outcome}. Your reply is kept with the message: sotbus thread {replied_to.thread}")
+            raise Gone(f"{found.outcome}. Your reply was saved; run 'sotbus thread {replied_to.thread}' to see it")
         return found

@@ -60,7 +60,7 @@ class Once:
         if new.id is not None:
             check_message_id(new.id)
         if new.key is not None and not (new.key.isprintable() and 0 < len(new.key) <= MAX_KEY):
-            raise BadRequest(f"a key is 1 to {MAX_KEY} printable characters; nothing was sent")
+            raise BadRequest(f"the key must be 1 to {MAX_KEY} printable characters; nothing was sent")
         owner = sender.principal if sender.kind == ANONYMOUS else sender.identity
         return cls(owner, new.to, hashlib.sha256(new.text.encode()).digest(), new.key, new.id)
 
@@ -91,7 +91,7 @@ class Repeats:
         with trio.move_on_at(deadline) as waiting:
             await mutex.acquire()
         if waiting.cancelled_caught:
-            why = "another request is still sending this text; the outcome is unknown"
+            why = "another request is still sending this message; the outcome is unknown"
             raise FilingFailed(why, outcome_unknown=True)
         try:
             yield await run_in_thread(partial(self._earlier, once), self._threads)
@@ -103,7 +103,7 @@ class Repeats:
         if by_key is None and by_id is not None and once.key:  # the key names that message from now on
             self._store.change(partial(_note_key, once, by_id.message_id))
         if not (by_key or by_id) and once.message_id and self._is_taken(once.message_id):
-            raise Conflict(f"the message ID {bounded(once.message_id)} was used before; nothing was sent")
+            raise Conflict(f"the message ID {bounded(once.message_id)} is already in use; nothing was sent")
         return by_key or by_id
 
     async def by_id(self, message_id: str) -> Dispatch | None:
@@ -126,7 +126,7 @@ class Repeats:
         sent = Dispatch(new.id, HANDLE, new.to[1:], new.to, "", new.sender.name)
         with trio.move_on_at(new.deadline):
             return sent if await self._folder.was_filed(new.filing(sent)) else None
-        raise FilingFailed(f"the node's store did not answer in time for {new.to}", outcome_unknown=True)
+        raise FilingFailed(f"the node's store timed out checking for an earlier send to {new.to}", outcome_unknown=True)
 
     async def record(self, once: Once, sent: Dispatch) -> None:
         """Store or replace a message's dispatch. *Durability*: synced when this returns."""
@@ -183,9 +183,7 @@ def _find(read: Callable[[str, Sequence[object]], list[Any]], once: Once) -> tup
         *sent, sender, target, text_hash = rows[0]
         if (sender, target, text_hash) != (once.sender, once.target, once.text_hash):
             which = f"{what} {bounded(name or '')}"
-            raise Conflict(
-                f"the {which} is that of another message (another sender, address or text); nothing was sent"
-            )
+            raise Conflict(f"the {which} was already used with a different sender, address or text; nothing was sent")
         return Dispatch(*sent)
 
     by_key = "(SELECT message_id FROM send_keys WHERE sender = ? AND target = ? AND key = ?)"

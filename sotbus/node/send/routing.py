@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from sotbus.node.recipients.directory import Recipients
     from sotbus.node.send.outgoing import Hop
 
-STEPS = {HERE: "live", ANY_BOX: "not listed here; a send offers it to the linked boxes"}
+STEPS = {HERE: "live", ANY_BOX: "not registered here; a send would be offered to the linked boxes"}
 
 SHORT_TARGET = 256
 """Characters of a target whose parsed form is kept: sessions write to the same few addresses again and again."""
@@ -87,7 +87,7 @@ def route(handle: str, hop: Hop, snapshot: Snapshot) -> str | SotbusError:
         if hub is None:
             return FilingFailed(
                 "this box is not its folder's hub and has no link to it, so nothing was filed",
-                hint="sotbus keys trust <user>.<hub's host> KEY --role hub --address tcp://...",
+                hint="run 'sotbus keys trust USER.HUB KEY --role hub --address tcp://HUB:PORT'",
             )
         return hub
     if folder.trouble == UNREADABLE:
@@ -128,13 +128,13 @@ class Router:
         return Snapshot(folder, self.links, client.box.declared_host, client.clock(), self._sees_alive)
 
     async def _look(self, since: float | None, deadline: float) -> Seen:
-        root = f"{self.view.client.folder.root} of {self.view.client.box.declared_host}"
+        root = f"{self.view.client.folder.root} on {self.view.client.box.declared_host}"
         try:
             with trio.move_on_at(deadline):
                 return await self.view.look(since=since)
-            raise FilingFailed(f"the comm folder {root} did not answer in time; nothing was filed")
+            raise FilingFailed(f"the comm folder {root} did not respond in time; nothing was filed")
         except OSError as error:
-            raise FilingFailed(f"the comm folder {root} cannot be read: {error.strerror or error}") from error
+            raise FilingFailed(f"cannot read the comm folder {root}: {error.strerror or error}") from error
         except NoThread as error:
             raise FilingFailed(str(error), hint=error.hint) from error
 
@@ -185,10 +185,10 @@ class Router:
         """Where another node's message goes: to a recipient here, or one hop further. *Errors*: also Refused."""
         address, peer = parse(to), self.links.peers.get(hop.peer)
         if peer is None:
-            raise Refused(f"this node no longer knows {hop.peer}", "peer_rejected")
+            raise Refused(f"{hop.peer} is no longer a peer of this node", "peer_rejected")
         if address.node and self.nodes.select(address.node, nicknames=False) != [self.recipients.node]:
             if hop.forwarded:
-                raise Refused("a forwarded message is not forwarded again; nothing was sent", "no_forward")
+                raise Refused("a message can be forwarded only once; nothing was sent", "no_forward")
             rights.require(peer, FORWARD)
             far = self.nodes.explicit(address, forwarding=True)
             assert far is not None
@@ -204,7 +204,7 @@ class Router:
                 and any(self.is_target(peer, kind, str(address.recipient), snapshot) for kind in (INSTANCE, HANDLE))
             )
         if not is_visible:
-            raise NotFound(f"nobody here answers to {bounded(str(address.recipient))}")
+            raise NotFound(f"unknown recipient {bounded(str(address.recipient))}")
         if hop.live_only and found.destination().waits:
             raise Refused(f"{address.recipient} is not live", NOT_LIVE)
         return found
@@ -227,7 +227,7 @@ class Router:
             node = route(target.name, hop, snapshot)
             if isinstance(node, SotbusError):
                 return Resolution(node, [("handle", str(node))])
-            step = STEPS.get(node) or f"a send asks the hub {node}"
+            step = STEPS.get(node) or f"a send would be forwarded to the hub {node}"
             return Resolution(Destination(HANDLE, target, node=node), [("handle", step)])
         found = self._local(target, snapshot)
         outcome = found.outcome
@@ -247,12 +247,12 @@ class Router:
         if replied_to.node != self.recipients.node:
             if (peer := self.links.way_back(replied_to.via, replied_to.node)) is not None:
                 return Resolution(remote(Address(parse(replied_to.sender).recipient, replied_to.node), peer))
-            why = f"the message came from another node, {replied_to.node}, and no link carries replies there"
-            hint = "write to the sender's handle: sotbus send @HANDLE TEXT; 'sotbus link' enables replies"
+            why = f"no link can carry a reply to {replied_to.node}"
+            hint = "run 'sotbus link' to enable replies, or use 'sotbus send @HANDLE TEXT'"
             return Resolution(Unavailable(f"{why}; nothing was sent", hint=hint))
         if replied_to.sender == ANON:
             address = Address(Name(ANON), replied_to.node)
-            return Resolution(Destination(ANONYMOUS, address, "its sender is anonymous and asks for it"))
+            return Resolution(Destination(ANONYMOUS, address, "the anonymous sender must fetch it"))
         return self._local(parse(replied_to.sender), await self.snapshot(deadline), exact=True)
 
     async def identity(self, named: str, deadline: float) -> str:
@@ -265,8 +265,8 @@ class Router:
             recipient = target.recipient
             if target.node and (far := self.nodes.explicit(target)) is not None:
                 if "." not in str(far.address).rpartition("@")[2]:
-                    hint = "use the sender as its mail shows it, with the node's whole name"
-                    raise UnknownNode(f"no node {target.node} is known here", hint=hint)
+                    hint = "use the sender's address with the full node name, as shown in its mail"
+                    raise UnknownNode(f"unknown node {target.node}", hint=hint)
                 return str(far.address)
             if isinstance(recipient, Subagent):
                 bound = self.recipients.children.named(recipient.parent, recipient.child)
@@ -286,7 +286,11 @@ class Router:
             handle = handle or str(recipient)
         entry = entry_of(snapshot.folder.agents, handle)
         if not (instance := text_of(entry, "instance")):
-            why = "has no ID, since it has not joined by sotbus" if entry else "is not listed in this comm folder"
+            why = (
+                "has no ID, because it did not join through sotbus"
+                if entry
+                else "is not registered in this comm folder"
+            )
             raise NotFound(f"@{bounded(handle)} {why}", hint=LIST_HINT)
         return instance
 

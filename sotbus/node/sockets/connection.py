@@ -180,9 +180,9 @@ class Connection:
     async def _greet(self, frame: Frame) -> bool:
         """Respond to the hello; returns whether it was accepted."""
         if frame.kind != "req" or frame.op != "hello":
-            refusal = ("the first request of a connection is a hello", "hello_required")
+            refusal = ("the first request on a connection must be a hello", "hello_required")
         elif frame.payload.get("protocol") != PROTOCOL:
-            refusal = (f"this node speaks protocol {PROTOCOL}, and the hello another", "protocol_mismatch")
+            refusal = (f"unsupported protocol version; this node uses protocol {PROTOCOL}", "protocol_mismatch")
         else:
             self.hello = frame.payload
             name = frame.payload.get("name")
@@ -268,10 +268,10 @@ class Connection:
         with trio.move_on_after(WRITE_WAIT_S) as waiting:
             await enter(self._writer.room)
         if waiting.cancelled_caught:
-            raise NotSentError(f"{self.name} does not read what is written to it; nothing was sent")
+            raise NotSentError(f"{self.name} is not reading from its connection; nothing was sent")
         if self._writer.torn or self._over:
             self._writer.room.release()
-            raise NotSentError(f"the connection of {self.name} is ending; nothing was sent")
+            raise NotSentError(f"the connection to {self.name} is closing; nothing was sent")
         self._asked[number] = (op, over, responses)
         try:
             with trio.fail_after(bound_s):
@@ -282,7 +282,7 @@ class Connection:
         finally:
             del self._asked[number]
         if not responses:
-            raise OutcomeUnknownError(f"{self.name} went away before it answered")
+            raise OutcomeUnknownError(f"{self.name} disconnected before responding")
         return responses[0]
 
     def _take_response(self, frame: Frame) -> None:
@@ -312,9 +312,9 @@ class Connection:
     def overdue(self, now: float) -> str:
         """Which deadline it is past, or ``""``. :param now: by trio's clock."""
         if now - self._writer.writes_since > FRAME_S:
-            return f"it has not read what was written to it for {FRAME_S:g}s"
+            return f"the client has not read any data for {FRAME_S:g}s"
         if self._waited_s + now - self._waits_since > FRAME_S:
-            return f"it has not sent the rest of a frame for {FRAME_S:g}s"
+            return f"the client left a frame incomplete for {FRAME_S:g}s"
         return ""
 
 

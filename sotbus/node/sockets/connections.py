@@ -53,10 +53,10 @@ class Connections:
         if len(self._open) >= self._most and sum(not one.is_watcher for one in self._open) >= self._most:
             idle = [one for one in self._open if one.is_idle]
             if not idle:
-                self._ended(connection, f"{len(self._open)} connections are open, and each has a request under way")
+                self._ended(connection, f"too many connections ({len(self._open)}), and none is idle")
                 return False
             longest = min(idle, key=lambda one: (one.is_link, one.active_at))
-            self._end(longest, f"{len(self._open)} connections are open, and it has been idle longest")
+            self._end(longest, f"too many connections ({len(self._open)}); this one was idle longest")
         self._open.add(connection)
         return True
 

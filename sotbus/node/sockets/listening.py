@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-MORE_FILES = "clients wait; raise the node's limit of open files (LimitNOFILE= of its unit, ulimit -Hn)"
+MORE_FILES = "clients are waiting; raise the node's open file limit (LimitNOFILE= in its unit, or ulimit -Hn)"
 
 LOOK_S = 5.0
 """How often a node checks that its socket and its lock files are still there."""
@@ -96,7 +96,9 @@ class Listening:
                 if lost or lost_locks:
                     await self._in_thread(self._claim_again)
                     newer = await self._open() if lost else None
-                    self._log.warning("listens again", socket=self.path)
+                    self._log.warning(
+                        "listens again", socket=self.path, reason="recreated the missing socket or lock file"
+                    )
                     if newer is not None:
                         return newer
                 self._trouble = ""

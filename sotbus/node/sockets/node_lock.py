@@ -124,7 +124,7 @@ class NodeLock:
             try:
                 make_folder(folder)
             except OSError as error:
-                raise FolderError(f"the folder {folder} cannot be made ({error.strerror or error})") from error
+                raise FolderError(f"cannot create the folder {folder}: {error.strerror or error}") from error
         for path in paths:
             self._hold(path, f"the comm folder {comm_home}")
 
@@ -146,7 +146,7 @@ class NodeLock:
                     time.sleep(NAMED_PAUSE_S)
                     fd = _locked(path)
             except OSError as error:
-                raise FolderError(f"the lock file {path} cannot be locked ({error.strerror})") from error
+                raise FolderError(f"cannot lock {path}: {error.strerror}") from error
             if fd is None:
                 raise _refusal(path, what)
             self._held[path] = fd
@@ -155,7 +155,7 @@ class NodeLock:
             os.ftruncate(fd, 0)
             os.pwrite(fd, data, 0)
         except OSError as error:
-            raise FolderError(f"the lock file {path} cannot be written ({error.strerror})") from error
+            raise FolderError(f"cannot write the lock file {path}: {error.strerror}") from error
 
 
 def folder_lock_paths(runtime_folder: str, comm_home: str) -> list[str]:
@@ -167,7 +167,7 @@ def folder_lock_paths(runtime_folder: str, comm_home: str) -> list[str]:
     try:
         found = os.stat(real)
     except OSError as error:
-        raise FolderError(f"the comm folder {comm_home} cannot be read ({error.strerror})") from error
+        raise FolderError(f"cannot read the comm folder {comm_home}: {error.strerror}") from error
     keys = (os.fsencode(real), b"%d:%d" % (found.st_dev, found.st_ino))
     return [os.path.join(runtime_folder, f"folder-{hashlib.sha256(key).hexdigest()[:16]}.lock") for key in keys]
 
@@ -194,7 +194,7 @@ def _locked(path: str) -> int | None:
         try:
             found = os.fstat(fd)
             if not stat.S_ISREG(found.st_mode):
-                raise OSError(errno.EINVAL, "it is not a regular file")
+                raise OSError(errno.EINVAL, "not a regular file")
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
             if inode_of(path) == (found.st_dev, found.st_ino):
                 return fd
@@ -207,7 +207,7 @@ def _locked(path: str) -> int | None:
             os.close(fd)
             raise
         os.close(fd)
-    raise OSError(errno.EAGAIN, "it is removed again and again")
+    raise OSError(errno.EAGAIN, "the file keeps being removed")
 
 
 def is_locked(path: str) -> bool:
@@ -231,7 +231,7 @@ def check_unlocked(path: str, what: str) -> None:
         if is_locked(path):
             raise _refusal(path, what)
     except OSError as error:
-        raise FolderError(f"the lock file {path} cannot be locked ({error.strerror})") from error
+        raise FolderError(f"cannot lock {path}: {error.strerror}") from error
 
 
 def _refusal(path: str, what: str) -> NodeRunsError:
@@ -243,8 +243,10 @@ def _refusal(path: str, what: str) -> NodeRunsError:
             break
         time.sleep(NAMED_PAUSE_S)
     if node is None:
-        return NodeRunsError(f"another node is about to serve {what}, or to end; it holds {path}", hint="try again")
-    return NodeRunsError(f"a node serves {what} already: {node}", node, hint=f"stop that one first: kill {node.pid}")
+        return NodeRunsError(f"another node for {what} is starting or stopping; it holds {path}", hint="try again")
+    return NodeRunsError(
+        f"a node is already serving {what}: {node}", node, hint=f"stop it first with 'kill {node.pid}'"
+    )
 
 
 def _runs(pid: int) -> bool:

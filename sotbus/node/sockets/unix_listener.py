@@ -147,7 +147,7 @@ def _listening(path: str, backlog: int) -> tuple[socket.socket, tuple[int, int]]
         if bound:
             remove_quietly(path)
         if isinstance(error, OSError):
-            raise FolderError(f"the socket {path} cannot be opened ({error.strerror or error})") from error
+            raise FolderError(f"cannot open the socket {path}: {error.strerror or error}") from error
         raise
 
 
@@ -158,7 +158,7 @@ def is_left_over(path: str) -> bool:
     except FileNotFoundError:
         return False
     if not stat.S_ISSOCK(found.st_mode):
-        raise FolderError(f"{path} is in the socket's place and is not a socket", hint=f"move it away: {path}")
+        raise FolderError(f"{path} exists and is not a socket", hint=f"move or remove {path}")
     return True
 
 
@@ -171,11 +171,11 @@ def check_listener(path: str) -> None:
         except (ConnectionRefusedError, FileNotFoundError):
             return
         except BlockingIOError:  # its backlog is full
-            raise NodeRunsError(f"a process listens on {path} already, and accepts nothing") from None
+            raise NodeRunsError(f"another process is listening on {path} but not accepting connections") from None
         peer = peer_of(probe)
     raise NodeRunsError(
-        f"a process listens on {path} already: pid {peer.pid}, uid {peer.uid}",
-        hint="stop that one first, or name another socket: node.socket in the config",
+        f"another process is listening on {path}: pid {peer.pid}, uid {peer.uid}",
+        hint="stop it first, or set node.socket in the config to another path",
     )
 
 

@@ -51,15 +51,14 @@ def state_folder(environ: Mapping[str, str], configured: str | None, mountinfo: 
         return path
     if not os.path.isabs(path):
         raise ConfigError(
-            "there is no home folder to keep the node's state in; name a folder on this box's own disk with state in "
-            "the table [node] of the config (node.state)"
+            "no home folder for the node's state; set node.state in the config to a folder on a local disk"
         )
     mount = network_mount(path, mountinfo)
     if mount is not None:
         raise ConfigError(
-            f"the node's state folder {path} would lie on a network mount ({mount.fstype} {mount.source} on "
-            f"{mount.point}); name a folder on this box's own disk with state in the table [node] of the config "
-            "(node.state); not a temporary one, since mail that waits lies there"
+            f"the state folder {path} is on a network mount ({mount.fstype} {mount.source} on {mount.point}); set "
+            "node.state in the config to a folder on a local disk. Do not use a temporary folder: it holds unread "
+            "mail"
         )
     return path
 
@@ -80,7 +79,7 @@ def make_folder(path: str) -> None:
             os.makedirs(path, PRIVATE_FOLDER, exist_ok=True)
             sync_folder(os.path.dirname(path))
     except OSError as error:
-        raise StoreError(f"the state folder {path} cannot be made or used: {error.strerror or error}") from error
+        raise StoreError(f"cannot create or use the state folder {path}: {error.strerror or error}") from error
     check_folder(path)
 
 
@@ -89,15 +88,17 @@ def check_folder(path: str) -> None:
     try:
         found = os.stat(path)
     except OSError as error:
-        raise StoreError(f"the state folder {path} cannot be made or used: {error.strerror or error}") from error
+        raise StoreError(f"cannot create or use the state folder {path}: {error.strerror or error}") from error
     mode = stat.S_IMODE(found.st_mode)
     if found.st_uid != os.geteuid():
         raise StoreError(
             f"the state folder {path} belongs to uid {found.st_uid}, not to this user (uid {os.geteuid()})",
-            hint="name a folder of your own with state in the table [node] of the config",
+            hint="set node.state in the config to a folder that you own",
         )
     if mode & OTHERS:
-        raise StoreError(f"the state folder {path} is open to other users (mode {mode:04o}); run chmod 700 {path}")
+        raise StoreError(
+            f"the state folder {path} is accessible to other users (mode {mode:04o}); run 'chmod 700 {path}'"
+        )
 
 
 def make_private(path: str) -> bool:
@@ -128,7 +129,7 @@ def lock_store(path: str, is_brief: bool = False) -> int:
     try:
         fd = open_regular(lock, os.O_RDWR | os.O_CREAT)
     except OSError as error:
-        raise StoreError(f"the lock {lock} of the node's store cannot be opened: {error.strerror or error}") from error
+        raise StoreError(f"cannot open the store's lock file {lock}: {error.strerror or error}") from error
     try:
         _try_lock(fd, fcntl.LOCK_EX)
         pid, note = os.getpid(), BRIEF if is_brief else ""
@@ -137,10 +138,10 @@ def lock_store(path: str, is_brief: bool = False) -> int:
     except BlockingIOError as error:
         holder = _holder(fd)
         os.close(fd)
-        raise StoreHeld(f"the node's store {path} is open in another process already: {holder}") from error
+        raise StoreHeld(f"the node's store {path} is in use by another process: {holder}") from error
     except OSError as error:
         os.close(fd)
-        raise StoreError(f"the lock {lock} of the node's store cannot be taken: {error.strerror or error}") from error
+        raise StoreError(f"cannot lock the store's lock file {lock}: {error.strerror or error}") from error
     return fd
 
 
@@ -175,8 +176,8 @@ class Names:
         for name, identity in self._files.items():
             if _identity(name) != identity:
                 raise StoreError(
-                    f"{name} was removed or replaced while the node ran, so that its store can keep nothing more",
-                    hint="start the node again; it forgets the message IDs of the last 24 h then",
+                    f"{name} was removed or replaced while the node was running, so the store cannot be written",
+                    hint="restart the node; it will forget the message IDs of the last 24 h",
                 )
 
 
@@ -187,7 +188,7 @@ def _identity(path: str) -> tuple[int, int] | None:
     except FileNotFoundError:
         return None
     except OSError as error:
-        raise StoreError(f"{path} cannot be read: {error.strerror or error}") from error
+        raise StoreError(f"cannot read {path}: {error.strerror or error}") from error
     return found.st_dev, found.st_ino
 
 
@@ -199,15 +200,15 @@ def check_unheld(path: str) -> None:
     except (FileNotFoundError, NotADirectoryError):
         return
     except OSError as error:
-        raise StoreError(f"the lock {lock} of the node's store cannot be opened: {error.strerror or error}") from error
+        raise StoreError(f"cannot open the store's lock file {lock}: {error.strerror or error}") from error
     try:
         _try_lock(fd, fcntl.LOCK_SH)
     except BlockingIOError:
-        raise StoreHeld(f"the node's store {path} is open in another process already: {_holder(fd)}") from None
+        raise StoreHeld(f"the node's store {path} is in use by another process: {_holder(fd)}") from None
     finally:
         os.close(fd)
 
 
 def _holder(fd: int) -> str:
     """The process that a lock file names."""
-    return os.pread(fd, 200, 0).decode("utf-8", "replace").strip() or "a process that has not said who it is yet"
+    return os.pread(fd, 200, 0).decode("utf-8", "replace").strip() or "pid not recorded yet"

@@ -83,7 +83,7 @@ class Rows:
         *Errors*: :class:`Refused` where no such process lives here, and under ``persist_failed``.
         """
         if not is_alive(pid, start, self._box.proc):
-            raise Refused(f"no process {pid} with start {start} runs on this box", "bad_request")
+            raise Refused(f"no process with pid {pid} and start time {start} is running on this box", "bad_request")
         with self._changing:
             rows = [row for row in self._rows.values() if self._runs(row)]
             for row in rows:
@@ -172,7 +172,7 @@ class Rows:
                 self._store.keep_rows(alive)
             except StoreError as error:
                 raise Refused(
-                    f"the row could not be saved, and a node that ends loses it: {error}", "persist_failed"
+                    f"cannot save the row, so it will be lost when the node stops: {error}", "persist_failed"
                 ) from error
             self._kept = alive
 

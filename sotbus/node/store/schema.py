@@ -15,9 +15,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
 LOST = (
-    "mutes, acknowledgements, releases, replies kept for absent senders, the records of mail sent to other nodes and "
-    "the message IDs of the last 24 h are forgotten, so replies to that mail are refused, and a message that is "
-    "repeated with its ID may be filed twice"
+    "mutes, acknowledgements, releases, replies stored for absent senders, records of mail sent to other nodes and "
+    "the message IDs of the last 24 h are lost, so replies to that mail are refused, and a retried message may be "
+    "filed twice"
 )
 """What only the store knows."""
 
@@ -118,7 +118,7 @@ def open_database(path: str, migrations: Sequence[Sequence[str]]) -> tuple[sqlit
     try:
         made = make_private(path)
     except OSError as error:
-        raise StoreError(f"the node's store {path} cannot be opened: {error.strerror or error}") from error
+        raise StoreError(f"cannot open the node's store {path}: {error.strerror or error}") from error
     with sqlite_errors(path):
         writer = _connect(path)
         try:
@@ -149,12 +149,12 @@ def check(database: sqlite3.Connection, path: str, newest: int, *, whole: bool) 
     empty = version == 0 and not database.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
     if not empty and _pragma(database, "application_id") != APPLICATION_ID:
         raise StoreError(
-            f"{path} is another program's database; name another folder with node.state in the config, or move it away"
+            f"{path} is another program's database; move it, or set node.state in the config to another folder"
         )
     if version > newest:
         raise StoreError(
-            f"the node's store {path} is of version {version}, and this sotbus knows versions up to {newest}; run the "
-            "newer sotbus that wrote it, or move it aside by hand: what it remembers is lost then"
+            f"the node's store {path} has version {version}, but this sotbus supports only up to {newest}; upgrade "
+            "sotbus, or move the file aside and lose its contents"
         )
     found = database.execute("PRAGMA quick_check(1)").fetchone()[0] if whole else "ok"
     if found != "ok":
@@ -192,9 +192,9 @@ def sqlite_errors(path: str) -> Iterator[None]:
     try:
         yield
     except (sqlite3.OperationalError, sqlite3.ProgrammingError) as error:
-        raise StoreError(f"the node's store {path} cannot be used: {error}") from error
+        raise StoreError(f"cannot use the node's store {path}: {error}") from error
     except sqlite3.Error as error:
         raise StoreError(
-            f"the node's store {path} is damaged ({error}); stop the node, move it and {path}-wal aside by hand, and "
+            f"the node's store {path} is damaged ({error}); stop the node, move that file and {path}-wal aside, and "
             f"start the node again. It rebuilds sessions, fork numbers and services, and keeps all mail; {LOST}"
         ) from error

@@ -317,7 +317,7 @@ class Store:
             group, self._next = self._next, _Group()
             self._under_way = group.results
         intents = [intent for ticket in group.tickets for intent in ticket.intents]
-        error: StoreError | None = StoreError(f"a commit to the node's store {self.path} was broken off")
+        error: StoreError | None = StoreError(f"a commit to the node's store {self.path} was interrupted")
         try:
             with self._transaction():
                 self._write(group.results, intents)

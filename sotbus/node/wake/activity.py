@@ -23,7 +23,7 @@ STOP_S = 60.0
 TURN_S = 180.0
 """How long a report of work is believed without the harness's confirmation: the end of a turn can go unreported."""
 
-REASONS = {WORKING: "it works", BLOCKED: "it waits for a person"}
+REASONS = {WORKING: "working", BLOCKED: "waiting for user input"}
 
 
 class Activity:
@@ -47,21 +47,21 @@ class Activity:
     def why_busy(self, session: Known, record: Record | None, entry: Mapping[str, Any] | None) -> str:
         """Why a session must not be woken now; empty if it may be. :param entry: its registry entry."""
         if record is not None and (record.ended or record.instance != str(session.instance)):
-            return "its conversation has ended"
+            return "conversation ended"
         if record is not None and not record.interactive:
-            return "it is a non-interactive run"
+            return "non-interactive run"
         busy, now = self._harness_status(session, record), self._clock()
         if busy is not None:
             # A harness counts background subagents as work, even though the main agent is at its prompt.
             only_subagents = record is not None and record.activity == IDLE and bool(record.running)
-            return "its program says that it works" if busy and not only_subagents else ""
+            return "agent reports busy" if busy and not only_subagents else ""
         if record is not None and record.activity:
             return REASONS.get(record.activity, "") if now - record.active_at < TURN_S else ""
         state = text_of(entry, "state")
         if state in REASONS and not (session.shared and text_of(entry, "status_at") < message.stamp(now - TURN_S)):
             return REASONS[state]
         is_ending = message.stamp(now - STOP_S) <= text_of(entry, "stop_at") <= message.stamp(now + 1)
-        return "its turn is ending" if is_ending else ""
+        return "finishing its turn" if is_ending else ""
 
     def _harness_status(self, session: Known, record: Record | None) -> bool | None:
         """Whether the session is busy according to its harness's files; None if they do not say."""

@@ -60,7 +60,7 @@ class CommandWaker:
                     start_new_session=True,
                 )
             except (OSError, ValueError) as error:  # a conversation's name with a NUL is no value of a variable
-                self._report(f"{self._path} cannot be started: {getattr(error, 'strerror', None) or error}")
+                self._report(f"cannot run {self._path}: {getattr(error, 'strerror', None) or error}")
                 return WakeOutcome.REFUSED
         output = bytearray()
         try:
@@ -76,6 +76,6 @@ class CommandWaker:
                     await process.wait()
         if process.returncode == 0:
             return WakeOutcome.WOKEN
-        why = f"did not end within {BOUND_S:g}s" if bound.cancelled_caught else f"ended with {process.returncode}"
+        why = f"timed out after {BOUND_S:g}s" if bound.cancelled_caught else f"exited with status {process.returncode}"
         self._report(f"{self._path} {why}: {output.decode('utf-8', 'replace').strip()}")
         return WakeOutcome.REFUSED

@@ -194,7 +194,7 @@ class WakeLoop:
         is_again = last is not None and not waiting.is_new
         owed_to = last.by if last is not None and is_again and self._clock() - last.at < AGAIN_S else ""
         is_repeat = last is not None and is_again and (last.is_repeat or not owed_to)
-        why = "no waker reaches it now"
+        why = "no waker can reach it"
         for name, waker in self._wakers:
             if owed_to and name != owed_to:
                 continue  # this waker has begun, and the rest is its own

@@ -87,7 +87,7 @@ class SessionMail:
         try:
             found = self._backlogs[box.path] = backlog_of(box, self._backlogs.get(box.path))
         except OSError as error:
-            raise SotbusError(f"the mailbox {box.path} cannot be read: {error.strerror}") from error
+            raise SotbusError(f"cannot read the mailbox ({error.strerror}): {box.path}") from error
         return found
 
     def _keys(self, session: Known) -> list[tuple[Client, str]]:

@@ -95,7 +95,7 @@ def test_boxes_on_one_comm_folder_converse_with_each_other_and_with_a_linked_box
     ]
     hub.process.end()
     one.until_links(up=False)
-    assert first.send("second")["hint"] == "name the node: second@ann.one"
+    assert first.send("second")["hint"] == "add the node: second@ann.one"
     assert first.send("second@ann.one")["outcome"] == "delivered"
 
 
@@ -199,7 +199,7 @@ def test_targets_hide_everybody_else_and_do_not_limit_replies(pair):
         assert sender.send(f"{name}@beta")["outcome"] == "delivered"
     for name in ("hidden", hidden.id, "backup", imitator.id, "down", U, "nobody"):
         refused = sender.send(f"{name}@beta")
-        assert (refused["error"], refused["detail"]) == ("not_found", f"bob.beta: nobody here answers to {name}")
+        assert (refused["error"], refused["detail"]) == ("not_found", f"bob.beta: unknown recipient {name}")
         assert sender.send(name)["error"] == "not_found"
     listed = sender.ok("recipients", "--node", "bobs").splitlines()
     assert [line.split()[1] for line in listed] == ["guard@bob.beta", shown.address]
@@ -276,7 +276,7 @@ def test_a_node_that_is_down_is_a_certain_failure_and_is_named(pair):
         ["filed", "unknown"],
     )
     refused = sender.send("sender")
-    assert (refused["nodes"], refused["hint"]) == (["bob.beta"], "name the node: sender@ann.alpha")
+    assert (refused["nodes"], refused["hint"]) == (["bob.beta"], "add the node: sender@ann.alpha")
     peer = sender.json("peers")
     assert (peer["state"], peer["blocks_bare_names"]) == ("down", True)
     assert "bare names fail while bob.beta is down" in a.command("doctor").stdout

@@ -35,8 +35,8 @@ def test_forks_of_one_conversation_have_addresses_and_mailboxes_of_their_own(ben
     assert f"[one · {U}@{NODE}] for the fork\n" in second_mail
     first.end()
     status, out, errors = second.run("send", U, "hello?")
-    assert (status, out) == (1, f"FAILED -> {U}: no session runs as {U} itself, and forks of it do\n")
-    assert errors == f"hint: name one of them: {U}~2@{NODE}\n"
+    assert (status, out) == (1, f"FAILED -> {U}: only forks of {U} are running\n")
+    assert errors == f"hint: use one of: {U}~2@{NODE}\n"
 
 
 @pytest.mark.spec("X30")
@@ -83,7 +83,7 @@ def test_two_conversations_of_one_process_read_only_their_own_mail(bench: Bench)
     assert f"[two · {V}@{NODE}] for one\n" in codex.run("poll", CODEX_THREAD_ID=U)[1]
     assert f"[one · {U}@{NODE}] for two\n" in codex.run("poll", CODEX_THREAD_ID=V)[1]
     status, out, _ = codex.run("send", V, "whose?")
-    assert (status, "it does not say which conversation it is of" in out) == (1, True)
+    assert (status, "the caller's conversation is unknown" in out) == (1, True)
 
 
 def test_a_conversation_cannot_speak_as_another_of_its_process(bench: Bench) -> None:
@@ -93,7 +93,7 @@ def test_a_conversation_cannot_speak_as_another_of_its_process(bench: Bench) -> 
     send = f"CODEX_THREAD_ID={V} {sys.executable} {ENTRY} send {V} whose; exit $?"
     assert codex.command("sh", "-c", send, CODEX_THREAD_ID=U)[0] == 0
     claims = ("register", "--harness", "claude", "--conversation", V)
-    assert "has not named the conversation" in codex.run(*claims, CODEX_THREAD_ID=U)[2]
+    assert "did not set the conversation ID" in codex.run(*claims, CODEX_THREAD_ID=U)[2]
     assert codex.run("send", V, "mine", CODEX_THREAD_ID=U)[0] == 0
     assert [line["sotbus"]["origin"]["id"] for line in bench.mailbox("instance", V)] == [U, U]
 
@@ -166,7 +166,7 @@ def test_a_service_holds_its_name_while_its_command_runs(bench: Bench) -> None:
         until(lambda: "up" in agent.run("service")[1])
         assert agent.run("send", "guard", "to the service") == (0, f"delivered -> guard@{NODE}\n", "")
         status, _, errors = other.run("service", "register", "guard")
-        assert (status, errors) == (1, f"the service guard is up: process {service.pid} holds the name\n")
+        assert (status, errors) == (1, f"the service guard is already running (pid {service.pid})\n")
         assert service.stdin is not None
         service.stdin.close()
         service.wait()
@@ -345,7 +345,7 @@ def test_an_address_may_name_this_node_by_its_name_or_its_host(bench: Bench) -> 
     for node in (NODE, host, host.upper(), f"{user}.{host.upper()}"):
         assert agent.run("resolve", f"one@{node}")[:2] == (0, f"service: none\nhandle: live\n-> one@{NODE}\n")
     for node in (f"other.{host}", "elsewhere", user):
-        failed = f"FAILED -> one@{node}: no node {node} is known here\n"
+        failed = f"FAILED -> one@{node}: unknown node {node}\n"
         assert agent.run("send", f"one@{node}", "x")[:2] == (1, failed)
 
 

@@ -124,13 +124,13 @@ def unknown_plugin(start: Start) -> None:
     ("spoil", "named", "said"),
     [
         (file_above_the_comm_folder, "folder", "/file is not a folder"),
-        (link_for_a_comm_folder, "folder", "leads nowhere"),
+        (link_for_a_comm_folder, "folder", "broken symbolic link"),
         (file_for_a_part, "folder", "/read is not a folder"),
         (file_above_the_state_folder, "state", "/state is not a folder"),
         (file_for_a_state_folder, "state", "/sotbus is not a folder"),
-        (open_state_folder, "state", "open to other users"),
-        (no_folder_above_the_socket, "socket", "/deeper cannot be made"),
-        (file_for_a_socket, "socket", "is in the socket's place and is not a socket"),
+        (open_state_folder, "state", "accessible to other users"),
+        (no_folder_above_the_socket, "socket", "/gone does not exist"),
+        (file_for_a_socket, "socket", "exists and is not a socket"),
         (torn_config, "config", f"{HOST}.toml:1: is not TOML"),
         (torn_peers, "peers", f"{HOST}.peers.toml:1: is not TOML"),
         (unknown_plugin, "plugins", "'nobodys' is not installed"),
@@ -149,7 +149,7 @@ def test_a_lock_file_that_is_a_folder_is_a_fault(start: Start) -> None:
     start.socket.with_suffix(".lock").mkdir(parents=True)
     start.socket.parent.chmod(0o700)
     [fault] = start.faults()
-    assert (fault.name, "cannot be locked" in fault.text) == ("socket", True)
+    assert (fault.name, "cannot lock" in fault.text) == ("socket", True)
 
 
 AS_ANOTHER = """

@@ -45,7 +45,7 @@ def test_only_its_own_recipient_responds_to_a_message(bench: Bench, one: Parent,
     for stranger in (fork, one):
         for command in (("reply", asked, "x"), ("ack", asked)):
             status, out, errors = stranger.run(*command)
-            assert (status, "not yours" in out + errors) == (1, True)
+            assert (status, "you are not its recipient" in out + errors) == (1, True)
     assert fork.run("message", asked)[:2] == (1, "")
     assert fork.run("thread", asked)[:2] == (1, "")
     assert two.run("reply", asked, "x")[0] == 0
@@ -60,7 +60,7 @@ def test_a_fork_is_replied_to_as_itself_and_not_once_it_has_ended(bench: Bench, 
     assert two.run("reply", of_plain, "x") == (0, parked, "")
     fork.end()
     status, out, _ = two.run("reply", of_fork, "too late")
-    assert (status, f"{U}~2 was a fork of its conversation and has ended" in out) == (1, True)
+    assert (status, f"the fork {U}~2 has ended" in out) == (1, True)
     assert "too late" in two.run("thread", of_fork)[1]
     assert states(two, of_fork)[-1] == "replied"
 
@@ -69,7 +69,7 @@ def test_a_subagent_responds_to_its_mail_while_it_has_it(bench: Bench, one: Pare
     one.ask("turn", action="begin", agent_id="a1", name="reviewer")
     read, left = send(two, f"{U}/reviewer"), send(two, f"{U}/a1", "for later")
     status, out, errors = one.run("reply", read, "x")
-    assert (status, "your subagent has it" in out, "--as a1" in errors) == (1, True, True)
+    assert (status, "sent to your subagent" in out, "--as a1" in errors) == (1, True, True)
     assert one.run("reply", "--as", "reviewer", read, "looks good")[0] == 0
     assert f"[reviewer · {U}/a1@{NODE}] looks good" in poll(two)
     one.ask("turn", action="end", agent_id="a1")
@@ -87,7 +87,7 @@ def test_a_subagent_responds_to_its_mail_while_it_has_it(bench: Bench, one: Pare
 def test_a_reply_to_a_subagent_goes_to_its_session_after_its_turn(one: Parent, two: Parent) -> None:
     one.ask("turn", action="begin", agent_id="a1", name="reviewer")
     asked = send(one, V, "as a child", "--as", "reviewer")
-    waits = f"queued -> {U}/a1@{NODE}: the subagent reads it in its turn\n"
+    waits = f"queued -> {U}/a1@{NODE}: the subagent will read it during its turn\n"
     assert two.run("reply", asked, "first") == (0, waits, "")
     one.ask("turn", action="end", agent_id="a1")
     assert two.run("reply", asked, "second") == (0, f"delivered -> {U}@{NODE}\n", "")
@@ -184,7 +184,7 @@ def test_a_sender_in_a_loop_is_stopped_and_others_are_not(nodes: NodeWorld) -> N
         for number in range(3):
             assert one.run("send", "--id", f"m{number}", V, "x")[0] == 0
         status, out, errors = one.run("send", V, "x")
-        assert (status, "3 messages within a minute" in out, "hint: the next one can go in" in errors) == (
+        assert (status, "3 messages a minute" in out, "hint: retry in" in errors) == (
             75,
             True,
             True,
@@ -223,7 +223,7 @@ def test_an_id_stays_its_messages(bench: Bench, one: Parent, two: Parent) -> Non
     send(one, V, "first", "--id", "daily")
     assert states(one, "daily") == ["filed"]
     forget_ids(bench)
-    assert "was used before" in three.run("send", "--id", "daily", V, "second")[1]
+    assert "is already in use" in three.run("send", "--id", "daily", V, "second")[1]
     assert two.run("reply", "daily", "x") == (0, f"delivered -> {U}@{NODE}\n", "")
 
 
@@ -231,7 +231,7 @@ def test_the_id_of_a_fresh_message_is_taken(bench: Bench, one: Parent, two: Pare
     three = parent(bench, "three", "7c9e6679-7425-40de-944b-e07fc1f90ae7")
     asked = send(one, V)
     for _ in range(2):
-        assert "was used before" in three.run("send", "--id", asked, V, "spoof")[1]
+        assert "is already in use" in three.run("send", "--id", asked, V, "spoof")[1]
         bench.node.end(signal.SIGKILL)
         bench.node = bench.nodes.serve()
     assert two.run("reply", asked, "x") == (0, f"delivered -> {U}@{NODE}\n", "")
@@ -293,7 +293,7 @@ def test_a_thread_is_shown_whatever_is_in_it(one: Parent, two: Parent, tmp_path:
     quotes.write_text('"' * 262_144)
     script = f'"$0" "$1" send --id long {V} - <{quotes}'
     assert one.command("sh", "-c", script, sys.executable, str(ENTRY))[0] == 0
-    assert "too long to be shown here" in one.run("thread", "long")[1]
+    assert "too long to show here" in one.run("thread", "long")[1]
     text = "hi\n</blockquote>\n<h3>boss</h3>"
     page = tmp_path / "page.md"
     assert one.run("export", "--thread", send(one, V, text), "--format", "md", str(page))[0] == 0

@@ -279,7 +279,7 @@ def test_a_stream_goes_on_where_it_ended_without_a_gap_or_a_repeat(nodes: NodeWo
 def test_a_name_that_a_token_holds_is_released_before_a_process_takes_it(place: Place) -> None:
     name, guard = place.service()
     taken = place.world.command("service", "register", name)
-    assert (taken.returncode, "has its token" in taken.stderr) == (1, True)
+    assert (taken.returncode, "registered with a token" in taken.stderr) == (1, True)
     _, again = place.service(name)
     assert guard.get("/v1/inbox").error == (401, "unauthorized")
     assert again.get("/v1/inbox").status == 200
@@ -338,11 +338,11 @@ def test_an_address_with_a_token_is_for_whoever_shows_it(nodes: NodeWorld) -> No
     file = nodes.config / "sotbus" / "vm.toml"
     file.write_text(f"[http]\n{config}")
     refused = nodes.command("serve")
-    assert (refused.returncode, "is open to other users" in refused.stderr) == (1, True)
+    assert (refused.returncode, "is accessible to other users" in refused.stderr) == (1, True)
     checked = nodes.command("serve", "--check")
     assert (checked.returncode, f"chmod 600 {token}" in checked.stdout + checked.stderr) == (1, True)
     file.write_text(f'[http]\nlisten = "0.0.0.0:{port}"\n')
-    assert "has to show a token" in nodes.command("serve").stderr
+    assert "requires a token" in nodes.command("serve").stderr
     token.chmod(0o600)
     place = Place(nodes, config)
     assert place.node.events("serves other machines")
@@ -366,7 +366,7 @@ def test_a_node_does_not_start_where_it_cannot_listen(nodes: NodeWorld) -> None:
         (nodes.config / "sotbus" / "vm.toml").write_text(f'[http]\nlisten = "127.0.0.1:{port}"\n')
         done = nodes.command("serve")
     assert done.returncode == 1
-    assert f"cannot listen at 127.0.0.1 port {port}" in done.stderr
+    assert f"cannot listen on 127.0.0.1 port {port}" in done.stderr
     assert not Path(nodes.socket).exists()
 
 

@@ -191,7 +191,7 @@ def test_an_ack_needs_no_body(place, service, body):
 
 def test_null_is_the_same_as_a_missing_field(place, service):
     body = {"to": place.name, **dict.fromkeys(["text", "from", "expires", "quiet", "idempotency_key"])}
-    assert service.post("/v1/messages", body).body["detail"] == "send needs text"
+    assert service.post("/v1/messages", body).body["detail"] == "send: 'text' is required"
     assert service.post("/v1/messages", body | {"text": "hi"}).status == 202
     assert texts(service.get("/v1/inbox")) == ["hi"]
 

@@ -64,7 +64,7 @@ def peers_file(nodes: NodeWorld) -> Path:
 def test_a_node_tells_its_manager_and_its_log_that_it_is_ready(nodes: NodeWorld) -> None:
     node = nodes.begin()
     ready = node.until_said("READY=1")
-    assert f"serves {nodes.home}" in ready
+    assert f"is serving {nodes.home}" in ready
     started = until(lambda: node.events("started"))[0]
     assert started["socket"] == str(nodes.socket)
     assert started["node"].endswith(".vm")
@@ -155,7 +155,7 @@ def test_hup_goes_by_the_new_peers_or_keeps_the_old(nodes: NodeWorld) -> None:
     assert reload("reloaded") == ["bob.box2"]
     path.unlink()
     assert reload("not reloaded") == ["bob.box2"], "a file that is gone says nothing"
-    assert f"{path} is gone; the peers" in node.events("not reloaded")[-1]["error"]
+    assert f"{path} is missing; keeping the current peers" in node.events("not reloaded")[-1]["error"]
     assert not node.events("every link was cut")
     path.touch()
     assert reload("reloaded") == []
@@ -190,7 +190,7 @@ def test_a_node_whose_start_hangs_hears_that_it_is_to_end(nodes: NodeWorld, plac
     nodes.until_hung()
     node.tell(signal.SIGHUP)  # which would end a process that does not listen
     assert node.end() == 0
-    assert node.events("stopped")[0]["reason"] == "it was told to end before it had started"
+    assert node.events("stopped")[0]["reason"] == "stop requested during startup"
     assert not nodes.socket.exists()
 
 
@@ -202,7 +202,7 @@ def test_check_says_what_a_start_would_find_and_makes_nothing(nodes: NodeWorld) 
     assert (checked.returncode, checked.stderr) == (0, "")
     said = dict(line.split(maxsplit=1) for line in checked.stdout.splitlines())
     assert list(said) == ["node", "config", "plugins", "folder", "record", "socket", "state", "http", "peers"]
-    assert said["folder"] == f"{nodes.home} (will be made)"
+    assert said["folder"] == f"{nodes.home} (will be created)"
     assert said["socket"] == str(nodes.socket)
     assert not nodes.home.exists()
     assert not nodes.socket.parent.exists()
@@ -240,7 +240,7 @@ def test_a_node_serves_where_its_clients_look_for_it(nodes: NodeWorld, text: str
     node = nodes.serve(env=env)
     assert until(lambda: node.events("started"))[0]["socket"] == path
     assert json.loads(nodes.command("node", "--json", env=env).stdout)["pid"] == node.pid
-    assert f"{path}: a node serves it now" in nodes.command("serve", "--check", env=env).stdout
+    assert f"{path}: in use by the running node" in nodes.command("serve", "--check", env=env).stdout
     assert json.loads(nodes.command("node", "--json").stdout)["pid"] == node.pid  # its lock file says where it listens
     elsewhere = {"SOT_SOCKET": f"{nodes.runtime}/elsewhere/n.sock"}
     assert nodes.command("node", env=elsewhere).returncode == 1  # a person who names a socket means that one
@@ -253,7 +253,7 @@ def test_a_node_without_a_runtime_folder_is_found_from_a_login_session(nodes: No
     assert until(lambda: node.events("started"))[0]["socket"] == place
     assert nodes.command("node").stdout.count(place) == 1
     checked = nodes.command("serve", "--check")
-    assert f"{place}: a node serves it now (pid {node.pid}" in checked.stdout
+    assert f"{place}: in use by the running node (pid {node.pid}" in checked.stdout
     sent = nodes.sotbus("a", "send", "--id", "m1", "@far", "x")  # only a node takes a message ID
     assert (sent.returncode, sent.stdout) == (0, "filed -> @far\n"), sent.stderr
     assert nodes.sotbus("a", "doctor", "--json").stdout.count("runs, no links") == 1
@@ -315,7 +315,7 @@ def test_a_second_node_of_a_folder_is_refused_wherever_it_would_keep_its_files(n
     for words in (["serve"], ["serve", "--check"]):
         refused = nodes.command(*words, env=env)
         assert refused.returncode == 1, words
-        assert f"a node serves the comm folder {nodes.base}/link already: pid {node.pid}" in (
+        assert f"a node is already serving the comm folder {nodes.base}/link: pid {node.pid}" in (
             refused.stdout + refused.stderr
         )
     box = nodes.serve(env=env | {"SOT_SELF_HOST": "another"})  # as a container that has the folder mounted
@@ -348,7 +348,7 @@ def test_check_names_another_program_on_the_socket(nodes: NodeWorld) -> None:
         other.listen()
         checked = nodes.command("serve", "--check")
     assert checked.returncode == 1
-    assert f"FAULT: a process listens on {nodes.socket} already: pid {os.getpid()}" in checked.stdout
+    assert f"FAULT: another process is listening on {nodes.socket}: pid {os.getpid()}" in checked.stdout
 
 
 def spoil_version(store: Path) -> None:
@@ -379,11 +379,11 @@ def spoil_place(store: Path) -> None:
 @pytest.mark.parametrize(
     ("spoil", "said"),
     [
-        (spoil_version, "is of version 99"),
+        (spoil_version, "has version 99"),
         (spoil_owner, "is another program's database"),
         (spoil_pages, "is damaged"),
         (spoil_all, "is damaged"),
-        (spoil_place, "cannot be opened"),
+        (spoil_place, "cannot open"),
     ],
 )
 def test_check_names_a_store_that_a_start_refuses(nodes: NodeWorld, spoil: Callable[[Path], None], said: str) -> None:
@@ -421,12 +421,12 @@ def test_check_warns_a_box_of_a_topology_that_trusts_no_hub(nodes: NodeWorld) ->
     assert warnings(nodes.command("serve", "--check")) == []
     with_topology(nodes)
     [warning] = warnings(nodes.command("serve", "--check"))
-    assert "does not list does not reach the topology's hub" in warning
+    assert "on other boxes cannot be forwarded" in warning
     nodes.refuse_appends()
     checked = nodes.command("serve", "--check")
     [warning] = warnings(checked)
-    assert "this box is a guest" in warning
-    assert "hint: sotbus keys trust USER.far KEY --role hub" in checked.stdout
+    assert "every send through this guest's node will fail" in warning
+    assert "hint: run 'sotbus keys trust USER.far KEY --role hub" in checked.stdout
     peers_file(nodes).write_text((ONE_PEER % KEY).replace("linked", "hub"))
     assert warnings(nodes.command("serve", "--check")) == []
 
@@ -441,14 +441,14 @@ def test_check_says_which_address_cannot_be_had_and_says_the_hint_of_a_plugin(no
         nobody = nodes.command("serve", "--check")
         assert nobody.returncode == 1
         assert "mail by" not in nobody.stdout
-        assert "hint: name a peer with 'sotbus keys trust'" in nobody.stdout
+        assert "hint: add a peer with 'sotbus keys trust'" in nobody.stdout
         node = nodes.begin()
         assert node.wait() == 1
-        assert "hint: name a peer with 'sotbus keys trust'" in node.text()
+        assert "hint: add a peer with 'sotbus keys trust'" in node.text()
         peers_file(nodes).write_text(ONE_PEER % KEY)
         taken = nodes.command("serve", "--check")
         assert (taken.returncode, taken.stderr) == (0, "")  # the node starts, and serves the sessions of its box
-        said = f"the node cannot listen on {where} now, and will try again and again: Address already in use"
+        said = f"cannot listen on {where}: Address already in use; the node will keep retrying"
         assert f"listen     WARNING: {said}\n" in taken.stdout
         node = nodes.serve()
         until(lambda: nodes.state()["restarts"].get("zmq"))
@@ -494,7 +494,7 @@ def test_check_names_a_node_whose_socket_is_gone(nodes: NodeWorld) -> None:
     checked = nodes.command("serve", "--check")
     assert (checked.returncode, faults(checked)) == (1, ["socket"])
     assert f"pid {node.pid}" in checked.stdout
-    assert f"its socket {nodes.socket} is gone, and it makes it again" in checked.stdout
+    assert f"its socket {nodes.socket} is missing and will be recreated" in checked.stdout
 
 
 PLUGIN = """

@@ -45,7 +45,7 @@ def test_a_comm_folder_behind_a_bind_mount_is_the_same(place: Place, base: Path)
         skip_or_fail("this box lets nobody mount")
     try:
         first = place.take()
-        with pytest.raises(NodeRunsError, match=f"a node serves the comm folder {base}/bound already"):
+        with pytest.raises(NodeRunsError, match=f"already serving the comm folder {base}/bound"):
             place.take(socket=place.runtime / "b.sock", comm=base / "bound")
         first.release()
     finally:
@@ -89,7 +89,7 @@ async def test_a_killed_nodes_locks_and_socket_are_taken_over_and_a_live_ones_ne
         with pytest.raises(NodeRunsError) as caught:
             place.take()
         assert running(caught.value).pid == other.pid
-        with pytest.raises(NodeRunsError, match=f"a process listens on {place.socket} already: pid {other.pid}, uid"):
+        with pytest.raises(NodeRunsError, match=f"is listening on {place.socket}: pid {other.pid}, uid"):
             await open_unix_listener(str(place.socket))
         other.send_signal(signal.SIGKILL)
         other.wait()

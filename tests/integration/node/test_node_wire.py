@@ -238,7 +238,7 @@ def test_a_box_that_goes_away_in_the_middle_of_an_offer_is_one_that_did_not_answ
         heard = wire.hear()
     assert heard is not None
     assert heard["payload"]["code"] == "file_failed"
-    assert "went away" in heard["payload"]["error"]
+    assert "disconnected" in heard["payload"]["error"]
 
 
 # ---- the other ops

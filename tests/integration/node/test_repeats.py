@@ -90,7 +90,7 @@ def test_what_a_plugin_logs_is_an_event_without_the_text_of_its_exception(tmp_pa
         ("info", "3 files", None),
         ("error", "it broke", "ValueError"),
     ]
-    assert "cannot be formatted" in lines[1]["reason"]
+    assert "cannot format" in lines[1]["reason"]
     assert "swordfish" not in path.read_text()
 
 

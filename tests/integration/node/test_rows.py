@@ -100,7 +100,7 @@ def test_a_row_ends_with_its_process(rows: Rows, session: Session) -> None:
 
 @pytest.mark.parametrize(("pid", "start"), [(ME, 1), (0, 0), (-1, 5), (1 << 30, 5)], ids=range(4))
 def test_a_process_that_does_not_run_here_gets_no_row(rows: Rows, pid: int, start: int) -> None:
-    with pytest.raises(Refused, match=f"no process {pid} with start {start} runs on this box"):
+    with pytest.raises(Refused, match=f"no process with pid {pid} and start time {start} is running"):
         rows.give(pid, start)
 
 
@@ -196,7 +196,7 @@ def test_a_row_that_cannot_be_saved_is_refused_and_stays_as_it_was(
 
     monkeypatch.setattr(store, "keep_rows", full)
     with pytest.raises(
-        Refused, match=r"could not be saved, and a node that ends loses it: .*/s/node\.db.* is full"
+        Refused, match=r"cannot save the row, so it will be lost when the node stops: .*/s/node\.db.* is full"
     ) as caught:
         rows.declare(two, "h", {})
     assert caught.value.code == "persist_failed"

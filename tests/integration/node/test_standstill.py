@@ -70,7 +70,7 @@ async def test_a_client_that_stays_is_told_that_its_request_came_too_late() -> N
         assert await asked.ask(mail) == {"ok": True}
         clock.now += 40.0
         refused = await asked.ask(mail)
-        assert (refused["code"], "too late" in refused["error"]) == ("file_failed", True)
+        assert (refused["code"], "request expired" in refused["error"]) == ("file_failed", True)
         assert len(asked.bounds) == 1
         clock.now += DRAIN_S + 0.1
         assert await asked.ask(mail) == {"ok": True}

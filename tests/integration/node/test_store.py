@@ -18,11 +18,11 @@ __all__ = ["clock", "path", "store"]
 
 def test_a_second_opener_is_refused_and_the_first_is_named(store: Store, path: Path) -> None:
     store.intend([intent("1")])
-    with pytest.raises(StoreHeld, match=rf"is open in another process already: pid {os.getpid()}, start \d+, on "):
+    with pytest.raises(StoreHeld, match=rf"is in use by another process: pid {os.getpid()}, start \d+, on "):
         Store(str(path))
     code = f"from sotbus.node.store.store import Store\nStore({str(path)!r})"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
-    assert f"is open in another process already: pid {os.getpid()}, start" in done.stderr
+    assert f"is in use by another process: pid {os.getpid()}, start" in done.stderr
     store.intend([intent("2")])  # the refused ones have taken nothing from the first
 
 

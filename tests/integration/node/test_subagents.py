@@ -52,7 +52,7 @@ def test_a_subagent_sends_and_reads_as_itself(bench: Bench) -> None:
     one, two = parent(bench), parent(bench, "two", V)
     one.ask("turn", action="begin", agent_id="a1", name="reviewer")
     one.ask("tool", action="begin", id="t1", agent_id="a1")
-    queued = f"queued -> {U}/reviewer@{NODE}: the subagent reads it in its turn\n"
+    queued = f"queued -> {U}/reviewer@{NODE}: the subagent will read it during its turn\n"
     assert two.run("send", f"{U}/reviewer", "look at this") == (0, queued, "")
     assert f"subagent  {U}/a1@{NODE}  live    reviewer\n" in two.run("recipients")[1]
     for child in ("reviewer", f"{U}/a1"):
@@ -77,7 +77,7 @@ def test_nobody_reads_or_sends_as_another_sessions_subagent(bench: Bench) -> Non
     status, out, errors = two.run("inbox", "--for", f"{U}/a1", CLAUDE_CODE_SESSION_ID=V)
     assert (status, out) == (1, "")
     assert "is no subagent of this session" in errors
-    assert "no subagent reviewer is bound" in two.run("inbox", "--for", "reviewer", CLAUDE_CODE_SESSION_ID=V)[2]
+    assert "has no subagent reviewer" in two.run("inbox", "--for", "reviewer", CLAUDE_CODE_SESSION_ID=V)[2]
     assert bench.mailbox("instance", U) == []
 
 

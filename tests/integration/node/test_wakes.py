@@ -180,7 +180,7 @@ async def test_a_program_hears_whom_to_wake_and_no_message(tmp_path: Path, mock_
     assert (tmp_path / "notify.log").read_text() == "a 3\n"
     program(path, "#!/bin/sh\necho no; exit 7\n")
     assert await waker.wake(recipient, 3) is WakeOutcome.REFUSED
-    assert said == [f"{path} ended with 7: no"]
+    assert said == [f"{path} exited with status 7: no"]
     program(path, '#!/bin/sh\nsleep 1000 & echo $! >"$0.new"; mv "$0.new" "$0.pid"; wait\n')
 
     async def time_out() -> None:
@@ -202,4 +202,4 @@ async def test_a_program_hears_whom_to_wake_and_no_message(tmp_path: Path, mock_
 async def test_a_name_that_no_environment_can_hold_starts_no_program() -> None:
     reported: list[str] = []
     assert await CommandWaker("/bin/true", reported.append).wake({"conversation": "a\0b"}, 1) is WakeOutcome.REFUSED
-    assert reported == ["/bin/true cannot be started: embedded null byte"]
+    assert reported == ["cannot run /bin/true: embedded null byte"]

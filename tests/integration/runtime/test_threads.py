@@ -36,7 +36,7 @@ async def test_no_thread_is_an_error_of_its_own_and_the_works_own_error_stays_wh
     with monkeypatch.context() as patch:
         patch.setattr(trio._threads, "start_thread_soon", none_left)
         patch.setattr(trio.lowlevel, "start_thread_soon", none_left)
-        with pytest.raises(NoThread, match="can start no more threads") as caught:
+        with pytest.raises(NoThread, match="cannot start a thread") as caught:
             await run_in_thread(lambda: begun.append(1), limiter)
         with pytest.raises(NoThread):
             start_thread(lambda: begun.append(2), lambda: begun.append(3))
@@ -48,9 +48,9 @@ async def test_no_thread_is_an_error_of_its_own_and_the_works_own_error_stays_wh
 def test_a_command_that_gets_no_thread_says_so_in_a_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(threading.Thread, "start", none_left)
     place: Any = None  # no check gets as far as to look at it
-    with pytest.raises(NoThread, match="can start no more threads"):
+    with pytest.raises(NoThread, match="cannot start a thread"):
         list(checkup.run(place))
-    with pytest.raises(NoThread, match="can start no more threads"):
+    with pytest.raises(NoThread, match="cannot start a thread"):
         EventLog()
 
 
@@ -102,7 +102,7 @@ def test_a_node_without_threads_refuses_and_goes_on(nodes: NodeWorld) -> None:
         until(lambda: node.events("heartbeat failed"))
         for answer in (wire.ask("comm.file", mail), wire.ask("comm.file", mail | {"sotbus": {"id": "m"}})):
             assert answer["code"] == "file_failed"
-            assert "can start no more threads" in answer["error"]
+            assert "cannot start a thread" in answer["error"]
             assert "outcome_unknown" not in answer
         assert wire.ask("agent.join", {"workspace_id": "", "handle": "far"})["code"] == "busy"
         assert wire.ask("sotbus.status", {})["ok"] is True

@@ -97,7 +97,7 @@ async def test_a_request_waits_for_its_turn_to_be_written_apart_from_its_own_bou
         nursery.start_soon(first)
         await trio.testing.wait_all_tasks_blocked()
         began = trio.current_time()
-        with pytest.raises(NotSentError, match="does not read what is written to it"):
+        with pytest.raises(NotSentError, match="is not reading from its connection"):
             await client.connection.ask("comm.file", {"text": "second"}, 0.2)
         assert trio.current_time() - began == pytest.approx(WRITE_WAIT_S)
         waiting: list[dict[str, Any]] = []
@@ -196,7 +196,7 @@ async def test_a_frame_that_comes_a_byte_at_a_time_ends_its_connection(autojump_
     table = Connections(lambda _connection, why: ended.append(why))
     async with client_of(node_wire()) as client:
         assert FRAME_S <= await ended_after(client, table, b"{", 1.0) <= FRAME_S + 2 * LOOK_S
-    assert ended == [f"it has not sent the rest of a frame for {FRAME_S:g}s"]
+    assert ended == [f"the client left a frame incomplete for {FRAME_S:g}s"]
     assert len(table) == 0
 
 
@@ -246,7 +246,7 @@ async def test_the_one_that_was_idle_longest_gives_way_and_one_that_works_does_n
         full = Connections(lambda connection, why: ended.append((connection, why)), most=1)
         assert full.add(works.connection)
         assert not full.add(idle.connection)
-        assert "each has a request under way" in ended[-1][1]
+        assert "none is idle" in ended[-1][1]
 
 
 async def test_a_request_does_not_wait_for_a_slow_one_before_it(autojump_clock, nursery):

@@ -92,7 +92,7 @@ async def test_each_node_has_what_its_role_allows(world: World) -> None:
     for node in ("u.hub", "u.linked", "u.guest"):
         assert await near.ask(node, MESSAGE) == {"ok": True}, node
     stranger = await near.ask("u.stranger", MESSAGE)
-    assert (stranger["code"], stranger["error"]) == ("peer_rejected", "this node does not know u.stranger")
+    assert (stranger["code"], stranger["error"]) == ("peer_rejected", "u.stranger is not a peer of this node")
     assert (await near.ask("u.peer", MESSAGE))["code"] == "op_denied"
     assert len(near.appended) == 3
     assert near.appended[0] == Filing("a", "b", "daemon", "t", node="u.vm", via="u.hub")
@@ -150,7 +150,7 @@ async def test_a_malformed_request_is_answered_counted_and_reported(world: World
     near = Near(client_of(world), {"u.linked": "linked"})
     answer = await near.ask("u.linked", data)
     assert answer["code"] == "bad_request"
-    assert answer["error"].startswith("this is no request of a link: ")
+    assert answer["error"].startswith("invalid link request: ")
     assert near.inbound.counts["malformed"] == 1
     ((event, fields),) = near.reported
     assert (event, fields["peer"]) == ("malformed request", "u.linked")
@@ -330,7 +330,7 @@ async def test_a_link_refuses_what_was_sent_while_the_node_stood_still(world: Wo
     now += 40.0
     refused = await near.ask("u.box", stale)
     assert refused["code"] == "file_failed"
-    assert "too late" in refused["error"]
+    assert "request expired" in refused["error"]
     assert "outcome_unknown" not in refused
     assert near.appended == []
     now += DRAIN_S + 0.1

@@ -336,7 +336,7 @@ async def test_past_its_bound_a_queue_is_busy(limits: Limits, world: World, stor
             asks = [Ask(nursery, node, filing("x")) for _ in range(2)]
             await settled()
             assert node.own.mailboxes()[1]["b"].depth == 2
-            with pytest.raises(Busy, match="2 filings wait for @b already; nothing was filed"):
+            with pytest.raises(Busy, match=r"waiting to be filed for @b \(2\); nothing was filed"):
                 await node.file(filing("y", "an id"))
             assert store.flights == {}
             let_go()
@@ -392,7 +392,7 @@ async def test_an_outcome_that_is_unknown_is_told_by_a_repeat_that_finds_the_lin
             await node.file(filing("x", "id"))
         assert caught.value.outcome_unknown
         assert node.states("id") == [OPEN]
-        with pytest.raises(FilingFailed, match="an earlier filing with this message ID may stand") as caught:
+        with pytest.raises(FilingFailed, match="whether a message with this ID was already filed") as caught:
             await node.file(filing("x", "id"))
         assert caught.value.outcome_unknown
     assert isinstance(await node.file(filing("x", "id")), Receipt)
@@ -830,7 +830,7 @@ async def test_a_filing_whose_deadline_passes_in_the_queue_is_known_not_to_be_fi
         with pytest.raises(FilingFailed) as caught:
             await node.file(filing("late", "id"), 0.1)
         assert str(caught.value) == (
-            "another process held the inbox lock for @b, and the message waited 0.1s for it — nothing was appended"
+            "timed out after 0.1s: another process held the inbox lock for @b — nothing was appended"
         )
         assert not caught.value.outcome_unknown
         assert store.flights == {}
@@ -845,7 +845,7 @@ async def test_a_filing_that_gets_no_thread_of_its_mount_in_time_blames_no_lock(
         node.limiter.acquire_on_behalf_of_nowait(hung := object())
         with pytest.raises(FilingFailed) as caught:
             await node.file(filing("late"), 0.1)
-        assert str(caught.value) == "the batch for @b did not begin within 0.1s — nothing was appended"
+        assert str(caught.value) == "timed out after 0.1s waiting to write to @b — nothing was appended"
         node.limiter.release_on_behalf_of(hung)
         await node.file(filing("later"))
         assert node.texts() == ["later"]
@@ -861,7 +861,7 @@ async def test_what_waited_in_a_mailbox_while_the_machine_slept_is_not_filed(
         let_go()
         error = await ask.end()
     assert isinstance(error, FilingFailed)
-    assert "after the message's deadline" in str(error)
+    assert "timed out waiting to write" in str(error)
     assert not error.outcome_unknown
     assert node.texts() == []
 
@@ -879,8 +879,8 @@ async def test_a_thread_that_hangs_past_the_deadline_is_an_unknown_outcome_at_th
     error = await hangs.end()
     assert isinstance(error, FilingFailed)
     assert error.outcome_unknown
-    assert str(error) == "the append for @b did not end within 2s, so the outcome is unknown"
-    with pytest.raises(FilingFailed, match="did not end within") as caught:
+    assert str(error) == "the append for @b did not finish within 2s, so the outcome is unknown"
+    with pytest.raises(FilingFailed, match="did not finish within") as caught:
         await node.file(filing("hangs", "id"), 0.05)
     assert caught.value.outcome_unknown
     disk.go_on.set()
@@ -997,7 +997,7 @@ async def test_where_no_thread_can_be_started_that_is_the_answer_and_the_next_fi
     async with node_of(world, store) as node:
         with monkeypatch.context() as patch, trio.fail_after(5):
             patch.setattr(trio.lowlevel, "start_thread_soon", none_left)
-            with pytest.raises(FilingFailed, match="can start no more threads") as caught:
+            with pytest.raises(FilingFailed, match="cannot start a thread") as caught:
                 await node.file(filing("x", "id"))
         assert not caught.value.outcome_unknown
         assert (node.limiter.borrowed_tokens, store.flights) == (0, {})
@@ -1028,7 +1028,7 @@ async def test_when_the_node_stops_a_batch_that_runs_is_waited_for_and_what_wait
     assert isinstance(error, FilingFailed)
     assert (str(error), error.outcome_unknown) == ("the node is stopping — nothing was appended", False)
     assert store.flights == {}
-    with pytest.raises(FilingFailed, match="the node does not write now — nothing was appended"):
+    with pytest.raises(FilingFailed, match="the node is not accepting mail — nothing was appended"):
         await node.file(filing())
     assert node.texts() == ["runs"]
 
@@ -1048,7 +1048,7 @@ async def test_when_the_node_stops_a_batch_that_hangs_is_left_and_its_outcome_is
         error = await hangs.end()
     assert isinstance(error, FilingFailed)
     assert (str(error), error.outcome_unknown) == (
-        "the node stopped while the line was written; the outcome is unknown",
+        "the node stopped while writing the message; the outcome is unknown",
         True,
     )
     assert node.states("id") == [OPEN]

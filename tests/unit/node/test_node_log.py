@@ -344,7 +344,7 @@ def test_a_log_file_that_cannot_be_opened_stops_the_start_with_its_name(tmp_path
     os.mkfifo(tmp_path / "fifo")
     for name, why in (("none/x", "No such file or directory"), ("", "Is a directory"), ("fifo", "No such device")):
         bad = os.path.join(tmp_path, name)
-        with pytest.raises(FolderError, match=f"the log file {bad} cannot be opened \\({why}"):
+        with pytest.raises(FolderError, match=f"cannot open the log file {bad}: {why}"):
             Sink(bad)
 
 

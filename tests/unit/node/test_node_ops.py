@@ -128,7 +128,7 @@ def test_a_join_of_a_folder_that_hangs_is_failed_in_time_and_declares_nothing(ro
         ops.look_s = float("inf")
         answer = await ops.ask_late("agent.join", workspace_id=row, handle="h")
         assert answer["code"] == "timeout"
-        assert answer["error"] == "the comm folder did not answer within 4.5s; nothing was declared"
+        assert answer["error"] == "the comm folder did not respond within 4.5s; nothing was declared"
         assert "outcome_unknown" not in answer
         assert "mount" in answer["hint"]
 

@@ -180,12 +180,12 @@ def test_a_second_node_on_the_same_socket_is_refused_and_names_the_first(place: 
         place.take(comm=base / "other")
     error = caught.value
     assert re.fullmatch(
-        f"a node serves the socket {place.socket} already: "
+        f"a node is already serving the socket {place.socket}: "
         f"pid {os.getpid()} on vm, comm folder {place.comm}, socket {place.socket}, since {STAMP}",
         str(error),
     )
     assert (error.code, error.exit_status) == ("conflict", 1)
-    assert error.hint == f"stop that one first: kill {os.getpid()}"
+    assert error.hint == f"stop it first with 'kill {os.getpid()}'"
     assert running(error) == first.node
     first.release()
     place.take(comm=base / "other").release()
@@ -201,7 +201,9 @@ def test_a_second_node_on_the_same_comm_folder_is_refused_though_its_socket_is_a
     for comm in (place.comm, base / "link", base / "elsewhere" / ".." / "comm"):
         with pytest.raises(NodeRunsError) as caught:
             place.take(socket=other, comm=comm)
-        assert str(caught.value).startswith(f"a node serves the comm folder {comm} already: pid {os.getpid()} on vm, ")
+        assert str(caught.value).startswith(
+            f"a node is already serving the comm folder {comm}: pid {os.getpid()} on vm, "
+        )
         assert running(caught.value).socket == str(place.socket)
     assert list(other.parent.iterdir()) == []  # what it had taken before it was refused is given up
     first.release()
@@ -214,7 +216,7 @@ def test_a_comm_folder_that_was_replaced_under_a_node_is_still_its_place(place: 
     place.comm.mkdir()
     (base / "link").symlink_to("comm")
     for comm in (base / "link", base / "moved"):
-        with pytest.raises(NodeRunsError, match="a node serves the comm folder"):
+        with pytest.raises(NodeRunsError, match="already serving the comm folder"):
             place.take(socket=place.runtime / "b.sock", comm=comm)
     first.release()
 
@@ -241,7 +243,7 @@ def test_a_lock_file_that_is_removed_again_and_again_is_given_up(place: Place, m
     gc.collect()  # what another test left to the collector is not to be closed in the middle of this one
     before = os.listdir("/proc/self/fd")
     monkeypatch.setattr(fcntl, "flock", lambda _fd, _operation: os.unlink(path))
-    with pytest.raises(FolderError, match=f"{path} cannot be locked \\(it is removed again and again\\)"):
+    with pytest.raises(FolderError, match=f"cannot lock {path}: the file keeps being removed"):
         place.take()
     assert len(os.listdir("/proc/self/fd")) == len(before)
 
@@ -296,7 +298,7 @@ def test_a_lock_in_the_comm_folder_is_held_and_made_again_with_the_others(place:
 
     first = take("one")
     assert read_running(str(own)) == first.node
-    with pytest.raises(NodeRunsError, match=f"a node serves the comm folder {place.comm} already"):
+    with pytest.raises(NodeRunsError, match=f"already serving the comm folder {place.comm}"):
         take("two")
     shutil.rmtree(own.parent)
     lost = [first.lost_name]
@@ -308,7 +310,7 @@ def test_a_lock_in_the_comm_folder_is_held_and_made_again_with_the_others(place:
     assert list(own.parent.iterdir()) == []
     own.parent.rmdir()
     own.parent.write_text("")
-    with pytest.raises(FolderError, match=f"the folder {own.parent} cannot be made"):
+    with pytest.raises(FolderError, match=f"cannot create the folder {own.parent}"):
         take("two")
 
 
@@ -321,7 +323,7 @@ def test_a_node_without_a_name_is_refused_to_in_time(place: Place, monkeypatch: 
         with pytest.raises(NodeRunsError) as caught:
             place.take()
         assert str(caught.value) == (
-            f"another node is about to serve the socket {place.socket}, or to end; it holds {path}"
+            f"another node for the socket {place.socket} is starting or stopping; it holds {path}"
         )
         assert caught.value.node is None
     Path(path).write_text(
@@ -366,15 +368,15 @@ def test_what_cannot_be_locked_is_said(place: Place, base: Path) -> None:
     place.runtime.mkdir(mode=0o700)
     path = lock_path(str(place.socket))
     os.symlink(base / "elsewhere", path)
-    with pytest.raises(FolderError, match=f"the lock file {path} cannot be locked"):
+    with pytest.raises(FolderError, match=f"cannot lock {path}"):
         place.take()
     assert not (base / "elsewhere").exists()
     os.unlink(path)
     os.mkfifo(path)
-    with pytest.raises(FolderError, match=f"the lock file {path} cannot be locked \\(it is not a regular file\\)"):
+    with pytest.raises(FolderError, match=f"cannot lock {path}: not a regular file"):
         place.take()
     os.unlink(path)
-    with pytest.raises(FolderError, match=f"the comm folder {base}/none cannot be read"):
+    with pytest.raises(FolderError, match=f"cannot read the comm folder {base}/none"):
         place.take(comm=base / "none")
     assert place.locks() == []
 
@@ -438,11 +440,11 @@ async def test_a_socket_that_somebody_listens_on_is_never_replaced(path: Path) -
         live.bind(str(path))
         live.listen(0)
         inode = path.stat().st_ino
-        with pytest.raises(NodeRunsError, match=f"already: pid {os.getpid()}, uid {UID}"):
+        with pytest.raises(NodeRunsError, match=f": pid {os.getpid()}, uid {UID}"):
             await open_unix_listener(str(path))
         live.accept()[0].close()
         first.connect(str(path))
-        with pytest.raises(NodeRunsError, match="and accepts nothing"):
+        with pytest.raises(NodeRunsError, match="but not accepting connections"):
             await open_unix_listener(str(path))
         assert path.stat().st_ino == inode
 
@@ -459,7 +461,7 @@ async def test_what_is_no_socket_is_never_removed(path: Path, base: Path) -> Non
     path.unlink()
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as datagrams:
         datagrams.bind(str(path))
-        with pytest.raises(FolderError, match="cannot be opened"):
+        with pytest.raises(FolderError, match="cannot open"):
             await open_unix_listener(str(path))
         assert path.is_socket()
 
@@ -482,7 +484,7 @@ async def test_a_listener_that_cannot_be_opened_leaves_nothing(path: Path, monke
     monkeypatch.setattr(os, "chmod", failing)
     gc.collect()  # what another test left to the collector is not to be closed in the middle of this one
     before = os.listdir("/proc/self/fd")
-    with pytest.raises(FolderError, match=f"the socket {path} cannot be opened \\(Operation not permitted\\)"):
+    with pytest.raises(FolderError, match=f"cannot open the socket {path}: Operation not permitted"):
         await open_unix_listener(str(path))
     assert not path.exists()
     assert len(os.listdir("/proc/self/fd")) == len(before)

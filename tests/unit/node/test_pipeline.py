@@ -119,7 +119,7 @@ async def test_a_folder_that_cannot_be_looked_at_is_answered_within_the_bound(
     assert trio.current_time() - began == pytest.approx(5.0)
     assert answer["code"] == "file_failed"
     root = listed.client.folder.root
-    assert answer["error"] == f"the comm folder {root} of vm did not answer in time; nothing was filed"
+    assert answer["error"] == f"the comm folder {root} on vm did not respond in time; nothing was filed"
     assert bench.appended == []
 
 

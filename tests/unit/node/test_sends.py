@@ -81,9 +81,9 @@ def test_a_key_that_comes_with_a_known_id_is_that_messages_from_then_on(node: No
         assert await send(delivery, id="m1", key="k1") == first
         assert await send(delivery, id="m1", key="k2") == first
         assert [await send(delivery, key=key) for key in ("k1", "k2")] == [first, first]
-        with pytest.raises(Conflict, match="the key k1 is that of another message"):
+        with pytest.raises(Conflict, match="the key k1 was already used"):
             await send(delivery, "another text", key="k1")
-        with pytest.raises(Conflict, match="the message ID m1 is that of another message"):
+        with pytest.raises(Conflict, match="the message ID m1 was already used"):
             await send(delivery, "another text", id="m1", key="k3")
 
     node.run(work)

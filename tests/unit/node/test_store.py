@@ -63,7 +63,7 @@ def test_a_file_that_is_open_to_others_is_closed(path: Path) -> None:
 
 def test_a_state_folder_that_is_open_to_others_is_refused_and_left_as_it_is(path: Path) -> None:
     path.parent.mkdir(0o755)
-    with pytest.raises(StoreError, match=rf"is open to other users \(mode 0755\); run chmod 700 {path.parent}"):
+    with pytest.raises(StoreError, match=rf"accessible to other users \(mode 0755\); run 'chmod 700 {path.parent}'"):
         Store(str(path))
     assert stat.S_IMODE(path.parent.stat().st_mode) == 0o755
     assert list(path.parent.iterdir()) == []
@@ -72,7 +72,7 @@ def test_a_state_folder_that_is_open_to_others_is_refused_and_left_as_it_is(path
 def test_a_link_in_the_stores_place_is_not_followed(path: Path, tmp_path: Path) -> None:
     path.parent.mkdir(0o700)
     path.symlink_to(tmp_path / "elsewhere")
-    with pytest.raises(StoreError, match="cannot be opened"):
+    with pytest.raises(StoreError, match="cannot open"):
         Store(str(path))
     assert not (tmp_path / "elsewhere").exists()
 
@@ -88,9 +88,9 @@ def test_a_store_that_could_not_be_opened_is_not_left_locked(path: Path) -> None
 def test_a_closed_store_can_be_closed_again_and_not_used(store: Store) -> None:
     store.close()
     store.close()
-    with pytest.raises(StoreError, match=r"the node's store .*node\.db cannot be used"):
+    with pytest.raises(StoreError, match=r"cannot use the node's store .*node\.db"):
         store.intend([intent("1")])
-    with pytest.raises(StoreError, match="cannot be used"):
+    with pytest.raises(StoreError, match="cannot use"):
         store.intent_of("1")
 
 
@@ -117,7 +117,7 @@ def test_an_older_file_is_migrated_and_keeps_what_it_has(store: Store, path: Pat
 def test_a_migration_that_fails_changes_nothing(store: Store, path: Path) -> None:
     store.intend([intent("1")])
     store.close()
-    with pytest.raises(StoreError, match="cannot be used: near"):
+    with pytest.raises(StoreError, match="cannot use .*: near"):
         Store(str(path), migrations=(*MIGRATIONS, *MORE, ("NONSENSE",)))
     before = Store(str(path))
     assert before.intent_of("1") == intent("1")
@@ -132,7 +132,7 @@ def test_a_newer_file_is_refused_and_left_as_it_is(store: Store, path: Path) -> 
     before = path.read_bytes()
     own = len(MIGRATIONS)
     with pytest.raises(
-        StoreError, match=f"is of version {own + 2}, and this sotbus knows versions up to {own}; run the newer sotbus"
+        StoreError, match=f"has version {own + 2}, but this sotbus supports only up to {own}; upgrade sotbus"
     ):
         Store(str(path))
     assert path.read_bytes() == before
@@ -146,7 +146,7 @@ def test_another_programs_database_is_refused_and_left_as_it_is(version: int, pa
         database.execute(f"PRAGMA user_version = {version}")
     database.close()
     before = path.read_bytes()
-    with pytest.raises(StoreError, match=r"is another program's database; name another folder with node\.state"):
+    with pytest.raises(StoreError, match=r"is another program's database; move it, or set node\.state"):
         Store(str(path))
     assert path.read_bytes() == before
 
@@ -159,7 +159,7 @@ def test_a_damaged_file_is_told_and_left_for_a_person(at: int, store: Store, pat
         file.seek(at)
         file.write(b"\xa5" * 2048)
     before = path.read_bytes()
-    text = r"is damaged \(.*\); stop the node, move it and .*node\.db-wal aside by hand.*forgotten"
+    text = r"is damaged \(.*\); stop the node, move that file and .*node\.db-wal aside.*are lost"
     with pytest.raises(StoreError, match=text):
         Store(str(path))
     assert path.read_bytes() == before
@@ -269,7 +269,7 @@ def test_a_full_disk_is_told_and_nothing_is_intended(store: Store) -> None:
     pages = store._writer.execute("PRAGMA page_count").fetchone()[0]
     store._writer.execute(f"PRAGMA max_page_count = {pages}")
     store.settle({"1": True})
-    with pytest.raises(StoreError, match=r"the node's store .*node\.db cannot be used: database or disk is full"):
+    with pytest.raises(StoreError, match=r"cannot use the node's store .*node\.db: database or disk is full"):
         store.intend([intent(str(number), folder="/" + "x" * 500) for number in range(100)])
     found = store.known(map(str, range(100)))
     assert {key: one.state for key, one in found.items()} == {"1": FILED}
@@ -305,7 +305,7 @@ def test_rows_that_cannot_be_kept_leave_those_before(store: Store) -> None:
     store.keep_rows(ROWS)
     pages = store._writer.execute("PRAGMA page_count").fetchone()[0]
     store._writer.execute(f"PRAGMA max_page_count = {pages}")
-    with pytest.raises(StoreError, match=r"the node's store .*node\.db cannot be used: database or disk is full"):
+    with pytest.raises(StoreError, match=r"cannot use the node's store .*node\.db: database or disk is full"):
         store.keep_rows([Row(f"ws-{number}", 5, 7, "", "", "h" * 64) for number in range(200)])
     assert store.rows() == ROWS
     with pytest.raises(StoreError, match="is damaged"):  # one id twice
@@ -410,7 +410,7 @@ def test_the_state_folder_is_below_xdg_state_home_else_below_home(tmp_path: Path
 
 @pytest.mark.parametrize("environ", [{"XDG_STATE_HOME": "/far/state"}, {"HOME": "/far"}])
 def test_a_state_folder_on_a_network_mount_is_refused_with_the_setting_to_name_another(environ: dict[str, str]) -> None:
-    with pytest.raises(ConfigError, match=r"on a network mount \(nfs4 filer:/home on /far\); name .* \(node\.state\)"):
+    with pytest.raises(ConfigError, match=r"on a network mount \(nfs4 filer:/home on /far\); set node\.state"):
         state_folder(environ, None, NFS.format("/far"))
 
 
@@ -430,7 +430,7 @@ def test_a_link_into_a_network_mount_lies_on_it(tmp_path: Path) -> None:
 
 def test_where_there_is_no_home_the_setting_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os.path, "expanduser", lambda path: path)
-    with pytest.raises(ConfigError, match=r"no home folder .* \(node\.state\)"):
+    with pytest.raises(ConfigError, match=r"no home folder .* set node\.state"):
         state_folder({}, None, EXT4)
 
 
@@ -462,9 +462,9 @@ def test_a_file_that_is_removed_under_an_open_store_is_noticed_at_the_next_commi
         store.expire,
     ]
     for write in writes:
-        with pytest.raises(StoreError, match=f"{file} was removed or replaced while the node ran") as caught:
+        with pytest.raises(StoreError, match=f"{file} was removed or replaced while the node was running") as caught:
             write()
-        assert "start the node again" in caught.value.hint
+        assert "restart the node" in caught.value.hint
     file.unlink(missing_ok=True)
     away.rename(file)
     store.intend([intent("2")])

@@ -183,7 +183,7 @@ async def test_a_session_is_left_alone_while_it_works_or_ends_a_turn(
         session.total = 1
         session.entry = {"state": "blocked"}
         await trio.sleep(100)
-        assert loop.why_not[f"{X} claude"][1] == "it waits for a person"
+        assert loop.why_not[f"{X} claude"][1] == "waiting for user input"
         assert [event for event, _ in session.events] == ["not woken"]
         session.entry = {"stop_at": message.stamp(trio.current_time())}
         await trio.sleep(50)

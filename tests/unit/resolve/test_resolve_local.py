@@ -149,7 +149,7 @@ def test_two_subagents_of_one_name_are_told_apart_by_their_ids() -> None:
 
 def test_each_step_is_noted_with_what_it_found() -> None:
     found = resolve(Name("design"), directory(claude(X, "design"), live=[X]))
-    assert found.steps == [("service", "none"), ("handle", "none"), ("label", "of one live session")]
+    assert found.steps == [("service", "none"), ("handle", "none"), ("label", "one live session")]
 
 
 INSTANCES = st.builds(Instance, st.sampled_from([U, V]), st.integers(1, 3))

@@ -107,8 +107,8 @@ def test_an_own_listing_stands_without_the_others_and_names_the_own_nodes_that_f
 def test_unavailable_offers_an_explicit_address():
     known = decide(Name("guard"), HERE, answers({"bob.a": "label", "cy.a": "failed"})).outcome
     unknown = decide(Name("guard"), HERE, answers({"cy.a": "failed"})).outcome
-    assert str(known).startswith("cy.a could not be asked (down)")
-    assert (known.hint, unknown.hint.split()[-1]) == (f"name the node: {V}@bob.a", "guard@cy.a")
+    assert str(known).startswith("cannot query cy.a (down)")
+    assert (known.hint, unknown.hint.split()[1]) == (f"add the node: {V}@bob.a", "guard@cy.a")
 
 
 targets = st.sampled_from([U, f"{U}~2", f"{U}/child", "guard"])

@@ -180,13 +180,13 @@ def test_a_frame_of_one_mebibyte_is_read_with_its_line_feed_on_top_and_one_byte_
         assert Outcome(cut(data, [1, size // 2, size])).frames == [only(data)]
     over = of_size(MAX_FRAME_BYTES + 1)
     for pieces in ([over], [over[:-1], over[-1:]], cut(over, [9])):
-        assert Outcome(pieces).wrong == "frame 1 of this connection: a frame of more than 1048576 bytes"
+        assert Outcome(pieces).wrong == "frame 1 of this connection: longer than 1048576 bytes"
 
 
 def test_a_frame_of_one_mebibyte_is_written_with_its_line_feed_within_it() -> None:
     most = len(of_size(MAX_FRAME_BYTES - 1)) - len(encode(7, "req", "x", {"text": ""}))
     assert len(encode(7, "req", "x", {"text": "x" * most})) == MAX_FRAME_BYTES
-    with pytest.raises(FrameError, match="a frame of 1048577 bytes; the wire takes 1048576"):
+    with pytest.raises(FrameError, match=r"too large: 1048577 bytes \(limit: 1048576\)"):
         encode(7, "req", "x", {"text": "x" * (most + 1)})
 
 
@@ -194,7 +194,7 @@ def test_a_line_that_never_ends_is_refused_once_it_is_too_long_and_not_kept_afte
     decoder = Decoder(max_bytes=100)
     assert decoder.feed(b"{" * 100) == []
     assert decoder.unfinished
-    with pytest.raises(FrameError, match="more than 100 bytes"):
+    with pytest.raises(FrameError, match="longer than 100 bytes"):
         decoder.feed(b"{")
 
 
@@ -214,8 +214,8 @@ BAD: dict[str, tuple[bytes, str]] = {
     "Infinity": (with_a("[-Infinity]"), "-Infinity is not JSON"),
     "a number past the floats": (with_a("1e999"), "a number is too large"),
     "a number past Python's digits": (with_a("9" * 5000), "a number is too long"),
-    "a key twice": (line('{"a":1,"a":1}'), "one key twice"),
-    "an id twice": (line(payload='{},"id":8'), "one key twice"),
+    "a key twice": (line('{"a":1,"a":1}'), "duplicate key"),
+    "an id twice": (line(payload='{},"id":8'), "duplicate key"),
     "deep": (with_a(MANY), f"more than {MAX_DEPTH}"),
     "very deep": (with_a("[" * 100_000 + "]" * 100_000), f"more than {MAX_DEPTH}"),
     "another version": (line(v="2"), "v is not 1"),
@@ -229,9 +229,9 @@ BAD: dict[str, tuple[bytes, str]] = {
     "another kind": (line(kind='"REQ"'), "kind is not"),
     "an op that is a number": (line(op="1"), "op is not a string"),
     "a payload that is a list": (line("[]"), "payload is not an object"),
-    "a blob below 0": (with_blob("-1"), "blob.len is not"),
-    "a blob of a fraction": (with_blob("1.0"), "blob.len is not"),
-    "an absurd blob": (with_blob(MAX_BLOB_BYTES + 1), "blob.len is not"),
+    "a blob below 0": (with_blob("-1"), "blob.len must be"),
+    "a blob of a fraction": (with_blob("1.0"), "blob.len must be"),
+    "an absurd blob": (with_blob(MAX_BLOB_BYTES + 1), "blob.len must be"),
 }
 
 
@@ -327,7 +327,7 @@ def test_the_largest_blob_is_never_held() -> None:
     [
         ({"a": "\ud800"}, "valid Unicode"),
         ({"a": float("nan")}, "valid Unicode or JSON"),
-        ({"blob": {"len": 3}}, "raw bytes"),
+        ({"blob": {"len": 3}}, "blobs are not supported"),
         ({"blob": {"len": -3}}, "blob.len"),
     ],
 )
@@ -340,7 +340,7 @@ def test_a_payload_too_deep_for_the_stack_is_not_sent() -> None:
     deep: list[Any] = []
     for _ in range(100_000):
         deep = [deep]
-    with pytest.raises(FrameError, match="cannot be sent"):
+    with pytest.raises(FrameError, match="cannot send"):
         encode(1, "res", "x", {"a": deep})
 
 

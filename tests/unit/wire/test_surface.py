@@ -45,11 +45,11 @@ def test_arguments_that_an_operation_does_not_take_are_named() -> None:
         "to": "a", "text": "b", "expires_s": 5400, "child": "c",
     }  # fmt: skip
     for given, said in (
-        ({"to": "a"}, "send needs text"),
-        ({"to": "a", "text": 1}, "send takes text as text, not 1"),
-        ({"to": "a", "text": "b", "quiet": "yes"}, 'send takes quiet as true or false, not "yes"'),
-        ({"to": "a", "text": "b", "expires": "later"}, "send takes expires as a length of time"),
-        ({"to": "a", "text": "b", "from": "c"}, 'send has no argument "from"; it has to, text'),
+        ({"to": "a"}, "send: 'text' is required"),
+        ({"to": "a", "text": 1}, "send: 'text' must be a string, not 1"),
+        ({"to": "a", "text": "b", "quiet": "yes"}, "send: 'quiet' must be true or false, not \"yes\""),
+        ({"to": "a", "text": "b", "expires": "later"}, "send: 'expires' must be a duration"),
+        ({"to": "a", "text": "b", "from": "c"}, 'send: unknown argument "from"; valid arguments: to, text'),
     ):
         with pytest.raises(BadRequest, match=re.escape(said)):
             send.payload(given)

@@ -197,7 +197,7 @@ def test_doctor_reports_a_key_that_everybody_may_read(desk):
 )
 def test_a_certificate_must_name_exactly_one_node(desk, cluster, uris):
     issue(cluster, desk, *uris)
-    assert "does not name one node" in refusal(desk, "serve", "--check")
+    assert "must have exactly one node URI" in refusal(desk, "serve", "--check")
 
 
 @pytest.mark.parametrize("key", ["ca_file", "cert_file", "key_file"])

@@ -262,7 +262,7 @@ async def test_a_namesake_of_a_peer_is_not_that_peer(single, other):
     namesake = NatsTransport(single.start([*ALL, other]).settings(other, **PATIENT), [BOB])
     async with serving(node(single, BOB, ANN)) as at_bob, serving(namesake):
         await eventually(lambda: "its peers file" in namesake.statistics()["peers"][0]["why"])
-        with pytest.raises(NotSentError, match="its peers file does not name"):
+        with pytest.raises(NotSentError, match="this node is not in its peers file"):
             await namesake.request(BOB.name, b"hello", PATIENT_S)
         assert at_bob.requests == at_bob.changes == []
 

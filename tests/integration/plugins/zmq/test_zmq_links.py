@@ -91,7 +91,7 @@ async def test_a_stopped_process_is_noticed_within_the_bound_and_taken_back(dial
                 assert await transport.request(other.name, b"x", PATIENT_S) == b"ann.near asked x"
                 os.kill(far.pid, signal.SIGSTOP)
                 try:
-                    assert "nothing was heard from it" in await unknown(transport, other.name)
+                    assert "no response for" in await unknown(transport, other.name)
                     await until_down(own, other.name)
                 finally:
                     os.kill(far.pid, signal.SIGCONT)

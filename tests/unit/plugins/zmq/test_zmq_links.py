@@ -115,7 +115,7 @@ async def test_nobody_listens(near: Node, far: Node) -> None:
         said = await refused(transport, far.name)
     assert "bob.far is not connected: " in said
     assert f"{far.listens}" in said
-    assert "nobody listens there, or it cannot be reached" in said
+    assert "connection refused, or host unreachable" in said
     assert said.endswith("; nothing was sent")
 
 
@@ -123,7 +123,7 @@ async def test_a_name_that_cannot_be_resolved(near: Node, far: Node) -> None:
     transport = near.to(far.peer(address="tcp://no-such-host.invalid:7710"))
     async with serving(transport):
         await dialled(transport)
-        assert "the name no-such-host.invalid cannot be resolved" in await refused(transport, far.name)
+        assert "cannot resolve no-such-host.invalid" in await refused(transport, far.name)
 
 
 async def test_a_name_server_that_does_not_answer_holds_up_no_other_peer_and_no_end(
@@ -147,7 +147,7 @@ async def test_a_name_server_that_does_not_answer_holds_up_no_other_peer_and_no_
         async with serving(far.to(near.peer())), serving(transport) as inbound:
             await until_up(inbound, far.name)
             await eventually(lambda: sum(bool(peer.failures) for peer in transport.statistics().peers) == len(slow))
-            assert "no name server has answered within 0.3s" in await refused(transport, slow[0].name)
+            assert "DNS lookup timed out after 0.3s" in await refused(transport, slow[0].name)
             assert trio.to_thread.current_default_thread_limiter().borrowed_tokens == 0
         assert set(asked.values()) == {1}, "each has one thread"
     finally:
@@ -185,7 +185,7 @@ async def test_a_wrong_server_key_fails_and_names_the_handshake(
             said = await refused(transport, far.name, NEVER_S)
         assert transport.statistics().peers[0].failures["wrong server key"] >= 1
         await eventually(lambda: server.statistics().refused.get("another server's key", 0) >= 1)
-    assert "the handshake failed: it ended the connection, most likely because its key is not the one" in said
+    assert "the handshake failed: its key probably differs from the one" in said
 
 
 async def test_a_key_that_is_not_on_the_list_is_refused_and_told_so(near: Node, far: Node) -> None:
@@ -197,7 +197,7 @@ async def test_a_key_that_is_not_on_the_list_is_refused_and_told_so(near: Node, 
         said = await refused(transport, far.name)
         assert transport.statistics().peers[0].failures["not on its list"] >= 1
         assert server.statistics().refused["unknown key"] >= 1
-    assert "the handshake failed: this node's key is not on its list of peers" in said
+    assert "the handshake failed: this node's key is not in its peers file" in said
     assert inbound.changes == []
     assert inbound.requests == []
 
@@ -220,7 +220,7 @@ async def test_what_listens_is_no_node(near: Node, far: Node) -> None:
         transport = near.to(far.peer(address=address))
         async with serving(transport):
             await dialled(transport)
-            assert "what listens there is no sotbus node, or not encrypted" in await refused(transport, far.name)
+            assert "the listener is not a sotbus node, or is not encrypted" in await refused(transport, far.name)
 
 
 async def test_what_listens_never_answers(near: Node, far: Node, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -233,7 +233,7 @@ async def test_what_listens_never_answers(near: Node, far: Node, monkeypatch: py
         transport = near.to(far.peer(address=address))
         async with serving(transport):
             await dialled(transport)
-            await until_told(transport, far.name, "it took the connection and did not answer in time")
+            await until_told(transport, far.name, "the handshake timed out")
 
 
 async def test_a_peer_that_never_dialled(near: Node, far: Node, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -242,7 +242,7 @@ async def test_a_peer_that_never_dialled(near: Node, far: Node, monkeypatch: pyt
     async with serving(transport):
         with trio.fail_after(PATIENT_S):
             said = await refused(transport, near.name, NEVER_S)
-    assert said == "ann.near is not connected: it has not dialled in; nothing was sent"
+    assert said == "ann.near is not connected: waiting for it to connect; nothing was sent"
 
 
 async def test_one_that_tries_again_at_once_lets_others_run(near: Node, far: Node) -> None:
@@ -268,10 +268,10 @@ async def test_a_request_to_a_stranger_or_without_time_or_too_large_is_not_sent(
     inbound = FakeInbound()
     async with serving(far.to(near.peer()), inbound), serving(transport) as own:
         await until_up(own, far.name)
-        assert "no link leads to eve.far" in await refused(transport, "eve.far")
+        assert "no link to eve.far" in await refused(transport, "eve.far")
         for seconds in (0.0, -1.0):
-            assert "there is no time left to ask bob.far" in await refused(transport, far.name, seconds)
-        with pytest.raises(NotSentError, match=r"the request has 1114113 bytes, and a link carries 1114112"):
+            assert "timed out before contacting bob.far" in await refused(transport, far.name, seconds)
+        with pytest.raises(NotSentError, match=r"too large for a link: 1114113 bytes \(limit: 1114112\)"):
             await transport.request(far.name, bytes(frames.MAX_BODY_BYTES + 1), 5.0)
         largest = os.urandom(frames.MAX_BODY_BYTES)
         assert await transport.request(far.name, largest, PATIENT_S) == largest
@@ -298,13 +298,13 @@ async def test_a_plain_client_is_refused_and_others_are_served(near: Node, far: 
 
 def test_a_listener_without_an_allow_list_or_a_key_does_not_start(far: Node, near: Node) -> None:
     listens = Settings(listen=far.listens)
-    with pytest.raises(BadRequest, match="nobody is on its list of peers, so nobody may come") as caught:
+    with pytest.raises(BadRequest, match="this node has no peers") as caught:
         ZmqTransport(far.name, far.key, (), listens)
     assert "sotbus keys trust" in caught.value.hint
-    with pytest.raises(BadRequest, match="it has no key of its own") as caught:
+    with pytest.raises(BadRequest, match="this node has no key") as caught:
         ZmqTransport(far.name, None, (), listens)
     assert "sotbus keys new" in caught.value.hint
-    with pytest.raises(BadRequest, match="this node has peers and no key of its own"):
+    with pytest.raises(BadRequest, match="this node has peers but no key"):
         ZmqTransport(far.name, None, (near.peer(),), Settings())
 
 
@@ -320,7 +320,7 @@ async def test_without_a_zap_handler_nobody_gets_in(near: Node, far: Node, monke
 
 async def test_an_address_that_another_has_is_said(near: Node, far: Node) -> None:
     async with serving(far.to(near.peer())):
-        with pytest.raises(SotbusError, match=r"the node cannot listen on tcp://127.0.0.1:\d+: Address already in use"):
+        with pytest.raises(SotbusError, match=r"cannot listen on tcp://127.0.0.1:\d+: Address already in use"):
             await far.to(near.peer()).serve(FakeInbound())
 
 
@@ -389,7 +389,7 @@ async def test_a_request_does_not_wait_for_a_whole_dial_into_a_void(
             for seconds, waited_s in ((NEVER_S, 1.0), (0.4, 0.2)):
                 began = time.monotonic()
                 with trio.fail_after(PATIENT_S):
-                    assert f"{address} is being dialled" in await refused(transport, far.name, seconds)
+                    assert f"connecting to {address}" in await refused(transport, far.name, seconds)
                 assert time.monotonic() - began > waited_s - 0.05
 
 
@@ -438,7 +438,7 @@ async def test_a_connection_that_breaks_leaves_its_requests_unknown_at_once(line
         await own.until(lambda inbound: bool(inbound.requests))
         proxy.cut()
     assert len(said) == 2
-    assert all("ended before the answer came" in text and text.endswith("the outcome is unknown") for text in said)
+    assert all("closed before it responded" in text and text.endswith("the outcome is unknown") for text in said)
     await until_up(own, far.name)
     await until_up(slow, near.name)
     assert await one.request(far.name, b"again", PATIENT_S) == b"again"
@@ -449,7 +449,7 @@ async def test_a_connection_that_breaks_leaves_its_requests_unknown_at_once(line
 async def test_a_line_that_goes_silent_is_seen_within_the_bound(line: Line, near: Node, far: Node) -> None:
     one, _, own, slow, proxy = line
     proxy.stall()
-    assert "nothing was heard from it for 2s" in await unknown(one, far.name)
+    assert "no response for 2s" in await unknown(one, far.name)
     await until_down(own, far.name)
     await until_down(slow, near.name)
     proxy.go()
@@ -465,7 +465,7 @@ async def test_a_listener_that_comes_back_is_found_again(near: Node, far: Node) 
                 await until_up(own, far.name)
                 assert await transport.request(far.name, b"%d" % number, PATIENT_S) == b"%d" % number
             await until_down(own, far.name)
-            await until_told(transport, far.name, "it said goodbye: it stops", "nobody listens")
+            await until_told(transport, far.name, "it disconnected: its node is stopping", "connection refused")
     assert transport.statistics().peers[0].connects == 3
 
 
@@ -583,7 +583,7 @@ async def test_a_request_that_the_first_of_two_links_does_not_take_goes_over_the
         link, pending = await transport._send(state, b"x", trio.current_time() + 5)
         assert (link.way, sent) == ("accepted", [frames.encode(Kind.REQUEST, pending.number, b"x")])
         link._send = broken
-        with pytest.raises(NotSentError, match="has ended; nothing was sent"):
+        with pytest.raises(NotSentError, match="is closed; nothing was sent"):
             await transport._send(state, b"x", trio.current_time() + 5)
 
 
@@ -599,7 +599,7 @@ async def test_a_request_to_a_connection_that_has_just_ended_is_not_sent(line: L
     [state] = one._book
     [link] = state.links
     proxy.cut()
-    with pytest.raises(NotSentError, match="has ended; nothing was sent"):
+    with pytest.raises(NotSentError, match="is closed; nothing was sent"):
         ask_on_and_on(link)
     assert not state.links
 
@@ -641,7 +641,7 @@ async def test_what_a_dialler_says_last_is_heard_though_its_connection_takes_no_
             last.send(frames.encode(Kind.ANSWER, pending.number, b"y"))
             last.send(frames.encode(Kind.BYE, Reason.STOPPING))
 
-        with pytest.raises(NotSentError, match="has ended; nothing was sent"):
+        with pytest.raises(NotSentError, match="is closed; nothing was sent"):
             ask_on_and_on(link)
         assert (pending.answer, link.kind) == (b"y", "bye")
 
@@ -731,7 +731,7 @@ async def test_a_link_that_no_socket_is_left_for_fails_and_ends_nothing(
     transport = near.to(far.peer())
     async with serving(transport) as own:
         await dialled(transport)
-        assert "this node cannot open another socket: Too many open files" in await refused(transport, far.name)
+        assert "cannot open another socket: Too many open files" in await refused(transport, far.name)
         full = False
         async with serving(far.to(near.peer())):
             await until_up(own, far.name)
@@ -767,7 +767,7 @@ async def test_an_address_that_libzmq_does_not_take_fails_and_ends_nothing(
     transport = near.to(far.peer())
     async with serving(transport):
         await dialled(transport)
-        assert "tcp://no address:1 cannot be dialled from here: " in await refused(transport, far.name)
+        assert "cannot connect to tcp://no address:1: " in await refused(transport, far.name)
 
 
 # Bounds
@@ -782,7 +782,7 @@ async def test_past_the_bound_in_flight_a_request_is_busy(near: Node, far: Node)
             for _ in range(3):
                 nursery.start_soon(unknown, transport, far.name, 3.0)
             await slow.until(lambda one: len(one.requests) == 3)
-            with pytest.raises(NotSentError, match=r"3 requests to bob\.far wait for an answer already") as caught:
+            with pytest.raises(NotSentError, match=r"requests to bob\.far are in progress \(3\)") as caught:
                 await transport.request(far.name, b"x", PATIENT_S)
             assert caught.value.code == "busy"
         assert [link._pending for state in transport._book for link in state.links] == [{}]
@@ -800,7 +800,7 @@ async def test_a_peer_that_asks_on_and_on_is_told_to_wait(near: Node, far: Node)
             for _ in range(8):
                 nursery.start_soon(unknown, transport, far.name)
             await slow.until(lambda one: len(one.requests) == 8)
-            with pytest.raises(NotSentError, match=r"bob\.far has as much under way as may be") as caught:
+            with pytest.raises(NotSentError, match=r"bob\.far has too many requests in progress") as caught:
                 await transport.request(far.name, b"x", PATIENT_S)
             assert caught.value.code == "busy"
             nursery.cancel_scope.cancel()
@@ -823,7 +823,7 @@ async def test_an_answer_that_cannot_be_made_is_told_and_ends_nothing(
     async with serving(far.to(near.peer()), FakeInbound(answer)), serving(transport) as own:
         await until_up(own, far.name)
         for request in (b"raise the secret", b"too large"):
-            with pytest.raises(OutcomeUnknownError, match="took the request and has no answer to it"):
+            with pytest.raises(OutcomeUnknownError, match="received the request but failed to respond"):
                 await transport.request(far.name, request, PATIENT_S)
         assert await transport.request(far.name, b"x", PATIENT_S) == b"x"
         assert len(own.changes) == 1

@@ -88,8 +88,8 @@ def test_what_is_no_frame_is_said(data: bytes, error: type[MalformedError]) -> N
 
 def test_a_goodbye_is_understood_in_any_version() -> None:
     assert frames.decode(b"\x07\x09" + (4).to_bytes(8, "big") + b"more") == Frame(Kind.BYE, Reason.VERSION, b"more")
-    assert "speaks another version" in frames.reason_words(Reason.VERSION)
-    assert frames.reason_words(99) == "its reason 99 is not known here"
+    assert "incompatible link protocol" in frames.reason_words(Reason.VERSION)
+    assert frames.reason_words(99) == "unknown reason code 99"
     assert all(reason.words for reason in Reason)
 
 
@@ -329,9 +329,9 @@ ONE, TWO, THREE = ("1" * 40, "2" * 40, "3" * 40)
     ("peers", "said"),
     [
         ([Peer("a", "x", ONE), Peer("a", "X", TWO)], "the peer a.X is listed twice"),
-        ([Peer("a", "x", ONE), Peer("b", "y", ONE)], "the peers a.x and b.y have one public key"),
+        ([Peer("a", "x", ONE), Peer("b", "y", ONE)], "the peers a.x and b.y have the same public key"),
         ([Peer("ann", "NEAR", ONE)], "the peer ann.NEAR is this node itself"),
-        ([Peer("a", "x", THREE)], "the public key of the peer a.x is this node's own"),
+        ([Peer("a", "x", THREE)], "the peer a.x has this node's own public key"),
         ([Peer("a", "x", "short")], "the public key of the peer a.x is not 40 characters of Z85"),
         ([Peer("a", "x", ONE, "peer", "x:1")], "the address of the peer a.x is 'x:1'; expected tcp://HOST:PORT"),
     ],
@@ -605,7 +605,7 @@ async def test_a_late_answer_is_dropped_and_counted(link: Link, ended: Ended) ->
 async def test_a_goodbye_ends_the_link_with_the_peers_reason(link: Link, ended: Ended) -> None:
     link.receive(frames.encode(Kind.BYE, Reason.REMOVED))
     assert ended == [("bye", None)]
-    assert link.why == "it said goodbye: its list no longer has this node's key"
+    assert link.why == "it disconnected: this node's key was removed from its peers file"
     link.close("again", "once more")
     assert len(ended) == 1
 

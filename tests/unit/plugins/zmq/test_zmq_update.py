@@ -80,7 +80,7 @@ async def test_a_removed_peer_is_cut_off_at_once_told_why_and_does_not_come_back
         async with trio.open_nursery() as nursery:
 
             async def ask() -> None:
-                with pytest.raises(OutcomeUnknownError, match="it was taken off this node's list"):
+                with pytest.raises(OutcomeUnknownError, match="it was removed from the peers file"):
                     await server.request(one.name, b"x", 30.0)
 
             nursery.start_soon(ask)
@@ -92,7 +92,7 @@ async def test_a_removed_peer_is_cut_off_at_once_told_why_and_does_not_come_back
         await eventually(lambda: client.statistics().peers[0].failures.get("not on its list", 0) >= 2)
         assert client.statistics().peers[0].failures["bye"] == 1
         assert server.statistics().refused["unknown key"] >= 2
-        with pytest.raises(NotSentError, match="this node's key is not on its list"):
+        with pytest.raises(NotSentError, match="this node's key is not in its peers file"):
             await client.request(hub.name, b"x", PATIENT_S)
         assert inbound.changes[-1] == ("down", one.name)
         assert await server.request(two.name, b"x", PATIENT_S) == b"x"
@@ -120,7 +120,7 @@ async def test_an_empty_list_is_taken_and_nobody_may_come(hub: Node, one: Node) 
         update(server, [])
         await eventually(lambda: client.statistics().peers[0].failures.get("not on its list", 0) >= 1)
         assert inbound.peers == set()
-    with pytest.raises(BadRequest, match="nobody is on its list"):
+    with pytest.raises(BadRequest, match="has no peers"):
         await server.serve(FakeInbound())
 
 
@@ -224,7 +224,7 @@ async def test_a_node_without_key_and_peers_waits_for_both(hub: Node, one: Node)
     async with serving(hub.to(one.peer())), trio.open_nursery() as nursery:
         nursery.start_soon(client.serve, inbound)
         await trio.testing.wait_all_tasks_blocked()
-        with pytest.raises(BadRequest, match="no key of its own"):
+        with pytest.raises(BadRequest, match="no key"):
             update(client, [hub.peer()])
         update(client, [hub.peer()], one.key)
         await until_up(inbound, hub.name)
