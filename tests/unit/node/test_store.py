@@ -117,7 +117,7 @@ def test_an_older_file_is_migrated_and_keeps_what_it_has(store: Store, path: Pat
 def test_a_migration_that_fails_changes_nothing(store: Store, path: Path) -> None:
     store.intend([intent("1")])
     store.close()
-    with pytest.raises(StoreError, match="cannot use .*: near"):
+    with pytest.raises(StoreError, match=r"cannot use .*: near"):
         Store(str(path), migrations=(*MIGRATIONS, *MORE, ("NONSENSE",)))
     before = Store(str(path))
     assert before.intent_of("1") == intent("1")
