@@ -169,4 +169,4 @@ def number(value: Any) -> int:
 def number_of_bytes(value: Any) -> int:
     if type(value) is int and 0 < value <= 2**30:
         return value
-    raise ValueError("an integer of bytes from 1 to 1073741824")
+    raise ValueError("a whole number of bytes from 1 to 1073741824")

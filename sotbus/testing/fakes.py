@@ -229,7 +229,7 @@ class FakeTransport:
             self.lose_answers -= 1
             await trio.sleep_forever()
         receive.close()
-        raise OutcomeUnknownError(f"no answer from {node} within {seconds(deadline_s)}")
+        raise OutcomeUnknownError(f"no response from {node} within {seconds(deadline_s)}")
 
     async def serve(self, inbound: Inbound) -> None:
         """Handle requests from the other end concurrently, until cancelled."""

@@ -114,15 +114,15 @@ def test_a_folder_may_begin_with_a_tilde(file: Path, monkeypatch: pytest.MonkeyP
         ),
         (
             '[message]\nmax_bytes = "5"\n',
-            "2: [message] max_bytes is '5'; expected an integer of bytes from 1 to 1073741824",
+            "2: [message] max_bytes is '5'; expected a whole number of bytes from 1 to 1073741824",
         ),
         (
             "message.max_bytes = 0\n",
-            "1: [message] max_bytes is 0; expected an integer of bytes from 1 to 1073741824",
+            "1: [message] max_bytes is 0; expected a whole number of bytes from 1 to 1073741824",
         ),
         (
             "[message]\nmax_bytes = 0x" + "f" * 5000 + "\n",
-            "2: [message] max_bytes is a number with thousands of digits; expected an integer of bytes from 1 to "
+            "2: [message] max_bytes is a number with thousands of digits; expected a whole number of bytes from 1 to "
             "1073741824",
         ),
         ("[comm]\ntrust_owner = ''\n", "2: [comm] trust_owner is ''; expected a user name in quotes, or a uid"),
