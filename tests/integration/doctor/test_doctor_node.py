@@ -113,7 +113,7 @@ def test_a_node_that_holds_the_folder_and_cannot_be_asked_is_a_fault(own: World)
         check = checked(place)
     finally:
         lock.release()
-    assert (check.status, f"a node serves the comm folder {own.home} already" in check.text) == (FAULT, True)
+    assert (check.status, f"already serving the comm folder {own.home}" in check.text) == (FAULT, True)
     Path(runtime, "sotbus.lock").write_text(
         json.dumps({"comm_home": str(own.home), "socket": f"{runtime}/sotbus.sock"})
     )
@@ -129,7 +129,7 @@ def test_a_node_is_found_by_its_lock_in_the_comm_folder_when_its_runtime_folder_
         check = checked(place)
     finally:
         lock.release()
-    assert (check.status, f"a node serves the comm folder {own.home} already" in check.text) == (FAULT, True)
+    assert (check.status, f"already serving the comm folder {own.home}" in check.text) == (FAULT, True)
     assert checked(place_of(own, NO_TOPOLOGY)).status == OK
 
 

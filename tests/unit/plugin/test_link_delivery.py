@@ -262,7 +262,7 @@ def test_a_request_of_exactly_the_bound_is_carried() -> None:
 
 
 def test_a_request_of_another_version_is_refused() -> None:
-    with pytest.raises(BadRequest, match=f"version 9, and this node speaks version {VERSION}"):
+    with pytest.raises(BadRequest, match=f"version 9; this node uses version {VERSION}"):
         decode_request(b'{"v":9,"op":"comm.file","payload":{}}')
     with pytest.raises(BadRequest, match="no op"):
         decode_request(b'{"v":1,"op":7,"payload":{}}')

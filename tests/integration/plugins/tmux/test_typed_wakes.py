@@ -115,7 +115,7 @@ def test_of_five_panes_only_the_one_with_a_free_prompt_is_typed_into_and_once(pa
         panes.send(handle)
     until(lambda: panes.keys("free") == WOKEN)
     prompts = {"the prompt contains a draft", "the screen is still changing", "the screen shows no prompt"}
-    until(lambda: panes.why_not() == {*prompts, "no waker reaches it now"})
+    until(lambda: panes.why_not() == {*prompts, "no waker can reach it"})
     assert panes.keys("copying") == ""
     panes.tmux("send-keys", "-t", "copying", "-X", "cancel")
     until(lambda: panes.keys("copying") == WOKEN)
