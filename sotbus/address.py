@@ -123,20 +123,24 @@ def parse(text: str) -> Address:
     *Errors*: BadRequest that names what is wrong.
     """
     if text.startswith("@"):
-        raise _bad(text, "it begins with @", "@name is a handle: sotbus send @name; an address is NAME or NAME@NODE")
+        raise _bad(
+            text,
+            "it begins with @",
+            "an address is NAME or NAME@NODE; to send to a handle, run 'sotbus send @name TEXT'",
+        )
     if text.count("@") > 1:
         raise _bad(text, "it has more than one @", "an address is NAME, ID, NAME@NODE or ID@NODE")
     name, at, node = text.partition("@")
     if at and not NODE.fullmatch(node):
-        raise _bad(text, f"{quoted(node)} is not the name of a node", "a node is <user>.<host>, a host or a nickname")
+        raise _bad(text, f"{quoted(node)} is not a valid node name", "a node is <user>.<host>, a host or a nickname")
     return Address(_recipient(text, name), node)
 
 
 def _recipient(text: str, name: str) -> Recipient:
     if not name.strip():
-        raise _bad(text, "it names nobody")
+        raise _bad(text, "the name is empty")
     if name != name.strip() or has_controls(name):
-        raise _bad(text, "it has blanks at its ends, or control characters")
+        raise _bad(text, "it has leading or trailing whitespace, or control characters")
     if len(name) > MAX_NAME:
         raise _bad(text, f"it is longer than {MAX_NAME} characters")
     uuid = UUID.match(name)
@@ -144,9 +148,9 @@ def _recipient(text: str, name: str) -> Recipient:
         return _by_id(text, name)
     kind, colon, _ = name.partition(":")
     if colon and kind.lower() in PREFIXES:
-        raise _bad(text, f"an address has no {kind}: before it", "write the ID or the name alone")
+        raise _bad(text, f"the prefix {kind}: is not allowed", "give the ID or name without a prefix")
     if name.startswith("/"):
-        raise _bad(text, "a subagent's address begins with its parent's ID")
+        raise _bad(text, "a subagent's address must begin with its parent's ID")
     return Name(name)
 
 
@@ -155,12 +159,12 @@ def _by_id(text: str, name: str) -> Instance | Subagent:
     parent, slash, child = name.partition("/")
     uuid, tilde, number = parent.partition("~")
     if tilde and not FORK.fullmatch(number):
-        raise _bad(text, f"{quoted(number)} is not the number of a fork", "forks of a session are ID~2, ID~3, ...")
+        raise _bad(text, f"{quoted(number)} is not a valid fork number", "forks of a session are ID~2, ID~3, ...")
     instance = Instance(uuid.lower(), int(number) if tilde else 1)
     if not slash:
         return instance
     if not is_child(child):
-        raise _bad(text, f"{quoted(child)} does not name a subagent", "a subagent's address is ID/NAME")
+        raise _bad(text, f"{quoted(child)} is not a valid subagent name or ID", "a subagent's address is ID/NAME")
     return Subagent(instance, child)
 
 

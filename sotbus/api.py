@@ -1,7 +1,7 @@
 """Everything that a plugin may import from sotbus: ``__all__`` is public, and every other module is private.
 
-A lock manager is made by commands that must start fast, so a name is imported when it is first asked for: a plugin that
-takes only :class:`FlockManager` and :class:`Mount` from here loads neither pluggy nor trio.
+Names are imported lazily, because commands that must start fast create lock managers: a plugin that
+imports only :class:`FlockManager` and :class:`Mount` from here loads neither pluggy nor trio.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""All errors, each with a ``code``, an ``exit_status`` and a text.
+"""The exceptions of sotbus, each with a ``code``, an ``exit_status`` and a message.
 
-Scripts match the texts that the sot-comm specification prescribes, so a remedy goes into ``hint``, for its own line.
+Scripts match the messages that the sot-comm specification prescribes, so remedies go in a separate ``hint``.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ class SotbusError(Exception):
     """Base of every error that sotbus raises on purpose.
 
     ``code`` is for programs and does not change; ``hint`` is a remedy or ``""``. With ``outcome_unknown`` the request
-    may have been carried out all the same.
+    may have been carried out despite the error.
     """
 
     code = "internal"
@@ -49,23 +49,23 @@ class BadHandle(SotbusError):
 
 
 class TooLarge(SotbusError):
-    """A text is over the configured bound; both numbers are in the text."""
+    """A text exceeds the configured size limit; the message gives both sizes."""
 
     code = "too_large"
 
 
 class ConfigError(BadRequest):
-    """The configuration file cannot be used; the text names file, table, key and what was expected."""
+    """The configuration file cannot be used; the message names the file, table, key and expected value."""
 
 
 class FolderError(SotbusError):
-    """The comm folder cannot be made or used."""
+    """The comm folder cannot be created or used."""
 
     code = "file_failed"
 
 
 class RegistryUnreadable(SotbusError):
-    """No good read of registry.json within its tries. Never the same as "absent" (sot-comm v1, registry.json)."""
+    """registry.json could not be read, even after retries. This never means that a handle is absent."""
 
     code = "file_failed"
 
@@ -77,7 +77,7 @@ class RegistryWriteFailed(SotbusError):
 
 
 class RegistryLockFailed(RegistryWriteFailed):
-    """The registry lock was not taken within its bound; the text names the holder and the recovery."""
+    """The registry lock could not be acquired in time; the message names the holder and how to recover."""
 
 
 class NotJoined(SotbusError):
@@ -87,13 +87,13 @@ class NotJoined(SotbusError):
 
 
 class GateRefused(NotJoined):
-    """Another agent runs between this process and the session whose identity it was handed (agent gate)."""
+    """Another agent runs between this process and the session whose identity it inherited."""
 
     code = "op_denied"
 
 
 class SlotTaken(SotbusError):
-    """A join would take a slot or a handle that belongs to another session; nothing was written."""
+    """A join would take a self file or a handle that belongs to another session; nothing was written."""
 
     code = "held_by_row"
     exit_status = EX_SLOT
@@ -106,14 +106,16 @@ class NotHere(SotbusError):
 
 
 class NoLiveSession(SotbusError):
-    """The handle is listed and nobody runs it."""
+    """The handle is in the registry, but no live session holds it."""
 
     code = "no_live_session"
 
 
 class FilingFailed(SotbusError):
-    """The line was not filed, or with ``outcome_unknown`` may be: a failed write was not cut back, or a node did not
-    answer."""
+    """The message was not filed.
+
+    With ``outcome_unknown`` it may have been: a failed write could not be rolled back, or a node did not answer.
+    """
 
     code = "file_failed"
 
@@ -123,52 +125,52 @@ class CannotAppend(FilingFailed):
 
 
 class Conflict(SotbusError):
-    """A message ID came again with another text or for another mailbox; nothing was filed."""
+    """A message ID was reused with a different text or mailbox; nothing was filed."""
 
     code = "conflict"
 
     @classmethod
     def of(cls, message_id: str) -> Conflict:
-        """The refusal of this ID."""
+        """The error for a reuse of this ID."""
         return cls(
-            f"the message ID {message_id} is that of another message (another sender, text or mailbox); "
+            f"the message ID {message_id} is already used by a message with a different sender, text or mailbox; "
             "nothing was filed"
         )
 
 
 class MountHung(SotbusError):
-    """A file system did not answer within its bound, as a hard NFS mount whose server is away."""
+    """A file system did not respond in time, for example a hard NFS mount whose server is down."""
 
     code = "timeout"
 
 
 class InboxLockHeld(FilingFailed):
-    """The inbox lock was held past the bound; nothing was appended."""
+    """Timed out waiting for the inbox lock; nothing was appended."""
 
 
 class InboxBusy(SotbusError):
-    """A writer held the inbox lock past a reader's bound; nothing was read."""
+    """Timed out waiting for a writer to release the inbox lock; nothing was read."""
 
     code = "busy"
     exit_status = EX_TRY_AGAIN
 
 
 class Busy(SotbusError):
-    """Too many requests are under way; nothing was done, and it may be tried again."""
+    """Too many requests are in progress; nothing was done, and it is safe to retry."""
 
     code = "busy"
     exit_status = EX_TRY_AGAIN
 
 
 class NoThread(Busy):
-    """The system has no further thread for this process; nothing was done, and it may be tried again."""
+    """The process cannot start another thread; nothing was done, and it is safe to retry."""
 
 
 class Refused(SotbusError):
-    """Another node's or daemon's refusal, with its text and code.
+    """A node or daemon refused the request; the message and code are its own.
 
-    ``candidates`` are addresses, where several recipients fit; each of them can be sent to. ``nodes`` could not be
-    asked. ``unattested``: the node cannot tell which session has asked.
+    ``candidates`` lists the addresses that match an ambiguous name. ``nodes`` lists the nodes that could not be asked.
+    ``unattested`` is true if the node could not identify the calling session.
     """
 
     candidates: tuple[str, ...] = ()
@@ -182,12 +184,12 @@ class Refused(SotbusError):
 
 
 class NeedsNode(SotbusError):
-    """The request needs this box's node, and none can be reached."""
+    """The request needs this box's node, which cannot be reached."""
 
     code = "unavailable"
 
 
 class PluginError(SotbusError):
-    """A plugin cannot be loaded, or raised what its contract does not allow; the text names it and its distribution."""
+    """A plugin cannot be loaded, or raised an unexpected exception; the message names it and its distribution."""
 
     code = "internal"

@@ -177,7 +177,8 @@ def _open_after_lease(path: str, flags: int, mode: int, opener: Callable[[str, i
         except BlockingIOError as error:
             if time.monotonic() >= deadline:
                 raise OSError(
-                    errno.EAGAIN, f"another process, or an NFS client, holds a lease on it for more than {LEASE_S:g}s"
+                    errno.EAGAIN,
+                    f"another process, or an NFS client, has held a lease on it for more than {LEASE_S:g}s",
                 ) from error
 
 
@@ -185,5 +186,5 @@ def _check(mode: int) -> None:
     """*Errors*: OSError with the kind of file, unless it is a regular one."""
     if stat.S_ISREG(mode):
         return
-    what = next((name for is_kind, name in _KINDS if is_kind(mode)), "something else")
+    what = next((name for is_kind, name in _KINDS if is_kind(mode)), "a special file")
     raise OSError(errno.EINVAL, f"it is {what}, not a regular file")

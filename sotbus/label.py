@@ -45,7 +45,7 @@ def clean_from(raw: str) -> str:
     """The name that an anonymous sender gives itself. *Errors*: :class:`BadSender`; the caller can choose another."""
     label = clean(raw)
     if label is None or ":" in raw or "/" in raw:
-        raise BadSender(f"not a sender's name: {quoted(raw)}", hint="use letters, digits, blanks")
+        raise BadSender(f"invalid sender name: {quoted(raw)}", hint="use letters, digits and spaces")
     return label
 
 

@@ -155,5 +155,5 @@ class Mail:
         self._bus._call(self._handoff.confirm, confirms=True)
 
     def close(self) -> None:
-        """End the iteration; an unconfirmed message will come again."""
+        """End the iteration; an unconfirmed message will be returned again."""
         self._bus._portal.soon(self._handoff.close)

@@ -47,7 +47,7 @@ def duration_s(text: str, bare_s: int = 1) -> float:
     except ValueError:
         length_s = sum(float(number) * UNITS.get(unit, math.nan) for number, unit in _parts(text))
     if not 0 < length_s < math.inf:
-        raise ValueError(f"{quoted(text)} is not a duration above 0, such as 90s, 10m, 1h30m or 3d")
+        raise ValueError(f"{quoted(text)} is not a positive duration, such as 90s, 10m, 1h30m or 3d")
     return length_s
 
 
@@ -66,7 +66,7 @@ def whole_seconds(text: str) -> int:
     """A duration, rounded up to whole seconds. *Errors*: ValueError."""
     length_s = duration_s(text)
     if length_s > MAX_WHOLE_S:
-        raise ValueError(f"{quoted(text)} is too long; leave the duration out for no limit")
+        raise ValueError(f"{quoted(text)} is too long; omit the duration for no limit")
     return max(1, math.ceil(round(length_s, 6)))  # 1.1h is 3960.0000000000005
 
 
@@ -97,5 +97,5 @@ def time_s(text: str, now_s: float) -> float:
         try:
             found_s = now_s - duration_s(word.removesuffix(" ago"))
         except ValueError:
-            raise ValueError(f"{quoted(text)} is not a time; expected {examples}") from None
+            raise ValueError(f"{quoted(text)} is not a valid time; expected {examples}") from None
     return min(max(found_s, 0), LAST_S)

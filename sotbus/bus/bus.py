@@ -5,7 +5,7 @@
         async for message in bus.messages():
             print(message.sender, message.text)
 
-Whatever can block (a lock, a disk, a mount) runs in worker threads, at most three for a bus: one sends, one reads, one
+Blocking calls (locks, disks, mounts) run in at most three worker threads per bus: one sends, one reads, and one
 keeps the handle live. ``docs/python-api.md`` has the details.
 """
 
@@ -71,21 +71,21 @@ def open_bus(
     expertise: Sequence[str] = (),
     notify: Callable[[str], None] = log.warning,
 ) -> AbstractAsyncContextManager[Bus]:
-    """A bus for the block of an ``async with``.
+    """Open a bus, as an async context manager.
 
-    :param name: join as this handle, in a session of the program's own. Without it the program acts as the session that
-        it runs in, which must have joined (``sotbus join``).
+    :param name: join as this handle, in a separate session. By default the program acts as the session that it
+        runs in, which must have joined (``sotbus join``).
     :param comm_home: the comm folder; default ``$SOT_COMM_HOME``, the config's, or ``~/.sot-comm``.
     :param config: the configuration file; default ``$SOTBUS_CONFIG`` or the usual paths.
     :param project: a folder in the project to act for; default the working directory.
     :param expertise: what this program knows about, for the registry.
-    :param notify: receives notes and warnings for the person; may be called in any thread.
+    :param notify: receives notes and warnings for the user; may be called from any thread.
 
-    The handle is live while the block runs, and for ten minutes more. It stays this program's after the block, so that
-    mail waits for the next run; ``sotbus leave --name`` gives it back.
+    The handle is live while the block runs, and for ten minutes more. The program keeps it after the block, so that
+    mail waits for the next run; ``sotbus leave --name`` releases it.
 
-    *Errors*: ConfigError, PluginError, FolderError, BadHandle; NotJoined without a name; SlotTaken where another live
-    process of this box has the name; the registry's (RegistryUnreadable, RegistryWriteFailed).
+    *Errors*: ConfigError, PluginError, FolderError, BadHandle; NotJoined without a name; SlotTaken if another live
+    process on this box has the name; RegistryUnreadable, RegistryWriteFailed.
     """
     make = client_maker(name=name, comm_home=comm_home, config=config, project=project, notify=notify)
     return open_bus_over(make, join=name, expertise=expertise)
@@ -95,9 +95,9 @@ def open_bus(
 async def open_bus_over(
     make: Callable[[], Client], *, join: str | None = None, expertise: Sequence[str] = ()
 ) -> AsyncIterator[Bus]:
-    """:func:`open_bus` with given clients.
+    """:func:`open_bus` with a custom client factory.
 
-    :param make: makes clients of one session, one for each thread; called in a worker thread.
+    :param make: creates a client of the session for each thread; called in a worker thread.
     :param join: the handle to join as.
     """
     _check_trio()
@@ -177,14 +177,14 @@ def _enter(client: Client, join: str | None, expertise: Sequence[str]) -> str:
 
 
 class Bus(Replies):
-    """An open bus; :func:`open_bus` makes it. ``handle`` is this program's, without the ``@``.
+    """An open bus, returned by :func:`open_bus`. ``handle`` is this program's handle, without the ``@``.
 
-    Any task of the trio run may call it. Sends wait for each other, and so do reads. Messages that the node has to file
-    do not: many are under way at a time, over one connection that is kept until the bus is closed.
+    Any task in the trio run may use it. Direct sends are serialised, and so are reads. Sends through the node run
+    concurrently, over one connection that stays open until the bus is closed.
 
-    *Errors* of every method: RuntimeError outside of a trio task; TypeError for an argument that is no text;
-    :class:`BadRequest` once the block is left; :class:`MountHung` where the folder's file system does not answer within
-    the wait for its lock and ``comm.mount_wait_s`` (10 s).
+    *Errors* of every method: RuntimeError outside of a trio task; TypeError for an argument of the wrong type;
+    :class:`BadRequest` after the bus is closed; :class:`MountHung` if the folder's file system does not respond within
+    the lock timeout plus ``comm.mount_wait_s`` (10 s).
     """
 
     def __init__(
@@ -229,17 +229,17 @@ class Bus(Replies):
 
         :param to: ``@handle``, or an address. An address, and each of the options, needs the node.
         :param id: the message's ID. A repeat with the same ID files nothing and returns the first outcome.
-        :param key: the same, for a key that need only be unique for this sender and target.
+        :param key: an idempotency key: like ``id``, but it need only be unique for this sender and target.
         :param expires_s: mark the message as expired after this many seconds, rounded up.
         :param quiet: do not wake the recipient.
 
         *Durability*: when this returns, the line is on disk.
-        *Errors*: BadRequest, TooLarge, BadHandle; NotHere, NoLiveSession; NotJoined where the handle is no longer this
-        session's; InboxLockHeld past ``inbox_lock_wait_s`` (2 s); FilingFailed; NeedsNode;
-        Refused by the node. In each case nothing was filed, unless the error says ``outcome_unknown``.
-        *Cancellation*: a send that has not begun files nothing. One that has begun is waited for, and this returns its
-        result. Only where the mount hangs for longer than the lock's bound and 5 s is Cancelled raised; the message may
-        have been filed then, whole. A send to an address waits up to 20 s for the node.
+        *Errors*: BadRequest, TooLarge, BadHandle; NotHere, NoLiveSession; NotJoined if this session has lost its
+        handle; InboxLockHeld after ``inbox_lock_wait_s`` (2 s); FilingFailed; NeedsNode;
+        Refused by the node. In each case nothing was filed, unless the error has ``outcome_unknown``.
+        *Cancellation*: a send that has not begun files nothing. One that has begun completes and returns its
+        result. Cancelled is raised only if the mount hangs for longer than the lock timeout plus 5 s; the whole message
+        may then have been filed. A send to an address waits up to 20 s for the node.
         """
         self._check_open()
         _check_texts(to=to, text=text)
@@ -285,7 +285,7 @@ class Bus(Replies):
         return reply and replace(reply, bus=self)
 
     async def reply(self, message: Message, text: str) -> Sent:
-        """Write to the session that sent a message; to the sender's handle if the message has no ID.
+        """Reply to the session that sent a message, or to the sender's handle if the message has no ID.
 
         *Durability*, *Errors* and *Cancellation*: as :meth:`send`. Also Refused with ``not_recipient`` for another
         session's message, and with ``gone``, in which case the reply is kept with the message.
@@ -304,7 +304,7 @@ class Bus(Replies):
         """
         self._check_open()
         if not message.id:
-            raise BadRequest("only a message to an address can be acknowledged; this one came to a handle")
+            raise BadRequest("only a message with an ID can be acknowledged; this one was sent to a handle")
         await self._kept.call(AckRequest([message.id], note))
 
     async def receipt(self, message_id: str) -> MessageReceipt:
@@ -330,7 +330,7 @@ class Bus(Replies):
     async def resolve(self, address: str) -> Recipient:
         """The recipient that an address or ``@handle`` names; nothing is sent.
 
-        *Errors*: NeedsNode; Refused if it names nobody, or several, whose addresses are its ``candidates``.
+        *Errors*: NeedsNode; Refused if no recipient matches, or several do (see its ``candidates``).
         """
         self._check_open()
         _check_texts(address=address)
@@ -340,8 +340,8 @@ class Bus(Replies):
     async def broadcast(self, text: str) -> Filings:
         """File a copy for every other handle. Returns each handle with None, or with the error of its copy.
 
-        *Errors*: BadRequest, TooLarge, NotJoined: nothing was filed for anybody.
-        *Cancellation*: between two recipients; those before have their copy.
+        *Errors*: BadRequest, TooLarge, NotJoined: nothing was filed.
+        *Cancellation*: between recipients; copies that were already filed remain.
         """
         self._check_open()
         _check_texts(text=text)
@@ -360,14 +360,14 @@ class Bus(Replies):
 
     @asynccontextmanager
     async def poll(self, wait_s: float = 0) -> AsyncIterator[Sequence[Message]]:
-        """The new messages, oldest first, for the block of an ``async with``.
+        """An async context manager that yields the new messages, oldest first.
 
         :param wait_s: how long to wait for a message if there is none.
 
-        The cursor moves past them when the block ends without an exception. Otherwise the messages come again: each is
-        handled at least once.
+        The cursor moves past them when the block ends without an exception. Otherwise they are returned again, so each
+        is handled at least once.
 
-        *Errors*: InboxBusy past ``inbox_read_wait_s`` (3 s): poll again; NotJoined; SotbusError where the inbox cannot
+        *Errors*: InboxBusy after ``inbox_read_wait_s`` (3 s): poll again; NotJoined; SotbusError if the inbox cannot
         be read or, at the end of the block, the cursor cannot be written.
         *Cancellation*: the cursor does not move.
         """
@@ -400,16 +400,16 @@ class Bus(Replies):
         return [replace(message, bus=self) for message in found], confirm
 
     def messages(self, wait_s: float = math.inf) -> Mail:
-        """The new messages and those still to come, one by one: ``async for m in bus.messages()``.
+        """Iterate over new messages as they arrive: ``async for m in bus.messages()``.
 
         :param wait_s: end the iteration if the next message takes longer than this.
 
-        The cursor moves past a message when the next one is asked for. A program that dies, raises or leaves the loop
+        The cursor moves past a message when the next one is requested. A program that dies, raises or leaves the loop
         while it handles a message gets that one again, and only that one: each is handled at least once.
 
-        *Errors* of an iteration: NotJoined where the handle is no longer this session's; SotbusError where the inbox
+        *Errors* of an iteration: NotJoined if this session has lost its handle; SotbusError if the inbox
         cannot be read or the cursor cannot be written. The iteration may be continued after that.
-        *Cancellation*: the message that is being handled, or the next one, comes again.
+        *Cancellation*: the message that is being handled, or the next one, is returned again.
         """
         self._check_open()
         _check_wait(wait_s)
@@ -424,7 +424,7 @@ class Bus(Replies):
         return [Reader(box, self.handle if at == 0 else None) for at, box in enumerate(self._boxes)]
 
     async def list(self, *, status: str = "", name: str = "") -> Agents:
-        """Everybody in the registry, this handle included; live ones first, otherwise in the registry's order.
+        """All registry entries, including this handle's; live ones first, otherwise in registry order.
 
         :param status: only those that are ``live`` or ``stale``.
         :param name: only those whose handle or project contains this text, in any case.

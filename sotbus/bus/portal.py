@@ -37,7 +37,7 @@ class Portal:
         self.thread.start()
         while not started.wait(1):
             if not self.thread.is_alive():
-                raise RuntimeError("the thread of the bus could not start trio")
+                raise RuntimeError("the bus's thread could not start trio")
 
     async def _run(self, started: threading.Event) -> None:
         self._token = trio.lowlevel.current_trio_token()

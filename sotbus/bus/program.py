@@ -101,7 +101,9 @@ def client_maker(
         box = Box.here(environ)
         problem = host_problem(box.declared_host)
         if problem:
-            raise FolderError(f"{problem}, so it cannot name a file", hint="set SOT_SELF_HOST to a plain host name")
+            raise FolderError(
+                f"{problem}, so it cannot be used in a file name", hint="set SOT_SELF_HOST to a plain host name"
+            )
         settings = configuration.load(configuration.find(environ, box.declared_host, config))
         return assemble(box, environ, settings, notify, partial(ProgramClient, name, project))
 

@@ -1,4 +1,4 @@
-"""What the Python API hands out: a message, an agent, a receipt. Plain values, made from a stored line or an entry."""
+"""The plain values that the Python API returns: messages, agents, recipients and receipts."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Sent:
-    """The answer to a send: the line is on disk, in the mailbox of ``to``, under the time ``ts`` (UTC).
+    """The result of a send: the message is on disk in the mailbox of ``to``, with the timestamp ``ts`` (UTC).
 
-    ``to`` is a handle, or the recipient's canonical address where the text was sent to an address. Then ``outcome`` is
-    ``delivered``, or ``queued`` where nobody reads it at present, and ``id`` is the message's.
+    ``to`` is a handle, or the recipient's canonical address for a send to an address. In that case ``outcome`` is
+    ``delivered``, or ``queued`` if the recipient will read it later, and ``id`` is the message ID.
     """
 
     to: str
@@ -35,9 +35,9 @@ Receipt = Sent
 
 @dataclass(frozen=True)
 class Recipient:
-    """Somebody whom an address names.
+    """The recipient that an address resolves to.
 
-    ``kind`` is ``instance``, ``service`` or ``handle``. ``live`` is false where its mail waits until it is resumed.
+    ``kind`` is ``instance``, ``service`` or ``handle``. ``live`` is false if its mail waits until it is resumed.
     """
 
     kind: str
@@ -55,11 +55,11 @@ class Replies(Protocol):
 
 @dataclass(frozen=True)
 class Message:
-    """One message as its reader is shown it. Fields that the line does not have are empty.
+    """A received message. Fields that the stored line lacks are empty.
 
     ``sender`` and ``to`` are handles without the ``@``; ``to`` is empty in a copy of a broadcast. ``ts`` is the
-    sender's clock, UTC to the second. ``unread`` says whether it counts as unread mail: directed to this handle, and
-    not by it. ``raw`` is the whole stored object, with whatever else its writer put there.
+    sender's clock, UTC to the second. ``unread`` says whether it counts as unread mail: sent to this handle by
+    another one. ``raw`` is the whole stored object, including any extra fields.
     """
 
     sender: str
@@ -81,13 +81,13 @@ class Message:
     async def reply(self, text: str) -> Sent:
         """:meth:`Bus.reply` to this message."""
         if self.bus is None:
-            raise BadRequest("this message was not handed out by a bus; use bus.reply(message, text)")
+            raise BadRequest("this message is not attached to a bus; use bus.reply(message, text)")
         return await self.bus.reply(self, text)
 
 
 @dataclass(frozen=True)
 class MessageReceipt:
-    """What became of a message: ``state`` says most, and ``facts`` has each state with its time and what shows it."""
+    """A message's delivery status: ``state`` is the summary, and ``facts`` has each state with its time and details."""
 
     id: str
     state: str
@@ -97,10 +97,10 @@ class MessageReceipt:
 
 @dataclass(frozen=True)
 class Agent:
-    """One registry entry. ``age_s`` is how many seconds ago it was last seen, negative where its clock is ahead.
+    """One registry entry. ``age_s`` is how many seconds ago it was last seen, negative if its clock is ahead.
 
-    ``age_s`` is None where the entry has no usable time. ``state`` is the declared one (``working``, ``blocked``,
-    ``idle``, ``done``), ``idle`` where none is.
+    ``age_s`` is None if the entry has no valid time. ``state`` is the declared work state (``working``, ``blocked``,
+    ``idle``, ``done``), or ``idle`` if none was set.
     """
 
     handle: str

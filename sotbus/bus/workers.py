@@ -92,7 +92,7 @@ class Sender:
 def check_same(now: str, handle: str) -> None:
     """*Errors*: :class:`NotJoined` where the session has another handle by now."""
     if now != handle:
-        raise NotJoined(f"this session is @{now} now, and no longer @{handle}", hint="open the bus again")
+        raise NotJoined(f"this session's handle changed from @{handle} to @{now}", hint="open the bus again")
 
 
 def keep_live(client: Client, handle: str) -> None:

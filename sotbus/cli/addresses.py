@@ -42,11 +42,18 @@ def run_service(given: Namespace) -> int:
     import shlex
 
     if given.action is not None and given.name is None:
-        raise UsageError(f"sotbus service {given.action}: which service?", hint=f"sotbus service {given.action} NAME")
+        raise UsageError(
+            f"sotbus service {given.action}: missing service name", hint=f"run 'sotbus service {given.action} NAME'"
+        )
     if (given.action == "run") != bool(given.command):
-        raise UsageError("sotbus service: 'run' takes a command, and nothing else does", hint="sotbus service --help")
+        raise UsageError(
+            "sotbus service: a command is required with 'run', and not allowed otherwise",
+            hint="run 'sotbus service --help' for usage",
+        )
     if given.token and given.action != "register":
-        raise UsageError("sotbus service: --token goes with 'register'", hint="sotbus service register NAME --token")
+        raise UsageError(
+            "sotbus service: --token is only valid with 'register'", hint="run 'sotbus service register NAME --token'"
+        )
     client = open_client()
     node = node_of(client)
     if given.token:
@@ -69,8 +76,8 @@ def run_service(given: Namespace) -> int:
         pid, start = os.getpid(), start_ticks(os.getpid(), client.box.proc) or "0"
     elif not pid:
         raise SotbusError(
-            "no process can hold the service: whatever started this command has exited or is hidden",
-            hint=f"run the service's program with: sotbus service run {shlex.quote(given.name)} -- COMMAND",
+            "cannot tie the service to a process: the parent of this command has exited or is not visible",
+            hint=f"start the service with 'sotbus service run {shlex.quote(given.name)} -- COMMAND'",
         )
     answer = node.call(ServiceRequest("register", given.name, pid, int(start)))
     if given.action == "run":

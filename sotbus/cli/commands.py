@@ -83,11 +83,11 @@ def _menu(parser: Parser, groups: dict[str, str], notes: str = "") -> None:
         "Durable messages between coding agents, terminals and scripts."
         + "".join(f"\n\n{group}:{lines}" for group, lines in listing.items()),
         "  %(prog)s join                   take a handle named after this project and host\n"
-        "  %(prog)s list                   see who is there\n"
-        "  %(prog)s send @api-vm 'done'    write to a session\n"
-        f"  %(prog)s poll                   read your mail\n\n{notes}"
-        "'%(prog)s help COMMAND' or '%(prog)s COMMAND --help' describes a command.\n"
-        "exit status: 0 done, 1 refused or FAILED, 2 usage, 3 a join was refused a slot, 75 try again",
+        "  %(prog)s list                   list the sessions\n"
+        "  %(prog)s send @api-vm 'done'    send a message\n"
+        "  %(prog)s poll                   read your mail\n\n"
+        f"{notes}'%(prog)s help COMMAND' or '%(prog)s COMMAND --help' describes a command.\n"
+        "exit status: 0 success, 1 failure, 2 usage error, 3 handle in use, 75 try again",
     )
     parser.add_argument("-V", "--version", action="version", version=f"sotbus {__version__}", help="print the version")
     parser.read = lambda parser, words: _read_command(parser, words, list(groups))
@@ -129,12 +129,12 @@ def _unknown(name: str, program: str, names: list[str]) -> UsageError:
 
     close = get_close_matches(name, names, n=1)
     if name in COMMANDS:
-        hint = f"it is 'sotbus {name}'"
+        hint = f"run 'sotbus {name}' instead"
     elif name == "--json":
         hint = "put it after the command"
     else:
-        hint = f"did you mean '{close[0]}'?" if close else f"'{program} --help' lists the commands"
-    return UsageError(f"{program}: there is no {'option' if name.startswith('-') else 'command'} {name!r}; {hint}")
+        hint = f"did you mean '{close[0]}'?" if close else f"run '{program} --help' to list the commands"
+    return UsageError(f"{program}: unknown {'option' if name.startswith('-') else 'command'} {name!r}; {hint}")
 
 
 # Values and shared options
@@ -189,39 +189,40 @@ def _pattern(text: str) -> object:
     try:
         return re.compile(text)
     except re.error as error:
-        raise ValueError(f"{text!r} is no regular expression: {error}") from None
+        raise ValueError(f"{text!r} is not a valid regular expression: {error}") from None
 
 
 @_checked
 def _count(text: str) -> int:
     if not (text.isascii() and text.isdigit() and len(text) < 10 and int(text)):
-        raise ValueError(f"{text!r} is not a number of messages; give 1 or more")
+        raise ValueError(f"{text!r} is not a valid count; expected 1 or more")
     return int(text)
 
 
 def _add_form(parser: Parser) -> None:
     form = parser.add_mutually_exclusive_group()
-    parser.flag("--raw", "print text as it is stored, control characters included", group=form)
+    parser.flag("--raw", "print the text unescaped, including control characters", group=form)
     parser.flag("--json", "print each message as one JSON object", group=form)
 
 
 def _add_wait(parser: Parser) -> None:
-    about = "wait for the first new message, at most for DURATION (90s, 10m, 1h30m)"
+    about = "if there is no new message, wait for one, for at most DURATION (such as 90s or 10m)"
     parser.add("--wait", about, nargs="?", type=seconds, const=float("inf"), metavar="DURATION")
 
 
 def _add_message(parser: Parser, target: str, about: str, complete: str = "") -> None:
+    parser.usage = f"%(prog)s [OPTION ...] {target} TEXT ..."
     parser.usage_status, parser.read = EX_FAILED, _read_message
-    parser.add("--id", "file the message once, however often it is sent with this ID")
-    parser.add("--key", "the same, with an idempotency key of your own for this recipient")
-    parser.add("--as", "send as this subagent of yours (its name or ID)", dest="child", metavar="CHILD")
+    parser.add("--id", "use this message ID; a retry with the same ID is filed only once")
+    parser.add("--key", "idempotency key; a retry with the same key and recipient is filed only once")
+    parser.add("--as", "send as one of your subagents, given by name or ID", dest="child", metavar="CHILD")
     parser.add("--expires", "expire after this time, such as 2h", type=whole_seconds, metavar="DURATION")
-    parser.flag("--quiet", "do not wake the recipient or hold its turn")
+    parser.flag("--quiet", "do not wake the recipient or prolong its turn")
     parser.flag("--json", "print each result as one JSON object")
     parser.add("targets", about, complete, metavar=target)
     parser.add(
         "text",
-        "the message; '-' reads standard input; after --, every word is text",
+        "the message; '-' reads standard input; every word after -- is text",
         nargs="*",
         default=[],
         metavar="TEXT",
@@ -252,7 +253,7 @@ def _read_send(parser: Parser, words: list[str]) -> Namespace:
         if "--id" in map(parser.option, [*options, first]):
             raise UsageError(
                 "sotbus send: --id cannot be combined with --broadcast; nothing was sent",
-                hint="leave out --id, or send to each handle: sotbus send --id ID @handle TEXT",
+                hint="omit --id, or run 'sotbus send --id ID @HANDLE TEXT' for each handle",
             )
         options.append(to)
     dash = next((at for at, word in enumerate(rest) if word.startswith("-")), 0)
@@ -282,7 +283,7 @@ def _with_text(parser: Parser, options: list[str], to: list[str], text: list[str
 
 
 def _not_sent(parser: Parser, text: str, hint: str = "") -> UsageError:
-    return InvalidArguments(f"{text}; nothing was sent", EX_FAILED, hint or f"{parser.prog} --help")
+    return InvalidArguments(f"{text}; nothing was sent", EX_FAILED, hint or f"run '{parser.prog} --help' for usage")
 
 
 def _no_target(parser: Parser, words: list[str]) -> UsageError:
@@ -290,11 +291,11 @@ def _no_target(parser: Parser, words: list[str]) -> UsageError:
 
     word = [*words, "", ""][words[:1] == ["--"]]
     if words and words[0].startswith("-") and words[0] not in ("-", "--"):
-        return _not_sent(parser, f"send has no option {word.partition('=')[0]}")
-    hint = "sotbus send @handle TEXT, or sotbus send --broadcast TEXT"
+        return _not_sent(parser, f"unknown option {word.partition('=')[0]}")
+    hint = "run 'sotbus send @handle TEXT' or 'sotbus send --broadcast TEXT'"
     if word[:1] not in ("", "-", "@"):
-        hint = f"for the session @{word} write @{word}; " if is_handle(word) else ""
-        hint += "'sotbus list' shows the handles, 'sotbus recipients' the addresses"
+        hint = f"to send to the handle, write @{word}; " if is_handle(word) else ""
+        hint += "run 'sotbus list' to list handles, or 'sotbus recipients' to list addresses"
     return InvalidArguments("no target; use @name or --broadcast", EX_FAILED, hint)
 
 
@@ -357,99 +358,109 @@ def _setup(parser: Parser) -> None:
     parser.describe(
         "Connect your coding agents to sotbus, and keep the node running. Shows its plan and asks before it changes "
         "anything. Run it again after you upgrade or move sotbus, or install another agent.",
-        "  sotbus setup\n  sotbus setup --yes --no-permissions\n  sotbus setup --remove\n\n"
-        "exit status: 0 done, 1 declined or failed, 2 usage",
+        "  sotbus setup\n"
+        "  sotbus setup --yes --no-permissions\n"
+        "  sotbus setup --remove\n\n"
+        "exit status: 0 success, 1 declined or failed, 2 usage error",
     )
     either = BooleanOptionalAction
-    parser.flag("--yes", "do not ask")
+    parser.flag("--yes", "do not ask for confirmation")
     parser.flag("--remove", "undo the setup; all mail is kept")
-    parser.add("--permissions", "let agents use mail without a dialog; remembered", action=either)
-    parser.add("--systemd", "use a systemd user unit where possible; remembered", action=either)
-    parser.add("--state", "keep the node's state in this folder, on a local disk", "directory", metavar="DIR")
+    parser.add(
+        "--permissions", "let agents use mail without a permission prompt; later runs keep this choice", action=either
+    )
+    parser.add(
+        "--systemd", "run the node as a systemd user unit if possible; later runs keep this choice", action=either
+    )
+    parser.add(
+        "--state", "store the node's state in this folder, which must be on a local disk", "directory", metavar="DIR"
+    )
 
 
 @command(EVERYDAY, "membership", "take a handle for this session")
 def _join(parser: Parser) -> None:
     parser.describe(
-        "Take a handle, so that mail can reach this session. Without --name it is named after the project folder and "
-        "the host; a second session in the same folder gets -2, -3, ... of that name.",
+        "Take a handle, so that this session can receive mail. By default the handle is derived from the project "
+        "folder and the host name; further sessions in the same folder get the suffix -2, -3 and so on.",
         "  sotbus join\n"
         "  sotbus join --name reviewer --expertise 'rust, databases'\n\n"
-        "exit status: 0 joined, 1 FAILED, 2 usage, 3 the slot or the handle is another session's (see --repin)",
+        "exit status: 0 joined, 1 failure, 2 usage error, 3 another session holds the handle or self file (see "
+        "--repin)",
     )
-    parser.add("--name", "the handle, word for word: 1 to 64 of A-Za-z0-9._-")
-    parser.add("--expertise", "what this session knows, separated by commas", metavar="LIST")
-    parser.flag("--repin", "take the slot or handle even if it is another session's")
-    parser.flag("--fresh", "begin after the mail that the mailbox has by now")
-    parser.add("--pid", "the process whose life is the session's, instead of the one found", type=int)
+    parser.add("--name", "the handle to take: 1 to 64 characters from A-Za-z0-9._-")
+    parser.add("--expertise", "comma-separated topics that this session knows about", metavar="LIST")
+    parser.flag("--repin", "take the handle or self file even if another session holds it")
+    parser.flag("--fresh", "mark the mail that is already in the mailbox as read")
+    parser.add("--pid", "tie the session's lifetime to this process (default: detected)", type=int)
 
 
 @command(EVERYDAY, "listing", "list sessions and what they are doing")
 def _list(parser: Parser) -> None:
     parser.describe(
-        "List the handles with their host, project, liveness, expertise and work-state, live ones first. If more than "
-        "ten are stale, they are only counted; --status all and --json include them.",
+        "List the handles with their host, project, liveness, expertise and work state, live ones first. If more "
+        "than ten are stale, they are only counted; '--status all' and --json include them.",
         "  sotbus list\n  sotbus list --status all\n  sotbus list --name api\n  sotbus list --status live --json",
     )
-    parser.add("--status", "only handles with this status", choices=("live", "stale", "all"))
-    parser.add("--name", "only those whose handle or project contains TEXT", metavar="TEXT", default="")
+    parser.add("--status", "list only handles with this status", choices=("live", "stale", "all"))
+    parser.add("--name", "list only entries whose handle or project contains TEXT", metavar="TEXT", default="")
     parser.flag("--json", "print one JSON array")
 
 
 @command(EVERYDAY, "send", "send a message")
 def _send(parser: Parser) -> None:
+    parser.describe(
+        "File a message in another session's mailbox, and print one result line per recipient. For @handle, the "
+        "result is 'filed' once the message is on disk, or 'FAILED' on standard error; nothing is queued or retried. "
+        "For an address, it is 'delivered', 'queued' (the conversation is parked) or 'FAILED'.\n\n"
+        "Addresses need a running node, and so do --id, --key, --as, --expires and --quiet. To send to several "
+        "recipients, list them before --, starting with an address. Options go before the target, or after a text "
+        "that is '-' or one quoted argument containing a space.",
+        "  sotbus send @api-vm 'the schema is in docs/schema.md'\n"
+        "  sotbus send guard 'the build is red' --expires=2h\n"
+        "  sotbus send guard @api-vm -- 'the build is green again'\n"
+        "  git diff | sotbus send @review-vm -\n"
+        "  sotbus send --broadcast 'rebooting in five minutes'\n\n"
+        "exit status: 0 on disk for every recipient, 1 failure, 2 --id with --broadcast, 75 try again",
+    )
+    _add_message(parser, "TARGET", "@handle, or an address from 'sotbus recipients'", "handle")
+    parser.flag("--broadcast", "send a copy to every other live handle; copies do not count as unread")
     parser.usage = (
         "%(prog)s [OPTION ...] TARGET TEXT ...\n"
         "       %(prog)s [OPTION ...] ADDRESS TARGET ... -- TEXT ...\n"
         "       %(prog)s [--json] --broadcast TEXT ..."
     )
-    parser.describe(
-        "File a message in another session's mailbox, and print one line per recipient. For @handle that is 'filed' "
-        "once the message is on disk, or 'FAILED' on standard error; nothing is queued or retried. For an address it "
-        "is 'delivered', 'queued' (a parked conversation) or 'FAILED'.\n\n"
-        "Addresses need this box's node, and so do --id, --key, --as, --expires and --quiet. Options go before the "
-        "target, or after a text that is '-' or one quoted argument with a space in it.",
-        "  sotbus send @api-vm 'the schema is in docs/schema.md'\n"
-        "  sotbus send guard 'the build is red' --expires=2h\n"
-        "  git diff | sotbus send @review-vm -\n"
-        "  sotbus send --broadcast 'rebooting in five minutes'\n\n"
-        "exit status: 0 on disk for every recipient, 1 FAILED or refused, 2 --id with --broadcast, 75 try again",
-    )
-    _add_message(parser, "TARGET", "@handle, or an address from 'sotbus recipients'", "handle")
-    parser.flag("--broadcast", "send a copy to every other live handle; it is shown, but never counted as unread")
     parser.read = _read_send
 
 
 @command(EVERYDAY, "conversations", "send a message and wait for the reply")
 def _ask(parser: Parser) -> None:
     parser.describe(
-        "Send a message, wait for the first reply, and print it. A reply that comes after the deadline is "
-        "ordinary mail.",
-        "  sotbus ask --wait 10m guard 'may I deploy?'\n\nexit status: 0 a reply came, 1 FAILED, 75 no reply in time",
+        "Send a message, wait for the first reply, and print it. A reply that arrives after the timeout is delivered "
+        "as ordinary mail.",
+        "  sotbus ask --wait 10m guard 'may I deploy?'\n\nexit status: 0 reply received, 1 failure, 75 timed out",
     )
-    parser.add("--wait", "the longest wait, such as 10m", type=seconds, metavar="DURATION")
+    parser.add("--wait", "give up after this time, such as 10m (default: no limit)", type=seconds, metavar="DURATION")
     _add_message(parser, "TARGET", "@handle or an address", "handle")
 
 
 @command(EVERYDAY, "send", "reply to a message by its ID")
 def _reply(parser: Parser) -> None:
     parser.describe(
-        "Write to whoever has sent you a message, by the message's ID: exactly to that session, or that subagent. A "
-        "text of '-' alone is read from standard input.",
-        "  sotbus reply 01JFN0X5ZC8Q4T2V7W9YKMB3AD 'it is fixed'\n\nexit status: 0 on disk, 1 FAILED, 75 try again",
+        "Reply to a message that you received. The reply goes to the session or subagent that sent it, even if its "
+        "handle has changed.",
+        "  sotbus reply 01JFN0X5ZC8Q4T2V7W9YKMB3AD 'it is fixed'\n\nexit status: 0 on disk, 1 failure, 75 try again",
     )
-    _add_message(parser, "ID", "the message's ID, as 'sotbus poll' shows it")
+    _add_message(parser, "ID", "the message ID, as shown by 'sotbus poll'")
 
 
 @command(EVERYDAY, "poll", "read new messages")
 def _poll(parser: Parser) -> None:
     parser.describe(
-        "Show new messages, oldest first, and move the cursor past them once they are shown.",
+        "Show new messages, oldest first, and mark them as read.",
         "  sotbus poll                show new mail\n"
-        "  sotbus poll --wait 1m      the same, and where there is none, wait a minute for it\n"
-        "  sotbus poll --json | jq    one JSON object a message\n\n"
-        "exit status: 0 done (also with no mail), 1 not joined, 75 run it again: the inbox is being written,\n"
-        "or no message came within the DURATION of --wait",
+        "  sotbus poll --wait 1m      wait up to a minute if there is none\n"
+        "  sotbus poll --json | jq    print one JSON object per message\n\n"
+        "exit status: 0 success (even with no mail), 1 not joined, 75 the inbox is locked or --wait timed out",
     )
     _add_wait(parser)
     parser.flag("--ack", "acknowledge the messages shown")
@@ -459,42 +470,42 @@ def _poll(parser: Parser) -> None:
 @command(EVERYDAY, "doctor", "check the installation and suggest fixes")
 def _doctor(parser: Parser) -> None:
     parser.describe(
-        "Say whether this box can do its job, and for each fault the remedy. Reads only: nothing is changed, and no "
-        "lock is waited for. With --probe, processes also prove that the lock excludes here, on files of their own; "
-        "with --peer, run on two boxes at once that share the folder, that it excludes between them.",
+        "Check this box's installation, and print a remedy for each fault. The checks change nothing and do not wait "
+        "for locks. --probe also tests file locking with real processes, on temporary files. --peer tests locking "
+        "between two boxes that share the comm folder; run it on both at the same time.",
         "  sotbus doctor\n"
         "  sotbus doctor --probe\n"
-        "  sotbus doctor --probe --peer     on both boxes, the second within a minute\n"
+        "  sotbus doctor --probe --peer     run on both boxes within a minute\n"
         "  sotbus doctor --json | jq '.[] | select(.status == \"fault\")'\n\n"
-        "exit status: 0 no fault, 1 a fault",
+        "exit status: 0 no faults, 1 at least one fault",
     )
     parser.flag("--json", "print one JSON array of {name, status, text, remedy}")
-    parser.flag("--probe", "prove the lock with real processes; takes about 3 s")
-    parser.flag("--peer", "prove it with another box, too; implies --probe")
-    parser.add("--wait", "how long --peer waits for the other box (one minute)", type=seconds, metavar="DURATION")
+    parser.flag("--probe", "test file locking with real processes; takes about 3 s")
+    parser.flag("--peer", "test file locking against another box; implies --probe")
+    parser.add("--wait", "how long --peer waits for the other box (default: 1m)", type=seconds, metavar="DURATION")
 
 
 @command(MESSAGES, "poll", "count unread messages")
 def _unread(parser: Parser) -> None:
     parser.describe(
-        "Count a handle's messages without reading them: how many lines its inbox has, and how many are unread mail.",
-        "  sotbus unread              '12 3': twelve lines, three of them unread mail for this session\n"
-        "  sotbus unread @api-vm      the same for another handle\n\n"
-        "exit status: 0 counted, 1 not countable, 75 the inbox is being written: run it again",
+        "Print the number of lines in an inbox and the number of unread messages. Nothing is marked as read.",
+        "  sotbus unread              prints '12 3' for 12 lines, of which 3 are unread\n"
+        "  sotbus unread @api-vm      count another handle's mail\n\n"
+        "exit status: 0 success, 1 failure, 75 the inbox is locked; try again",
     )
-    parser.add("handle", "whose mail; this session's by default", "handle", nargs="?")
+    parser.add("handle", "the handle (default: this session's)", "handle", nargs="?")
     parser.flag("--json", "print one JSON object")
 
 
 @command(MESSAGES, "poll", "read a subagent's messages")
 def _inbox(parser: Parser) -> None:
     parser.describe(
-        "Show what came for a subagent of this session in its turn, as 'sotbus poll' does for the session itself. What "
-        "is not read by the end of the turn goes to the session.",
+        "Show the new messages of one of this session's subagents, as 'sotbus poll' does for the session. Messages "
+        "that are still unread at the end of the subagent's turn are handed over to the session.",
         "  sotbus inbox --for reviewer\n\n"
-        "exit status: 0 done (also with no mail), 1 no such subagent, 75 run it again, or no message came in time",
+        "exit status: 0 success (even with no mail), 1 no such subagent, 75 the inbox is locked or --wait timed out",
     )
-    parser.add("--for", "its name or ID, or its address", dest="child", required=True, metavar="CHILD")
+    parser.add("--for", "the subagent's name, ID or address", dest="child", required=True, metavar="CHILD")
     _add_wait(parser)
     _add_form(parser)
 
@@ -502,141 +513,151 @@ def _inbox(parser: Parser) -> None:
 @command(MESSAGES, "log", "show past messages")
 def _log(parser: Parser) -> None:
     parser.describe(
-        "Show messages that an inbox has had, newest last, without moving the cursor. '*' marks unread mail, '+' what "
-        "the next poll shows too but nobody counts as unread: broadcasts, and mail that is not from somebody else to "
-        "this handle.",
+        "Show the messages in an inbox, newest last, without marking them as read. '*' marks unread mail. '+' marks "
+        "messages that the next poll will show but that do not count as unread: broadcasts, a session's messages to "
+        "itself, and messages addressed to another handle.",
         "  sotbus log                 the last 20 messages of this session\n"
         "  sotbus log -n 5 @api-vm    the last five of another handle\n"
-        '  sotbus log --all --json    every one, as {"unread": ..., "new": ..., "message": {...}}\n\n'
-        "exit status: 0 shown, 1 not joined or no such handle, 75 the inbox is being written: run it again",
+        '  sotbus log --all --json    all messages, as {"unread": ..., "new": ..., "message": {...}}\n\n'
+        "exit status: 0 success, 1 not joined or no such handle, 75 the inbox is locked; try again",
     )
     much = parser.add_mutually_exclusive_group()
-    parser.add("-n", "how many (20)", type=_count, default=20, metavar="N", group=much)
-    parser.flag("--all", "everything that is still there", group=much)
-    parser.add("handle", "whose inbox; this session's by default", "handle", nargs="?")
-    parser.add("--grep", "only texts with this regular expression", type=_pattern, metavar="PATTERN")
+    parser.add("-n", "show the last N messages (default: 20)", type=_count, default=20, metavar="N", group=much)
+    parser.flag("--all", "show all messages that have not been pruned", group=much)
+    parser.add("handle", "the handle (default: this session's)", "handle", nargs="?")
     parser.add(
-        "--from", "only from this sender, in any form that sotbus prints", "handle", dest="sender", metavar="NAME"
+        "--grep", "show only messages whose text matches this regular expression", type=_pattern, metavar="PATTERN"
+    )
+    parser.add(
+        "--from",
+        "show only messages from this sender, in any form that sotbus prints",
+        "handle",
+        dest="sender",
+        metavar="NAME",
     )
     parser.add(
         "--since",
-        "only since then: 2h, 2027-01-05 (local time), 2027-01-05T17:00:00Z",
+        "show only messages since TIME: 2h, 2027-01-05 (local time) or 2027-01-05T17:00:00Z",
         type=point_in_time,
         metavar="TIME",
     )
-    parser.add("--thread", "only those of the thread that began with this message", metavar="ID")
+    parser.add("--thread", "show only the thread that began with this message", metavar="ID")
     _add_form(parser)
 
 
 @command(MESSAGES, "watch", "follow messages without marking them read")
 def _watch(parser: Parser) -> None:
     parser.describe(
-        "Follow a mailbox live: print each message as it is filed. Nothing is changed by it: the cursor stays where it "
-        "is, so the next poll shows the same messages, and a session is not kept live.",
-        "  sotbus watch               this session's mail from now on\n"
-        "  sotbus watch --unread      the messages that a poll would show, then those that come\n"
-        "  sotbus watch @api-vm       another session's\n"
+        "Print each message as it is filed. Messages are not marked as read, so the next poll shows them too. "
+        "Watching does not keep the session live.",
+        "  sotbus watch               follow this session's mail\n"
+        "  sotbus watch --unread      show the pending messages first\n"
+        "  sotbus watch @api-vm       follow another session's mail\n"
         "  sotbus watch --json | jq --unbuffered .msg\n\n"
-        "exit status: 130 interrupted (Ctrl-C), 1 not joined, no such handle, or nobody reads the output any more",
+        "exit status: 1 not joined, no such handle or output closed, 130 interrupted (Ctrl-C)",
     )
-    parser.add("handle", "whose mail; this session's by default", "handle", nargs="?")
-    parser.flag("--unread", "begin with what the next poll would show")
+    parser.add("handle", "the handle (default: this session's)", "handle", nargs="?")
+    parser.flag("--unread", "first show the messages that the next poll would show")
     _add_form(parser)
 
 
 @command(MESSAGES, "conversations", "show a message and its replies")
 def _thread(parser: Parser) -> None:
     parser.describe(
-        "Show the messages of a thread, oldest first: one that you have sent or got, and all replies at this node.",
-        "  sotbus thread 01JFN0X5ZC8Q4T2V7W9YKMB3AD\n\n"
-        "exit status: 0 shown, 1 no such thread of yours, or no node runs",
+        "Show a thread, oldest first: a message that you sent or received, and all its replies on this node.",
+        "  sotbus thread 01JFN0X5ZC8Q4T2V7W9YKMB3AD\n\nexit status: 0 success, 1 thread not found or node not running",
     )
-    parser.add("id", "the ID of any of its messages")
+    parser.add("id", "the ID of any message in the thread")
     _add_form(parser)
 
 
 @command(MESSAGES, "conversations", "show a message's delivery status")
 def _message(parser: Parser) -> None:
     parser.describe(
-        "What became of a message that you have sent, or got: each state, since when, and what shows it.",
+        "Show the receipt of a message that you sent or received: each state that it has reached, with the time and "
+        "details.",
         "  sotbus message 01JFN0X5ZC8Q4T2V7W9YKMB3AD\n"
         "  sotbus message 01JFN0X5ZC8Q4T2V7W9YKMB3AD --wait acked --within 10m\n\n"
-        "exit status: 0 shown, 1 no such message of yours, or no node runs, 75 the state did not come in time",
+        "exit status: 0 success, 1 message not found or node not running, 75 timed out",
     )
-    parser.add("id", "the message's ID")
-    parser.add("--wait", "wait until it reaches this state", choices=("shown", "acked", "replied"))
-    parser.add("--within", "the longest wait, such as 10m", type=seconds, metavar="DURATION")
+    parser.add("id", "the message ID")
+    parser.add("--wait", "wait until the message reaches this state", choices=("shown", "acked", "replied"))
+    parser.add("--within", "give up after this time, such as 10m (default: no limit)", type=seconds, metavar="DURATION")
     parser.flag("--json", "print one JSON object")
 
 
 @command(MESSAGES, "conversations", "acknowledge a message")
 def _ack(parser: Parser) -> None:
     parser.describe(
-        "Acknowledge a message. Its sender sees that in 'sotbus message'; it gets no mail.",
-        "  sotbus ack 01JFN0X5ZC8Q4T2V7W9YKMB3AD 'merged'\n\nexit status: 0 noted, 1 refused, or no node runs",
+        "Acknowledge a message. The sender gets no mail, but sees the acknowledgement in 'sotbus message'.",
+        "  sotbus ack 01JFN0X5ZC8Q4T2V7W9YKMB3AD 'merged'\n\nexit status: 0 success, 1 refused or node not running",
     )
     parser.add("--as", "acknowledge as this subagent", dest="child", metavar="CHILD")
-    parser.add("id", "the message's ID, as 'sotbus poll' shows it")
-    parser.add("note", "a few words for its sender", nargs="*", default=[])
+    parser.add("id", "the message ID, as shown by 'sotbus poll'")
+    parser.add("note", "a short note for the sender", nargs="*", default=[])
     parser.read = _read_note
 
 
 @command(MESSAGES, "export", "write messages to a file")
 def _export(parser: Parser) -> None:
     parser.describe(
-        "Write all messages of this session, or one thread, into a new file. The file is on disk when the command says "
-        "how many there are.",
+        "Write all of this session's messages, or one thread, to a new file. The file is synced to disk before the "
+        "message count is printed.",
         "  sotbus export mail.jsonl\n"
         "  sotbus export --thread 01JFN0X5ZC8Q4T2V7W9YKMB3AD --format md decision.md\n\n"
-        "exit status: 0 written, 1 FAILED, 75 the inbox is being written: run it again",
+        "exit status: 0 success, 1 failure, 75 the inbox is locked; try again",
     )
-    parser.add("file", "its name; it must not be there yet", "file")
-    parser.add("--thread", "the thread of this message, with what others wrote in it", metavar="ID")
-    parser.add("--format", "jsonl: each line as it is stored; md: Markdown", choices=("jsonl", "md"), default="jsonl")
+    parser.add("file", "the file to create; it must not exist", "file")
+    parser.add("--thread", "export only this message's thread, including what others wrote in it", metavar="ID")
+    parser.add(
+        "--format", "jsonl for the stored lines (default), or md for Markdown", choices=("jsonl", "md"), default="jsonl"
+    )
 
 
 @command(MESSAGES, "addresses", "refuse messages from a sender")
 def _mute(parser: Parser) -> None:
     parser.describe(
-        "Take no mail from a session, its subagents or a service, until 'sotbus unmute'. Whoever writes to you by an "
-        "address hears so; what came before stays. A plain send to your @handle is not stopped.",
-        "  sotbus mute 3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90 --for 1h\n  sotbus mute guard@gpu\n\n"
-        "exit status: 0 muted, 1 refused, or no node runs",
+        "Refuse mail from a session and its subagents, or from a service, until you run 'sotbus unmute'. The sender "
+        "gets an error. Messages that you already have are kept, and a plain send to your @handle is not blocked.",
+        "  sotbus mute 3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90 --for 1h\n"
+        "  sotbus mute guard@gpu\n\n"
+        "exit status: 0 success, 1 refused or node not running",
     )
-    parser.add("address", "whom, as for 'sotbus send'", "handle")
-    parser.add("--for", "for how long, such as 1h", dest="for_s", type=whole_seconds, metavar="DURATION")
+    parser.add("address", "the sender: @handle or an address", "handle")
+    parser.add("--for", "unmute after this time, such as 1h", dest="for_s", type=whole_seconds, metavar="DURATION")
 
 
 @command(MESSAGES, "addresses", "accept messages from a sender again")
 def _unmute(parser: Parser) -> None:
     parser.describe(
-        "Take mail from a muted sender again.",
-        "  sotbus unmute guard\n\nexit status: 0 done, 1 it was not muted",
+        "Accept mail from a muted sender again.",
+        "  sotbus unmute guard\n\nexit status: 0 success, 1 the sender was not muted",
     )
-    parser.add("address", "whom, as 'sotbus mutes' lists it", "handle")
+    parser.add("address", "the sender, as listed by 'sotbus mutes'", "handle")
 
 
 @command(MESSAGES, "addresses", "list muted senders")
 def _mutes(parser: Parser) -> None:
     parser.describe(
-        "List from whom this session takes no mail.", "  sotbus mutes\n\nexit status: 0 listed, 1 no node runs"
+        "List the senders that this session has muted.", "  sotbus mutes\n\nexit status: 0 success, 1 node not running"
     )
 
 
-@command(SESSIONS, "membership", "give up the handle")
+@command(SESSIONS, "membership", "release this session's handle")
 def _leave(parser: Parser) -> None:
     parser.describe(
-        "Give this session's handle back. The inbox and the cursor stay, so nothing unread is lost.",
-        "  sotbus leave\n  sotbus leave --name old-vm     remove another handle's row",
+        "Release this session's handle. The inbox and its cursor are kept, so no unread mail is lost.",
+        "  sotbus leave\n  sotbus leave --name old-vm     remove another handle from the registry",
     )
-    parser.add("--name", "a handle, as 'sotbus list' shows it; of another one only its registry row is removed")
+    parser.add("--name", "the handle to release; for another session's, only the registry entry is removed")
     parser.usage_status = EX_FAILED
 
 
 @command(SESSIONS, "listing", "show this session's handle, address and files")
 def _whoami(parser: Parser) -> None:
     parser.describe(
-        "Which handle this session has here, in which comm folder, and how it is told apart from other sessions.",
+        "Show this session's handle, ID and unread count, its comm folder, and what identifies it among other "
+        "sessions.",
         "  sotbus whoami\n  sotbus whoami --json\n\nexit status: 0 joined, 1 not joined",
     )
     parser.flag("--json", "print one JSON object")
@@ -647,15 +668,16 @@ def _status(parser: Parser) -> None:
     from sotbus.comm.session import work_state
 
     parser.describe(
-        "Say what this session is doing; 'sotbus list' shows it. The words of SUMMARY are joined by one space: one "
-        f"line of at most {work_state.MAX_SUMMARY_CHARACTERS} characters. Without a summary the old one is cleared.",
+        "Set this session's work state, which 'sotbus list' shows. The summary is one line of at most "
+        f"{work_state.MAX_SUMMARY_CHARACTERS} characters; its words are joined by spaces. Omitting it clears the "
+        "previous summary.",
         "  sotbus status working 'moving the parser to its own crate'\n"
         "  sotbus status blocked 'which database? see my mail'\n"
         "  sotbus status idle\n\n"
-        "exit status: 0 written, 1 FAILED, refused or not joined, 2 usage",
+        "exit status: 0 success, 1 failure or not joined, 2 usage error",
     )
     parser.add("state", "the new state", choices=work_state.STATES)
-    parser.add("summary", "shown after the state", nargs="*", default=(), metavar="SUMMARY")
+    parser.add("summary", "a short description of the work", nargs="*", default=(), metavar="SUMMARY")
     parser.flag("--json", "print the new state as one JSON object")
     parser.read = _read_note
 
@@ -663,100 +685,110 @@ def _status(parser: Parser) -> None:
 @command(SESSIONS, "spawn", "start a session with a name and a task")
 def _spawn(parser: Parser) -> None:
     parser.describe(
-        "Start a session in a project folder, in a new tmux window or in the terminal program of the config. It has a "
-        "handle at once, so that mail can be sent to it before it has joined.",
+        "Start a session in a project folder, in a new tmux window or in the configured terminal program. Its handle "
+        "is reserved first, so it can receive mail before it has joined.",
         "  sotbus spawn ~/src/api -- claude\n"
         "  sotbus spawn ~/src/api --name reviewer --task 'review the last commit' -- claude\n\n"
-        "exit status: 0 started, 1 FAILED: nothing was started, 2 usage, 3 the handle is another session's",
+        "exit status: 0 started, 1 not started, 2 usage error, 3 another session holds the handle",
     )
-    parser.add("folder", "the folder to start it in", "directory")
-    parser.add("--name", "its handle (default: derived from the project)")
-    parser.add("--task", "its first message", metavar="TEXT")
+    parser.add("folder", "the session's working directory", "directory")
+    parser.add("--name", "the session's handle (default: derived from the project)")
+    parser.add("--task", "send this text as its first message", metavar="TEXT")
     parser.add("command", "the program and its arguments, after --", nargs="+")
 
 
 @command(SESSIONS, "spawn", "stop a spawned session")
 def _despawn(parser: Parser) -> None:
     parser.describe(
-        "Stop a session that was spawned on this machine, and release its handle. Its mailbox stays.",
-        "  sotbus despawn reviewer\n\nexit status: 0 ended, 1 it was not started here",
+        "Stop a session that was spawned on this machine, and release its handle. Its mailbox is kept.",
+        "  sotbus despawn reviewer\n\nexit status: 0 stopped, 1 the session was not spawned on this machine",
     )
-    parser.add("name", "its handle", "handle")
+    parser.add("name", "the session's handle", "handle")
 
 
 @command(SESSIONS, "addresses", "list the addresses you can send to")
 def _recipients(parser: Parser) -> None:
     parser.describe(
-        "List the services, sessions and subagents of this node, and of the linked nodes that allow it. Each address "
-        "works as it is printed. A subagent without a turn is idle: its session gets the mail. Nodes that could not be "
-        "listed are named on standard error.\n\n"
-        "Live recipients come first. If more than ten are not live, they are only counted; --status all and --json "
+        "List the services, sessions and subagents of this node, and of the linked nodes that allow it. You can send "
+        "to each address as printed. A subagent is idle between turns, and its mail then goes to its session. Nodes "
+        "that could not be listed are reported on standard error.\n\n"
+        "Live recipients come first. If more than ten are not live, they are only counted; '--status all' and --json "
         "include them.",
-        "  sotbus recipients\n  sotbus recipients --node gpu\n  sotbus recipients --status parked --name review\n"
+        "  sotbus recipients\n"
+        "  sotbus recipients --node gpu\n"
+        "  sotbus recipients --status parked --name review\n"
         "  sotbus recipients --json\n\n"
-        "exit status: 0 listed, also partly; 1 unknown node, or no node runs",
+        "exit status: 0 success (even if the list is partial), 1 unknown node or node not running",
     )
-    parser.add("--node", "only this node: its name, nickname or host", metavar="NODE", default="")
-    parser.add("--status", "only recipients with this status", choices=("live", "busy", "parked", "idle", "all"))
-    parser.add("--name", "only those whose name, handle, label or ID contains TEXT", metavar="TEXT", default="")
-    parser.flag("--json", "print one JSON object a recipient")
+    parser.add("--node", "show only this node, given by name, nickname or host", metavar="NODE", default="")
+    parser.add("--status", "list only recipients with this status", choices=("live", "busy", "parked", "idle", "all"))
+    parser.add(
+        "--name", "list only recipients whose name, handle, label or ID contains TEXT", metavar="TEXT", default=""
+    )
+    parser.flag("--json", "print one JSON object per recipient")
 
 
-@command(SESSIONS, "addresses", "show which recipient an address names")
+@command(SESSIONS, "addresses", "show the recipient that an address resolves to")
 def _resolve(parser: Parser) -> None:
     parser.describe(
-        "Show which recipient an address names, which nodes were asked, and which rule decided. Nothing is sent.",
-        "  sotbus resolve guard\n\nexit status: 0 it names one recipient, 1 it does not, or no node runs",
+        "Show the recipient that an address resolves to, the nodes that were asked, and the rule that decided. "
+        "Nothing is sent.",
+        "  sotbus resolve guard\n\nexit status: 0 exactly one recipient, 1 none or several, or node not running",
     )
-    parser.add("address", "as for 'sotbus send'", "handle")
+    parser.add("address", "@handle or an address", "handle")
     parser.flag("--json", "print one JSON object")
 
 
 @command(SESSIONS, "addresses", "give this session an address without a handle")
 def _register(parser: Parser) -> None:
     parser.describe(
-        "Give this session an address, without a handle. 'sotbus join' does so too.",
-        "  sotbus register --label design\n\nexit status: 0 registered, 1 refused, or no node runs",
+        "Give this session an address without taking a handle. 'sotbus join' also registers an address.",
+        "  sotbus register --label design\n\nexit status: 0 success, 1 refused or node not running",
     )
-    parser.add("--label", "what this session calls itself; shown beside its ID, and '' removes it")
-    parser.add("--harness", "the agent harness, instead of the one found")
-    parser.add("--conversation", "the harness's ID of the conversation", metavar="ID")
+    parser.add("--label", "a name to show beside the session's ID; '' removes it")
+    parser.add("--harness", "the agent that runs this session (default: detected)")
+    parser.add("--conversation", "the agent's conversation ID", metavar="ID")
 
 
 @command(SESSIONS, "addresses", "retire this session's address")
 def _release(parser: Parser) -> None:
     parser.describe(
-        "End this session for good: nothing is queued for its address any more. Its handle stays ('sotbus leave').",
-        "  sotbus release\n\nexit status: 0 released, 1 no such session, or no node runs",
+        "Retire this session's address, so that no more mail is queued for it. The handle is kept; release it with "
+        "'sotbus leave'.",
+        "  sotbus release\n\nexit status: 0 success, 1 no such session or node not running",
     )
-    parser.flag("--closed", "the harness has closed the conversation")
+    parser.flag("--closed", "record that the agent closed the conversation")
 
 
 @command(SESSIONS, "addresses", "list, register or run named services")
 def _service(parser: Parser) -> None:
     parser.describe(
-        "List the services of this node, or register one: a name that mail can be sent to. It stays, with its mailbox, "
-        "until it is released.",
-        "  sotbus service                               the names, up or down\n"
-        "  sotbus service run guard -- ./guard.py       hold the name for as long as the command runs\n"
-        "  sotbus service register guard                hold it for as long as this session runs\n"
+        "List this node's services, or register one. A service is a name that can receive mail. The name and its "
+        "mailbox are kept until the service is released.",
+        "  sotbus service                               list services, and whether each is up\n"
+        "  sotbus service run guard -- ./guard.py       hold the name while the command runs\n"
+        "  sotbus service register guard                hold the name while this session runs\n"
         "  sotbus service register guard --token        print a token for HTTP access\n"
         "  sotbus service release guard\n\n"
-        "exit status: 0 done, 1 refused, or no node runs; of 'run' the command's",
+        "exit status: 0 success, 1 refused or node not running; 'run' exits with the command's status",
     )
-    parser.add("action", "what to do; nothing lists them", nargs="?", choices=("run", "register", "release"))
-    parser.add("name", "1 to 32 of A-Za-z0-9_-", nargs="?")
-    parser.add("command", "of 'run', after --", nargs="*")
-    parser.flag("--token", "of 'register': whoever shows the new token is the service")
+    parser.add("action", "the action (default: list the services)", nargs="?", choices=("run", "register", "release"))
+    parser.add("name", "the service name: 1 to 32 characters from A-Za-z0-9_-", nargs="?")
+    parser.add("command", "with 'run': the program and its arguments, after --", nargs="*")
+    parser.flag(
+        "--token", "with 'register': print a new token for HTTP access; anyone who has it can act as the service"
+    )
 
 
 @command(ADMINISTRATION, "node", "show, stop or restart the node")
 def _node(parser: Parser) -> None:
     parser.describe(
-        "Show this box's node: its links, up or why not, round trips, rates, filings by outcome, queue depths.",
-        "  sotbus node             one screen\n  sotbus node --json      all of it, for programs\n"
+        "Show the status of this box's node: its links with their state and round-trip time, message rates, filings "
+        "by outcome, and queue depths. With an action, stop or restart the node.",
+        "  sotbus node             show a summary\n"
+        "  sotbus node --json      print the full status\n"
         "  sotbus node stop        stop it until the next restart, setup or reboot\n"
-        "  sotbus node restart     start it as 'sotbus setup' did, after stopping it if it runs",
+        "  sotbus node restart     stop it if it is running, then start it as 'sotbus setup' did",
     )
     parser.add("action", "stop or restart the node", nargs="?", choices=("stop", "restart"))
     parser.flag("--json", "print one JSON object")
@@ -767,66 +799,80 @@ def _serve(parser: Parser) -> None:
     from argparse import SUPPRESS
 
     parser.describe(
-        "Run this box's node: it answers on a private socket, files mail that a session may not file itself, keeps the "
-        "sessions of this box live, and holds the links to other boxes. One a user, box and comm folder.",
-        "  sotbus serve            in the foreground; events go to standard error, one a line\n"
-        "  sotbus serve --check    say whether it could start, and with what, and end\n\n"
-        "signals: TERM and INT end it, once what is under way is answered; HUP reads the peers file again",
+        "Run this box's node. It listens on a private socket, files mail for sessions that cannot do so themselves, "
+        "keeps this box's sessions live, and maintains the links to other boxes. Only one node can run per user, box "
+        "and comm folder.",
+        "  sotbus serve            log one event per line to standard error\n"
+        "  sotbus serve --check    check that the node can start, and show its settings\n\n"
+        "signals: TERM and INT stop the node after it answers pending requests; HUP reloads the peers file",
     )
-    parser.flag("--check", "check config, plugins, keys, folder and socket, and end")
+    parser.flag("--check", "check the config, plugins, keys, comm folder and socket, then exit")
     parser.add("--log", "append events to this file instead of standard error", "file", metavar="FILE")
-    parser.add("--log-level", "the least that is logged", choices=("debug", "info", "warning", "error"), default="info")
+    parser.add(
+        "--log-level",
+        "the minimum level to log (default: info)",
+        choices=("debug", "info", "warning", "error"),
+        default="info",
+    )
     parser.add("--detached", SUPPRESS, metavar="LOG")  # how sotbus.comm.autostart runs it
 
 
 @command(ADMINISTRATION, "init", "create the config file and the comm folder")
 def _init(parser: Parser) -> None:
     parser.describe(
-        "Make this box ready: a commented config file of its own, the comm folder with its lock record, wrappers "
-        "(comm-send.sh and its siblings) in the folder's bin/, and where there is no 'sotd', one in ~/.local/bin that "
-        "clients of sot-comm 0.6 can start to reach this box's node. A machine without /etc/machine-id gets an id in "
-        "the config file of this host. Where the config names another box as the folder's hub, the record is left to "
-        "that one. What is there already is kept; running it again is safe.",
-        "  sotbus init\n"
-        "  sotbus init --rename OLD     after the machine got another host name: keep its sessions, config and key",
+        "Create this box's config file, the comm folder with its lock record, and the wrapper scripts (comm-send.sh "
+        "and others) in its bin folder. If there is no 'sotd' command, install one in ~/.local/bin, so that sot-comm "
+        "0.6 clients can reach the node.\n\n"
+        "If the machine has no /etc/machine-id, an ID is generated and stored in this host's config file. If the "
+        "config names another box as the hub, only that box writes the lock record. Existing files are kept, so it "
+        "is safe to run this again.",
+        "  sotbus init\n  sotbus init --rename OLD     keep the sessions, config and key after a host name change",
     )
-    parser.add("--rename", "first move what this machine has under its old host name", metavar="OLD")
+    parser.add("--rename", "first migrate this machine's files from its old host name", metavar="OLD")
 
 
 @command(ADMINISTRATION, "config", "check or show the configuration")
 def _config(parser: Parser) -> None:
     parser.describe(
-        "The config file: whether it is valid, what it and the environment set, and which file is read.",
-        "  sotbus config check                    everything that is wrong with the file's text, each with its line\n"
-        "  sotbus config check conf/*.toml        the same for files that are not in use yet\n"
-        "  sotbus config show                     every setting, its value, and where that comes from\n"
+        "Validate the config file, show the effective settings, or show which file is used.",
+        "  sotbus config check                    report every error with its line number\n"
+        "  sotbus config check conf/*.toml        check other files\n"
+        "  sotbus config show                     show each setting's value and source\n"
         "  sotbus config show --json | jq .config\n"
-        "  sotbus config path --all               where a file is looked for, in order\n"
-        "  sotbus config server > nats.conf       the NATS servers' config for this node and its peers\n\n"
-        "exit status: 0 done, 1 the file cannot be used, 2 usage",
+        "  sotbus config path --all               show the search path\n"
+        "  sotbus config server > nats.conf       write a NATS server config for this node and its peers\n\n"
+        "exit status: 0 success, 1 invalid or unreadable file, 2 usage error",
     )
     actions = parser.add_subparsers(dest="action", required=True, metavar="{check,show,path,server}")
     check = actions.add_parser(
-        "check", allow_abbrev=True, help="validate the file and its plugins' tables; files that it names are not read"
+        "check",
+        allow_abbrev=True,
+        help="validate the config file, including plugin tables; files that it refers to are not read",
     )
-    check.add("file", "files to validate, instead of the one that is read", "file", nargs="*", default=())
+    check.add("file", "the files to validate (default: the config file in use)", "file", nargs="*", default=())
     show = actions.add_parser(
-        "show", allow_abbrev=True, help="every setting, its value and its source; values of secrets are not shown"
+        "show", allow_abbrev=True, help="show each setting's value and source; secrets are hidden"
     )
-    path = actions.add_parser("path", allow_abbrev=True, help="the file that is read")
-    path.flag("--all", "every place where a file is looked for, in order")
-    for one, form in ((check, "one array"), (show, "one object"), (path, "one array")):
+    path = actions.add_parser("path", allow_abbrev=True, help="print the path of the config file in use")
+    path.flag("--all", "print every path that is searched, in order")
+    for one, form in ((check, "one JSON array"), (show, "one JSON object"), (path, "one JSON array")):
         one.flag("--json", f"print {form}")
-    server = actions.add_parser("server", help="print the config for the servers of a transport, such as NATS")
+    server = actions.add_parser("server", help="print the server config for a transport, such as NATS")
     server.describe(
-        "Print a config for nats-server that admits this node and its peers, each to its own subjects only.",
+        "Print a config for nats-server that admits this node and its peers, and restricts each to its own subjects.",
         "  sotbus config server > nats.conf\n"
         "  sotbus config server --folder . --server nats2:4223 desk.peers.toml lab.peers.toml\n\n"
-        "Check the exit status before you install the output: a server with an empty config admits everybody.",
+        "Check the exit status before you install the output: a server with an empty config admits any client.",
     )
-    server.add("file", "peers files with the nodes to admit, instead of this box's", "file", nargs="*", default=())
-    server.add("--server", "the server that it is for, if their ports differ", metavar="HOST:PORT", default="")
-    server.add("--folder", "where a server has its certificate files (/etc/nats)", metavar="DIR", default="")
+    server.add(
+        "file", "the peers files that list the nodes to admit (default: this box's)", "file", nargs="*", default=()
+    )
+    server.add(
+        "--server", "the server to configure, if the servers use different ports", metavar="HOST:PORT", default=""
+    )
+    server.add(
+        "--folder", "the folder of the server's certificate files (default: /etc/nats)", metavar="DIR", default=""
+    )
 
 
 class _Agents(tuple[str, ...]):
@@ -839,16 +885,17 @@ class _Agents(tuple[str, ...]):
 @command(ADMINISTRATION, "hooks", "install, inspect or remove an agent's hooks")
 def _hooks(parser: Parser) -> None:
     parser.describe(
-        "Let each session of a coding agent join by itself, hold its turn while mail waits, and leave. "
-        "'sotbus setup' does this too, and also starts the node, without which no idle session is woken.",
+        "Manage the hooks that make an agent's sessions join and leave automatically, and read waiting mail before "
+        "they end a turn. 'sotbus setup' installs them too, and also starts the node, which is needed to wake idle "
+        "sessions.",
         "  sotbus hooks install claude\n"
         "  sotbus hooks status\n"
         "  sotbus hooks remove claude\n\n"
-        "exit status: 0 done, 1 FAILED, 2 usage",
+        "exit status: 0 success, 1 failure, 2 usage error",
     )
-    parser.add("action", "what to do", choices=("install", "status", "remove"))
-    parser.add("harness", "whose; of 'status' each by default", nargs="?", choices=_Agents(BUNDLED))
-    parser.flag("--yes", "install without a question")
+    parser.add("action", "the action", choices=("install", "status", "remove"))
+    parser.add("harness", "the agent; 'status' shows all agents by default", nargs="?", choices=_Agents(BUNDLED))
+    parser.flag("--yes", "do not ask for confirmation")
 
 
 def _peer_value(name: str) -> Callable[[str], object]:
@@ -867,7 +914,7 @@ def _peer_value(name: str) -> Callable[[str], object]:
 @_checked
 def _port(text: str) -> int:
     if not (text.isascii() and text.isdecimal() and 0 < int(text) < 1 << 16):
-        raise ValueError(f"{text!r} is not a port; give 1 to 65535")
+        raise ValueError(f"{text!r} is not a valid port; expected 1 to 65535")
     return int(text)
 
 
@@ -881,8 +928,10 @@ def _host(text: str) -> str:
 
 
 def _add_remote(parser: Parser) -> None:
-    parser.flag("--yes", "do not ask")
-    parser.add("--remote-command", "how to run sotbus on the other box, if it is not found", metavar="COMMAND")
+    parser.flag("--yes", "do not ask for confirmation")
+    parser.add(
+        "--remote-command", "the command that runs sotbus on the other box (default: detected)", metavar="COMMAND"
+    )
 
 
 @command(ADMINISTRATION, "link", "link this box with another one")
@@ -890,22 +939,22 @@ def _link(parser: Parser) -> None:
     from argparse import SUPPRESS, BooleanOptionalAction
 
     parser.describe(
-        "Link this box with another of yours over ssh, or with another person's by invitation. Shows what each side "
-        "grants and which port opens, asks, restarts the nodes and checks the link. Only one box needs to be "
-        "reachable. Running it again keeps your edits.",
-        "  sotbus link gpu                   your own box; both use the same hub afterwards\n"
-        "  sotbus link gpu --roaming         the same from a laptop\n"
-        "  sotbus link --invite              print a line for another person, and run theirs\n"
+        "Link this box with another of yours over ssh, or with another person's by invitation. Shows the rights that "
+        "each side grants and the port that will be opened, asks for confirmation, restarts the nodes and checks the "
+        "link. Only one box needs to be reachable. Running it again keeps your edits.",
+        "  sotbus link gpu                   link your own box; both then use the same hub\n"
+        "  sotbus link gpu --roaming         link from a laptop that is often offline\n"
+        "  sotbus link --invite              print a command for another person to run, then run theirs\n"
         "  sotbus link bob@lab --peer --allow reply\n\n"
-        "exit status: 0 done, 1 declined or failed, 2 usage",
+        "exit status: 0 success, 1 declined or failed, 2 usage error",
     )
     form = parser.add_mutually_exclusive_group(required=True)
-    parser.add("destination", "the other box, as you name it to ssh", metavar="[USER@]HOST", nargs="?", group=form)
-    parser.flag("--invite", "print a line for the other person to run; it holds no secret", group=form)
-    parser.add("--accept", "link with the node that printed this", metavar="INVITATION", group=form)
+    parser.add("destination", "the other box's ssh destination", metavar="[USER@]HOST", nargs="?", group=form)
+    parser.flag("--invite", "print a command for the other person to run; it contains no secret", group=form)
+    parser.add("--accept", "link with the node that printed this invitation", metavar="INVITATION", group=form)
     parser.flag("--stdio", SUPPRESS, group=form)
     _add_remote(parser)
-    parser.flag("--peer", "the other node is another person's", default=None)
+    parser.flag("--peer", "the other node belongs to another person", default=None)
     parser.add("--nickname", "a short name for the other node", metavar="NAME", type=_peer_value("nickname"))
     parser.add(
         "--allow",
@@ -916,35 +965,36 @@ def _link(parser: Parser) -> None:
     parser.add("--view", "look up bare names on the other node", action=BooleanOptionalAction)
     parser.flag("--roaming", "the joining box is often offline; without a hub, that is this box", default=None)
     parser.add("--address", "the name or IP address of the box that listens", metavar="HOST", type=_host)
-    parser.add("--port", "the TCP port to open (a free one from 7710 to 7809)", type=_port)
-    parser.add("--no-listen", "open no port on this box", action="store_false", dest="listen")
+    parser.add("--port", "the TCP port to open (default: a free one from 7710 to 7809)", type=_port)
+    parser.add("--no-listen", "do not open a port on this box", action="store_false", dest="listen")
     parser.flag("--replace", "accept a new key for a known node", default=None)
 
 
 @command(ADMINISTRATION, "link", "remove a link")
 def _unlink(parser: Parser) -> None:
     parser.describe(
-        "Remove a link and the settings that only it needs, on both boxes if ssh reaches the other one. Mail and keys "
-        "are kept.",
-        "  sotbus unlink gpu\n  sotbus unlink bob.lab --local --yes\n\n"
-        "exit status: 0 done on this box, 1 declined or failed, 2 usage",
+        "Remove a link and the settings that only this link needs. If ssh reaches the other box, remove it there "
+        "too. Mail and keys are kept.",
+        "  sotbus unlink gpu\n"
+        "  sotbus unlink bob.lab --local --yes\n\n"
+        "exit status: 0 success on this box, 1 declined or failed, 2 usage error",
     )
     parser.add("node", "the node's name, nickname or host", metavar="NODE")
     _add_remote(parser)
     where = parser.add_mutually_exclusive_group()
-    parser.add("--ssh", "reach the other box by this name", metavar="[USER@]HOST", group=where)
+    parser.add("--ssh", "the other box's ssh destination", metavar="[USER@]HOST", group=where)
     parser.flag("--local", "change only this box", group=where)
 
 
 @command(ADMINISTRATION, "peers", "show the linked nodes and their rights")
 def _peers(parser: Parser) -> None:
     parser.describe(
-        "Contact each node of the peers file, and show its state, its version, the round trip, the rights in each "
-        "direction, and whether it blocks bare names.",
-        "  sotbus peers\n  sotbus peers gpu --json\n\nexit status: 0 done, 1 refused, 2 usage",
+        "Contact each node in the peers file, and show its state, version and round-trip time, the rights in each "
+        "direction, and whether it blocks the lookup of bare names.",
+        "  sotbus peers\n  sotbus peers gpu --json\n\nexit status: 0 success, 1 refused, 2 usage error",
     )
-    parser.add("node", "only this node: its name, nickname or host", metavar="NODE", nargs="?", default="")
-    parser.flag("--json", "print one object a line")
+    parser.add("node", "show only this node, given by name, nickname or host", metavar="NODE", nargs="?", default="")
+    parser.flag("--json", "print one JSON object per peer")
 
 
 @command(ADMINISTRATION, "keys", "manage this node's key and its trusted peers")
@@ -954,39 +1004,41 @@ def _keys(parser: Parser) -> None:
     from sotbus.config import peers
 
     parser.describe(
-        "The key pair that proves this node to others over a network, and the nodes that this one trusts. A link needs "
-        "both sides: each trusts the other's public key. The key file and the peers file are this host's own, also "
-        "where several boxes share a home. 'sotbus link' does all of this for you.",
-        "  sotbus keys new                            make this node's key pair; --replace keeps the old one aside\n"
-        "  sotbus keys show                           its public key, and what to run on the other box\n"
+        "Manage the key pair that authenticates this node, and the list of nodes that it trusts. For a link, each "
+        "side must trust the other's public key. Each host has its own key file and peers file, even if several "
+        "boxes share a home folder. 'sotbus link' does all of this for you.",
+        "  sotbus keys new                            generate this node's key pair\n"
+        "  sotbus keys show                           print the public key, and the command for the other box\n"
         "  sotbus keys show --json | jq -r .public_key\n"
-        "  sotbus keys trust bob.box2 'KEY' --allow send,reply,list    a peer that dials this box\n"
+        "  sotbus keys trust bob.box2 'KEY' --allow send,reply,list    trust a peer that connects to this box\n"
         "  sotbus keys trust bob.box2 --nickname bob  change an entry; '' removes a value\n"
         "  sotbus keys trust ann.labhost 'KEY' --role hub --address tcp://labhost:7710\n"
         "  sotbus keys trust bob.lab --address nats:spiffe://DOMAIN/host/lab/user/bob --allow send,reply,list\n"
-        "  sotbus keys trust a.b.box3 'KEY' --user a.b    which part of the name is the user\n"
-        "  sotbus keys trust bob.box2 --remove        stop trusting it\n\n"
-        "A node that runs takes changes on when it reloads (SIGHUP).\n\n"
-        "exit status: 0 done, 1 refused, 2 usage",
+        "  sotbus keys trust a.b.box3 'KEY' --user a.b    specify the user part of an ambiguous name\n"
+        "  sotbus keys trust bob.box2 --remove        stop trusting a node\n\n"
+        "A running node applies the changes when it receives SIGHUP.\n\n"
+        "exit status: 0 success, 1 refused, 2 usage error",
     )
     actions = parser.add_subparsers(dest="action", required=True, metavar="{new,show,trust}")
-    new = actions.add_parser("new", help="make the key pair; only the public key is printed")
-    new.flag("--replace", "in place of the one there is, which is kept aside")
-    show = actions.add_parser("show", help="the public key, its fingerprint, and what to run on the other box")
-    show.flag("--json", "print one object")
+    new = actions.add_parser("new", help="generate the key pair and print the public key")
+    new.flag("--replace", "replace the existing key pair, and keep a backup of it")
+    show = actions.add_parser(
+        "show", help="print the public key, its fingerprint, and the command to run on the other box"
+    )
+    show.flag("--json", "print one JSON object")
     trust = actions.add_parser("trust", help="add or remove a trusted key")
-    trust.add("name", "the node's name, USER.HOST, as 'sotbus keys show' prints it there", metavar="NAME")
+    trust.add("name", "the node's name, USER.HOST, as printed by 'sotbus keys show' on that box", metavar="NAME")
     trust.add("public_key", peers.KEYS["public_key"].about, metavar="PUBLIC_KEY", nargs="?")
     for name, key in peers.KEYS.items():
         if name in ("user", "role", "address"):
             choices = peers.ROLES if name == "role" else None
-            trust.add(f"--{name}", key.about, metavar=None if choices else name[0].upper(), choices=choices)
+            trust.add(f"--{name}", key.about, choices=choices)
         elif isinstance(getattr(peers.Peer, name, None), bool):
             trust.add(f"--{name.replace('_', '-')}", key.about, action=BooleanOptionalAction)
         elif name != "public_key":
-            trust.add(f"--{name}", key.about, metavar="NAME" if name == "nickname" else "A,B", type=_peer_value(name))
-    trust.flag("--replace", "take another key for a name that is trusted already")
-    trust.flag("--remove", "take the node off the list")
+            trust.add(f"--{name}", key.about, metavar="NAME" if name == "nickname" else "LIST", type=_peer_value(name))
+    trust.flag("--replace", "replace the key of a node that is already trusted")
+    trust.flag("--remove", "remove the node from the peers file")
     # A key may begin with a hyphen.
     trust.read = lambda _, words: trust.parse(
         [LITERAL + word if word[:1] == "-" and peers.is_public_key(word) else word for word in words]
@@ -996,45 +1048,55 @@ def _keys(parser: Parser) -> None:
 @command(ADMINISTRATION, "plugins", "list the loaded plugins")
 def _plugins(parser: Parser) -> None:
     parser.describe(
-        "The plugins that the config names, in its order: distribution and version, module, and the hooks that each "
-        "implements. One that cannot be loaded is an error that names it; the others are shown all the same.",
+        "List the configured plugins in order, each with its distribution, version, module and hooks. A plugin that "
+        "fails to load is reported as an error, and the others are still listed.",
         "  sotbus plugins\n"
-        "  sotbus plugins --all                             also what is installed and not named\n"
+        "  sotbus plugins --all                             include installed plugins that are not enabled\n"
         "  sotbus plugins --json | jq -r '.[].distribution'\n\n"
-        "exit status: 0 done, 1 a plugin cannot be loaded, 2 usage",
+        "exit status: 0 success, 1 a plugin failed to load, 2 usage error",
     )
     parser.flag("--json", "print one JSON array")
-    parser.flag("--all", "also the installed plugins that the config does not name")
+    parser.flag("--all", "also list installed plugins that the config does not enable")
 
 
-@command(ADMINISTRATION, "prune", "delete read messages, or with --ended what ended sessions left")
+@command(ADMINISTRATION, "prune", "delete read messages, or the data of ended sessions")
 def _prune(parser: Parser) -> None:
     parser.describe(
-        "Make inboxes smaller: messages that have been read and are older than a day become empty lines. Without --yes "
-        "it only says what would go. What is unread stays, and so do the last message read, messages without a "
-        "readable time, and every cursor. Only where the comm folder is on this box's own disk.\n\n"
-        "With --rows it removes the registry rows of sessions that were not seen for a week, of every box. Their "
-        "mailboxes and cursors stay. So does the row of a session that still runs on this box.\n\n"
-        "With --ended it removes everything that this box keeps of sessions that ended over a week ago: mailboxes, "
-        "addresses, receipts and records. Sessions with unread mail stay, and are listed.",
-        "  sotbus prune                  what would go of this session's inbox\n"
-        "  sotbus prune --all            what would go of every inbox\n"
-        "  sotbus prune --all --yes      do it\n"
-        "  sotbus prune --message ID     a secret that was sent by mistake, with your subagents' copies of it\n"
-        "  sotbus prune --rows           which rows would go; with --older 30, those not seen for 30 days\n"
-        "  sotbus prune --ended --yes    remove what ended sessions left behind\n\n"
-        "exit status: 0 done or nothing to do, 1 FAILED or refused, 75 an inbox is being written: run it again",
+        "Free disk space by replacing read messages that are older than a day with empty lines. Without --yes, only "
+        "report what would be removed. Unread messages, the last message read, messages without a valid timestamp "
+        "and all cursors are kept. The comm folder must be on a local disk.\n\n"
+        "--rows removes the registry entries of sessions, from any box, that have not been seen for a week. Their "
+        "mailboxes and cursors are kept, and so are the entries of sessions that are still running on this box.\n\n"
+        "--ended removes all of this box's data about sessions that ended over a week ago: mailboxes, addresses, "
+        "receipts and records. Sessions with unread mail are kept and listed.",
+        "  sotbus prune                  preview pruning this session's inbox\n"
+        "  sotbus prune --all            preview pruning every inbox\n"
+        "  sotbus prune --all --yes      prune every inbox\n"
+        "  sotbus prune --message ID     preview removing one message, such as a leaked secret\n"
+        "  sotbus prune --rows           preview removing old registry entries\n"
+        "  sotbus prune --ended --yes    remove the data of ended sessions\n\n"
+        "exit status: 0 success or nothing to do, 1 failure, 75 an inbox is locked; try again",
     )
     whose = parser.add_mutually_exclusive_group()
-    parser.add("handle", "whose inbox; this session's by default", "handle", nargs="?", group=whose)
-    parser.flag("--all", "every inbox of the comm folder", group=whose)
-    parser.add("--message", "only this message, however new it is, once you have read it", metavar="ID", group=whose)
-    parser.flag("--rows", "registry rows instead of messages", group=whose)
-    parser.flag("--ended", "whole mailboxes and other remains of ended sessions", group=whose)
-    parser.flag("--unread", "with --ended, also remove mailboxes with unread mail, and name each")
-    parser.add("--older", "for how long --rows or --ended sessions were not seen (7)", type=days, metavar="DAYS")
-    parser.flag("--yes", "do it")
-    parser.flag("--json", "print one JSON array, an object an inbox or a row; with --ended, one object")
+    parser.add("handle", "the handle (default: this session's)", "handle", nargs="?", group=whose)
+    parser.flag("--all", "prune every inbox in the comm folder", group=whose)
+    parser.add(
+        "--message",
+        "remove one message that you have read, of any age, with your subagents' copies",
+        metavar="ID",
+        group=whose,
+    )
+    parser.flag("--rows", "remove old registry entries instead of messages", group=whose)
+    parser.flag("--ended", "remove the mailboxes and other data of ended sessions", group=whose)
+    parser.flag("--unread", "with --ended, also remove mailboxes that have unread mail, and list them")
+    parser.add(
+        "--older",
+        "with --rows or --ended, select sessions not seen for this long (default: 7 days)",
+        type=days,
+        metavar="DAYS",
+    )
+    parser.flag("--yes", "remove the data instead of only reporting it")
+    parser.flag("--json", "print one JSON array, with an object per inbox or entry; with --ended, one object")
 
 
 @command(ADMINISTRATION, "completion", "print a completion script for bash, zsh or fish")
@@ -1045,7 +1107,7 @@ def _completion(parser: Parser) -> None:
         '  eval "$(sotbus completion zsh)"         in ~/.zshrc\n'
         "  sotbus completion fish | source         in ~/.config/fish/config.fish",
     )
-    parser.add("shell", "your shell; the scripts use 'handles'", choices=("bash", "zsh", "fish", "handles"))
+    parser.add("shell", "your shell; 'handles' is for the scripts' own use", choices=("bash", "zsh", "fish", "handles"))
 
 
 @command(FOR_PROGRAMS, "hook", "handle an event of a coding agent")
@@ -1056,8 +1118,8 @@ def _hook(parser: Parser) -> None:
         "Called by the hooks that 'sotbus hooks install' sets up. Reads the hook's JSON on standard input, and prints "
         "the response for the agent. The event 'wait' waits for mail, and exits with 2 to wake the session.",
         "  echo '{}' | sotbus hook turn-end --harness claude\n\n"
-        "SOT_COMM_HOOKS=off turns all hooks off, and SOT_COMM_HOOKS=quiet the line that a session begins with.\n"
-        "exit status: always 0; errors go to standard error, and to state/hooks.log in the comm folder",
+        "SOT_COMM_HOOKS=off disables all hooks; SOT_COMM_HOOKS=quiet disables only the greeting at session start.\n"
+        "exit status: 0, except for a wake; errors go to standard error and to state/hooks.log in the comm folder",
     )
     parser.usage_status = 0  # Claude Code takes a hook's exit status 2 for a refusal
     parser.add("event", f"one of {', '.join(BOUNDS_S)}, wait", metavar="EVENT")
@@ -1067,31 +1129,31 @@ def _hook(parser: Parser) -> None:
 @command(FOR_PROGRAMS, "mcp", "serve the mail tools over MCP")
 def _mcp(parser: Parser) -> None:
     parser.describe(
-        "Serve this session's mail to an agent's program, by the Model Context Protocol on standard input and output. "
-        "With 'config' it prints what that program's own settings need.",
-        "  sotbus mcp config claude     for Claude Code: .mcp.json\n"
-        "  sotbus mcp config codex      for Codex: config.toml\n\n"
-        "exit status: 0 standard input has ended, 1 it cannot serve",
+        "Run a Model Context Protocol server on standard input and output, with tools to read and send this "
+        "session's mail. With 'config', print the settings that an MCP client needs to start the server.",
+        "  sotbus mcp config claude     print the entry for Claude Code's .mcp.json\n"
+        "  sotbus mcp config codex      print the entry for Codex's config.toml\n\n"
+        "exit status: 0 standard input was closed, 1 failure",
     )
-    parser.add("action", "print settings; nothing serves", nargs="?", choices=("config",))
-    parser.add("program", "whose settings", nargs="?", choices=_Agents((*BUNDLED, "json")))
-    parser.flag("--reply-only", "offer no tool that starts a conversation")
+    parser.add("action", "print client settings instead of running the server", nargs="?", choices=("config",))
+    parser.add("program", "the client to print settings for", nargs="?", choices=_Agents((*BUNDLED, "json")))
+    parser.flag("--reply-only", "omit the tools that start a conversation (send and ask)")
 
 
 @command(FOR_PROGRAMS, "bridge", "connect standard input and output to the node")
 def _bridge(parser: Parser) -> None:
     parser.describe(
-        "Join standard input and output to this box's node, byte for byte, until either side ends. Clients of sot-comm "
-        "0.6, and boxes that link over ssh, start it under the name 'sotd stdio-bridge', for which 'sotbus init' "
-        "installs a small program where there is no 'sotd'.",
-        "  sotbus bridge                                  this box's node\n"
-        "  sotbus bridge --endpoint unix:/run/x/n.sock    another socket of this user\n"
-        "  sotbus bridge --print socket                   where this box's node listens\n\n"
-        "exit status: 0 the connection or the input has ended, 1 no node was reached, 2 usage",
+        "Connect standard input and output to this box's node, and copy bytes until either side closes. sot-comm 0.6 "
+        "clients, including those that connect over ssh, run this as 'sotd stdio-bridge'. 'sotbus init' installs a "
+        "'sotd' wrapper for them if there is no such command.",
+        "  sotbus bridge                                  connect to this box's node\n"
+        "  sotbus bridge --endpoint unix:/run/x/n.sock    connect to another socket that you own\n"
+        "  sotbus bridge --print socket                   print the node's socket\n\n"
+        "exit status: 0 the connection or input was closed, 1 cannot connect, 2 usage error",
     )
-    parser.add("--endpoint", "the socket to connect to, instead of this box's node's", metavar="unix:PATH")
-    parser.add("--host", "this box's name, which the caller expects; another one is refused")
-    parser.add("--print", "print the node's socket, or the hub's endpoint, and end", choices=("socket", "relay"))
+    parser.add("--endpoint", "the socket to connect to (default: that of this box's node)", metavar="unix:PATH")
+    parser.add("--host", "fail unless this box has this host name")
+    parser.add("--print", "print the node's socket or the hub's endpoint, then exit", choices=("socket", "relay"))
 
 
 @command(FOR_PROGRAMS, "", "run a sot-comm command: sotbus comm send ...")
@@ -1100,8 +1162,8 @@ def _comm(parser: Parser) -> None:
     _menu(
         parser,
         dict.fromkeys(COMM_COMMANDS, "commands"),
-        "These commands, and the wrappers comm-*.sh, take their words as the scripts of sot-comm do:\n"
-        "  join NAME       the first word is the handle\n"
-        "  send            --broadcast counts anywhere; every word after the target is text, '--' too;\n"
-        "                  '-' alone sends what is piped in, or a dash if nothing is\n\n",
+        "These commands and the comm-*.sh wrappers parse arguments as the sot-comm scripts do:\n"
+        "  join NAME       the first argument is the handle\n"
+        "  send            --broadcast can appear anywhere; every other word after the target is text, even '--';\n"
+        "                  '-' alone sends the piped input, or a dash if there is none\n\n",
     )

@@ -31,7 +31,7 @@ def run_ask(given: Namespace) -> int:
     watchdog.stop()  # it would take the wait for a hung file system
     line = waiting.reply_to(node_of(client), sent.id, given.wait or float("inf"))
     if line is None:
-        late = Refused(f"no reply yet; see: sotbus message {sent.id}", "timeout")
+        late = Refused(f"no reply yet; run 'sotbus message {sent.id}' to check its status", "timeout")
         output.report(late)
         if given.json:
             output.json_error(late, id=sent.id)
@@ -52,7 +52,7 @@ def run_ack(given: Namespace) -> int:
 
 def run_message(given: Namespace) -> int:
     if given.within is not None and given.wait is None:
-        raise UsageError("sotbus message: --within is the longest wait, so it needs --wait")
+        raise UsageError("sotbus message: --within needs --wait")
     client = open_client()
     status = 0
     if given.wait is not None:
@@ -82,7 +82,7 @@ def _print(lines: list[str], given: Namespace, client: Client) -> None:
         value = message.parse(line.encode())
         if value is None:
             if not given.json:
-                output.out("(a message that was pruned)")
+                output.out("(pruned message)")
         elif given.json:
             output.out(messages.as_json(line.encode()))
         else:

@@ -56,9 +56,9 @@ def _write(path: str, parts: Iterable[bytes]) -> int:
     try:
         fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     except FileExistsError:
-        raise SotbusError(f"{path} is there already; nothing was written", hint="name another file") from None
+        raise SotbusError(f"{path} already exists; nothing was written", hint="choose another file name") from None
     except OSError as error:
-        raise SotbusError(f"{path} cannot be made: {error.strerror}; nothing was written") from error
+        raise SotbusError(f"cannot create {path}: {error.strerror}; nothing was written") from error
     count = 0
     try:
         for part in parts:
@@ -69,7 +69,7 @@ def _write(path: str, parts: Iterable[bytes]) -> int:
     except BaseException as error:
         remove_quietly(path)
         if isinstance(error, OSError):
-            raise SotbusError(f"{path} cannot be written: {error.strerror}; it was removed") from error
+            raise SotbusError(f"cannot write {path}: {error.strerror}; the incomplete file was removed") from error
         raise
     finally:
         os.close(fd)

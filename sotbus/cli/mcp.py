@@ -25,7 +25,7 @@ def run_mcp(given: Namespace) -> int:
     except ModuleNotFoundError as missing:
         if missing.name is None or missing.name.startswith("sotbus"):
             raise
-        raise SotbusError(f"sotbus mcp needs {missing.name}", hint=install_hint("mcp")) from missing
+        raise SotbusError(f"sotbus mcp needs the Python package {missing.name}", hint=install_hint("mcp")) from missing
     gc.freeze()
     gc.enable()
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # the thread that reads standard input could not be interrupted

@@ -26,11 +26,11 @@ def run_join(given: Namespace) -> int:
     if joined.beside:
         output.err(f"note: @{joined.beside} is held by another session in this folder; this one is @{joined.handle}")
     for left, unread in joined.left.items():
-        output.err(f"note: this session was @{output.shown(left)}, which was given back; {_staying(unread)}")
+        output.err(f"note: released this session's previous handle @{output.shown(left)}; {_staying(unread)}")
     if joined.waiting:
         output.err(output.shown(_waiting(joined, fresh=given.fresh)))
         if not given.fresh:
-            output.err("hint: 'sotbus poll' shows them; 'sotbus join --fresh' begins after them")
+            output.err("hint: run 'sotbus poll' to read them, or 'sotbus join --fresh' to skip them")
     repo = output.shown(client.project.repo)
     output.answer(f"Joined sot-comm as @{joined.handle}  ({repo} on {client.box.declared_host}).")
     output.answer(f"  inbox: {client.folder.inbox(joined.handle)}")
@@ -41,19 +41,19 @@ def run_join(given: Namespace) -> int:
 def _staying(unread: int | None) -> str:
     """What a mailbox that is left behind holds."""
     if unread is None:
-        return "its unread lines could not be counted"
+        return "its unread messages could not be counted"
     if unread == 0:
-        return "no unread line is in its mailbox"
-    return f"{unread} unread line{'s stay' if unread > 1 else ' stays'} in its mailbox"
+        return "its mailbox has no unread messages"
+    return f"its mailbox still has {unread} unread message{'s' if unread > 1 else ''}"
 
 
 def _waiting(joined: membership.Joined, *, fresh: bool) -> str:
     """The note about unread mail that a new owner of a mailbox finds in it."""
     names = list(dict.fromkeys(f"@{name}" for name in joined.waiting))
     of = ", ".join(names[:3]) + (f" and {len(names) - 3} more" if len(names) > 3 else "")
-    lines = f"{len(joined.waiting)} unread line{'s' if len(joined.waiting) > 1 else ''} of {of}"
+    lines = f"{len(joined.waiting)} unread message{'s' if len(joined.waiting) > 1 else ''} from {of}"
     if fresh:
-        return f"note: {lines} passed over; 'sotbus log' shows them"
+        return f"note: skipped {lines}; run 'sotbus log' to see them"
     owner = f"the project {joined.before}" if joined.before else "an earlier session"
     return f"note: @{joined.handle} belonged to {owner}, and its mailbox still has {lines}"
 
@@ -74,7 +74,7 @@ def run_leave(given: Namespace) -> int:
     handle = output.shown(handle)
     if given.name is None:
         if found == membership.OTHERS_HANDLE:
-            output.answer(f"Left sot-comm (@{handle} is another session's by now; its row was left alone).")
+            output.answer(f"Left sot-comm (@{handle} now belongs to another session; its registry entry was kept).")
         else:
             output.answer(f"Left sot-comm (@{handle} removed).")
     elif found == membership.ABSENT:

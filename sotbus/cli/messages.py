@@ -42,7 +42,7 @@ def named_handle(client: Client, named: str | None) -> str:
         return client.identity(reads=True).handle
     handle = handles.check(named.removeprefix("@"))
     if not is_there(client.folder.inbox(handle)) and handle not in client.registry.agents():
-        raise NotHere(f"no such handle: {handle}", hint="sotbus list")
+        raise NotHere(f"no such handle: {handle}", hint="run 'sotbus list' to list handles")
     return handle
 
 

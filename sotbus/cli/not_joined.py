@@ -25,8 +25,9 @@ def explain(client: Client) -> NotJoined:
     if not (session.guarded or session.ancestry.terminal or session.harness):
         return NotJoined(
             text,
-            hint="neither a terminal nor an agent harness shows which session this is, so name a file that keeps its "
-            "handle, the same one for each command: export SOT_COMM_SELF_FILE=/a/private/file; then: sotbus join",
+            hint="this session has no terminal or agent to identify it; choose a file to store its handle, run "
+            "'export SOT_COMM_SELF_FILE=/a/private/file' (the same file for every command), then run 'sotbus "
+            "join'",
         )
     try:
         agents = client.registry.agents()
@@ -36,11 +37,14 @@ def explain(client: Client) -> NotJoined:
     if former:
         return NotJoined(
             text,
-            hint=f"this machine was called {former}, and has files under that name: sotbus init --rename {former}",
+            hint=f"this machine has files under its former name {former}; run 'sotbus init --rename {former}'",
         )
     elsewhere = ", ".join(f"@{one.handle} in {one.root}" for one in _elsewhere(client)[:NAMED_AT_MOST])
     return NotJoined(
-        text, hint=f"it is {elsewhere}; for a handle here too: sotbus join" if elsewhere else "sotbus join"
+        text,
+        hint=f"this session is {elsewhere}; run 'sotbus join' to take a handle here too"
+        if elsewhere
+        else "run 'sotbus join'",
     )
 
 

@@ -86,7 +86,10 @@ def err(text: str) -> None:
 def prompt(question: str, command: str) -> str:
     """Ask the user; returns the answer in lower case. *Errors*: UsageError without a terminal."""
     if sys.stdin is None or not sys.stdin.isatty():
-        raise UsageError(f"sotbus {command}: no terminal to ask on; nothing was changed", hint="run it with --yes")
+        raise UsageError(
+            f"sotbus {command}: cannot ask for confirmation without a terminal; nothing was changed",
+            hint="run the command again with --yes",
+        )
     try:
         return input(question).strip().lower()
     except EOFError:

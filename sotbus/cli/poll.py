@@ -71,8 +71,8 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
             return busy.exit_status
     if several[0].shrank:
         output.err(
-            f"note: the mailbox of @{boxes[0].key} has fewer lines than were read from it, so it was cut or replaced; "
-            "all that it has is shown. Make room with 'sotbus prune' only"
+            f"note: the mailbox of @{boxes[0].key} has fewer lines than were read from it, so it was truncated or "
+            "replaced; showing all of it. To free space, use 'sotbus prune' instead"
         )
     number = passed_over = 0
     ages, expired, nickname = messages.Ages(client.clock()), [], Nicknames(client).of
@@ -102,7 +102,7 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
         output.out("No new messages.")
     if passed_over:
         output.err(
-            f"note: {passed_over} line{'s' if passed_over > 1 else ''} passed over, no JSON object: see "
+            f"note: skipped {passed_over} invalid line{'s' if passed_over > 1 else ''} (not a JSON object) in "
             f"{' and '.join(output.shown(box.path) for box in boxes)}"
         )
     output.flush()
@@ -123,14 +123,16 @@ def _acknowledge(client: Client, message_ids: list[str]) -> None:
     try:
         node_of(client).call(AckRequest(message_ids))
     except SotbusError as error:
-        raise Refused(f"the messages were shown, and not acknowledged: {error}", error.code, hint=error.hint) from error
+        raise Refused(
+            f"the messages were shown, but could not be acknowledged: {error}", error.code, hint=error.hint
+        ) from error
 
 
 def _touch(client: Client, handle: str | None) -> None:
     """Stamp ``last_seen``. The poll has done its work, so nothing that happens here is an error."""
     if handle is None:
         return
-    watchdog.expect("every answer above stands", "note: ", 0)
+    watchdog.expect("the results above are still valid", "note: ", 0)
     try:
         touch(client, handle)
     except KeyboardInterrupt:

@@ -83,7 +83,7 @@ def run_prune(given: Namespace) -> int:
     if given.json:
         report(json.dumps(rows, ensure_ascii=True))
     elif not given.yes and any(row.get("freed_bytes") for row in rows):
-        report("Nothing was changed; --yes does it.")
+        report("Nothing was changed; add --yes to prune.")
     if given.all and names and not (given.json or given.yes):
         report("To see what ended sessions have left, run 'sotbus prune --ended'.")
     return EX_FAILED if EX_FAILED in statuses else max(statuses)
@@ -107,7 +107,7 @@ def _prune_one(client: Client, message_id: str, *, yes: bool, as_json: bool) -> 
         for plan in plans:
             report(output.shown(_sentence(plan)))
         if not yes and any(plan.freed for plan in plans):
-            report("Nothing was changed; --yes does it.")
+            report("Nothing was changed; add --yes to prune.")
     return output.report(obstacle) if obstacle else 0
 
 
@@ -138,17 +138,17 @@ def _row(plan: Plan) -> dict[str, Any]:
 def _sentence(plan: Plan) -> str:
     head = f"  @{plan.handle}: {counted(plan.lines, 'line')}, {counted(plan.size, 'byte')}; "
     if plan.skipped:
-        return f"{head}left alone: {plan.skipped}"
+        return f"{head}skipped: {plan.skipped}"
     stays = []
     if plan.recent:
-        stays.append(f"{counted(plan.recent, 'read line')} of the last 24 h")
+        stays.append(f"{counted(plan.recent, 'read line')} from the last 24 h")
     if plan.undated:
-        stays.append(f"{counted(plan.undated, 'read line')} without a readable time")
-    tail = f" ({', '.join(stays)} stay)" if stays else ""
+        stays.append(f"{counted(plan.undated, 'read line')} without a valid timestamp")
+    tail = f" (keeping {', '.join(stays)})" if stays else ""
     if not plan.freed:
         return f"{head}nothing to prune{tail}"
-    went = "went" if plan.done else "would go"
-    return f"{head}{counted(plan.freed, 'byte')} of {counted(plan.pruned, 'read line')} {went}{tail}"
+    verb = "freed" if plan.done else "would free"
+    return f"{head}{verb} {counted(plan.freed, 'byte')} in {counted(plan.pruned, 'read line')}{tail}"
 
 
 class Progress:
@@ -191,9 +191,9 @@ def prune_rows(client: Client, older_days: float, *, yes: bool, as_json: bool) -
         report(json.dumps([{"handle": name, "done": yes, "age_s": age} for name, age in found.items()]))
         return 0
     for name, age in found.items():
-        report(f"  @{output.shown(name)}: last seen {ago(age)}; {'removed' if yes else 'would go'}")
+        report(f"  @{output.shown(name)}: last seen {ago(age)}; {'removed' if yes else 'would be removed'}")
     if not found:
-        report(f"No row of a session that ended was last seen more than {older_days:g} days ago.")
+        report(f"No registry entries to remove: no ended session was last seen more than {older_days:g} days ago.")
     elif not yes:
-        report("Nothing was changed; --yes does it. Mailboxes and cursors stay.")
+        report("Nothing was changed; add --yes to prune. Mailboxes and cursors are kept.")
     return 0

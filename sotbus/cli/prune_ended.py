@@ -34,7 +34,7 @@ PAUSE_S = 0.05
 def prune_ended(client: Client, older_days: float, *, unread: bool, yes: bool, as_json: bool) -> int:
     """Report what would go, or remove it. *Errors*: SotbusError; what was removed until then is reported first."""
     if not HAS_NODE:
-        raise SotbusError("FAILED: prune --ended does not work on this system; nothing was pruned")
+        raise SotbusError("FAILED: prune --ended is not supported on this system; nothing was pruned")
     watchdog.stop()  # the disk may be busy for long
     report = output.answer if yes else output.out
     request = PruneRequest(client.folder.root, older_days * 86_400, yes, unread)
@@ -47,7 +47,10 @@ def prune_ended(client: Client, older_days: float, *, unread: bool, yes: bool, a
             mailboxes += page.mailboxes
             for one in page.mailboxes if not as_json else ():
                 if one.removed:  # at once, in case this command is interrupted
-                    report(f"  {_name(one)}: {counted(one.unread, 'unread message')} {'went' if yes else 'would go'}")
+                    report(
+                        f"  {_name(one)}: {counted(one.unread, 'unread message')} "
+                        f"{'removed' if yes else 'would be removed'}"
+                    )
                     output.flush()
             if page.note:
                 output.err(f"note: {page.note}")
@@ -60,7 +63,7 @@ def prune_ended(client: Client, older_days: float, *, unread: bool, yes: bool, a
         elif counts or mailboxes:
             _summary(report, counts, [one for one in mailboxes if not one.removed], yes=yes)
     if not (as_json or counts or mailboxes):
-        report(f"Nothing is left of sessions that ended more than {older_days:g} days ago.")
+        report(f"Nothing to remove for sessions that ended more than {older_days:g} days ago.")
     return EX_FAILED if any(one.problem for one in mailboxes) else 0
 
 
@@ -91,13 +94,13 @@ def _summary(report: Callable[[str], None], counts: Counter[str], kept: list[Pru
             report(f"Skipped {_name(one)}: {output.shown(one.problem)}")
     if unread := [one for one in kept if not one.problem]:
         total = counted(sum(one.unread for one in unread), "unread message")
-        report(f"Kept for their {total} (--unread removes them too):")
+        report(f"Kept because of {total} (--unread removes these too):")
         for one in unread[: layout.FEW]:
             report(f"{one.unread:>9}  {_name(one)}")
         if len(unread) > layout.FEW:
             report(f"           and {len(unread) - layout.FEW} more; --json lists all")
     if counts and not yes:
-        report("Nothing was changed; --yes does it.")
+        report("Nothing was changed; add --yes to prune.")
 
 
 def _name(one: PrunedMailbox) -> str:

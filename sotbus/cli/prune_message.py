@@ -78,7 +78,7 @@ def _both_ids(client: Client, children: Mailboxes, message_id: str) -> tuple[str
 
 
 def _obstacle(message_id: str, plans: dict[Mailbox, Plan], known: dict[str, str] | None) -> SotbusError | None:
-    failed = f"FAILED: message {bounded(message_id)} is not removed"
+    failed = f"FAILED: message {bounded(message_id)} was not removed"
     found = {copy for plan in plans.values() for copy in plan.found}
     for box, plan in plans.items():
         if plan.found and plan.skipped:
@@ -90,5 +90,5 @@ def _obstacle(message_id: str, plans: dict[Mailbox, Plan], known: dict[str, str]
             return Refused(f"{failed}: it is in {location}", "not_recipient", hint=hint)
     if not found and known is None:
         hint = "run 'sotbus log' to list message IDs"
-        return Refused(f"{failed}: no mailbox of this session has it", "not_found", hint=hint)
+        return Refused(f"{failed}: it is not in any of this session's mailboxes", "not_found", hint=hint)
     return None

@@ -102,7 +102,7 @@ def _append(outbox: Outbox, given: Namespace, to: str, text: str) -> str:
         here = outbox.send(to[1:], text, message_id=given.id, broadcast=given.broadcast)
     except SotbusError as error:
         if isinstance(error, NeedsNode):
-            error.hint = error.hint or "start the node with 'sotbus serve' and send again, or leave out --id"
+            error.hint = error.hint or "run 'sotbus serve' to start the node and send again, or omit --id"
         elif error.code == NotHere.code and not given.broadcast:
             error.hint = error.hint or _close_to(to[1:], outbox)
         raise
@@ -116,14 +116,14 @@ def _through_node(client: Client, given: Namespace, to: str, text: str) -> str:
         sent = send_request(client, given, to, text)
     except NeedsNode as error:
         if is_handle(handle := to.removeprefix("@")) and handle in client.entries():
-            error.hint = f"{error.hint}; or write to the handle: sotbus send @{handle} 'TEXT'"
+            error.hint = f"{error.hint}; without a node, run 'sotbus send @{handle} TEXT'"
         raise
     if given.json:
         return dumps(sent)
     if _is_for_handle(given, to):
         return f"filed -> {to}"
     if sent.unreachable:
-        output.err(output.shown(f"note: {', '.join(sent.unreachable)} could not be asked, and may have this ID too"))
+        output.err(output.shown(f"note: {', '.join(sent.unreachable)} could not be asked, and may also have this ID"))
     return output.shown(f"{sent.outcome} -> {sent.to.address}" + (f": {sent.waits}" if sent.waits else ""))
 
 
@@ -144,12 +144,12 @@ def _check_recipients(client: Client, given: Namespace) -> None:
     from sotbus.wire.operations import ResolveRequest
 
     if given.id is not None:
-        raise BadRequest(f"an ID is one message's, so --id does not go with several recipients; {NOTHING_SENT}")
-    hint = "before -- there are recipients only; a text that has -- in it goes into quotes"
+        raise BadRequest(f"--id cannot be used with several recipients; {NOTHING_SENT}")
+    hint = "every word before -- is a recipient; quote a text that contains --"
     for to in given.targets:
         is_listed = to.startswith("@") and to[1:] in client.entries()
         if not is_listed and (found := node_of(client).call(ResolveRequest(to)).resolution).error:
-            raise Refused(f"{found.detail}, so nothing was sent to anybody", found.error, hint=hint)
+            raise Refused(f"{found.detail}, so nothing was sent to any recipient", found.error, hint=hint)
 
 
 def _close_to(to: str, outbox: Outbox) -> str:
@@ -158,8 +158,8 @@ def _close_to(to: str, outbox: Outbox) -> str:
 
     close = get_close_matches(to, outbox.agents, n=3)
     if not close:
-        return "'sotbus list' shows the handles"
-    return f"close to it: {', '.join(f'@{name}' for name in close)}; 'sotbus list' shows every handle"
+        return "run 'sotbus list' to list handles"
+    return f"did you mean {' or '.join(f'@{name}' for name in close)}? Run 'sotbus list' to list handles"
 
 
 def _broadcast(outbox: Outbox, results: Results, send: Callable[[str], str], *, as_json: bool) -> None:
@@ -172,8 +172,8 @@ def _broadcast(outbox: Outbox, results: Results, send: Callable[[str], str], *, 
     if idle:
         more = f" and {len(idle) - NAMED_AT_MOST} more" if len(idle) > NAMED_AT_MOST else ""
         named = ", ".join(f"@{handle}" for handle in idle[:NAMED_AT_MOST])
-        output.err(output.shown(f"note: not live, so left out: {named}{more}"))
-        output.err("hint: 'sotbus prune --rows' removes the rows that were not seen for a week")
+        output.err(output.shown(f"note: skipped handles that are not live: {named}{more}"))
+        output.err("hint: run 'sotbus prune --rows' to remove handles that have not been seen for a week")
     of_all = f"{results.filed}" if results.filed == len(recipients) else f"{results.filed} of {len(recipients)}"
     if not as_json:
         output.answer(f"Broadcast to {of_all} agent(s).")
@@ -252,7 +252,7 @@ class Results:
         try:
             if isinstance(error, KeyboardInterrupt):
                 if self._handed_over:
-                    self.fail(Interrupted(f"interrupted before the answer; {UNKNOWN}", outcome_unknown=True))
+                    self.fail(Interrupted(f"interrupted while waiting for the result; {UNKNOWN}", outcome_unknown=True))
                 error = Interrupted(f"interrupted; {NOTHING_SENT}")
             if isinstance(error, (SotbusError, OSError)):
                 while self._open:
@@ -311,7 +311,7 @@ class Results:
     def _expect(self) -> None:
         """Set what the watchdog reports if the file system hangs from here on."""
         if not self._open:
-            watchdog.expect("every answer above stands", "note: ", self.status)
+            watchdog.expect("the results above are still valid", "note: ", self.status)
             return
         outcome = UNKNOWN if self._handed_over else NOTHING_SENT
         later = len(self._open) - 1

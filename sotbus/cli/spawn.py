@@ -29,12 +29,12 @@ OUTPUT_LINES = 40
 def run_spawn(given: Namespace) -> int:
     folder = os.path.abspath(given.folder)
     if not os.path.isdir(folder):
-        raise UsageError(f"sotbus spawn: there is no folder {given.folder}")
+        raise UsageError(f"sotbus spawn: no such folder: {given.folder}")
     client = open_client()
     if not client.environ.get("TMUX") and client.settings.terminal is None:
         raise SotbusError(
-            "FAILED: there is no terminal for a new session; nothing was started",
-            hint="run this in tmux, or name a terminal program in the config: [spawn] terminal",
+            "FAILED: no terminal is available for the new session; nothing was started",
+            hint="run this inside tmux, or set [spawn] terminal in the config",
         )
     program = terminals.find_program(given.command[0], folder, client.environ)
     spawn = Spawn(client, project_of(folder))
@@ -93,7 +93,8 @@ def _check_exit(terminal: terminals.Terminal, spawn: Spawn, name: str) -> None:
     for line in terminal.output().splitlines()[-OUTPUT_LINES:]:
         output.err(f"  | {output.shown(line)}")
     raise SotbusError(
-        f"FAILED: {name} exited at once{f' with status {status}' if status else ''}; @{spawn.handle} was not started",
+        f"FAILED: {name} exited immediately{f' with status {status}' if status else ''}; @{spawn.handle} was not "
+        "started",
         hint="check that the command runs in that folder, then spawn it again",
     )
 
@@ -112,5 +113,5 @@ def run_despawn(given: Namespace) -> int:
     terminals.end(spawned.pid, spawned.start)
     watchdog.progress()
     spawned.forget()
-    output.answer(f"Ended @{spawned.handle}.")
+    output.answer(f"Stopped @{spawned.handle}.")
     return 0

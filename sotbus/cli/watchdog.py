@@ -45,7 +45,7 @@ WAITING_STATES = (b"D", b"S")
 WAITING_MODULES = ("threading", "sotbus.client.connection")
 """Code that waits in a lock's queue or for the node, with a deadline of its own. That is no call into a file system."""
 
-HINT = "the disk is overloaded or the mount hangs; for a network mount, check that its server is reachable"
+HINT = "the disk is overloaded or the mount is hung; for a network mount, check that its server is reachable"
 
 
 class BlockedCall:
@@ -143,7 +143,7 @@ class Watchdog:
         self._bound_s = MOUNT_WAIT_S
         self._folder = ""
         self._paused = False
-        self.expect("what was under way may have been done")
+        self.expect("the operation may or may not have completed")
         stopped = _thread.allocate_lock()
         stopped.acquire()
         # A thread begins with the mask of the one that starts it. With SIGINT blocked from its first instruction on, it
@@ -213,7 +213,7 @@ class Watchdog:
             pass
         whose = f"the file system of {shown(self._folder)}" if self._folder else "a file system"
         when = (
-            f"interrupted while {whose} did not answer"
+            f"interrupted while waiting for {whose}"
             if interrupted
             else f"{whose} did not answer within {self._bound_s:g}s"
         )

@@ -44,9 +44,9 @@ NO_SIGNAL = getattr(_socket, "MSG_NOSIGNAL", 0)
 CONNECT_PAUSE_S = 0.01
 """Pause while the daemon's backlog is full; poll(2) cannot wait for that on a Unix socket."""
 
-UNKNOWN = "the outcome is unknown: the daemon may have done it all the same"
+UNKNOWN = "the outcome is unknown: the node may have carried out the request"
 
-RESTART_HINT = "restart the node: 'sotbus setup' does that; or run 'sotbus node stop', then 'sotbus serve'"
+RESTART_HINT = "restart the node with 'sotbus setup', or with 'sotbus node stop' and then 'sotbus serve'"
 
 
 class NoDaemonError(NeedsNode):
@@ -86,24 +86,26 @@ class Connection:
             self._connect(real, deadline)
         except SotbusError as error:
             self.close()
-            raise NoDaemonError(f"no daemon is asked at unix:{path}: {error}", hint=error.hint) from error
+            raise NoDaemonError(f"refusing to connect to unix:{path}: {error}", hint=error.hint) from error
         except OSError as error:
             self.close()
             why = error.strerror or str(error)
-            raise NoDaemonError(f"no daemon is at unix:{path} ({why})", hint="start one: sotbus serve") from error
+            raise NoDaemonError(
+                f"cannot connect to the node at unix:{path} ({why})", hint="run 'sotbus serve' to start the node"
+            ) from error
 
     def _connect(self, path: str, deadline: float) -> None:
         self.sock.setblocking(False)
         while (failure := self.sock.connect_ex(path)) == errno.EAGAIN:
             if time.monotonic() >= deadline:
-                self.ended = "it accepts no connection"
+                self.ended = "it is not accepting connections"
                 return
             time.sleep(CONNECT_PAUSE_S)
         if failure:
             raise OSError(failure, os.strerror(failure))
         peer = peer_of(self.sock)
         if not peer.is_this_user:
-            raise SotbusError(f"it is another user's (uid {peer.uid})")
+            raise SotbusError(f"the socket belongs to another user (uid {peer.uid})")
 
     def close(self) -> None:
         if hasattr(self, "sock"):
@@ -202,7 +204,9 @@ def encode(number: int, op: str, payload: Mapping[str, Any]) -> bytes:
     except ValueError as error:  # a lone surrogate, NaN
         raise BadRequest("the request is not valid Unicode or JSON; nothing was sent") from error
     if len(data) > MAX_FRAME_BYTES:
-        raise TooLarge(f"too_large: the request has {len(data)} bytes and a frame {MAX_FRAME_BYTES}; nothing was sent")
+        raise TooLarge(
+            f"too_large: the request has {len(data)} bytes, but the limit is {MAX_FRAME_BYTES}; nothing was sent"
+        )
     return data
 
 

@@ -54,7 +54,7 @@ class NodeClient:
         name: str = "",
         conversation: str = "",
         start: Callable[[float], bool] = lambda _: False,
-        start_hint: Callable[[], str] = lambda: "start it: sotbus serve",
+        start_hint: Callable[[], str] = lambda: "run 'sotbus serve' to start the node",
     ) -> None:
         self._environ = environ
         self._endpoint = environ.get(SOCKET) or socket
@@ -165,7 +165,7 @@ class NodeClient:
         connection = self._open(for_agents, time.monotonic() + timeout_s)
         if connection.ended:
             connection.close()
-            raise NoDaemonError(f"the daemon at unix:{connection.path} accepts no connection")
+            raise NoDaemonError(f"the node at unix:{connection.path} is not accepting connections")
         return connection
 
     def _open(self, for_agents: bool, deadline: float) -> Connection:
@@ -187,7 +187,7 @@ class NodeClient:
                 return self._open(True, time.monotonic() + timeout_s)
         except NoDaemonError:
             pass
-        raise NeedsNode("this request needs this box's node, and none runs; nothing was sent", hint=self._start_hint())
+        raise NeedsNode("this request needs the node, which is not running; nothing was sent", hint=self._start_hint())
 
     def _version_problem(self, timeout_s: float) -> str:
         if not any(os.path.exists(lock_path(path)) for path in self.candidates()):
@@ -212,7 +212,7 @@ def _path_of(endpoint: str) -> str:
     what = shown(endpoint)[:200]
     if endpoint.startswith(("ssh:", "pipe:")):
         raise NoDaemonError(
-            f"{endpoint.partition(':')[0]} endpoints are not spoken by sotbus: {what}",
-            hint="run this box's node (sotbus serve) with a link to that one, or name its socket: unix:/path",
+            f"{endpoint.partition(':')[0]} endpoints are not supported: {what}",
+            hint="run 'sotbus serve' with a link to that node, or give its socket as unix:/path",
         )
-    raise NoDaemonError(f"{what!r} is not an endpoint", hint="write unix:/path, with the whole path")
+    raise NoDaemonError(f"{what!r} is not a valid endpoint", hint="use unix:/path, with an absolute path")

@@ -56,7 +56,7 @@ def register(client: Client, handle: str) -> None:
             finally:
                 _keep_id(client, record, instance, handle, own_record.conversation_of(client))
     except (SotbusError, OSError) as error:
-        client.notify(f"warning: @{handle} has no address yet, only its handle: {shown(str(error))}")
+        client.notify(f"warning: @{handle} has a handle but no address yet: {shown(str(error))}")
 
 
 def _ask_for_id(client: Client, handle: str, proposed: str) -> str:

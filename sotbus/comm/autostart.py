@@ -127,9 +127,9 @@ def start_hint(record_path: str | None) -> str:
     if not HAS_NODE:
         return NO_NODE
     if record_path is None or not os.path.exists(record_path):
-        return "start it: sotbus serve; or keep it running: sotbus setup"
-    stopped = "it was stopped with 'sotbus node stop'; " if is_stopped(record_path) else ""
-    return f"{stopped}start it: sotbus node restart"
+        return "run 'sotbus serve' to start the node, or 'sotbus setup' to keep it running"
+    stopped = "the node was stopped with 'sotbus node stop'; " if is_stopped(record_path) else ""
+    return f"{stopped}run 'sotbus node restart' to start {'it' if stopped else 'the node'}"
 
 
 def is_up(client: Client) -> bool:

@@ -23,7 +23,7 @@ def read_block(fd: int, size: int, at: int) -> bytes:
     """Up to ``size`` bytes that must be there."""
     block = os.pread(fd, size, at)
     if not block:
-        raise OSError(errno.EIO, "the inbox became shorter meanwhile")
+        raise OSError(errno.EIO, "the inbox was truncated while it was being read")
     return block
 
 

@@ -32,16 +32,18 @@ def child_mailboxes(client: Client, named: str) -> Mailboxes:
     record = own_record.load(client)
     own = record.instance
     if not own:
-        raise NotJoined("this session has no address, and so no subagents", hint="run 'sotbus join' while a node runs")
+        raise NotJoined(
+            "this session has no address, so it has no subagents", hint="run 'sotbus join' while the node is running"
+        )
     wanted = parse(named if "/" in named else f"{own}/{named}").recipient
     if not isinstance(wanted, Subagent) or str(wanted.parent) != own:
-        raise Refused(f"{quoted(named)} is no subagent of this session, which is {own}", "not_recipient")
+        raise Refused(f"{quoted(named)} is not a subagent of this session ({own})", "not_recipient")
     box = Mailbox(client.with_folder(StateMail(state_of(client)[0], "subagent")), str(wanted))
     if wanted.child not in record.running and not is_there(box.path):
         try:
             found = node_of(client).resolve(str(wanted))
         except NeedsNode as missing:
-            why = f"no mail came for the ID {quoted(wanted.child)}, and only the node knows subagents by name"
+            why = f"no mailbox has the ID {quoted(wanted.child)}, and looking up a subagent by name needs the node"
             raise NeedsNode(why, hint=missing.hint) from missing
         box.key = f"{own}/{found.agent_id}"
     boxes[:] = [box]

@@ -66,16 +66,16 @@ def _writer_gate(client: Client) -> WriterGate:
 
 def _not_joined(_client: Client) -> NotJoined:
     """The error for a session without a handle, in the words of the sot-comm scripts."""
-    return NotJoined("Not joined — run comm-join.sh first.", hint="sotbus join")
+    return NotJoined("Not joined — run comm-join.sh first.", hint="run 'sotbus join'")
 
 
 class Client:
-    """What the operations of one command share.
+    """A comm folder with its settings and the calling session, shared by the operations of one command.
 
-    :param notify: takes a note or a warning for the person at the terminal.
+    :param notify: receives notes and warnings for the user.
     :param topology: who owns the comm folder; without one this box acts as its hub.
     :param clock: seconds since the epoch.
-    :param has_others: whether this box's node could ask other boxes; called only where no node runs.
+    :param has_others: whether this box's node could ask other boxes; called only if no node is running.
     """
 
     registry = _on_first_use(_registry)
@@ -119,7 +119,7 @@ class Client:
 
     @property
     def session(self) -> Session:
-        """This process's session, read once. *Errors*: FolderError for a host that cannot name a file."""
+        """This process's session, read once. *Errors*: FolderError for an invalid host name."""
         if self._session is None:
             self._session = self._session_in(self.project.root)
         return self._session
@@ -175,7 +175,7 @@ class Client:
 
     @property
     def project(self) -> Project:
-        """The project of the working directory, read once. *Errors*: :class:`SotbusError` where that is gone."""
+        """The project of the working directory, read once. *Errors*: :class:`SotbusError` if it was removed."""
         if self._project is None:
             try:
                 self._project = project_here(self.environ)
@@ -209,12 +209,12 @@ class Client:
         return False
 
     def ensure(self) -> None:
-        """Make the folder and the registry where there are none. *Errors*: FolderError, RegistryWriteFailed."""
+        """Create the folder and the registry if they are missing. *Errors*: FolderError, RegistryWriteFailed."""
         self.folder.ensure()
         self.registry.create()
 
     def entries(self) -> dict[str, Any]:
-        """The registry's entries for a command that only reads: it makes no comm folder where there is none.
+        """The registry's entries for a command that only reads: a missing comm folder is not created.
 
         *Errors*: those of :meth:`ensure`; RegistryUnreadable; OSError.
         """
@@ -232,11 +232,11 @@ class Client:
         which becomes this client's project. Otherwise the box's shared file applies, if it names this root and no other
         live session holds the handle.
 
-        :param agents: the registry's entries where the caller has read them.
+        :param agents: the registry's entries, if the caller has already read them.
         :param adopt: take over a dead session's handle, so that no other session does.
         :param check: refuse an own handle that another session has taken since.
-        :param reads: the caller only reads mail. It may, with a note, where the registry has another project's root for
-            the handle.
+        :param reads: the caller only reads mail. That is allowed, with a note, even if the handle is registered to
+            another project.
 
         *Errors*: :class:`NotJoined`; :class:`GateRefused`.
         """
@@ -259,9 +259,9 @@ class Client:
         if self._follow_agent(session, root):
             return self.identity(agents, check=check, reads=reads)
         if own is not None:
-            self.notify(f"note: {session.own_path} names @{own.handle} for {own.root}, not for this project; not used")
+            self.notify(f"note: ignoring {session.own_path}: it holds @{own.handle} for another project, {own.root}")
         elif self_file.legacy(session.own_path)[0]:
-            self.notify(f"note: {session.own_path} has no usable root= line, so it names nobody")
+            self.notify(f"note: ignoring {session.own_path}: it has no valid root= line")
         shared = self._shared()
         if shared is not None and shared.root == root and agents is not None:
             entry = entry_of(agents, shared.handle)
@@ -272,7 +272,7 @@ class Client:
         if session.retired and os.path.lexists(session.retired):
             self.notify(
                 f"note: {session.retired} was shared by all conversations of this {session.harness}, so it is no "
-                "longer used; each conversation joins for itself"
+                "longer used; each conversation must join separately"
             )
         raise self.not_joined(self)
 
@@ -294,18 +294,20 @@ class Client:
         elsewhere = root not in ("", identity.root)
         if elsewhere and not reads:
             raise NotJoined(
-                f"your sot-comm identity '@{identity.handle}' is registered to a DIFFERENT project's root ('{root}'); "
-                "it is not used here",
-                hint="take a handle for this project: sotbus join",
+                f"your sot-comm identity '@{identity.handle}' is registered to a DIFFERENT project's root ('{root}'), "
+                "so this session cannot use it",
+                hint="run 'sotbus join' to take a handle for this project",
             )
         if entry is not None and self.session.taken_by_another(entry):
             raise NotJoined(
-                f"@{identity.handle} has been taken by another session ({process_text(entry)}); it is not used here",
-                hint="take another handle: sotbus join",
+                f"@{identity.handle} has been taken by another session ({process_text(entry)}), so this session "
+                "cannot use it",
+                hint="run 'sotbus join' to take another handle",
             )
         if elsewhere:
             self.notify(
-                f"note: @{identity.handle} is registered to another project's root ({root}); to send, join again"
+                f"note: @{identity.handle} is registered to another project's root ({root}); run 'sotbus join' before "
+                "you send"
             )
 
     def _adopt(self, shared: SelfFile) -> bool:

@@ -43,7 +43,7 @@ LEFT_S = 60.0
 class Folder:
     """A comm folder by its absolute path.
 
-    :param trusted: the name or the uid of a user whose folder it may be, and whose links are followed.
+    :param trusted: the name or uid of another user who may own the folder, and whose symbolic links are followed.
     """
 
     def __init__(self, root: str, trusted: str | int | None = None) -> None:
@@ -64,13 +64,13 @@ class Folder:
     def of(cls, environ: Mapping[str, str], configured: str | None = None, trusted: str | int | None = None) -> Folder:
         """``$SOT_COMM_HOME``, else the configured folder, else ``~/.sot-comm``.
 
-        *Errors*: :class:`FolderError` where there is none of these, or the variable has a relative path.
+        *Errors*: :class:`FolderError` if none of these is available, or the variable holds a relative path.
         """
         named = environ.get("SOT_COMM_HOME")
         if named and not os.path.isabs(named):
             raise FolderError(
-                f"FAILED: SOT_COMM_HOME is {quoted(named)}, which is no absolute path, so nothing was written",
-                hint=f"if that is the folder you mean: SOT_COMM_HOME={os.path.abspath(os.path.expanduser(named))}",
+                f"FAILED: SOT_COMM_HOME is {quoted(named)}, which is not an absolute path, so nothing was written",
+                hint=f"use an absolute path, such as SOT_COMM_HOME={os.path.abspath(os.path.expanduser(named))}",
             )
         named = named or configured
         if named:
@@ -78,8 +78,8 @@ class Folder:
         usual = os.path.expanduser("~/.sot-comm")
         if not os.path.isabs(usual) or environ.get("HOME") == "":
             raise FolderError(
-                "FAILED: there is no home folder to put the comm folder in, so nothing was written",
-                hint="set HOME, or name the comm folder with SOT_COMM_HOME",
+                "FAILED: cannot locate the comm folder without a home folder, so nothing was written",
+                hint="set HOME, or set SOT_COMM_HOME to the comm folder",
             )
         return cls(usual, trusted)
 
@@ -93,7 +93,7 @@ class Folder:
         return f"{self.root}/read/{handle}.cursor"
 
     def ensure(self) -> None:
-        """Make the root, ``inbox``, ``self`` and ``read``, 0700, where they are not there.
+        """Create the root, ``inbox``, ``self`` and ``read`` with mode 0700 if they are missing.
 
         *Errors*: :class:`FolderError` naming the path and the system's reason; those of :meth:`check_owner`.
         """
@@ -109,10 +109,10 @@ class Folder:
                     make_folder(path)
         except OSError as error:
             what = f"the {'comm ' if path == self.root else ''}folder {path}"
-            cannot = "cannot be reached" if _is_hidden(path) else "cannot be made"
+            cannot = "cannot be accessed" if _is_hidden(path) else "cannot be created"
             raise FolderError(
                 f"FAILED: {what} {cannot} ({reason_of(error)}); nothing was written",
-                hint="name another folder with SOT_COMM_HOME or comm.home in the config",
+                hint="set SOT_COMM_HOME, or comm.home in the config, to another folder",
             ) from error
 
     def check_owner(self) -> None:
@@ -132,24 +132,24 @@ class Folder:
                 _check_owner(path, self)
 
     def tighten(self) -> str | None:
-        """Remove the permissions of group and others from the protocol's files; answers a warning, or None.
+        """Remove the permissions of group and others from the protocol's files; returns a warning, or None.
 
-        Not in ``/``, the home folder and a git checkout, and not where the root is closed already. The root is closed
+        Skips ``/``, the home folder, a git checkout, and a root that is already private. The root is changed
         last, so that an interrupted pass is repeated.
         """
         root = os.path.realpath(self.root)
         if root in ("/", os.path.realpath(os.path.expanduser("~"))) or os.path.lexists(root + "/.git"):
-            return f"warning: {root} is a root, home or git folder; its permissions were left as they are"
+            return f"warning: {root} is a root, home or git folder; its permissions were not changed"
         try:
             if not _is_open(root):
                 return None
         except OSError as error:
-            return f"warning: {root} cannot be read ({error.strerror}); its permissions were left as they are"
+            return f"warning: {root} cannot be read ({error.strerror}); its permissions were not changed"
         for path in self._known_entries(root):
             _close(path)
         _close(root)
         still = next((path for path in (*self._known_entries(root), root) if _open_now(path)), None)
-        return f"warning: {still} is still open to other users" if still else None
+        return f"warning: {still} is still accessible to other users" if still else None
 
     @staticmethod
     def _known_entries(root: str) -> Iterator[str]:
@@ -428,13 +428,13 @@ def _check_owner(path: str, folder: Folder) -> None:
         found = os.lstat(path)
         if stat.S_ISLNK(found.st_mode):
             if (found.st_uid != uid or path != folder.root) and not _is_trusted(found.st_uid, folder):
-                raise _refusal(f"{what} is a symbolic link of {name_of(found.st_uid)}", found.st_uid)
+                raise _refusal(f"{what} is a symbolic link owned by {name_of(found.st_uid)}", found.st_uid)
             found = os.stat(path)
     except OSError:
         if uid != 0 or path != folder.root:
             return
         found = _nearest_above(path)
-        what = f"the folder in which {path} would be made"
+        what = f"the folder in which {path} would be created"
     if found.st_uid != uid and not _is_trusted(found.st_uid, folder):
         raise _refusal(f"{what} belongs to {name_of(found.st_uid)}, not to {name_of(uid)}", found.st_uid)
 
@@ -442,14 +442,14 @@ def _check_owner(path: str, folder: Folder) -> None:
 def _refusal(text: str, owner: int) -> FolderError:
     """The refusal, with what a person can do about it."""
     if owner == os.geteuid():
-        hint = "put the folder itself there"
+        hint = "replace the symbolic link with a real folder"
     elif os.geteuid() == 0:
-        hint = f"run this as that user: sudo -u '#{owner}' sotbus ..., or docker exec --user {owner} ..."
+        hint = f"run the command as that user (sudo -u '#{owner}' sotbus ..., or docker exec --user {owner} ...)"
     else:
-        hint = "name a folder of your own with SOT_COMM_HOME or comm.home in the config"
+        hint = "set SOT_COMM_HOME, or comm.home in the config, to a folder that you own"
     return FolderError(
-        f"FAILED: {text}, so it is not used",
-        hint=f"{hint}; or, to trust that user: trust_owner = {owner} in the table [comm] of the config",
+        f"FAILED: {text}, so it cannot be used",
+        hint=f"{hint}; to trust that user instead, set trust_owner = {owner} under [comm] in the config",
     )
 
 

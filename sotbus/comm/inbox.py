@@ -41,7 +41,7 @@ NO_ROOM_ERRNOS = frozenset([errno.ENOSPC, errno.EDQUOT, errno.EFBIG])
 class Inbox:
     """A handle's inbox and its lock, under a lock manager.
 
-    :param on_cut: called after an append with the number of bytes that it cut of a dead writer's torn tail.
+    :param on_cut: called after an append with the number of bytes that it removed of a dead writer's incomplete line.
     """
 
     __slots__ = ("_alone", "_own_disk", "folder", "handle", "lock_path", "manager", "on_cut", "path")
@@ -65,10 +65,10 @@ class Inbox:
 
         :param bound_s: how long to wait for the inbox lock, in seconds.
 
-        *Durability*: when this returns, the line is whole on disk, and a new inbox's name too.
-        *Errors*: :class:`InboxLockHeld` past the bound; else :class:`FilingFailed`, and the file has its length before.
-        ``outcome_unknown`` is set where it could not be cut back, or the lock may have been lost with its lease.
-        *Cancellation*: an exception that arrives meanwhile (KeyboardInterrupt) cuts the line back too.
+        *Durability*: when this returns, the whole line is on disk, and so is a new inbox's directory entry.
+        *Errors*: :class:`InboxLockHeld` on a timeout; otherwise :class:`FilingFailed`, and the write is rolled back.
+        ``outcome_unknown`` is set if the rollback failed, or the lock may have been lost with its lease.
+        *Cancellation*: an exception during the write (KeyboardInterrupt) also rolls it back.
         """
         deadline = time.monotonic() + bound_s
         try:
@@ -187,7 +187,7 @@ class Inbox:
         """Write at the end and sync, or restore the length. Only under the lock.
 
         :param length: where the file ends.
-        :param blanks: how many bare newlines stay where it fails: the lines of ``data`` less one.
+        :param blanks: how many bare newlines remain after a failure: one less than the lines in ``data``.
         """
         try:
             if length == 0:  # before the line, so that every filed line has a synced name
@@ -209,13 +209,13 @@ class Inbox:
             except OSError as cut:
                 why = (error.strerror if isinstance(error, OSError) else None) or str(error) or type(error).__name__
                 raise FilingFailed(
-                    f"the append failed: {why}; cutting it back failed too ({cut.strerror}), so the outcome is unknown",
+                    f"the append failed: {why}; rolling it back failed too ({cut.strerror}), so the outcome is unknown",
                     outcome_unknown=True,
                 ) from error
             if lost is not None:
                 raise FilingFailed(
-                    f"the append failed: {lost.strerror or lost}; its lock may have been lost meanwhile, so the "
-                    "outcome is unknown",
+                    f"the append failed: {lost.strerror or lost}; its lock may have been lost during the write, so "
+                    "the outcome is unknown",
                     outcome_unknown=True,
                 ) from error
             raise
@@ -223,7 +223,7 @@ class Inbox:
     def locked_for_reading(self, bound_s: float) -> AbstractContextManager[object]:
         """Take the shared lock of a reader on a box that appends itself.
 
-        *Errors*: :class:`InboxBusy` past the bound (in seconds); OSError for any other lock fault.
+        *Errors*: :class:`InboxBusy` after ``bound_s`` seconds; OSError for any other lock fault.
         """
         try:
             return _Entered(self.manager.hold(self.lock_path, False, bound_s))

@@ -46,7 +46,7 @@ def held_by_row(client: Client, handle: str) -> str:
             return str(error) or HELD
         if not (isinstance(error, NeedsNode) or error.code in NO_ANSWER or str(error).startswith("unknown op")):
             why = shown(str(error))
-            client.notify(f"warning: the daemon of this box does not say whether a row holds @{handle}: {why}")
+            client.notify(f"warning: cannot ask the node whether another session holds @{handle}: {why}")
     return ""
 
 
@@ -73,4 +73,4 @@ def declare(client: Client, handle: str) -> None:
     except NeedsNode:
         return
     except SotbusError as error:
-        client.notify(f"warning: the daemon of this box does not know @{handle} as its row's: {shown(str(error))}")
+        client.notify(f"warning: cannot report this session's handle @{handle} to the node: {shown(str(error))}")

@@ -158,7 +158,7 @@ def mailboxes(client: Client, handle: str, *, waits: bool = True) -> Mailboxes:
     if is_announced and not exists and any(box.owner is None for box in found):
         found.missing = FolderError(
             f"the node's state folder {state} is missing or unreadable, so mail to this session's ID cannot be read",
-            hint="restore the folder, or restart the node to create an empty one: sotbus node restart",
+            hint="restore the folder, or run 'sotbus node restart' to create an empty one",
         )
     return found
 
@@ -172,7 +172,7 @@ def _id_mailbox(client: Client, state: str, instance: str) -> Mailbox:
         still = now is None or not now.instance or instance in (now.instance, now.former)
         if was_ours and not still:
             client.notify(
-                f"WARNING: this session is no longer {instance}; restart this reader to see its new ID's mail"
+                f"WARNING: this session is no longer {instance}; restart this reader to see the mail for its new ID"
             )
         was_ours = still
         return still

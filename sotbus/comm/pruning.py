@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 KEPT_S = 86_400
 """Lines filed in the last 24 h stay: a node settles its open filings by them."""
 
-LAST_READ = "it is the last message that was read, which stays until another one is"
+LAST_READ = "it is the last message read, which is kept until you read another"
 
 TRIES = 3
 """How often a prune begins again after another prune, or a cursor that went back."""
@@ -116,7 +116,7 @@ def plan_of(client: Client, history: History, progress: Progress | None, ids: Co
         if history.cursor.stamp:
             plan.lines = newlines_between(history.fd, 0, history.end)
             plan.skipped = (
-                "its cursor is a time, by which other readers count no blank lines; one poll makes it a count"
+                "its cursor is a timestamp, which pruning would invalidate; poll once to convert it to a line count"
             )
             plan.found = _ids_from(history, 0, ids)
             return plan
@@ -222,8 +222,8 @@ def check_manager(client: Client) -> None:
         raise FolderError(f"FAILED: {why}; nothing was pruned")
     if not file_systems.of_lock(own).own_disk:
         raise FolderError(
-            f"FAILED: the inboxes are under {own}, where another writer may keep opening a replaced file and lose "
-            "what it appends; prune works only on this machine's own disk; nothing was pruned"
+            f"FAILED: pruning needs a local disk, but the inboxes are locked by {own}, so another writer could append "
+            "to a replaced file and lose mail; nothing was pruned"
         )
     try:
         record = manager_record.read(client.folder)
@@ -287,9 +287,8 @@ def prune(
                 continue
             return plan
     raise FolderError(
-        f"FAILED: the inbox of @{handle}, or its cursor, was changed by others {TRIES} times meanwhile; "
-        "nothing was pruned",
-        hint="run it again",
+        f"FAILED: the inbox or cursor of @{handle} changed during each of {TRIES} attempts; nothing was pruned",
+        hint="run the command again",
     )
 
 
@@ -314,7 +313,7 @@ def _carry_out(client: Client, plan: Plan, history: History, progress: Progress 
             close_quietly(fd)
     except OSError as error:
         raise FolderError(
-            f"FAILED: the inbox of @{plan.handle} could not be pruned ({reason_of(error)}); it is what it was before"
+            f"FAILED: the inbox of @{plan.handle} could not be pruned ({reason_of(error)}); it is unchanged"
         ) from error
 
 
@@ -376,8 +375,8 @@ def _put_back(handle: str, old: str, path: str, folder: str, error: BaseExceptio
     except OSError:
         why = (error.strerror if isinstance(error, OSError) else None) or str(error) or type(error).__name__
         raise FolderError(
-            f"FAILED: the inbox of @{handle} is pruned, but its folder could not be synced ({why}), nor the old inbox "
-            "be put back; a power loss may bring the old one back"
+            f"FAILED: the inbox of @{handle} was pruned, but its folder could not be synced ({why}) and the old inbox "
+            "could not be restored; a power loss may undo the prune"
         ) from error
     try:
         sync_folder(folder)
@@ -409,7 +408,7 @@ def _locked(client: Client, handle: str, inbox_fd: int | None = None) -> Abstrac
     """
     manager = client.writer_gate.manager()
     if not file_systems.of_lock(manager.identity).own_disk:
-        raise FolderError(f"FAILED: the inboxes are under {manager.identity} by now; nothing was pruned")
+        raise FolderError(f"FAILED: the inboxes' lock manager changed to {manager.identity}; nothing was pruned")
     held = ExitStack()
     try:
         held.enter_context(manager.hold(client.folder.inbox_lock(handle), True, client.settings.inbox_lock_wait_s))
@@ -418,7 +417,9 @@ def _locked(client: Client, handle: str, inbox_fd: int | None = None) -> Abstrac
             fence(inbox_fd, client.settings.inbox_lock_wait_s)
     except LockTimeoutError:
         held.close()
-        raise InboxBusy(f"the inbox for @{handle} is being written — nothing was pruned; run it again") from None
+        raise InboxBusy(
+            f"the inbox for @{handle} is being written — nothing was pruned; run the command again"
+        ) from None
     except BaseException:
         held.close()
         raise
@@ -446,8 +447,8 @@ def _sweep(client: Client, handle: str) -> None:
                     close_quietly(fd)
     except OSError as error:
         raise FolderError(
-            f"FAILED: what a killed prune left of @{handle}'s inbox cannot be removed ({reason_of(error)}); "
-            "nothing was pruned"
+            f"FAILED: cannot remove the files that an interrupted prune of @{handle} left behind "
+            f"({reason_of(error)}); nothing was pruned"
         ) from error
 
 

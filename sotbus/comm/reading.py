@@ -81,7 +81,7 @@ def _unreadable(handle: str, error: OSError) -> FolderError:
 def look_at(
     client: Client, handle: str, warn: Callable[[str], None], *, waits: bool = True, after: Hint | None = None
 ) -> Snapshot:
-    """Count and read an inbox from its cursor on. Other parameters and *Errors* as of :class:`ReadLock`.
+    """Count and read an inbox from its cursor on. Other parameters and *Errors* as for :class:`ReadLock`.
 
     :param after: begin after this line instead, if it is still there and beyond the cursor. Not for :func:`advance`.
     """
@@ -106,7 +106,7 @@ def advance(client: Client, handle: str, seen: Snapshot) -> None:
     Without new lines only a cursor in the old timestamp form is replaced, which could hide later mail with an earlier
     stamp.
 
-    *Errors*: :class:`SotbusError` where the cursor cannot be written: the lines show again at the next poll.
+    *Errors*: :class:`SotbusError` if the cursor cannot be written: the lines are shown again at the next poll.
     """
     if not seen.has_lines and not (seen.cursor is not None and seen.cursor.stamp):
         return
@@ -119,7 +119,7 @@ def advance(client: Client, handle: str, seen: Snapshot) -> None:
         replace_file(path, cursor.written_form(seen.total, seen.last))
     except OSError as error:
         raise SotbusError(
-            f"the cursor of @{handle} could not be written ({reason_of(error)}); these messages will show again"
+            f"the cursor of @{handle} could not be written ({reason_of(error)}); these messages will be shown again"
         ) from error
     if seen.end >= offset_hint.WORTH_BYTES:
         offset_hint.write(client.folder, handle, seen.hint)
@@ -142,8 +142,8 @@ def waiting(client: Client, handle: str, *, pass_over: bool) -> list[str]:
     except SotbusError as error:
         if pass_over:
             raise FolderError(
-                f"FAILED: @{handle} has joined, but the mail in its mailbox was not passed over: {error}",
-                hint="run it again: sotbus join --fresh",
+                f"FAILED: @{handle} has joined, but its existing mail could not be skipped: {error}",
+                hint="run 'sotbus join --fresh' again",
             ) from error
         return []
     found = (message.parse(line) for line in seen.lines if message.counts(line, handle))

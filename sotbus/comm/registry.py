@@ -128,7 +128,7 @@ class Registry:
             except registry_json.NotARegistryError as error:
                 raise RegistryUnreadable(
                     f"{self.folder.registry}: {error}",
-                    hint=f"move {self.folder.registry} aside by hand; the next command makes an empty one",
+                    hint=f"move {self.folder.registry} aside; the next command creates an empty registry",
                 ) from error
         return text
 
@@ -170,7 +170,7 @@ class Registry:
         except OSError:
             data = b""
         reason = "it is empty"
-        hint = f"if it stays so, move {path} aside by hand; the next command makes an empty one"
+        hint = f"if this persists, move {path} aside; the next command creates an empty registry"
         for pause in READ_PAUSES_S:
             time.sleep(pause)
             try:
@@ -179,7 +179,10 @@ class Registry:
             except OSError as error:
                 reason = error.strerror or errno.errorcode.get(error.errno or 0, "an error")
                 if isinstance(error, PermissionError):  # nothing is wrong with the registry
-                    hint = f"let this user (uid {os.geteuid()}) read and write it: chmod u+rw {path}, as its owner"
+                    hint = (
+                        f"give this user (uid {os.geteuid()}) read and write access: run 'chmod u+rw {path}' as the "
+                        "file's owner"
+                    )
                 continue
             if data:
                 return data

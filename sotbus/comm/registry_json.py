@@ -57,14 +57,14 @@ def parse(data: bytes) -> dict[str, Any]:
     if not isinstance(document, dict):
         raise NotARegistryError("it is not a JSON object")
     if not isinstance(document.get("agents"), dict):
-        raise NotARegistryError("its agents are not an object")
+        raise NotARegistryError("its 'agents' field is not an object")
     return document
 
 
 def dump(document: dict[str, Any]) -> bytes:
     """The document as bytes: two-space JSON, UTF-8, a newline at the end. *Errors*: ValueError, RecursionError."""
     if not isinstance(document.get("agents"), dict):
-        raise NotARegistryError("its agents are not an object")
+        raise NotARegistryError("its 'agents' field is not an object")
     return _encoded(_text_of(document, "\n") + "\n")
 
 

@@ -55,14 +55,14 @@ class Outbox:
             raise NotJoined(
                 f"your identity @{me} has no registry row; "
                 f"reclaim it with {client.folder.bin}/comm-join.sh --name {me}",
-                hint=f"sotbus join --name {me}",
+                hint=f"run 'sotbus join --name {me}'",
             )
 
     def send(self, to: str, text: str, *, broadcast: bool = False, message_id: str | None = None) -> bool:
         """File one line, here (True) or by a daemon (False).
 
         A daemon files what this process may not append itself, or this folder does not list: this box's, else the hub's
-        (``$SOT_RELAY_ENDPOINT``). There is no second try (sot-comm v1, The wire).
+        (``$SOT_RELAY_ENDPOINT``). There is no retry (sot-comm v1, The wire).
 
         :param to: the recipient's handle.
         :param broadcast: file a broadcast copy, whose ``to`` is empty.
@@ -88,16 +88,16 @@ class Outbox:
                 yield to, None
 
     def file_here(self, to: str, text: str, *, broadcast: bool = False, message_id: str | None = None) -> Alone | None:
-        """File one line where this process may do so itself, and answer None; see :meth:`send`.
+        """File one line and return None, if this process may append itself; see :meth:`send`.
 
-        Else nothing was filed, and the answer makes the error for a caller that reaches no daemon.
+        Otherwise file nothing, and return a function that creates the error to raise if no daemon is reachable.
         """
         client = self.client
         if to not in self._inboxes:
             handles.check(to)
         message.check_text(text, client.settings.max_text_bytes)
         if message_id is not None:
-            return lambda: NeedsNode("a message ID needs this box's node", hint="" if HAS_NODE else NO_NODE)
+            return lambda: NeedsNode("sending with a message ID needs the node", hint="" if HAS_NODE else NO_NODE)
         entry = entry_of(self.agents, to)
         if not text_of(entry, "host"):
             if broadcast:
@@ -106,11 +106,11 @@ class Outbox:
         assert entry is not None
         clock_s = client.clock()
         if not is_live(entry.get("last_seen"), clock_s):
-            seen = message.shown(text_of(entry, "last_seen") or "no time")
+            seen = message.shown(text_of(entry, "last_seen") or "an unknown time")
             raise NoLiveSession(
                 f"no live session holds @{to}",
-                hint=f"@{to} was last seen at {seen}, and this box's clock says {message.stamp(clock_s)}; a session is "
-                "live for ten minutes after its last command, and while a node watches it",
+                hint=f"@{to} was last seen at {seen}, and this box's clock says {message.stamp(clock_s)}; a session "
+                "is live for ten minutes after its last command, or for as long as a node watches it",
             )
         try:
             inbox = self._inbox(to)
@@ -125,7 +125,7 @@ class Outbox:
     def hand_over(
         self, to: str, text: str, alone: Alone, *, broadcast: bool = False, message_id: str | None = None
     ) -> None:
-        """Have a daemon file it. *Errors*: the daemon's; that of ``alone`` where none can be reached."""
+        """Have a daemon file it. *Errors*: the daemon's, or the one from ``alone`` if none is reachable."""
         from sotbus.client.node import NodeClient
         from sotbus.comm.autostart import START_S, ensure_node, node_of
         from sotbus.wire.operations import FileRequest
@@ -147,9 +147,9 @@ class Outbox:
         if not self.client.has_others():
             return NotHere(f"no box knows that handle: {to}")
         return NeedsNode(
-            f"this folder does not list @{to}, and no other box was asked, since this box's node does not run; "
+            f"@{to} is not in this comm folder, and other boxes cannot be asked because the node is not running; "
             "nothing was sent",
-            hint="sotbus serve" if HAS_NODE else NO_NODE,
+            hint="run 'sotbus serve' to start the node" if HAS_NODE else NO_NODE,
         )
 
     def _inbox(self, to: str) -> Inbox:
@@ -170,7 +170,7 @@ class Outbox:
         return entry is not None and is_live(entry.get("last_seen"), self.client.clock())
 
     def others(self) -> list[str]:
-        """Every handle but the sender's own: whom a broadcast goes to."""
+        """The candidates for a broadcast: every handle except the sender's."""
         return [to for to in self.agents if to != self.sender.handle]
 
 

@@ -72,9 +72,9 @@ class Settings:
     def of(cls, environ: Mapping[str, str], max_text_bytes: int = MAX_TEXT_BYTES, **configured: Any) -> Settings:
         """The environment's waits, else the configured values, else the defaults.
 
-        :param configured: as of the constructor; None for a value that is not configured.
+        :param configured: as for the constructor; None for a value that is not configured.
 
-        A variable whose text is no number of seconds is ignored.
+        A variable that is not a number of seconds is ignored.
         """
         configured["max_text_bytes"] = max_text_bytes
         values = {name: value for name, value in configured.items() if value is not None}

@@ -172,7 +172,7 @@ class Snapshot:
         try:
             yield from whole_lines_between(self._file.fd, self.start + len(self._first), self.end)
         except OSError as error:
-            raise SotbusError(f"the inbox cannot be read to its end: {error.strerror}") from error
+            raise SotbusError(f"cannot finish reading the inbox: {error.strerror}") from error
 
 
 def snapshot_of(path: str, cursor: Cursor, hint: Hint | None = None) -> Snapshot:

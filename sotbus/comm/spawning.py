@@ -74,8 +74,8 @@ class Spawn:
                 del agents[handle]
             if name is not None and name in agents:
                 raise SlotTaken(
-                    f"@{name} is the handle of another session; nothing was started",
-                    hint=f"choose another name, or give this one back: sotbus leave --name {name}",
+                    f"@{name} is held by another session; nothing was started",
+                    hint=f"choose another name, or run 'sotbus leave --name {name}' to release this one",
                 )
             self.handle = name or handles.beside(
                 handles.derive(project.root, client.box.raw_host, agents),
@@ -144,7 +144,7 @@ class Spawned:
         self._client = client
         found = _read_record(client, handle)
         if found.get("host") != client.box.declared_host:
-            raise NotHere(f"@{handle} was not started by 'sotbus spawn' on this box; nothing was ended")
+            raise NotHere(f"@{handle} was not started by 'sotbus spawn' on this box; nothing was stopped")
         self.pid = int(found["pid"])
         self.start = str(found["start"] or "")
         self._slot = str(found["slot"])
@@ -176,7 +176,7 @@ def _drop_record(client: Client, handle: str) -> None:
         try:
             withdraw(client, handle, task)
         except (SotbusError, OSError) as error:
-            client.notify(f"warning: an old task may still be unread ({error}); see 'sotbus log @{handle}'")
+            client.notify(f"warning: an old task may still be unread ({error}); run 'sotbus log @{handle}' to check")
             return
     remove_quietly(_record_of(client, handle))
 

@@ -104,7 +104,7 @@ class StateMail(Folder):
             if not os.path.isdir(self.root):
                 make_folders(self.root)
         except OSError as error:
-            raise FolderError(f"the folder for mail {self.root} cannot be made ({reason_of(error)})") from error
+            raise FolderError(f"cannot create the mail folder {self.root} ({reason_of(error)})") from error
 
 
 def _stem(key: str) -> str:

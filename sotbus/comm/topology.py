@@ -64,7 +64,7 @@ class Topology:
     def role(self, identity: str | None, declared_host: str) -> str:
         """``HUB`` or ``GUEST``. Under a topology, a box is a guest unless it is the named hub or owns the folder.
 
-        :param identity: that of this box's lock manager for the folder's inboxes now; None where it is not known.
+        :param identity: that of this box's lock manager for the folder's inboxes now; None if it is unknown.
         """
         on_own_disk = file_systems.of_lock(identity).own_disk
         if not self.configured or self.own_folder or on_own_disk or self.names(declared_host):
@@ -76,7 +76,7 @@ class Topology:
         return self.configured and not self.names(declared_host) and self.role(identity, declared_host) == HUB
 
     def described(self, identity: str | None, declared_host: str) -> str:
-        """The role as a clause for a message; ``""`` where no topology is configured."""
+        """The role as a clause for a message; ``""`` if no topology is configured."""
         if not self.configured:
             return ""
         if self.role(identity, declared_host) == GUEST:
@@ -84,7 +84,7 @@ class Topology:
                 return f"this box counts as a guest of {self.hub_name}, because its mount is unknown"
             return f"this box is a guest of {self.hub_name}"
         if self.is_linked(identity, declared_host):
-            return f"this box is the hub of its own folder, while {self.hub_name} is the topology's"
+            return f"this box is the hub of its own folder, and a linked box of {self.hub_name}"
         return "this box is the folder's hub"
 
 

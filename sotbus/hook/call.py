@@ -97,10 +97,10 @@ def read_input(fd: int, note: Callable[[str], None]) -> tuple[Mapping[str, Any],
         if len(data) <= MAX_INPUT_BYTES:
             given = Decoder(parse_constant=float).decode(data.decode("utf-8", "surrogatepass"))
     except (OSError, ValueError, RecursionError) as error:
-        note(f"the input of the hook cannot be read: {error}")
+        note(f"cannot read the hook's input: {error}")
     else:
         if not isinstance(given, dict):
-            note(f"the input of the hook is no JSON object of at most {MAX_INPUT_BYTES >> 20} MiB")
+            note(f"the hook's input is not a JSON object of at most {MAX_INPUT_BYTES >> 20} MiB")
     return given if isinstance(given, dict) else {}, data
 
 

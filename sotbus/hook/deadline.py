@@ -25,7 +25,7 @@ def end_after(bound_s: float) -> Callable[[], object]:
     def wait() -> None:
         if not done.acquire(timeout=bound_s):
             try:
-                os.write(2, f"sotbus hook: no end within {bound_s:g}s; the turn goes on\n".encode())
+                os.write(2, f"sotbus hook: timed out after {bound_s:g}s; the turn continues\n".encode())
             finally:
                 os._exit(0)
 

@@ -48,7 +48,10 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
     """
     harnesses = ancestry(os.getpid()).layers()
     if not harnesses:
-        note("no agent's program has started this, so nobody would be woken; see 'programs' in docs/harnesses.md")
+        note(
+            "this hook was not started by a known agent, so there is no session to wake; see 'programs' in "
+            "docs/harnesses.md"
+        )
         return 0
     call.restart()
     is_recorded, noted, stamp_at = False, "", 0.0

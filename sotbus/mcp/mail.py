@@ -73,10 +73,10 @@ def read_rest(client: Client, rest: str) -> dict[str, Any]:
     """The next part of a text that was cut. No cursor moves. *Errors*: BadRequest, NotFound, SotbusError."""
     named = REST.fullmatch(rest)
     if named is None:
-        raise BadRequest(f"invalid rest {quoted(rest)}", hint="copy the field 'rest' of a message that was cut")
+        raise BadRequest(f"invalid 'rest' value {quoted(rest)}", hint="pass the 'rest' field of a truncated message")
     one = _find(client, named[1])
     if one is None:
-        raise NotFound("that message is in none of your mailboxes; it may have been pruned")
+        raise NotFound("that message is not in any of your mailboxes; it may have been pruned")
     return {**EMPTY_PAGE, "messages": [_fitted(client, one, EMPTY_PAGE, int(named[2]))]}
 
 

@@ -49,7 +49,7 @@ class MailResource:
         self._thread = trio.CapacityLimiter(1)
 
     async def list(self, _context: object, _params: object) -> types.ListResourcesResult:
-        says = "How many of your messages are unread. The tool 'inbox' reads them."
+        says = "The number of your unread messages. Read them with the 'inbox' tool."
         one = types.Resource(uri=URI, name="unread mail", description=says, mime_type="application/json")
         return types.ListResourcesResult(resources=[one])
 

@@ -94,7 +94,7 @@ def _ask(call: Call) -> SendResult:
 def answered(call: Call, sent: dict[str, Any], line: str | None) -> dict[str, Any]:
     """The result of ``ask`` after the wait. :param line: the first reply, if one came."""
     if line is None:
-        return {**sent, "reply": None, "note": "no reply yet; a later one comes to your inbox"}
+        return {**sent, "reply": None, "note": "no reply yet; a later reply will arrive in your inbox"}
     call.on_written.append(lambda: pass_over(call.client, line, call.child))
     return mail.with_reply(call.client, sent, line)
 

@@ -91,7 +91,7 @@ def test_an_address_on_an_old_node_certainly_fails_and_the_hint_names_what_works
     for options in ("", "--key once", "--key once"):
         error = refusal(both.new, f"send --json {options} old@{both.old_node} hello")
         assert (error["error"], error.get("outcome_unknown")) == ("unavailable", None), error
-        assert f"{both.old_node}: its release does not take addresses" in error["detail"]
+        assert f"{both.old_node}: its sotbus is too old for addresses" in error["detail"]
         assert f"upgrade sotbus on {both.old_node}" in error["hint"]
         assert "@HANDLE" in error["hint"]
     assert texts(both.old) == []
@@ -102,7 +102,7 @@ def test_an_old_node_in_the_view_makes_bare_names_certainly_fail(link):
     for name in ("old", "new"):
         error = refusal(both.new, f"send --json {name} hello")
         assert (error["error"], error["nodes"], error.get("outcome_unknown")) == ("unavailable", [both.old_node], None)
-        assert "its release does not take addresses" in error["detail"]
+        assert "its sotbus is too old for addresses" in error["detail"]
     assert texts(both.old) == texts(both.new) == []
 
 
@@ -111,7 +111,7 @@ def test_peers_says_that_a_node_is_of_an_older_release(link):
     both.new.begin("sotbus peers")
     _, out, _ = both.new.result()
     assert out.startswith(f"{both.old_node}: up")
-    assert "its release does not take addresses over links; upgrade it" in out
+    assert "its sotbus is too old for addresses over links; upgrade it" in out
     both.new.begin("sotbus peers --json")
     assert json.loads(both.new.result()[1])["blocks_bare_names"] is True
 

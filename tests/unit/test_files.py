@@ -89,7 +89,7 @@ def test_a_lease_is_waited_for_and_no_longer_than_its_bound(tmp_path: Path, monk
     before = signal.signal(signal.SIGIO, lambda number, _: asked.append(number))
     try:
         fcntl.fcntl(holder, fcntl.F_SETLEASE, fcntl.F_RDLCK)
-        with pytest.raises(OSError, match="holds a lease on it for more than"):
+        with pytest.raises(OSError, match="has held a lease on it for more than"):
             open_regular(str(path), os.O_RDWR)
         assert asked
         signal.signal(signal.SIGIO, lambda *_: fcntl.fcntl(holder, fcntl.F_SETLEASE, fcntl.F_UNLCK))

@@ -38,9 +38,8 @@ RECENT_S = 5.0
 PREFIX = "box."
 
 REMEDY = (
-    "one machine is a clone of the other; on one of them, as root, make a new machine id "
-    "(rm /etc/machine-id && systemd-machine-id-setup) and a new host name (hostnamectl set-hostname NAME), "
-    "and reboot it"
+    "one machine is a clone of the other; on one of them, as root, create a new machine id (rm /etc/machine-id && "
+    "systemd-machine-id-setup) and set a new host name (hostnamectl set-hostname NAME), then reboot"
 )
 
 _recent: dict[str, tuple[tuple[str, float], str, float]] = {}
@@ -115,8 +114,9 @@ class Boots:
         if stamped_s < self._began_s(now_s) or age_s > ALIVE_S:
             return ""
         return (
-            f"another machine with this one's host name {self.box.declared_host} and machine id {self.box.machine_id} "
-            f"uses this comm folder (boot {boot[:36]}, seen {max(0, int(age_s))}s ago, while this one ran)"
+            f"another machine with the same host name ({self.box.declared_host}) and machine id "
+            f"({self.box.machine_id}) is using this comm folder (boot {boot[:36]}, seen {max(0, int(age_s))}s ago, "
+            "while this machine was running)"
         )
 
     def _began_s(self, now_s: float) -> float:
@@ -170,7 +170,7 @@ def _booted_s(proc: str) -> float:
             name, _, value = line.strip().partition(b" ")
             if name == b"btime" and value.isdigit():
                 return float(value)
-    raise OSError(errno.ENODATA, f"{proc}/stat names no btime")
+    raise OSError(errno.ENODATA, f"{proc}/stat has no btime field")
 
 
 def _server_now_s(folder: Folder) -> float:

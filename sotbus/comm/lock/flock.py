@@ -33,7 +33,7 @@ _locked: dict[int, object] = {}
 
 
 class LockTimeoutError(Exception):
-    """The lock was held past the bound."""
+    """Timed out waiting for the lock."""
 
 
 class FileLock:

@@ -21,7 +21,7 @@ ALIVE = "alive"
 DEAD = "dead"
 UNPROVABLE = "unprovable"
 
-MAYBE_A_CLONE = "it may be another machine with this one's host name and machine id"
+MAYBE_A_CLONE = "it may be another machine with the same host name and machine id"
 """Why a holder of another boot is not proved dead on a mount that other machines share."""
 
 NAME_BYTES = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._-")
@@ -154,7 +154,7 @@ def state_of(
     same_name = known(record.name) and record.name == me.name
     if same_machine and same_name and known(record.boot) and known(me.boot) and not same_boot:
         if not valid_pid(record.pid):
-            return UNPROVABLE, f"its pid {record.pid} is not one"
+            return UNPROVABLE, f"its pid {record.pid} is invalid"
         if not is_over():
             return UNPROVABLE, MAYBE_A_CLONE
         return DEAD, "its machine has rebooted since"
@@ -166,7 +166,7 @@ def state_of(
 def _state_here(record: Holder, start_of: Callable[[int], str | None]) -> tuple[str, str]:
     """The same of a holder of this boot and pid namespace, by its pid."""
     if not valid_pid(record.pid):
-        return UNPROVABLE, f"its pid {record.pid} is not one"
+        return UNPROVABLE, f"its pid {record.pid} is invalid"
     try:
         start = start_of(int(record.pid))
     except OSError:

@@ -34,7 +34,8 @@ LEFT = "left"
 """What :func:`establish` did; ``LEFT``: nothing, because this box is a guest and the record is the hub's."""
 
 MOUNT_ALIKE = (
-    "if the folder is another machine's, mount it here as that one does (same server name, export and options)"
+    "if the folder belongs to another machine, mount it here as that machine does (same server name, export and "
+    "options)"
 )
 """The remedy for a record of another lock manager on a box that may be no hub."""
 
@@ -160,7 +161,7 @@ def _no_mount(folder: Folder) -> str:
             return f"the mount of {folder.inboxes} is unknown"
     except OSError as error:
         return f"{folder.inboxes} cannot be read ({error.strerror})"
-    return f"{folder.inboxes} is gone (it was moved away, removed or unmounted)"
+    return f"{folder.inboxes} is missing (it was moved, removed or unmounted)"
 
 
 def mend(topology: Topology, role: str, first: str = "") -> str:
@@ -168,7 +169,7 @@ def mend(topology: Topology, role: str, first: str = "") -> str:
 
     :param first: what to do before that.
     """
-    steps = (f"{first}; then " if first else "") + "run: sotbus init"
+    steps = (f"{first}; then " if first else "") + "run 'sotbus init'"
     if topology.configured:
         steps += " (or start its node)"
     return f"on {topology.hub_name}: {steps}" if role == GUEST else steps
@@ -184,7 +185,7 @@ def guest_remedy(folder: Folder, record: ManagerRecord | None, topology: Topolog
         return mend(topology, GUEST, f"delete {folder.manager_record}")
     kind = file_systems.of_lock(manager)
     if kind.own_disk:
-        return f"send from {hub}, if the folder is on its own disk; else see what sotbus doctor says there"
+        return f"send from {hub} if the folder is on its local disk; otherwise run 'sotbus doctor' there"
     if kind.shared_as:
         export = manager.partition(" ")[2]
         return f"mount {export} here as {hub} does ({kind.shared_as}), or send from {hub}"
@@ -246,12 +247,12 @@ def _hubs_reason(folder: Folder, box: Box, own: str | None, record: ManagerRecor
         return f"no inbox lock record at {folder.manager_record}, and {described}; {mend(topology, HUB)}"
     reason = refusal(folder, box, own, record)
     if own == NONE:
-        return reason + "; or run: sotbus init, which can put one into the config"
+        return reason + "; or run 'sotbus init', which can store a machine id in the config"
     if own is not None and record is not None:
         if box.machine_id and record.writer == box.machine_id:
-            return reason + "; or run: sotbus init"
+            return reason + "; or run 'sotbus init'"
         if not topology.configured:  # nothing says that this box is the hub, and only that one may delete the record
-            return f"{MOUNT_ALIKE}. If it is this box's own: {reason}"
+            return f"{MOUNT_ALIKE}. If it belongs to this box: {reason}"
     return reason
 
 

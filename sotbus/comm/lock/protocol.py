@@ -20,29 +20,29 @@ class LockManager(Protocol):
 
     @property
     def fences_data(self) -> bool:
-        """Whether a holder that lost the lock unawares can no longer write through a descriptor that :meth:`fence` had.
+        """Whether a holder that silently lost the lock can no longer write to a descriptor passed to :meth:`fence`.
 
-        True also where a lock cannot be lost unawares: on a local disk it ends with its process.
+        Also true if a lock cannot be lost silently: on a local disk it lasts as long as its process.
         """
 
     def hold(self, path: str, exclusive: bool, bound_s: float) -> AbstractContextManager[object]:
-        """Hold the lock of a lock file, which is made where it is not there, never removed, and opened read-write.
+        """Hold the lock on a lock file, which is created if missing, opened read-write, and never removed.
 
         :param exclusive: for a writer; else shared with other readers.
-        :param bound_s: seconds to wait; there is always one try.
+        :param bound_s: seconds to wait; at least one attempt is made.
 
-        *Errors*: :class:`LockTimeoutError` past the bound, when the context is made or entered; OSError.
+        *Errors*: :class:`LockTimeoutError` on a timeout, when the context manager is created or entered; OSError.
         *Cancellation*: an exception that arrives while waiting leaves nothing locked; the lock dies with its process.
         """
 
     def fence(self, fd: int, bound_s: float) -> bool:
-        """Tie an open data file to the lock, so that a write to it fails once the lock was lost unawares.
+        """Tie an open data file to the lock, so that a write to it fails if the lock has been lost silently.
 
         Called under an exclusive hold, after the file was opened and before its length is read; the file is closed
-        before the hold ends, which unties it. Answers whether the lock can be lost at all (a lease that ends while its
-        holder is cut off); a manager whose lock cannot does nothing.
+        before the hold ends, which unties it. Returns whether the lock can be lost at all (a lease that expires while
+        its holder is disconnected). If it cannot, this method does nothing.
 
-        :param bound_s: seconds to wait; there is always one try.
+        :param bound_s: seconds to wait; at least one attempt is made.
 
-        *Errors*: :class:`LockTimeoutError` past the bound; OSError. Nothing was written then.
+        *Errors*: :class:`LockTimeoutError` on a timeout; OSError. Nothing was written in either case.
         """

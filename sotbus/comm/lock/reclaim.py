@@ -124,7 +124,9 @@ class Reclaim:
                 if link_record(marker, self.folder.root, self._me):
                     return self._remove(chain)
             except OSError as error:
-                return Obstacle("held", f"it is dead, but its reclaim marker cannot be made: {error.strerror}", holder)
+                return Obstacle(
+                    "held", f"it is dead, but its reclaim marker cannot be created: {error.strerror}", holder
+                )
             after = self._read_record(marker)
             if after is None:
                 return Obstacle("held", f"it is dead, but its reclaim marker {marker} cannot be read", holder)

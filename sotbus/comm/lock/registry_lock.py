@@ -190,7 +190,7 @@ class RegistryLock:
             try:
                 found = reclaim.remove_dead(deadline)
             except GoneError:
-                obstacle = Obstacle("unread", "it was released and taken again each time")
+                obstacle = Obstacle("unread", "another process took it each time it was released")
                 if self._link():
                     return
                 deadline = renewed()

@@ -45,7 +45,7 @@ def choose(
         if held(wanted) and not repin:
             entry = entry_of(agents, wanted) or {}
             raise SlotTaken(
-                f"@{wanted} is held by another live session of this box ({process_text(entry)}, in "
+                f"@{wanted} is held by another live session on this box ({process_text(entry)}, in "
                 f"{shown(text_of(entry, 'root'))}); nothing was written",
                 hint="choose another name, or take this one with --repin",
             )
@@ -169,8 +169,8 @@ def warn_of_live_owner(client: Client, agents: dict[str, Any], wanted: str) -> N
         return
     if is_live(entry.get("last_seen"), client.clock()):
         client.notify(
-            f"WARNING: @{wanted} was live until now, for {shown(root)} on {shown(text_of(entry, 'host'))}; "
-            "its mail now comes to this session"
+            f"WARNING: @{wanted} was taken over from a live session in {shown(root)} on "
+            f"{shown(text_of(entry, 'host'))}; its mail now goes to this session"
         )
 
 

@@ -117,8 +117,8 @@ def unnamed(harness: str, pid: int) -> GateRefused:
     kind = harnesses.named(harness)
     why = f": {kind.variables[0]} is not set" if kind is not None and kind.variables else ""
     return GateRefused(
-        f"one {harness} process (pid {pid}) runs several conversations, and this call does not say which one it "
-        f"belongs to{why}; nothing was written",
-        hint=f"run 'sotbus setup' and restart {harness}, update it, or give this session a self file of its own: "
-        "SOT_COMM_SELF_FILE=/a/private/path sotbus join",
+        f"one {harness} process (pid {pid}) runs several conversations, and this call does not identify its "
+        f"conversation{why}; nothing was written",
+        hint=f"run 'sotbus setup' and restart {harness}, update it, or give this session its own self file with "
+        "'SOT_COMM_SELF_FILE=/a/private/path sotbus join'",
     )

@@ -29,7 +29,8 @@ def check(text: str) -> str:
     if is_handle(text):
         return text
     raise BadHandle(
-        f"not a handle: {quoted(text)}", hint="a handle is 1 to 64 of A-Za-z0-9._- with no .. and no leading -"
+        f"not a handle: {quoted(text)}",
+        hint="a handle is 1 to 64 characters from A-Za-z0-9._- with no '..' and no leading '-'",
     )
 
 
@@ -82,7 +83,7 @@ def derive(root: str, raw_host: str, agents: dict[str, object]) -> str:
             return name
     raise SotbusError(
         f"every name derived from {root} is held by another project; nothing was written",
-        hint="choose one: sotbus join --name NAME",
+        hint="run 'sotbus join --name NAME' to choose a name",
     )
 
 

@@ -40,7 +40,7 @@ def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str
     pin, row = environ.get("SOT_COMM_SELF_FILE", ""), environ.get("SOT_WORKSPACE_ID", "")
     if problem:
         raise FolderError(
-            f"FAILED: {problem}, so it cannot name a self file; nothing was written",
+            f"FAILED: {problem}, so it cannot be used in the self file's name; nothing was written",
             hint="set SOT_SELF_HOST to a plain host name",
         )
     ancestors = ancestry(os.getpid(), box.proc)

@@ -81,22 +81,21 @@ def join(
 ) -> Joined:
     """Take a handle: write the whole entry, the self file and an empty inbox.
 
-    Where the folder has no lock-manager record and this box may make it, it is made too: other programs append only
-    under one.
-    The handle that this session had before is given back in the same registry write; its mailbox and its cursor stay.
+    Also creates a missing lock-manager record if this box may, because other programs do not append without one.
+    The session's previous handle is released in the same registry write; its mailbox and cursor are kept.
 
-    :param name: the handle, word for word; else ``$SOT_COMM_NAME``, else the one that a resumed conversation had or
-        this session has, else derived.
-    :param repin: take a slot that names another project, or a handle that another live session of this box holds.
-    :param fresh: pass over what the mailbox has by now, as a poll does that shows it.
-    :param pid: the process whose life is the session's; else the harness, else the session leader.
-    :param ask: asks this box's daemon whether a row holds a handle; returns its reason where one does, else ``""``.
+    :param name: the exact handle. The default is ``$SOT_COMM_NAME``, then the handle of this session or of the resumed
+        conversation, then a derived one.
+    :param repin: take over another project's self file, or the handle of another live session on this box.
+    :param fresh: mark the mail that is already in the mailbox as read.
+    :param pid: the process that determines the session's lifetime; default the agent, or else the session leader.
+    :param ask: asks this box's daemon whether a row holds a handle; returns its reason if one does, else ``""``.
         Called for a session outside any row, without the registry lock, before anything is written.
     :param watch: has this box's node watch that process (pid, start tick); returns the row's ID, or ``""``.
 
     *Durability*: entry and inbox are synced, and the inbox's folder.
-    *Errors*: :class:`SlotTaken` and :class:`BadHandle`, nothing written; the registry's; :class:`FolderError` where the
-    entry is written, and the self file or the inbox could not be.
+    *Errors*: :class:`SlotTaken` and :class:`BadHandle`, nothing written; registry errors; :class:`FolderError` if the
+    entry was written, but the self file or the inbox could not be.
     """
     session, project = client.session, client.project
     wanted = name if name is not None else client.environ.get("SOT_COMM_NAME") or None
@@ -166,12 +165,12 @@ def join(
         _update(client, put, NO_HANDLE if wanted is None else "", QUEUE_S)
     if taken["qualified"]:
         client.notify(
-            f"WARNING: @{taken['qualified']} is live in another project, so this session is @{taken['handle']}; "
-            "mail to the plain name goes there"
+            f"WARNING: @{taken['qualified']} is live in another project, so this session is @{taken['handle']}; mail "
+            "to the shorter name goes to the other project"
         )
     version = taken["version"]
     if version != PROTOCOL_VERSION or isinstance(version, bool):
-        named = "names no protocol" if version is None else f"protocol v{quoted(version)}"
+        named = "without a protocol version" if version is None else f"protocol v{quoted(version)}"
         client.notify(
             f"WARNING: registry {named} != client v{PROTOCOL_VERSION}: "
             "another release wrote this registry; update sotbus or that release before you rely on delivery"
@@ -212,7 +211,7 @@ def _remove_retired(client: Client) -> None:
         return
     client.notify(
         f"note: {session.retired} was shared by all conversations of this {session.harness} (as @{shared.handle}) and "
-        "was removed; each of the others joins for itself"
+        "was removed; the other conversations must join separately"
     )
 
 
@@ -242,7 +241,7 @@ def _process(client: Client, pid: int) -> tuple[int, str]:
     except OSError:
         start = None
     if start is None:
-        raise FolderError(f"FAILED: there is no process {pid} here, so nothing was written")
+        raise FolderError(f"FAILED: process {pid} does not exist on this machine, so nothing was written")
     return pid, start
 
 
@@ -258,12 +257,12 @@ def _check_slot(client: Client, repin: bool) -> None:
     if there is not None and there.root != project.root:
         raise SlotTaken(
             f"{session.own_path} holds @{there.handle} for another project ({there.root}); nothing was written",
-            hint="join from that project, or put this one there with --repin",
+            hint="join from that project, or use --repin to reassign the file to this one",
         )
     if there is None and other and repo not in ("", project.repo):
         raise SlotTaken(
             f"{session.own_path} holds @{other} for another project; nothing was written",
-            hint="put this one there with --repin",
+            hint="use --repin to reassign the file to this project",
         )
 
 
@@ -285,20 +284,20 @@ def _write_identity(client: Client, identity: SelfFile) -> None:
         sync_folder(folder.inboxes)
     except OSError as error:
         raise FolderError(
-            f"FAILED: @{identity.handle} is in the registry, but {step} could not be written "
-            f"({reason_of(error)}); join again when that is fixed"
+            f"FAILED: @{identity.handle} is in the registry, but {step} could not be written ({reason_of(error)}); "
+            "fix that and join again"
         ) from error
 
 
 def leave(client: Client, name: str | None = None) -> tuple[str, str]:
-    """Give a handle back: delete the entry; for this session's own, its self files too. Inbox and cursor stay.
+    """Release a handle: delete its entry and, if it is this session's, its self files. The inbox and cursor are kept.
 
-    :param name: another handle, whose row alone is removed; a row that has no legal handle by what ``list`` shows.
+    :param name: another handle, as ``list`` shows it (even an invalid one); only its entry is removed.
 
     Returns the handle and what was found: ``removed``, ``absent``, or ``another's`` (the handle has been taken by
     another session since, whose entry is left alone).
 
-    *Errors*: :class:`NotJoined` and :class:`BadHandle`, no file made; the registry's, nothing written.
+    *Errors*: :class:`NotJoined` and :class:`BadHandle`, no file created; registry errors, nothing written.
     """
     identity = client.identity(check=False) if name is None else None
     try:

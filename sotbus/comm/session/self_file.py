@@ -58,7 +58,7 @@ def check_replaceable(path: str) -> None:
     if any(line.strip("\0 \t\r") for line in lines):
         raise FolderError(
             f"FAILED: {path} is not a self file, and joining would overwrite it; nothing was written",
-            hint="SOT_COMM_SELF_FILE names it: let that name a new file, or an empty one",
+            hint="set SOT_COMM_SELF_FILE to a new or empty file",
         )
 
 
@@ -73,7 +73,7 @@ def _lines(path: str) -> list[str]:
         return [""]
     except OSError as error:
         raise FolderError(
-            f"FAILED: the self file {path} cannot be read ({reason_of(error)}), so this session is not known; "
+            f"FAILED: the self file {path} cannot be read ({reason_of(error)}), so this session cannot be identified; "
             "nothing was written"
         ) from error
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from sotbus.machine.box import Box
 
-REPIN_HINT = "unset SOT_COMM_SELF_FILE and SOT_WORKSPACE_ID, then: sotbus join"
+REPIN_HINT = "unset SOT_COMM_SELF_FILE and SOT_WORKSPACE_ID, then run 'sotbus join'"
 
 SPAWNING = "spawning"
 """The status of an entry whose session has not joined yet."""
@@ -221,8 +221,7 @@ class Session:
             return
         if not self.ancestry.readable:
             raise GateRefused(
-                "this process's ancestors cannot all be read, so it may not act with a pinned identity; "
-                "nothing was written",
+                "cannot read all of this process's ancestors, so it may not use a pinned identity; nothing was written",
                 hint=REPIN_HINT,
             )
         chain = self.ancestry.chain
@@ -232,7 +231,7 @@ class Session:
         if len(layers) > 1:
             raise GateRefused(
                 f"another agent ({layers[0].harness}, pid {layers[0].pid}) runs between this process and the session "
-                "that this identity was given to, so it may not act as it; nothing was written",
+                "that owns this identity, so this process may not use it; nothing was written",
                 hint=REPIN_HINT,
             )
         other = entry.get("conversation") if entry is not None else None
@@ -240,9 +239,9 @@ class Session:
             return
         if self.lives_here(entry):
             raise GateRefused(
-                f"another conversation of {self.harness} holds this identity ({shown(str(other))[:64]}), so this one "
-                "may not act as it; nothing was written",
-                hint="unset SOT_COMM_SELF_FILE and SOT_WORKSPACE_ID, or take it over: sotbus join --repin",
+                f"another conversation of {self.harness} holds this identity ({shown(str(other))[:64]}), so this "
+                "conversation may not use it; nothing was written",
+                hint="unset SOT_COMM_SELF_FILE and SOT_WORKSPACE_ID, or run 'sotbus join --repin' to take it over",
             )
 
     def check_names(self) -> None:

@@ -28,16 +28,16 @@ def check_summary(text: str) -> str:
     for at, c in enumerate(text, 1):
         if c < " " or "\x7f" <= c <= "\x9f" or c in "\u2028\u2029" or "\ud800" <= c <= "\udfff":
             what = "a line break" if c in "\n\r\x0b\x0c\x85\u2028\u2029" else "a control character"
-            what = "no Unicode" if "\ud800" <= c <= "\udfff" else what
+            what = "invalid Unicode" if "\ud800" <= c <= "\udfff" else what
             raise BadRequest(
                 f"the summary has {what} at character {at}; nothing was written",
-                hint="a summary is one line of plain text",
+                hint="use one line of plain text",
             )
     text = text.strip()
     if len(text) > MAX_SUMMARY_CHARACTERS:
         raise TooLarge(
             f"the summary has {len(text)} characters and the limit is {MAX_SUMMARY_CHARACTERS}; nothing was written",
-            hint="what is longer belongs in a message: sotbus send",
+            hint="shorten the summary, or send the details with 'sotbus send'",
         )
     return text
 
@@ -58,7 +58,9 @@ def declare(client: Client, state: str, summary: str = "") -> dict[str, str]:
     or another session's by now; :class:`sotbus.errors.RegistryWriteFailed`. Nothing was written then.
     """
     if state not in STATES:
-        raise BadRequest(f"{state!r} is not a work-state; it is one of {', '.join(STATES)}; nothing was written")
+        raise BadRequest(
+            f"{state!r} is not a valid work state; expected one of {', '.join(STATES)}; nothing was written"
+        )
     text = check_summary(summary)
     me = client.identity(adopt=True)
     now = message.stamp(client.clock())
@@ -68,7 +70,7 @@ def declare(client: Client, state: str, summary: str = "") -> dict[str, str]:
         if text_of(entry, "root") not in ("", me.root) or client.session.taken_by_another(entry):
             raise NotJoined(
                 f"@{me.handle} has been taken by another session; nothing was written",
-                hint="take another handle: sotbus join",
+                hint="run 'sotbus join' to take another handle",
             )
         entry.update(fields, last_seen=now)
         return True
@@ -76,6 +78,6 @@ def declare(client: Client, state: str, summary: str = "") -> dict[str, str]:
     if not client.registry.update_entry(me.handle, change, client.settings.lock_wait_s):
         raise NotJoined(
             f"your identity @{me.handle} has no registry row; nothing was written",
-            hint=f"sotbus join --name {me.handle}",
+            hint=f"run 'sotbus join --name {me.handle}'",
         )
     return {"handle": me.handle, **fields}

@@ -187,7 +187,7 @@ def many_conversations(box, kind):
     assert not agent.request.offers(kind.TOOLS)
     for command in ("join", "register", "poll"):
         assert "runs several conversations" in agent.run(f"sotbus {command}")
-    assert "belongs to no session" in agent.run(f"sotbus send person@{box.node_name} hello")
+    assert "is not in a session" in agent.run(f"sotbus send person@{box.node_name} hello")
     assert not box.live_handles()
 
 

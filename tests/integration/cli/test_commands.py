@@ -74,9 +74,9 @@ def test_texts_come_back_byte_for_byte(two: World) -> None:
 
 def test_an_address_without_a_node_is_refused_and_names_the_handle(two: World) -> None:
     done = two.sotbus("a", "send", "b-vm", "x")
-    failed = "FAILED -> b-vm: this request needs this box's node, and none runs; nothing was sent\n"
+    failed = "FAILED -> b-vm: this request needs the node, which is not running; nothing was sent\n"
     assert (done.returncode, done.stdout) == (1, failed)
-    assert "or write to the handle: sotbus send @b-vm 'TEXT'" in done.stderr
+    assert "without a node, run 'sotbus send @b-vm TEXT'" in done.stderr
 
 
 @pytest.mark.spec("S96", "S98")
@@ -89,7 +89,7 @@ def test_an_address_without_a_node_is_refused_and_names_the_handle(two: World) -
         (["@nosuch@n1", "x"], b"", 'FAILED -> @nosuch@n1: not a handle: "nosuch@n1"'),
         (["@", "x"], b"", 'FAILED -> @: not a handle: ""'),
         (["@../../etc/x", "x"], b"", 'FAILED -> @../../etc/x: not a handle: "../../etc/x"'),
-        (["--urgent", "@b-vm", "x"], b"", "send has no option --urgent; nothing was sent"),
+        (["--urgent", "@b-vm", "x"], b"", "unknown option --urgent; nothing was sent"),
     ],
 )
 def test_a_refused_send_is_exit_1_and_makes_no_file(two: World, words: list[str], stdin: bytes, said: str) -> None:
@@ -130,10 +130,10 @@ def test_an_argument_that_is_no_unicode_is_refused(two: World) -> None:
 def test_a_handle_that_nobody_knows_is_answered_with_the_closest_ones(two: World) -> None:
     done = two.sotbus("a", "send", "@b-mv", "x")
     assert done.stderr == (
-        "FAILED -> @b-mv: no box knows that handle: b-mv\nhint: close to it: @b-vm; 'sotbus list' shows every handle\n"
+        "FAILED -> @b-mv: no box knows that handle: b-mv\nhint: did you mean @b-vm? Run 'sotbus list' to list handles\n"
     )
     done = two.sotbus("a", "send", "@nosuch", "x")
-    assert done.stderr.splitlines()[1:] == ["hint: 'sotbus list' shows the handles"]
+    assert done.stderr.splitlines()[1:] == ["hint: run 'sotbus list' to list handles"]
 
 
 @pytest.mark.spec("S18", "S19")
@@ -150,7 +150,7 @@ def test_a_stale_handle_is_told_at_once_and_one_just_under_600_s_is_live(two: Wo
 def test_a_send_of_a_session_that_has_not_joined_says_what_to_do(world: World) -> None:
     done = world.sotbus("a", "comm", "send", "@b-vm", "x")
     assert done.returncode == 1
-    assert done.stderr == "FAILED -> @b-vm: Not joined — run comm-join.sh first.\nhint: sotbus join\n"
+    assert done.stderr == "FAILED -> @b-vm: Not joined — run comm-join.sh first.\nhint: run 'sotbus join'\n"
 
 
 def test_a_send_whose_own_row_is_gone_or_anothers_is_refused_with_the_remedy(two: World) -> None:
@@ -168,7 +168,7 @@ def test_a_send_whose_own_row_is_gone_or_anothers_is_refused_with_the_remedy(two
 def test_a_session_whose_row_has_another_root_reads_its_mail_and_sends_none(two: World) -> None:
     assert two.sotbus("b", "send", "@a-vm", "for a").returncode == 0
     amend(two, "a-vm", root="/elsewhere")
-    note = "note: @a-vm is registered to another project's root (/elsewhere); to send, join again\n"
+    note = "note: @a-vm is registered to another project's root (/elsewhere); run 'sotbus join' before you send\n"
     for words, out in ((("unread",), "1 1\n"), (("log",), "for a\n"), (("poll",), "for a\n"), (("unread",), "1 0\n")):
         done = two.sotbus("a", *words)
         assert (done.returncode, done.stderr) == (0, note), words
@@ -228,8 +228,8 @@ def test_a_broadcast_names_and_skips_the_rows_that_nobody_runs_and_is_exit_0(two
     done = two.sotbus("a", "send", "--broadcast", "x")
     assert (done.returncode, done.stdout) == (0, "  filed -> @b-vm\nBroadcast to 1 agent(s).\n")
     assert done.stderr == (
-        "note: not live, so left out: @old, @none\\x1b\n"
-        "hint: 'sotbus prune --rows' removes the rows that were not seen for a week\n"
+        "note: skipped handles that are not live: @old, @none\\x1b\n"
+        "hint: run 'sotbus prune --rows' to remove handles that have not been seen for a week\n"
     )
     assert not two.inbox("old").exists()
 
@@ -245,17 +245,17 @@ def test_a_message_id_without_a_node_says_how_to_get_one(two: World) -> None:
     done = two.sotbus("a", "send", "--id", "m1", "@b-vm", "x")
     assert (done.returncode, done.stdout) == (1, "")
     assert done.stderr == (
-        "FAILED -> @b-vm: a message ID needs this box's node\n"
-        "hint: start the node with 'sotbus serve' and send again, or leave out --id\n"
+        "FAILED -> @b-vm: sending with a message ID needs the node\n"
+        "hint: run 'sotbus serve' to start the node and send again, or omit --id\n"
     )
 
 
 def test_a_send_without_a_target_says_what_a_target_is(two: World) -> None:
-    said = "'sotbus list' shows the handles, 'sotbus recipients' the addresses"
+    said = "run 'sotbus list' to list handles, or 'sotbus recipients' to list addresses"
     for words, hint in {
-        ("hi",): f"for the session @hi write @hi; {said}",
+        ("hi",): f"to send to the handle, write @hi; {said}",
         ("two words",): said,
-        ("",): "sotbus send @handle TEXT, or sotbus send --broadcast TEXT",
+        ("",): "run 'sotbus send @handle TEXT' or 'sotbus send --broadcast TEXT'",
     }.items():
         assert two.sotbus("a", "send", *words).stderr == f"no target; use @name or --broadcast\nhint: {hint}\n"
 
@@ -355,7 +355,7 @@ def test_what_is_no_message_is_passed_over_and_still_moves_the_cursor(two: World
     done = two.sotbus("b", "poll")
     assert done.stdout == '[] [:] only msg\n[] [:] {\n      "a": 1\n    }\n[] [:] 7\n[] [:] \n'
     assert (two.home / "read" / "b-vm.cursor").read_bytes().startswith(b"8 ")
-    assert done.stderr == f"note: 3 lines passed over, no JSON object: see {two.inbox('b-vm')}\n"
+    assert done.stderr == f"note: skipped 3 invalid lines (not a JSON object) in {two.inbox('b-vm')}\n"
 
 
 def test_a_mailbox_that_became_shorter_is_shown_again_with_a_note(two: World) -> None:
@@ -493,7 +493,7 @@ def test_a_command_that_only_looks_makes_nothing_in_a_fresh_home(world: World, w
 def test_a_relative_comm_folder_is_refused(world: World, words: list[str]) -> None:
     done = world.sotbus("a", *words, env={"SOT_COMM_HOME": "comm"})
     assert done.returncode == 1
-    assert 'SOT_COMM_HOME is "comm", which is no absolute path' in done.stdout + done.stderr
+    assert 'SOT_COMM_HOME is "comm", which is not an absolute path' in done.stdout + done.stderr
     assert not (world.project("a") / "comm").exists()
 
 
@@ -528,8 +528,9 @@ def test_a_linked_box_whose_node_is_stopped_says_that_nobody_was_asked(two: Worl
     done = two.sotbus("a", "send", "@far-box", "x")
     assert done.returncode == 1
     assert done.stderr == (
-        "FAILED -> @far-box: this folder does not list @far-box, and no other box was asked, since this box's node "
-        "does not run; nothing was sent\nhint: sotbus serve\n"
+        "FAILED -> @far-box: @far-box is not in this comm folder, and other boxes cannot be asked because the node "
+        "is not running; nothing was sent\n"
+        "hint: run 'sotbus serve' to start the node\n"
     )
 
 
@@ -546,9 +547,9 @@ def test_comm_send_reads_piped_input_for_a_dash_and_sends_the_dash_otherwise(two
 
 def test_comm_send_says_what_is_missing(two: World) -> None:
     for words, said in {
-        ("@b-vm",): "there is no text for @b-vm; nothing was sent",
-        ("@b-vm", ""): "there is no text for @b-vm; nothing was sent",
-        ("--broadcast",): "there is no text for --broadcast; nothing was sent",
+        ("@b-vm",): "missing message text for @b-vm; nothing was sent",
+        ("@b-vm", ""): "missing message text for @b-vm; nothing was sent",
+        ("--broadcast",): "missing message text for --broadcast; nothing was sent",
         ("x", "@b-vm"): "no target; use @name or --broadcast",
     }.items():
         done = two.sotbus("a", "comm", "send", *words)
@@ -559,7 +560,7 @@ def test_comm_send_says_what_is_missing(two: World) -> None:
 def test_an_unknown_command_is_exit_2_and_names_the_nearest(world: World) -> None:
     done = world.run("sned", cwd=world.base)
     assert (done.returncode, done.stdout) == (2, "")
-    assert done.stderr == "sotbus: there is no command 'sned'; did you mean 'send'?\n"
+    assert done.stderr == "sotbus: unknown command 'sned'; did you mean 'send'?\n"
 
 
 def listed(help_text: str) -> list[str]:
@@ -596,9 +597,9 @@ def test_help_of_a_command_is_its_own_help_and_runs_nothing(two: World, words: l
 
 def test_help_of_no_command_and_a_command_that_comm_has_not_are_exit_2(world: World) -> None:
     for words, said in {
-        ("help", "sned"): "sotbus: there is no command 'sned'; did you mean 'send'?\n",
-        ("comm", "doctor"): "sotbus comm: there is no command 'doctor'; it is 'sotbus doctor'\n",
-        ("comm", "help", "zzz"): "sotbus comm: there is no command 'zzz'; 'sotbus comm --help' lists the commands\n",
+        ("help", "sned"): "sotbus: unknown command 'sned'; did you mean 'send'?\n",
+        ("comm", "doctor"): "sotbus comm: unknown command 'doctor'; run 'sotbus doctor' instead\n",
+        ("comm", "help", "zzz"): "sotbus comm: unknown command 'zzz'; run 'sotbus comm --help' to list the commands\n",
     }.items():
         done = world.run(*words, cwd=world.base)
         assert (done.returncode, done.stdout, done.stderr) == (2, "", said)

@@ -63,7 +63,7 @@ def test_the_hooks_are_installed_shown_and_removed(home: Home) -> None:
     assert ("reviewed" in status) == (home.harness == "codex")
     assert home.run("remove", home.harness).returncode == 0
     assert not home.folder.exists()
-    assert f"not installed: sotbus hooks install {home.harness}" in home.run("status").stdout
+    assert f"not installed; run 'sotbus hooks install {home.harness}'" in home.run("status").stdout
 
 
 def test_the_command_that_a_held_turn_names_comes_with_the_plugin(home: Home) -> None:
@@ -92,7 +92,7 @@ def test_a_person_is_asked_first(home: Home, answer: str, installed: bool) -> No
 
 def test_without_a_terminal_nothing_is_installed_unasked(home: Home) -> None:
     done = home.run("install", home.harness)
-    assert (done.returncode, "run it with --yes" in done.stderr) == (2, True)
+    assert (done.returncode, "run the command again with --yes" in done.stderr) == (2, True)
     assert not home.folder.exists()
 
 
@@ -100,7 +100,7 @@ def test_an_old_program_is_told_by_what_to_paste(home: Home) -> None:
     done = home.run("install", home.harness, "--yes", NO_PLUGINS="1")
     assert done.returncode == 1
     assert f"hook turn-end --harness {home.harness}" in done.stdout
-    assert "has no plugins. Put this into /" in done.stderr
+    assert "does not support plugins. Add this to /" in done.stderr
 
 
 def test_what_the_program_says_is_passed_on(home: Home) -> None:
@@ -112,8 +112,8 @@ def test_what_the_program_says_is_passed_on(home: Home) -> None:
 def test_a_program_that_is_not_there_is_named(world: World) -> None:
     (world.base / "bin").mkdir()
     done = world.run("hooks", "install", "codex", cwd=world.base, env={"PATH": str(world.base / "bin")})
-    assert (done.returncode, "there is no command 'codex'" in done.stderr) == (1, True)
-    assert "there is no command 'claude'" in world.run("hooks", "status", cwd=world.base, env={"PATH": "/"}).stdout
+    assert (done.returncode, "command 'codex' not found" in done.stderr) == (1, True)
+    assert "command 'claude' not found" in world.run("hooks", "status", cwd=world.base, env={"PATH": "/"}).stdout
 
 
 def test_the_shell_alone_sees_that_no_stamp_is_due(tmp_path: Path) -> None:
@@ -148,4 +148,4 @@ def test_doctor_finds_hooks_that_no_longer_run(home: Home) -> None:
         config.write_text('[hooks.state."sotbus@sotbus:hooks/hooks.json:stop:0:0"]\ntrusted_hash = "sha256:1"\n')
     assert found()["status"] == "ok"
     (home.world.base / f"plugin-{home.harness}").unlink()
-    assert found() == {"status": "fault", "remedy": f"run: sotbus hooks install {home.harness}"}
+    assert found() == {"status": "fault", "remedy": f"run 'sotbus hooks install {home.harness}'"}

@@ -14,7 +14,7 @@ from support.world import EXT4, LOCAL, MACHINE, NFS, NFS3_MOUNT, NFS4_MOUNT, OTH
 from sotbus.cli.init import MARK, template
 from sotbus.config import loader as config
 
-RUN = "run: sotbus init (or start its node)"
+RUN = "run 'sotbus init' (or start its node)"
 
 
 class Home:
@@ -54,7 +54,7 @@ def home(world: World) -> Home:
 def made_id(done: subprocess.CompletedProcess[str]) -> str:
     """The machine id that init says it made."""
     said = re.search(
-        r"^machine  this machine has no /etc/machine-id; ([0-9a-f]{32}) was made", done.stdout, re.MULTILINE
+        r"^machine  this machine has no /etc/machine-id; generated ([0-9a-f]{32}) and saved", done.stdout, re.MULTILINE
     )
     assert said, done.stdout
     return said[1]
@@ -113,8 +113,8 @@ def test_the_copy_is_said_to_go_before_the_common_file_and_is_read_from_then_on(
     assert (done.returncode, done.stderr) == (0, "")
     assert done.stdout.startswith(
         f"config   {common} (kept)\n"
-        f"config   {own} (written: a copy of {common}, which it goes before; this box reads that one no longer)\n"
-        f"machine  this machine has no /etc/machine-id; {made_id(done)} was made and put into {own}\n"
+        f"config   {own} (written: a copy of {common}, which it replaces on this box)\n"
+        f"machine  this machine has no /etc/machine-id; generated {made_id(done)} and saved it in {own}\n"
     )
     assert home.loaded("vm.toml").max_text_bytes == 5
     shown = home.world.run("config", "path", cwd=home.world.base)
@@ -130,7 +130,7 @@ def test_a_named_file_of_the_home_that_is_not_this_hosts_gets_no_id(name: str, t
     path = home.write(name, "") if there else home.config / name
     done = home.init(machine="", SOTBUS_CONFIG=str(path))
     assert home.files() == {name: "" if there else template("reference.toml")}
-    assert f"put this into {home.config}/vm.toml, and let this box read that one:" in done.stderr
+    assert f"add this to {home.config}/vm.toml and use that file on this box:" in done.stderr
     assert "machine  " not in done.stdout
 
 
@@ -142,7 +142,7 @@ def test_a_named_file_elsewhere_is_this_boxs_own(there: bool, home: Home) -> Non
     done = home.init(machine="", SOTBUS_CONFIG=str(path))
     assert home.files() == {}
     if there:
-        assert f"put this into {path}:" in done.stderr
+        assert f"add this to {path}:" in done.stderr
         assert path.read_text() == ""
     else:
         assert config.load(str(path)).machine_id == made_id(done)
@@ -153,15 +153,15 @@ def test_a_host_file_without_an_id_is_kept_and_the_id_proposed(home: Home) -> No
     home.write("config.toml", "")
     done = home.init(machine="")
     assert home.files() == {"vm.toml": "[message]\n", "config.toml": ""}
-    assert f"so no mail can be filed here; put this into {own}:\n[box]\nmachine_id = " in done.stderr
+    assert f"so no mail can be filed here; add this to {own}:\n[box]\nmachine_id = " in done.stderr
 
 
 def test_a_host_whose_own_file_is_the_common_one_gets_no_id(home: Home) -> None:
     done = home.init("config", machine="")
     assert (done.returncode, home.files()) == (1, {})
     assert done.stderr == (
-        f"FAILED: this machine has no machine id, and the file of a host of this name, {home.config}/config.toml, is "
-        "other boxes' too\nhint: set SOT_SELF_HOST to another name\n"
+        f"FAILED: this machine has no machine ID, and its host config file would be {home.config}/config.toml, "
+        "which other boxes also read\nhint: set SOT_SELF_HOST to another name\n"
     )
     assert home.init("config").returncode == 0
 
@@ -192,13 +192,13 @@ def test_a_box_alone_makes_the_record_and_names_no_role(home: Home) -> None:
             'hub = "far"',
             "ext4 /dev/vdb rw",
             LOCAL,
-            "this box is the hub of its own folder, while far is the topology's",
+            "this box is the hub of its own folder, and a linked box of far",
         ),
         (
             'hub = "far"\nfolder = "own"',
             "overlay overlay rw",
             f"none@{MACHINE}",
-            "this box is the hub of its own folder, while far is the topology's",
+            "this box is the hub of its own folder, and a linked box of far",
         ),
     ],
 )
@@ -233,7 +233,7 @@ def test_a_guest_makes_no_record_and_says_what_to_run_on_the_hub(home: Home) -> 
     home.mount(NFS4_MOUNT)
     done = home.init()
     assert done.returncode == 0
-    assert f"record   {home.record} (left to far)\n" in done.stdout
+    assert f"record   {home.record} (managed by far)\n" in done.stdout
     assert done.stderr == (
         f"hint: this box is a guest of far, and there is no inbox lock record at {home.record}; on far: {RUN}\n"
     )
@@ -251,7 +251,7 @@ def test_a_guest_leaves_a_record_alone_and_says_whether_it_may_append(record: st
     done = home.init()
     assert done.returncode == 0
     may = record.startswith(NFS) and mount == NFS4_MOUNT
-    assert f"(left to far{'; this box may append under it' if may else ''})\n" in done.stdout
+    assert f"(managed by far{'; this box can file mail directly' if may else ''})\n" in done.stdout
     assert done.stderr.startswith("hint: this box is a guest of far, and ") is not may
     after = home.record.stat()
     assert (after.st_ino, after.st_ctime_ns) == (before.st_ino, before.st_ctime_ns)
@@ -265,7 +265,8 @@ def test_a_guest_that_cannot_read_the_record_says_so(home: Home) -> None:
     done = home.init()
     assert (done.returncode, done.stderr) == (
         0,
-        f"hint: {home.record} cannot be read: it is a folder, not a regular file; on far: look at it; then {RUN}\n",
+        f"hint: {home.record} cannot be read: it is a folder, not a regular file; on far: inspect "
+        f"the file; then {RUN}\n",
     )
     assert home.record.is_dir()
 

@@ -95,7 +95,11 @@ def test_what_is_not_there_is_said(world: World, inbox: Path) -> None:
     assert (done.returncode, done.stdout) == (0, "No messages.\n")
     assert world.sotbus("a", "log", "--json").stdout == ""
     done = world.sotbus("a", "log", "@nosuch")
-    assert (done.returncode, done.stdout, done.stderr) == (1, "", "no such handle: nosuch\nhint: sotbus list\n")
+    assert (done.returncode, done.stdout, done.stderr) == (
+        1,
+        "",
+        "no such handle: nosuch\nhint: run 'sotbus list' to list handles\n",
+    )
     done = world.sotbus("b", "log")
     assert (done.returncode, done.stdout) == (1, "")
     assert done.stderr.startswith("Not joined")

@@ -33,7 +33,9 @@ def client_of(world: World, *, terminal: int, harness: str = "") -> Client:
 @pytest.mark.parametrize("words", [["poll"], ["unread"], ["status", "idle"], ["whoami"], ["send", "@b", "x"]])
 def test_the_project_folder_that_was_looked_at_is_named(world: World, words: list[str]) -> None:
     done = world.sotbus("a", *words)
-    said = f"Not joined: this session has no handle in the project folder {world.project('a')}\nhint: sotbus join\n"
+    said = (
+        f"Not joined: this session has no handle in the project folder {world.project('a')}\nhint: run 'sotbus join'\n"
+    )
     assert (done.returncode, done.stderr.removeprefix("FAILED -> @b: ")) == (1, said)
 
 
@@ -48,7 +50,7 @@ def test_the_handles_of_the_same_session_in_other_folders_are_named(world: World
         identity = SelfFile(handle, handle, f"/projects/{handle}")
         self_file.write(f"{world.folder.selves}/vm__sotbus-leader-{leaf}.txt", identity)
     error = explain(client_of(world, terminal=1))
-    assert error.hint == "it is @mine in /projects/mine; for a handle here too: sotbus join"
+    assert error.hint == "this session is @mine in /projects/mine; run 'sotbus join' to take a handle here too"
 
 
 @pytest.mark.parametrize(("terminal", "harness", "pin"), [(0, "", True), (1, "", False), (0, "claude", False)])

@@ -114,7 +114,7 @@ async def test_a_wait_of_a_session_that_has_another_handle_by_now_takes_no_mail_
 
     with pytest.raises(BaseExceptionGroup) as raised:
         await when_waiting(monkeypatch, world, move)
-    assert raised.group_contains(NotJoined, match="this session is @c now, and no longer @b")
+    assert raised.group_contains(NotJoined, match="this session's handle changed from @b to @c")
 
 
 async def test_a_wait_ends_at_its_bound_without_a_message(
@@ -150,4 +150,4 @@ def test_the_command_is_exit_75_where_nothing_came(world: World, sender: Outbox,
 def test_a_wait_that_is_no_number_of_seconds_is_refused(world: World, given: str) -> None:
     done = world.sotbus("b", "poll", f"--wait={given}")
     assert done.returncode == 2
-    assert f'"{given}" is not a duration' in done.stderr
+    assert f'"{given}" is not a positive duration' in done.stderr

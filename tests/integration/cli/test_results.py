@@ -19,7 +19,7 @@ from sotbus.comm.sending import Outbox
 from sotbus.errors import FilingFailed
 from sotbus.machine.box import Box
 
-UNKNOWN = "interrupted before the answer; the outcome is unknown"
+UNKNOWN = "interrupted while waiting for the result; the outcome is unknown"
 NOTHING = "interrupted; nothing was sent"
 OLD = "2026-01-01T00:00:00Z"
 
@@ -187,7 +187,7 @@ def test_a_touch_that_hangs_is_noted_and_the_answer_stands(
     out, err = process.communicate(timeout=20)
     assert (process.returncode, out) == (0, said)
     assert err.startswith("note: the file system of ")
-    assert "did not answer within 1.1s; every answer above stands\n" in err
+    assert "did not answer within 1.1s; the results above are still valid\n" in err
     assert not err.count("FAILED")
 
 
@@ -206,7 +206,7 @@ def test_a_filing_that_hangs_is_unknown_and_the_rest_of_a_broadcast_was_not_sent
     out, err = process.communicate(timeout=20)
     assert (process.returncode, out) == (1, "")
     assert err.startswith("FAILED -> @b-vm: the file system of ")
-    assert "; the outcome is unknown, and nothing was sent to the 1 after it\n" in err
+    assert "; the outcome is unknown, and nothing was sent to the remaining 1\n" in err
     assert [json.loads(line)["msg"] for line in three.inbox("c-vm").read_bytes().splitlines()] == []
 
 

@@ -143,7 +143,7 @@ def test_a_command_in_a_call_that_does_not_return_is_ended_and_says_so(tmp_path:
     assert (process.returncode, out) == (3, b"")
     assert err.decode() == (
         "note: the file system of /folder did not answer within 0.6s; all is said\n"
-        "hint: the disk is overloaded or the mount hangs; for a network mount, check that its server is reachable\n"
+        "hint: the disk is overloaded or the mount is hung; for a network mount, check that its server is reachable\n"
     )
 
 
@@ -155,8 +155,12 @@ def test_a_command_in_a_call_that_does_not_return_is_ended_and_says_so(tmp_path:
             "FAILED -> @b: {}; the outcome is unknown",
             1,
         ),
-        ("watchdog.expect('every answer above stands', 'note: ', 0)", "note: {}; every answer above stands", 0),
-        ("pass", "FAILED: {}; what was under way may have been done", 130),
+        (
+            "watchdog.expect('the results above are still valid', 'note: ', 0)",
+            "note: {}; the results above are still valid",
+            0,
+        ),
+        ("pass", "FAILED: {}; the operation may or may not have completed", 130),
     ],
     ids=["send", "after the answers", "other"],
 )
@@ -172,7 +176,7 @@ def test_ctrl_c_ends_a_command_in_a_call_that_takes_no_signal(
     process.send_signal(signal.SIGINT)
     out, err = process.communicate(timeout=60)
     assert (process.returncode, out) == (status, b"")
-    line = said.format("interrupted while the file system of /folder did not answer")
+    line = said.format("interrupted while waiting for the file system of /folder")
     assert err.decode().splitlines()[0] == line
 
 

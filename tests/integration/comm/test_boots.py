@@ -92,7 +92,7 @@ def test_a_clones_live_lock_is_not_taken_for_one_of_before_a_reboot(shared: Shar
         held = shared.path.read_text()
         with pytest.raises(RegistryLockFailed) as caught:
             _in_a_child(shared.lock(clone))
-        assert "it may be another machine with this one's host name and machine id" in str(caught.value)
+        assert "it may be another machine with the same host name and machine id" in str(caught.value)
         assert "systemd-machine-id-setup" in caught.value.hint
         assert shared.path.read_text() == held
 
@@ -188,7 +188,12 @@ def test_of_two_clones_that_change_the_registry_one_is_refused_by_name_and_no_ch
     assert winner == (25, [])
     assert loser == (
         0,
-        [f"FAILED: another machine with this one's host name vm and machine id {MACHINE} uses this comm folder "],
+        [
+            (
+                f"FAILED: another machine with the same host name (vm) and machine id ({MACHINE}) is using this comm "
+                "folder "
+            )
+        ],
     )
     assert json.loads(Path(shared.world.folder.registry).read_text())["count"] == 25
 
@@ -202,11 +207,11 @@ def test_a_clone_neither_joins_nor_files_while_the_other_is_alive(shared: Shared
         join(two)
     assert "(boot boot-a, seen " in str(refused.value)
     assert "hostnamectl set-hostname" in refused.value.hint
-    with pytest.raises(FilingFailed, match="another machine with this one's host name vm"):
+    with pytest.raises(FilingFailed, match=r"another machine with the same host name \(vm\)"):
         Outbox(shared.world.client("one", box=clone)).send(handle, "from the clone")
     seen = FolderView(two, trio.CapacityLimiter(1))._look(0.0)
     assert seen.manager is None
-    assert "another machine with this one's host name vm" in seen.refusal
+    assert "another machine with the same host name (vm)" in seen.refusal
     Outbox(one).send(handle, "after")
     texts = [json.loads(line)["msg"] for line in shared.world.inbox(handle).read_text().splitlines()]
     assert texts == ["before", "after"]
@@ -259,12 +264,12 @@ def test_doctor_names_a_clone_and_another_machine_of_the_same_host_name(shared: 
 
     found = box_checks.one_machine(place_of(shared, clone))
     assert found.status == FAULT
-    assert f"this one's host name vm and machine id {MACHINE}" in found.text
+    assert f"the same host name (vm) and machine id ({MACHINE})" in found.text
     assert "systemd-machine-id-setup" in found.remedy
 
     namesake = box_checks.one_machine(place_of(shared, shared.machine("boot-c", machine="f" * 32)))
     assert namesake.status == FAULT
-    assert f"machine {MACHINE} uses this comm folder under this one's host name vm" in namesake.text
+    assert f"machine {MACHINE} uses this comm folder with the same host name, vm" in namesake.text
     assert "lost locks" in namesake.text
     shared.age(shared.boots(first).path, ALIVE_S + 5)
     assert box_checks.one_machine(place_of(shared, clone)).status == OK

@@ -111,13 +111,13 @@ def test_a_config_that_names_another_comm_folder_is_found_by_the_machines_id(wor
     (config / "far.toml").write_text("# synced from another machine\n")
     (config / "config.toml").write_text(f"# {Box.here({}).machine_id}\n")
     done = run(world, "poll", host="new")
-    assert "this machine was called old" in done.stderr
+    assert "its former name old" in done.stderr
     assert run(world, "init", "--rename", "far", host="new").returncode == 1
     assert run(world, "init", "--rename", "old", host="new").returncode == 0
     assert not (config / "old.toml").exists()
-    assert "was called" not in run(world, "poll", host="new").stderr
+    assert "former name" not in run(world, "poll", host="new").stderr
 
 
 def test_a_session_that_is_not_joined_hears_of_the_old_host(renamed: World) -> None:
     done = run(renamed, "poll", host="new")
-    assert "this machine was called old, and has files under that name: sotbus init --rename old" in done.stderr
+    assert "this machine has files under its former name old; run 'sotbus init --rename old'" in done.stderr

@@ -113,7 +113,7 @@ def test_a_daemon_that_does_not_know_keeps_nobody_from_joining(
 ) -> None:
     asked = daemon(lambda _: answer)
     done = world.sotbus("proj", "join", env={"SOT_SOCKET": str(asked.path)})
-    assert (done.returncode, done.stderr.startswith("warning: the daemon of this box does not say ")) == (0, warned)
+    assert (done.returncode, done.stderr.startswith("warning: cannot ask the node ")) == (0, warned)
 
 
 def test_a_derived_handle_that_a_row_holds_is_left_to_it(world: World) -> None:

@@ -64,9 +64,9 @@ def test_the_command_says_what_would_go_and_removes_it_only_with_yes(world: Worl
     done = world.sotbus("a", "prune", "--rows")
     assert (done.returncode, done.stderr) == (0, "")
     assert done.stdout == (
-        "  @old: last seen 8d ago; would go\n"
-        "  @elsewhere: last seen 40d ago; would go\n"
-        "Nothing was changed; --yes does it. Mailboxes and cursors stay.\n"
+        "  @old: last seen 8d ago; would be removed\n"
+        "  @elsewhere: last seen 40d ago; would be removed\n"
+        "Nothing was changed; add --yes to prune. Mailboxes and cursors are kept.\n"
     )
     assert rows.read_bytes() == before
     done = world.sotbus("a", "prune", "--rows", "--older", "30", "--yes")
@@ -75,14 +75,14 @@ def test_the_command_says_what_would_go_and_removes_it_only_with_yes(world: Worl
     assert [(row["handle"], row["done"]) for row in removed] == [("old", True)]
     assert world.inbox("old").read_bytes() == b"mail\n"
     done = world.sotbus("a", "prune", "--rows")
-    assert done.stdout == "No row of a session that ended was last seen more than 7 days ago.\n"
+    assert done.stdout == "No registry entries to remove: no ended session was last seen more than 7 days ago.\n"
 
 
 @pytest.mark.parametrize(
     ("words", "said"),
     [
         (["--older", "30"], "--older needs --rows or --ended"),
-        (["--rows", "--older", "0"], "is not a duration above 0"),
+        (["--rows", "--older", "0"], "is not a positive duration"),
         (["--rows", "--all"], "not allowed with argument --rows"),
     ],
 )

@@ -37,7 +37,7 @@ def test_the_command_says_how_many_unread_lines_stay(world: World) -> None:
     world.sotbus("far", "send", "@one", "x")
     done = world.sotbus("proj", "join", "--name", "two")
     assert (done.returncode, done.stdout.splitlines()[0]) == (0, "Joined sot-comm as @two  (proj on vm).")
-    assert done.stderr == "note: this session was @one, which was given back; 1 unread line stays in its mailbox\n"
+    assert done.stderr == "note: released this session's previous handle @one; its mailbox still has 1 unread message\n"
 
 
 def test_a_join_leaves_the_entries_of_other_sessions_projects_and_boxes(world: World) -> None:

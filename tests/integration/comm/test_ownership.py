@@ -45,10 +45,12 @@ def test_another_users_folder_is_refused_by_every_way_in_and_its_owner_is_named(
     before = tree(world.home)
     monkeypatch.setattr(os, "geteuid", lambda: OTHER)
     error = refusal_of(folder)
-    assert str(error) == f"FAILED: the comm folder {folder.root} belongs to {ME}, not to uid {OTHER}, so it is not used"
+    assert (
+        str(error) == f"FAILED: the comm folder {folder.root} belongs to {ME}, not to uid {OTHER}, so it cannot be used"
+    )
     assert error.hint == (
-        "name a folder of your own with SOT_COMM_HOME or comm.home in the config; or, to trust that user: "
-        f"trust_owner = {UID} in the table [comm] of the config"
+        "set SOT_COMM_HOME, or comm.home in the config, to a folder that you own; to trust that user instead, set "
+        f"trust_owner = {UID} under [comm] in the config"
     )
     with pytest.raises(FolderError, match="belongs to"):
         membership.join(world.client("proj"))
@@ -74,8 +76,8 @@ def test_an_inbox_folder_that_is_a_link_is_refused_and_the_comm_folder_may_be_on
     (world.home / "inbox").rename(world.base / "elsewhere")
     (world.home / "inbox").symlink_to(world.base / "elsewhere")
     error = refusal_of(folder)
-    assert str(error).startswith(f"FAILED: the inbox folder {folder.inboxes} is a symbolic link of {ME}")
-    assert error.hint.startswith("put the folder itself there; or")
+    assert str(error).startswith(f"FAILED: the inbox folder {folder.inboxes} is a symbolic link owned by {ME}")
+    assert error.hint.startswith("replace the symbolic link with a real folder; to trust")
     Folder(folder.root, UID).check_owner()
 
 
@@ -85,7 +87,7 @@ def test_a_comm_folder_that_another_users_link_leads_to_is_refused(
     alias = world.base / "alias"
     alias.symlink_to(folder.root)
     monkeypatch.setattr(os, "geteuid", lambda: OTHER)
-    assert "is a symbolic link of" in str(refusal_of(Folder(str(alias))))
+    assert "is a symbolic link owned by" in str(refusal_of(Folder(str(alias))))
 
 
 def test_an_inbox_of_another_user_is_not_appended_to(world: World, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -193,12 +193,12 @@ def test_the_command_says_what_would_go_and_does_it_only_when_told(world: World)
     world.inbox("b-vm").write_bytes(b"")
     files = {path: path.read_bytes() for path in world.home.rglob("*") if path.is_file()}
     size, goes = len(data), sum(len(one) - 1 for one in shown)
-    stays = "(1 read line of the last 24 h, 1 read line without a readable time stay)"
+    stays = "(keeping 1 read line from the last 24 h, 1 read line without a valid timestamp)"
     done = world.sotbus("a", "prune")
     assert (done.returncode, done.stderr) == (0, "")
     assert done.stdout == (
-        f"  @a-vm: 7 lines, {size} bytes; {goes} bytes of 3 read lines would go {stays}\n"
-        "Nothing was changed; --yes does it.\n"
+        f"  @a-vm: 7 lines, {size} bytes; would free {goes} bytes in 3 read lines {stays}\n"
+        "Nothing was changed; add --yes to prune.\n"
     )
     row = json.loads(world.sotbus("a", "prune", "@a-vm", "--json").stdout)[0]
     assert row == {
@@ -210,7 +210,7 @@ def test_the_command_says_what_would_go_and_does_it_only_when_told(world: World)
     done = world.sotbus("a", "prune", "--all", "--yes")
     assert (done.returncode, done.stderr) == (0, "")
     assert done.stdout == (
-        f"  @a-vm: 7 lines, {size} bytes; {goes} bytes of 3 read lines went {stays}\n"
+        f"  @a-vm: 7 lines, {size} bytes; freed {goes} bytes in 3 read lines {stays}\n"
         "  @b-vm: 0 lines, 0 bytes; nothing to prune\n"
     )
     assert mailbox.inbox.read_bytes() == b"\n\n\n" + today + b"junk\n" + shown[0] + today
@@ -223,7 +223,9 @@ def test_the_command_refuses_once_where_no_inbox_may_be_replaced(world: World) -
     world.mountinfo.write_text(NFS)
     done = world.sotbus("a", "prune", "--all")
     assert (done.returncode, done.stdout) == (1, "")
-    assert done.stderr.startswith("FAILED: the inboxes are under nfs4 filer.example:/home, ")
+    assert done.stderr.startswith(
+        "FAILED: pruning needs a local disk, but the inboxes are locked by nfs4 filer.example:/home, "
+    )
     assert done.stderr.count("\n") == 1
 
 
@@ -244,7 +246,7 @@ def test_wrong_words_are_usage_and_a_handle_that_is_nobodys_is_said(world: World
     joined(world)
     assert world.sotbus("a", "prune", "@a-vm", "--all").returncode == 2
     done = world.sotbus("a", "prune", "@nosuch")
-    assert (done.returncode, done.stderr) == (1, "no such handle: nosuch\nhint: sotbus list\n")
+    assert (done.returncode, done.stderr) == (1, "no such handle: nosuch\nhint: run 'sotbus list' to list handles\n")
     assert world.sotbus("c", "prune").stderr.startswith("Not joined")
 
 

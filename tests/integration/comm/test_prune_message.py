@@ -28,14 +28,14 @@ def test_a_handed_over_message_goes_from_both_mailboxes(bench, one, two, with_no
     status, _, errors = prune(two, first)
     assert (status, "it is unread" in errors) == (1, True)
     handed_over = json.loads(poll(two, "poll", "--json").splitlines()[1])["sotbus"]["id"]
-    assert two.run("prune", "--message", first)[1].count("1 read line would go") == 2
-    assert prune(two, first)[1].count("1 read line went") == 2
+    assert two.run("prune", "--message", first)[1].count("would free") == 2
+    assert prune(two, first)[1].count("; freed") == 2
     assert copies(bench) == ["instance", "turn"]
     assert prune(two, handed_over)[0] == 0
     assert copies(bench) == []
     assert two.run("poll") == (0, "No new messages.\n", "")
     if with_node:
-        assert one.run("thread", second)[1] == "(a message that was pruned)\n"
+        assert one.run("thread", second)[1] == "(pruned message)\n"
         assert states(one, second) == ["filed", "handed over", "shown"]
         assert prune(two, second)[0] == 0
 
@@ -60,10 +60,10 @@ def test_a_message_that_stays_readable_is_a_failure(bench, one, two):
         assert (status, out) == (1, "")
         return errors
 
-    assert "no mailbox of this session has it" in failure("typo")
+    assert "it is not in any of this session's mailboxes" in failure("typo")
     one.run("send", "--id", "by-handle", "@two", SECRET)
     poll(two)
-    assert "the last message that was read" in failure("by-handle")
+    assert "the last message read" in failure("by-handle")
     one.run("send", "@two", "another")
     poll(two)
     assert (prune(two, "by-handle")[0], copies(bench)) == (0, [])

@@ -258,8 +258,8 @@ def test_any_command_on_the_dead_holders_box_frees_its_lock(command: str, folder
         ({"machine": "-", "boot": "-", "pidns": "-", "start": "-"}, "it is on another machine", True),
         ({"machine": "-", "boot": "x", "pidns": "-", "start": "9"}, "it is on another machine", True),
         ({"boot": "-"}, "it is in another pid namespace", True),
-        ({"pid": "007"}, "its pid 007 is not one", True),
-        ({"pid": "9" * 30}, f"its pid {'9' * 30} is not one", True),
+        ({"pid": "007"}, "its pid 007 is invalid", True),
+        ({"pid": "9" * 30}, f"its pid {'9' * 30} is invalid", True),
     ],
 )
 def test_a_holder_that_nobody_here_proves_dead_is_never_forced(

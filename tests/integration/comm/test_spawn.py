@@ -75,7 +75,7 @@ def test_a_session_has_its_handle_and_its_task_before_it_runs_and_is_ended_with_
     assert f"SOT_COMM_HOME={boss.world.home}\n" in environ
     assert "pin-boss" not in environ
     done = boss("despawn", "@helper")
-    assert (done.returncode, done.stdout) == (0, "Ended @helper.\n"), done.stderr
+    assert (done.returncode, done.stdout) == (0, "Stopped @helper.\n"), done.stderr
     until(lambda: "helper" not in boss.tmux("list-windows", "-F", "#{window_name}"))
     assert list(entries(boss.world)) == ["boss"]
     assert not list((boss.world.home / "self").glob("spawn-*"))
@@ -112,11 +112,15 @@ def test_of_two_spawners_that_want_one_name_one_has_it(boss: Spawner) -> None:
 @pytest.mark.parametrize(
     ("words", "environ", "reason"),
     [
-        (["--", "no-such-program"], {}, "there is no program no-such-program"),
-        (["--", "sleep", "1"], {"TMUX": "/nowhere/tmux,1,0"}, "tmux has started nothing"),
-        (["--", "sleep", "1"], {"TMUX": ""}, "there is no terminal"),
-        (["--task", "x", "--", "sh", "-c", "echo bad flag >&2; exit 7"], {}, "| bad flag\nFAILED: sh exited at once"),
-        (["--task", "x", "--", "true"], {}, "true exited at once"),
+        (["--", "no-such-program"], {}, "program no-such-program not found"),
+        (["--", "sleep", "1"], {"TMUX": "/nowhere/tmux,1,0"}, "tmux could not start the session"),
+        (["--", "sleep", "1"], {"TMUX": ""}, "no terminal is available"),
+        (
+            ["--task", "x", "--", "sh", "-c", "echo bad flag >&2; exit 7"],
+            {},
+            "| bad flag\nFAILED: sh exited immediately",
+        ),
+        (["--task", "x", "--", "true"], {}, "true exited immediately"),
         (["--task", "", "--", "sleep", "1"], {}, "empty"),
         (["--name", "a b", "--", "sleep", "1"], {}, "a b"),
     ],

@@ -448,7 +448,7 @@ def test_a_hook_ends_with_0_where_its_file_system_hangs(session: Session) -> Non
         timeout=30,
     )
     assert (done.returncode, done.stdout) == (0, b"")
-    assert b"no end within 0.1s" in done.stderr
+    assert b"timed out after 0.1s" in done.stderr
 
 
 def call_of(name, given, environ):

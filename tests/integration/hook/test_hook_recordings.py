@@ -76,5 +76,5 @@ def test_a_whole_day_of_a_harness(bench: Bench, replay: Replay) -> None:
             assert printed == ""
         if event == "subagent-start":
             child = f"{session}/{call['input']['agent_id']}"
-            assert "the subagent reads it in its turn" in other.run("resolve", child)[1]
+            assert "the subagent will read it during its turn" in other.run("resolve", child)[1]
     assert held > 2

@@ -63,7 +63,7 @@ def test_two_processes_with_one_conversation_are_listed_as_what_they_are(bench: 
     first.hook("end", U, reason="clear")
     first.hook("start", V, source="clear")
     assert sessions(reader) == {V: "project-vm", f"{U}~2": "project-vm-2", FORK: "project-vm-3"}
-    assert f"name one of them: {U}~2@{NODE}" in reader.run("send", U, "who goes on with it?")[2]
+    assert f"use one of: {U}~2@{NODE}" in reader.run("send", U, "who goes on with it?")[2]
     fork.agent.end()  # without an event
     until(lambda: sessions(reader)[FORK] == "parked")
     first.hook("end", V, reason="prompt_input_exit")

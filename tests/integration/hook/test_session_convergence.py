@@ -36,7 +36,7 @@ def test_the_harness_status_outranks_hooks_and_the_work_state(desk, harness):
     session.begin_turn()
     session.run("status", "working", "on it")
     desk.send(U, "hello")
-    assert held_back(desk, U) == "its program says that it works"
+    assert held_back(desk, U) == "agent reports busy"
     session.show(busy=False)
     session.expect_wake()
 
@@ -75,7 +75,7 @@ def test_a_killed_watcher_does_not_use_up_the_wake(desk):
     kill_watchers(session.agent)
     until(lambda: not children(session.agent))
     desk.send(U, "hello")
-    assert held_back(desk, U) == "no waker reaches it now"
+    assert held_back(desk, U) == "no waker can reach it"
     session.watch()
     session.expect_wake()
 

@@ -532,7 +532,7 @@ CURSORS: list[dict[str, Any]] = json.loads((VECTORS / "cursors.json").read_text(
 
 def without_own_notes(shown: Answer) -> Answer:
     """What a poll printed but for the notes that only sotbus has."""
-    own = ("has fewer lines than were read", "passed over, no JSON object")
+    own = ("has fewer lines than were read", "(not a JSON object) in")
     err = "".join(line for line in shown.err.splitlines(keepends=True) if not any(words in line for words in own))
     return Answer(shown.status, shown.out, err)
 

@@ -50,11 +50,11 @@ def test_a_failure_says_what_to_do(one: Parent, two: Parent) -> None:
         ("send", {"to": V, "text": "x", "expires": "soon"}),
     )
     assert [line.partition(":")[0] for line in unknown.splitlines()] == ["not_found", "hint"]
-    assert tool.startswith('bad_request: there is no tool "steal"')
-    assert argument.startswith('bad_request: send has no argument "from"')
+    assert tool.startswith('bad_request: unknown tool "steal"')
+    assert argument.startswith('bad_request: send: unknown argument "from"')
     assert missing == "bad_request: reply needs text"
-    assert kind.startswith("bad_request: send takes quiet as true or false")
-    assert "not a duration" in late
+    assert kind.startswith("bad_request: send: 'quiet' must be true or false")
+    assert "not a positive duration" in late
     assert poll(two) == "No new messages.\n"
 
 
@@ -159,7 +159,7 @@ def test_one_server_of_codex_acts_for_the_conversation_that_a_call_names(bench: 
     assert (sent["outcome"], none["messages"]) == ("delivered", [])
     assert [(one["from"], one["text"]) for one in mail["messages"]] == [(f"{U}@{NODE}", "for the second")]
     assert nobodys.startswith("op_denied: ")
-    assert (unread["messages"], "which one it belongs to" in unread["note"]) == ([], True)
+    assert (unread["messages"], "does not identify its conversation" in unread["note"]) == ([], True)
 
 
 def test_a_subagent_reads_its_own_mail_by_its_tool_use(one, two):
@@ -194,7 +194,7 @@ def test_an_agent_may_be_let_reply_only(one: Parent, two: Parent) -> None:
     tools, refused, replied = use(one, *calls, words=("--reply-only",))
     assert [tool["name"] for tool in tools] == ["list", "inbox", "reply", "ack", "message", "resolve", "node"]
     assert all(tool["inputSchema"]["additionalProperties"] is False for tool in tools)
-    assert refused.startswith('bad_request: there is no tool "send"')
+    assert refused.startswith('bad_request: unknown tool "send"')
     assert replied["outcome"] == "delivered"
 
 

@@ -257,7 +257,7 @@ async def test_work_that_hangs_past_its_bound_is_an_error_and_so_is_what_waits_b
         go_on.wait(60)
 
     async def fails(unknown: bool) -> None:
-        with pytest.raises(errors.MountHung, match=r"did not answer within 0\.1s") as caught:
+        with pytest.raises(errors.MountHung, match=r"did not respond within 0\.1s") as caught:
             await worker.run(hang)
         assert caught.value.outcome_unknown is unknown
 

@@ -62,7 +62,7 @@ def test_new_never_overwrites_a_key(folder: Path, capsys: Out) -> None:
     before = (folder / "vm.key").read_bytes()
     capsys.readouterr()
     assert run("new") == 1
-    assert "already, and nothing was changed" in capsys.readouterr().err
+    assert "already exists; nothing was changed" in capsys.readouterr().err
     assert (folder / "vm.key").read_bytes() == before
     (folder / "vm.key").unlink()
     (folder / "vm.key").symlink_to(folder / "nowhere")
@@ -136,13 +136,13 @@ REFUSED: dict[str, tuple[Callable[[Path], object], str]] = {
     "a link": (_link, "is a symlink, so it is not used"),
     "a folder that others write": (
         lambda path: path.parent.chmod(0o777),
-        "may be written by others, so the key is not",
+        "is writable by other users, so the key is not",
     ),
     "a FIFO": (_fifo, "is not a regular file"),
-    "missing": (Path.unlink, "there is no key file"),
-    "cut": (lambda path: path.write_text(path.read_text()[:-10]), "is not one: expected public"),
-    "huge": (lambda path: path.write_text(path.read_text() + "#" * 5000), "is not one"),
-    "not text": (lambda path: path.write_bytes(path.read_bytes() + b"\xff\n"), "is not one"),
+    "missing": (Path.unlink, "does not exist"),
+    "cut": (lambda path: path.write_text(path.read_text()[:-10]), "is invalid: expected public"),
+    "huge": (lambda path: path.write_text(path.read_text() + "#" * 5000), "is invalid"),
+    "not text": (lambda path: path.write_bytes(path.read_bytes() + b"\xff\n"), "is invalid"),
 }
 
 
@@ -168,7 +168,7 @@ def test_a_key_of_another_user_is_refused(folder: Path, monkeypatch: pytest.Monk
     run("new")
     own = os.geteuid()
     os.chown(folder / "vm.key", 12345, -1) if own == 0 else monkeypatch.setattr(os, "geteuid", lambda: own + 1)
-    with pytest.raises(KeyFileError, match=r"belongs to user|may be written by others"):
+    with pytest.raises(KeyFileError, match=r"belongs to user|is writable by other users"):
         key_file.load_key_pair(str(folder / "vm.key"))
 
 
@@ -188,7 +188,7 @@ def test_show_says_what_to_run_on_the_other_box_and_that_runs(folder: Path, caps
     assert re.search(r"^node +ann\.vm$", said.out, re.MULTILINE)
     assert f"\npublic key  {public}\n" in said.out
     assert f"\nfingerprint {key_file.fingerprint(public)}\n" in said.out
-    assert 'links need "zmq" in the list plugins' in said.err
+    assert "links need \"zmq\" in the 'plugins' list" in said.err
     [line] = [line.strip() for line in said.out.splitlines() if line.startswith("  sotbus keys trust")]
     words = shlex.split(line)
     assert words == ["sotbus", "keys", "trust", "ann.vm", public, "--allow", "send,reply,list", "--no-view"]
@@ -275,7 +275,7 @@ def test_trust_puts_a_peer_into_this_hosts_file(folder: Path, capsys: Out) -> No
     assert run("trust", "bob.box2", ONE) == 0
     assert trusted(folder) == (Peer("bob", "box2", ONE, PEER, None),)
     said = capsys.readouterr().out
-    assert "trusted     bob.box2 (peer; it dials this box)" in said
+    assert "trusted     bob.box2 (peer; it connects to this box)" in said
     assert f"fingerprint {key_file.fingerprint(ONE)}" in said
 
 
@@ -326,7 +326,7 @@ def test_another_key_for_a_trusted_name_needs_replace(folder: Path, capsys: Out)
     capsys.readouterr()
     assert run("trust", "bob.box2", TWO) == 1
     said = capsys.readouterr().err
-    assert "bob.box2 is trusted already, with another key" in said
+    assert "bob.box2 is already trusted with a different key" in said
     assert key_file.fingerprint(ONE) in said
     assert trusted(folder)[0].public_key == ONE
     assert run("trust", "bob.box2", TWO, "--replace") == 0
@@ -335,7 +335,7 @@ def test_another_key_for_a_trusted_name_needs_replace(folder: Path, capsys: Out)
 
 def test_a_name_with_several_dots_needs_its_user_once(folder: Path, capsys: Out) -> None:
     assert run("trust", "bob.smith.box2", ONE) == 1
-    assert "say which part is the user: --user" in capsys.readouterr().err
+    assert "specify the user with --user" in capsys.readouterr().err
     assert run("trust", "bob.smith.box2", ONE, "--user", "bob.smith") == 0
     assert run("trust", "bob.smith.box2", ONE, "--role", "guest") == 0
     assert trusted(folder) == (Peer("bob.smith", "box2", ONE, GUEST, None),)
@@ -344,17 +344,17 @@ def test_a_name_with_several_dots_needs_its_user_once(folder: Path, capsys: Out)
 @pytest.mark.parametrize(
     ("words", "said"),
     [
-        (("bob.box2", "short"), "that is no public key; expected 40 characters of Z85"),
-        (("bob.box2", "#" * 40), "that is no public key"),
-        (("bob", ONE), "'bob' is not a node's name; expected USER.HOST"),
+        (("bob.box2", "short"), "invalid public key; expected 40 Z85 characters"),
+        (("bob.box2", "#" * 40), "invalid public key"),
+        (("bob", ONE), "'bob' is not a valid node name; expected USER.HOST"),
         (
             ("bob.box2", ONE, "--address", "box2:7710"),
-            "the address 'box2:7710' cannot be dialled: expected tcp://HOST:PORT",
+            "invalid address 'box2:7710': expected tcp://HOST:PORT",
         ),
         (("ann.vm", ONE), "ann.vm is this node itself"),
         (("ann.VM", ONE), "ann.VM is this node itself"),
-        (("carl.box9", TWO), "eve.box3 has that public key already"),
-        (("carl.box9", ONE, "--role", "hub"), "there is one hub"),
+        (("carl.box9", TWO), "eve.box3 already has that public key"),
+        (("carl.box9", ONE, "--role", "hub"), "only one hub is allowed"),
     ],
 )
 def test_what_may_not_be_trusted_is_refused_and_nothing_changes(
@@ -435,11 +435,11 @@ def test_addresses_have_the_scheme_of_a_plugin_that_dials_them(
     assert trusted(folder) == (Peer("bob", "box2", ONE, PEER, "spool:/srv/box2"),)
     for address, said in [
         ("spool:srv", "expected spool:/FOLDER"),
-        ("nats://hub:4222", "expected spool:/FOLDER, which the loaded plugins dial"),
-        ("tcp://box2:7710", "expected spool:/FOLDER, which the loaded plugins dial"),
-        ("spool:/a b", "expected SCHEME:REST without blanks"),
+        ("nats://hub:4222", "expected spool:/FOLDER (supported by the loaded plugins)"),
+        ("tcp://box2:7710", "expected spool:/FOLDER (supported by the loaded plugins)"),
+        ("spool:/a b", "expected SCHEME:REST without spaces"),
     ]:
         capsys.readouterr()
         assert run("trust", "bob.box2", ONE, "--address", address) == 1
-        assert f"the address {address!r} cannot be dialled: {said}" in capsys.readouterr().err
+        assert f"invalid address {address!r}: {said}" in capsys.readouterr().err
     assert trusted(folder)[0].address == "spool:/srv/box2"

@@ -36,7 +36,7 @@ SHORT_S = 0.3
 PATIENT_S = 30.0
 """The wait of the tests in which an answer comes, however slow the machine is."""
 
-UNKNOWN = "the outcome is unknown: the daemon may have done it all the same"
+UNKNOWN = "the outcome is unknown: the node may have carried out the request"
 
 
 def res(payload: str, number: str = "1", kind: str = '"res"', op: str = "") -> bytes:
@@ -387,8 +387,8 @@ def refusal_of(client: NodeClient) -> NoDaemonError:
 def test_where_there_is_no_socket_there_is_no_daemon(folder: Path) -> None:
     for path in (folder / "sotbus.sock", folder / "none" / "sotbus.sock"):
         error = refusal_of(NodeClient({}, "vm", socket=str(path)))
-        assert str(error) == f"no daemon is at unix:{path} (No such file or directory)"
-        assert (error.code, error.hint) == ("unavailable", "start one: sotbus serve")
+        assert str(error) == f"cannot connect to the node at unix:{path} (No such file or directory)"
+        assert (error.code, error.hint) == ("unavailable", "run 'sotbus serve' to start the node")
 
 
 def test_a_dead_daemons_socket_and_a_plain_file_are_no_daemon(folder: Path) -> None:
@@ -398,7 +398,7 @@ def test_a_dead_daemons_socket_and_a_plain_file_are_no_daemon(folder: Path) -> N
     for _ in range(2):
         assert (
             str(refusal_of(NodeClient({}, "vm", socket=str(path))))
-            == f"no daemon is at unix:{path} (Connection refused)"
+            == f"cannot connect to the node at unix:{path} (Connection refused)"
         )
         path.unlink()
         path.write_text("")
@@ -408,7 +408,7 @@ def test_a_socket_in_a_folder_that_others_may_enter_is_not_asked(folder: Path, f
     client = fake(answering(OK))
     folder.chmod(0o701)
     error = refusal_of(client)
-    assert f"the folder for sockets {folder} is open to other users (mode 0701)" in str(error)
+    assert f"the socket folder {folder} is accessible to other users (mode 0701)" in str(error)
     assert error.hint == f"chmod 700 {folder}"
     assert fake.last.got == []
 
@@ -462,7 +462,7 @@ def test_what_cannot_be_a_frame_is_refused_before_anybody_is_asked(fake: Start) 
     client = fake(silent)
     with pytest.raises(BadRequest, match="nothing was sent"):
         filed(client, "a\ud800")
-    with pytest.raises(TooLarge, match="the request has 1048577 bytes and a frame 1048576; nothing was sent"):
+    with pytest.raises(TooLarge, match="the request has 1048577 bytes, but the limit is 1048576; nothing was sent"):
         filed(client, "x" * (MAX_FRAME_BYTES + 1 - len(FILE) + len("/slash msg")))
     assert fake.last.got == []
 
@@ -485,10 +485,10 @@ def test_an_interrupt_closes_the_connection(fake: Start, monkeypatch: pytest.Mon
 @pytest.mark.parametrize(
     ("endpoint", "text"),
     [
-        ("ssh:lab", "ssh endpoints are not spoken by sotbus: ssh:lab"),
-        ("pipe:\\\\.\\pipe\\x", "pipe endpoints are not spoken by sotbus: pipe:\\\\.\\pipe\\x"),
-        ("tcp://1.2.3.4:5", "'tcp://1.2.3.4:5' is not an endpoint"),
-        ("relative.sock", "'relative.sock' is not an endpoint"),
+        ("ssh:lab", "ssh endpoints are not supported: ssh:lab"),
+        ("pipe:\\\\.\\pipe\\x", "pipe endpoints are not supported: pipe:\\\\.\\pipe\\x"),
+        ("tcp://1.2.3.4:5", "'tcp://1.2.3.4:5' is not a valid endpoint"),
+        ("relative.sock", "'relative.sock' is not a valid endpoint"),
     ],
 )
 def test_other_endpoints_are_refused_by_name(endpoint: str, text: str) -> None:

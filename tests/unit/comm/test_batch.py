@@ -189,7 +189,7 @@ def test_no_more_room_is_asked_for_than_the_batch_had(written: int, inbox: Inbox
 @pytest.mark.parametrize("cuts", [(errno.EIO,), (None, errno.EIO)], ids=["the first cut", "the second cut"])
 def test_a_batch_that_cannot_be_taken_back_is_an_unknown_outcome(cuts: tuple[int | None, ...], inbox: Inbox) -> None:
     calls = Calls().let_fail("fdatasync", errno.EIO).let_fail("ftruncate", *cuts).let_fail("pwrite", errno.ENOSPC)
-    with calls.patched(), pytest.raises(FilingFailed, match="cutting it back failed too") as caught:
+    with calls.patched(), pytest.raises(FilingFailed, match="rolling it back failed too") as caught:
         inbox.append(batch_of(LINES), 0)
     assert caught.value.outcome_unknown
     assert str(caught.value).endswith("so the outcome is unknown")

@@ -107,7 +107,7 @@ def test_after_an_error_that_may_be_a_lost_lease_the_outcome_is_unknown_and_the_
     calls.fail[step] = OSError(errno.EIO, os.strerror(errno.EIO))
     monkeypatch.setattr(os, "truncate", lambda *_: pytest.fail("a truncation by path cuts other boxes' lines"))
     with pytest.raises(
-        FilingFailed, match="its lock may have been lost meanwhile, so the outcome is unknown"
+        FilingFailed, match="its lock may have been lost during the write, so the outcome is unknown"
     ) as caught:
         inbox.append(LINE, 0.0)
     monkeypatch.undo()

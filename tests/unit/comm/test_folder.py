@@ -127,7 +127,7 @@ def test_the_environment_names_the_folder_then_the_config_then_the_home(
 
 
 def test_without_a_home_the_folder_must_be_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    with pytest.raises(FolderError, match="there is no home folder to put the comm folder in"):
+    with pytest.raises(FolderError, match="cannot locate the comm folder without a home folder"):
         Folder.of({"HOME": ""})
     assert Folder.of({"HOME": "", "SOT_COMM_HOME": "/named"}).root == "/named"
 
@@ -144,7 +144,7 @@ def test_a_folder_that_cannot_be_made_is_named_with_the_reason(tmp_path: Path) -
     with pytest.raises(FolderError) as caught:
         Folder(str(tmp_path / "file" / "c")).ensure()
     assert str(caught.value) == (
-        f"FAILED: the comm folder {tmp_path}/file/c cannot be made (Not a directory); nothing was written"
+        f"FAILED: the comm folder {tmp_path}/file/c cannot be created (Not a directory); nothing was written"
     )
 
 
@@ -164,12 +164,12 @@ def test_a_folder_that_is_there_is_not_said_to_be_one_that_cannot_be_made(
     root = tmp_path / "c"
     root.mkdir()
     refuse("mkdir", errno.EROFS, root)
-    with pytest.raises(FolderError, match=rf"the folder {root}/inbox cannot be made \(Read-only file system\)"):
+    with pytest.raises(FolderError, match=rf"the folder {root}/inbox cannot be created \(Read-only file system\)"):
         Folder(str(root)).ensure()
     for call in ("mkdir", "stat", "lstat"):
         refuse(call, errno.EACCES, root)
     monkeypatch.setattr(Folder, "check_owner", lambda _: None)
-    with pytest.raises(FolderError, match=rf"the comm folder {root} cannot be reached \(Permission denied"):
+    with pytest.raises(FolderError, match=rf"the comm folder {root} cannot be accessed \(Permission denied"):
         Folder(str(root)).ensure()
 
 
@@ -296,7 +296,7 @@ def test_the_root_the_home_and_a_git_checkout_are_refused(where: str, tmp_path: 
     warning = Folder(str(root)).tighten()
     assert chmods == []
     assert warning == (
-        f"warning: {os.path.realpath(root)} is a root, home or git folder; its permissions were left as they are"
+        f"warning: {os.path.realpath(root)} is a root, home or git folder; its permissions were not changed"
     )
 
 
@@ -338,7 +338,7 @@ def test_what_stays_open_is_one_warning_that_names_one_entry(
 
     monkeypatch.setattr(os, "chmod", chmod)
     warning = folder.tighten()
-    assert warning in {f"warning: {path} is still open to other users" for path in stubborn}
+    assert warning in {f"warning: {path} is still accessible to other users" for path in stubborn}
     still = {str(root / name) for name, bits in modes(root).items() if bits & 0o077}
     assert still == stubborn
 

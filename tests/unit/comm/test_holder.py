@@ -120,7 +120,7 @@ def test_a_pid_is_decimal_without_a_leading_zero_and_fits_32_bits(text: str, val
 @pytest.mark.parametrize("boot", ["b1", "b2"])
 def test_a_pid_that_is_none_is_never_proved_dead(pid: str, boot: str) -> None:
     verdict, why = state_of(Holder("vm", "m1", boot, "n1", pid, "1"), ME, nobody)
-    assert (verdict, why) == (UNPROVABLE, f"its pid {pid} is not one")
+    assert (verdict, why) == (UNPROVABLE, f"its pid {pid} is invalid")
 
 
 @pytest.mark.spec("S39")

@@ -173,7 +173,7 @@ def test_a_line_with_an_id_is_filed_once(inbox: Inbox) -> None:
         for _ in range(3):
             append_once(inbox, text, line(text, text), LATER)
     assert read(inbox) == line("one", "one") + line("two", "two")
-    with pytest.raises(Conflict, match="the message ID one is that of another message"):
+    with pytest.raises(Conflict, match="the message ID one is already used by a message"):
         append_once(inbox, "one", line("one", "another text"), LATER)
     assert read(inbox) == line("one", "one") + line("two", "two")
 

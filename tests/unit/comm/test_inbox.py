@@ -162,7 +162,7 @@ def test_nothing_is_cut_on_a_guess_where_the_file_became_shorter() -> None:
         fd = os.dup(file.fileno())
     try:
         os.write(fd, b"line\n")
-        with pytest.raises(OSError, match="became shorter"):
+        with pytest.raises(OSError, match="was truncated"):
             end_of_last_line(fd, 9)
     finally:
         os.close(fd)
@@ -257,8 +257,8 @@ def test_a_line_that_cannot_be_taken_back_is_an_unknown_outcome(box: Inbox, monk
             box.append(LINE, 0)
     assert caught.value.outcome_unknown is True
     assert str(caught.value) == (
-        "the append failed: Input/output error; cutting it back failed too (Read-only file system), "
-        "so the outcome is unknown"
+        "the append failed: Input/output error; rolling it back failed too (Read-only file system), so the outcome "
+        "is unknown"
     )
     assert is_free(box)
     assert path_of(box).read_bytes() == LINE * 2

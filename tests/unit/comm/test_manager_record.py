@@ -207,8 +207,8 @@ def test_the_second_box_of_one_folder_is_refused_with_the_recovery(folder: Folde
         writer_manager(folder.folder, folder.world.box("far", OTHER), NO_TOPOLOGY)
     assert str(caught.value) == CANNOT
     assert caught.value.hint == (
-        "if the folder is another machine's, mount it here as that one does (same server name, export and options). "
-        f"If it is this box's own: {foreign(folder, LOCAL, f'machine {MACHINE}', f'local {OTHER}')}"
+        "if the folder belongs to another machine, mount it here as that machine does (same server name, export and "
+        f"options). If it belongs to this box: {foreign(folder, LOCAL, f'machine {MACHINE}', f'local {OTHER}')}"
     )
     assert folder.path.read_text() == f"{LOCAL}\n{MACHINE}\n"
 
@@ -221,8 +221,8 @@ def test_a_stand_in_does_not_replace_its_machines_record_after_a_remount(folder:
         writer_manager(folder.folder, folder.world.box(), NO_TOPOLOGY)
     assert str(caught.value) == CANNOT
     assert caught.value.hint == (
-        f"this hub's inbox lock is now {NFS} but its record says {LOCAL}: "
-        "restart this daemon to re-record it after the remount; or run: sotbus init"
+        f"this hub's inbox lock is now {NFS} but its record says {LOCAL}: restart this daemon to re-record it after "
+        "the remount; or run 'sotbus init'"
     )
 
 
@@ -318,10 +318,10 @@ def test_a_guest_whose_manager_the_record_names_appends_itself(folder: Folder) -
     ("topology", "who"),
     [
         (Topology("vm"), "this box is the folder's hub"),
-        (Topology("far"), "this box is the hub of its own folder, while far is the topology's"),
+        (Topology("far"), "this box is the hub of its own folder, and a linked box of far"),
         (
             Topology(relayed=True),
-            "this box is the hub of its own folder, while the hub at $SOT_RELAY_ENDPOINT is the topology's",
+            "this box is the hub of its own folder, and a linked box of the hub at $SOT_RELAY_ENDPOINT",
         ),
     ],
 )
@@ -329,7 +329,7 @@ def test_a_command_of_a_topology_makes_no_record_and_says_what_does(
     topology: Topology, who: str, folder: Folder
 ) -> None:
     assert hint(folder, topology) == (
-        f"no inbox lock record at {folder.path}, and {who}; run: sotbus init (or start its node)"
+        f"no inbox lock record at {folder.path}, and {who}; run 'sotbus init' (or start its node)"
     )
     assert folder.leaves() == set()
 
@@ -338,8 +338,8 @@ def test_a_command_of_a_topology_makes_no_record_and_says_what_does(
 def test_a_guest_without_a_record_is_told_what_the_hub_has_to_run(folder: Folder) -> None:
     folder.mount(NFS4_MOUNT)
     assert hint(folder, Topology("far")) == (
-        f"this box is a guest of far, and there is no inbox lock record at {folder.path}; "
-        "on far: run: sotbus init (or start its node)"
+        f"this box is a guest of far, and there is no inbox lock record at {folder.path}; on far: run 'sotbus init' "
+        "(or start its node)"
     )
 
 
@@ -350,12 +350,12 @@ def test_a_guest_without_a_record_is_told_what_the_hub_has_to_run(folder: Folder
         (NFS, "mount filer.example:/export here as far does (NFS v4 with local_lock=none), or send from far"),
         (
             f"none@{OTHER}",
-            "on far: mount the folder as NFS v4 with local_lock=none on far and here; then run: sotbus init "
-            "(or start its node); or send from far",
+            "on far: mount the folder as NFS v4 with local_lock=none on far and here; then run 'sotbus init' (or "
+            "start its node); or send from far",
         ),
         (
             f"local {OTHER}",
-            "send from far, if the folder is on its own disk; else see what sotbus doctor says there",
+            "send from far if the folder is on its local disk; otherwise run 'sotbus doctor' there",
         ),
         ("ceph mon:/", "mount the folder here as far does, with the same plugins, or send from far"),
     ],
@@ -373,8 +373,8 @@ def test_a_guest_under_a_record_that_names_nothing_is_told_so(folder: Folder) ->
     folder.mount(NFS3_MOUNT)
     folder.path.touch()
     assert hint(folder, Topology("far")) == (
-        f"this box is a guest of far, and the inbox lock record names nothing and this box's lock manager is "
-        f"{HERE_NONE}; on far: delete {folder.path}; then run: sotbus init (or start its node)"
+        "this box is a guest of far, and the inbox lock record names nothing and this box's lock manager is "
+        f"{HERE_NONE}; on far: delete {folder.path}; then run 'sotbus init' (or start its node)"
     )
 
 

@@ -233,7 +233,7 @@ def test_a_pid_that_is_given_is_recorded_with_its_start_and_one_that_runs_nowher
     membership.join(world.client("proj"), pid=os.getppid())
     assert entries(world)["proj-vm"]["pid"] == os.getppid()
     before = files(world.home)
-    with pytest.raises(FolderError, match="there is no process"):
+    with pytest.raises(FolderError, match="does not exist on this machine"):
         membership.join(world.client("other"), pid=2**22 + 1)
     assert files(world.home) == before
 
@@ -298,7 +298,10 @@ def test_where_other_projects_hold_every_derived_name_nothing_is_written(world: 
     before = files(world.home)
     done = sotbus("join")
     assert (done.status, done.out) == (1, "")
-    assert "is held by another project; nothing was written\nhint: choose one: sotbus join --name NAME\n" in done.err
+    assert (
+        "is held by another project; nothing was written\nhint: run 'sotbus join --name NAME' to choose a name\n"
+        in done.err
+    )
     assert files(world.home) == before
 
 
@@ -306,7 +309,7 @@ def test_a_name_that_was_live_for_another_project_is_taken_with_a_loud_warning(w
     put_entries(world, {"bob": foreign(world)})
     assert membership.join(world.client("proj", now=NOW + 599), name="bob").handle == "bob"
     assert len(world.notes) == 1
-    assert world.notes[0].startswith("WARNING: @bob was live until now")
+    assert world.notes[0].startswith("WARNING: @bob was taken over from a live session")
 
 
 def test_a_join_that_asks_the_daemon_writes_the_registry_in_one_hold_and_warns_once(
@@ -342,7 +345,7 @@ def test_a_join_that_asks_the_daemon_writes_the_registry_in_one_hold_and_warns_o
         (2, "protocol v2"),
         (0, "protocol v0"),
         ("1", 'protocol v"1"'),
-        (None, "names no protocol"),
+        (None, "without a protocol version"),
         (True, "protocol vtrue"),
         (1.5, "protocol v1.5"),
     ],
@@ -528,7 +531,7 @@ def test_a_leave_does_not_delete_a_handle_that_another_project_has_taken_since(w
     sotbus("join")
     put_entries(world, {"proj-vm": foreign(world)})
     done = sotbus("leave")
-    said = "Left sot-comm (@proj-vm is another session's by now; its row was left alone).\n"
+    said = "Left sot-comm (@proj-vm now belongs to another session; its registry entry was kept).\n"
     assert (done.status, done.out, done.err) == (0, said, "")
     assert entries(world) == {"proj-vm": foreign(world)}
     assert not (world.home / "self" / "pin-proj.txt").exists()
@@ -553,12 +556,12 @@ def test_a_join_says_whose_unread_mail_it_takes_over_and_fresh_begins_after_it(
         sotbus("leave", "--name", "old", project="ann")
     owner = "an earlier session" if pruned else f"the project {world.project('old')}"
     done = sotbus("join", "--name", "old", "--repin", project="new")
-    said = f"note: @old belonged to {owner}, and its mailbox still has 2 unread lines of @ann\n"
+    said = f"note: @old belonged to {owner}, and its mailbox still has 2 unread messages from @ann\n"
     assert said in done.err
     assert "sotbus join --fresh" in done.err
     assert "unread" not in sotbus("join", project="new").err, "it is this session's mail by now"
     assert (
-        "note: 2 unread lines of @ann passed over; 'sotbus log' shows them\n"
+        "note: skipped 2 unread messages from @ann; run 'sotbus log' to see them\n"
         in sotbus("join", "--fresh", project="new").err
     )
     assert sotbus("poll", project="new").out == "No new messages.\n"

@@ -175,8 +175,8 @@ def test_a_recent_message_after_many_old_ones_stays_whole(mailbox: Mailbox) -> N
 @pytest.mark.parametrize(
     ("mounts", "machine", "why"),
     [
-        (NFS, MACHINE, "under nfs4 filer.example:/home"),
-        (OVERLAY, MACHINE, f"under none@{MACHINE}"),
+        (NFS, MACHINE, "locked by nfs4 filer.example:/home"),
+        (OVERLAY, MACHINE, f"locked by none@{MACHINE}"),
         (OVERLAY, None, "this hub has no machine id"),
     ],
 )
@@ -268,7 +268,7 @@ def test_a_disk_that_is_full_or_fails_leaves_the_inbox_as_it_was_and_no_temp_fil
         with pytest.raises(FolderError) as failed:
             mailbox.prune()
     why = os.strerror(code)
-    assert str(failed.value) == f"FAILED: the inbox of @a-vm could not be pruned ({why}); it is what it was before"
+    assert str(failed.value) == f"FAILED: the inbox of @a-vm could not be pruned ({why}); it is unchanged"
     assert (mailbox.inbox.read_bytes(), mailbox.inbox.stat().st_ino) == (data, inode)
     assert mailbox.names() == ["a-vm.jsonl", "a-vm.lock"]
     mailbox.append(line("later"))

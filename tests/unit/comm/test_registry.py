@@ -98,11 +98,11 @@ def test_a_registry_that_cannot_be_looked_at_is_unreadable_and_not_missing(
         (b"[" * 100_000, "it is not JSON"),
         (b"[]", "it is not a JSON object"),
         (b'"agents"', "it is not a JSON object"),
-        (b"{}", "its agents are not an object"),
-        (b'{"agents": null}', "its agents are not an object"),
-        (b'{"agents": 5}', "its agents are not an object"),
-        (b'{"agents": []}', "its agents are not an object"),
-        (b'{"agents": "{}"}', "its agents are not an object"),
+        (b"{}", "its 'agents' field is not an object"),
+        (b'{"agents": null}', "its 'agents' field is not an object"),
+        (b'{"agents": 5}', "its 'agents' field is not an object"),
+        (b'{"agents": []}', "its 'agents' field is not an object"),
+        (b'{"agents": "{}"}', "its 'agents' field is not an object"),
     ],
     ids=lambda value: repr(value)[:40],
 )
@@ -116,7 +116,7 @@ def test_anything_else_is_unreadable_and_stays_as_it_is(data: bytes, why: str, r
         registry.update(set_summary, 0)
     assert str(caught.value) == NOT_READ
     assert facts(path) == before
-    assert f"move {path} aside by hand" in caught.value.hint
+    assert f"move {path} aside" in caught.value.hint
 
 
 class Reads:

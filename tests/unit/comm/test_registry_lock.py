@@ -188,8 +188,8 @@ def test_a_lock_that_is_gone_at_each_look_ends_at_the_bound(folder: Folder, monk
     with pytest.raises(RegistryLockFailed) as caught:
         folder.lock.hold(0)
     assert str(caught.value) == (
-        f"FAILED: registry lock {folder.path} was not taken by the deadline: "
-        "it was released and taken again each time. Retry."
+        f"FAILED: registry lock {folder.path} was not taken by the deadline: another process took it each time it was "
+        "released. Retry."
     )
     assert len(tries) == 2
 
@@ -391,7 +391,7 @@ def test_a_marker_that_cannot_be_made_leaves_the_lock(folder: Folder, monkeypatc
         real(source, target)
 
     monkeypatch.setattr(os, "link", link)
-    assert "it is dead, but its reclaim marker cannot be made" in folder.failure()
+    assert "it is dead, but its reclaim marker cannot be created" in folder.failure()
 
 
 @pytest.mark.parametrize("how", ["empty", "garbage", "folder"])

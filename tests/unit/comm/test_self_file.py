@@ -149,7 +149,7 @@ def test_a_pinned_file_of_another_root_is_not_used_and_a_note_says_so(world: Wor
         client_of(world, pinned(world, "mine.txt"), project="other").identity()
     assert len(world.notes) == 1
     assert world.notes[0].startswith("note: ")
-    assert f"@alice for {world.project('proj')}" in world.notes[0]
+    assert f"@alice for another project, {world.project('proj')}" in world.notes[0]
 
 
 @pytest.mark.spec("S78")

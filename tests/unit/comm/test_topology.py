@@ -119,8 +119,8 @@ def test_a_named_hub_or_an_endpoint_is_a_topology(
         (Topology("far", relayed=True), NFS, "this box is a guest of far"),
         (Topology(relayed=True), NFS, "this box is a guest of the hub at $SOT_RELAY_ENDPOINT"),
         (Topology("far"), None, "this box counts as a guest of far, because its mount is unknown"),
-        (Topology("far"), LOCAL, "this box is the hub of its own folder, while far is the topology's"),
-        (Topology("far", True), None, "this box is the hub of its own folder, while far is the topology's"),
+        (Topology("far"), LOCAL, "this box is the hub of its own folder, and a linked box of far"),
+        (Topology("far", True), None, "this box is the hub of its own folder, and a linked box of far"),
     ],
 )
 def test_the_role_is_said_with_the_hubs_name(topology: Topology, identity: str | None, said: str) -> None:
@@ -145,7 +145,7 @@ def test_the_config_takes_as_hub_what_a_box_may_be_called_and_nothing_else(host:
     if host_problem(host) is None:
         assert read(host) == host
     else:
-        with pytest.raises(ValueError, match="a box's host name in quotes, 1 to 110 bytes without slashes"):
+        with pytest.raises(ValueError, match="a quoted host name of 1 to 110 bytes, without slashes"):
             read(host)
 
 
