@@ -114,7 +114,7 @@ def run_recipients(given: Namespace) -> int:
         output.out("(none)")
     for node in listing.nodes:
         if node.status != "ok":
-            output.err(output.shown(f"{node.node} is not listed: {node.status} ({node.detail})"))
+            output.err(output.shown(f"{node.node} is not listed: {node.detail or node.status}"))
         elif given.node and not given.json:
             output.flush()
             output.err(f"{node.node}: ok")

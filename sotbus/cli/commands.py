@@ -235,16 +235,22 @@ def _add_message(parser: Parser, target: str, about: str, complete: str = "") ->
 def _read_message(parser: Parser, words: list[str]) -> Namespace:
     """``[OPTION ...] TARGET TEXT ...``, for ``ask`` and ``reply``."""
     options, rest = parser.split_options(parser.config_first(words))
-    if len(rest) < 2 or rest[0].startswith("-"):
-        parser.parse(words)  # prints the help, or names an unknown option
+    _check_target_first(parser, rest)
+    if not rest or rest[0].startswith("-"):
+        parser.parse(words)  # prints the help, or names an unknown option or the missing target
         raise _not_sent(parser, "give a target and a text")
     return _with_text(parser, options, rest[:1], rest[1:], strict=True)
 
 
-def _read_send(parser: Parser, words: list[str]) -> Namespace:
-    """The same, where the target may also be ``--broadcast``, or several recipients before ``--``."""
+def _read_send(parser: Parser, words: list[str], *, script: bool = False) -> Namespace:
+    """The same, where the target may also be ``--broadcast``, or several recipients before ``--``.
+
+    :param script: the words come from :func:`_from_comm_send`, so the user did not type their ``--``.
+    """
     options, rest = parser.split_options(words, until="--broadcast")
     to, first = [*rest, "", ""][:2]
+    if not script:
+        _check_target_first(parser, rest)
     is_address = to != "--broadcast" and not to.startswith("@")
     if is_address and (to.startswith("-") or len(rest) < 2):
         parser.parse([*options, "", ""])  # prints the help, or names an invalid option
@@ -260,10 +266,22 @@ def _read_send(parser: Parser, words: list[str]) -> Namespace:
     end = dash if is_address and rest[dash] == "--" else 1
     given = _with_text(parser, options, rest[:end], rest[end:], strict=is_address)
     if given.broadcast and (to != "--broadcast" or first.startswith("@")):
-        raise _not_sent(parser, "give a target or --broadcast, not both; a text that begins with @ goes after --")
+        raise _not_sent(parser, "give a target or --broadcast, not both; put -- before a text that begins with @")
     if given.broadcast and (given.quiet or {given.id, given.key, given.child, given.expires} != {None}):
         raise _not_sent(parser, "--broadcast can only be combined with --json")
+    if to.startswith("@") and rest[dash] == "--" and dash > 1 and all("@" in word for word in rest[1:dash]):
+        parser.note(
+            f"only {to} is a recipient, and the words after it are sent as text; to send to several recipients, "
+            f"start with an address: 'sotbus send {' '.join(rest[:dash])[1:]} -- TEXT'"
+        )
     return given
+
+
+def _check_target_first(parser: Parser, words: list[str]) -> None:
+    """Refuse ``-- TARGET TEXT``: every word after ``--`` is text, so that line has no target."""
+    if words[:1] == ["--"] and len(words) > 1:
+        hint = f"run '{parser.prog} {words[1] if words[1].startswith('@') else 'TARGET'} -- TEXT'"
+        raise _not_sent(parser, "the target must come before --, because every word after it is text", hint)
 
 
 def _with_text(parser: Parser, options: list[str], to: list[str], text: list[str], *, strict: bool) -> Namespace:
@@ -271,13 +289,15 @@ def _with_text(parser: Parser, options: list[str], to: list[str], text: list[str
 
     :param strict: refuse a text that begins with an option's name. sot-comm sends such a text.
     """
-    if strict and (name := parser.option(text[0])):
+    if strict and text and (name := parser.option(text[0])):
         parser.parse([*options, "", ""])
-        raise _not_sent(parser, f"{name} goes before {to[0]}", f"for a text that begins with {name}, put -- before it")
+        raise _not_sent(
+            parser, f"{name} must come before {to[0]}", f"to send a text that begins with {name}, put -- before it"
+        )
     given = parser.parse_with_text([*options, LITERAL + to[0]], text)
     if not given.text:
-        hint = f"{parser.prog} {to[0]} TEXT; '-' reads the text from standard input"
-        raise _not_sent(parser, f"there is no text for {to[0]}", hint)
+        hint = f"run '{parser.prog} {to[0]} TEXT'; '-' as TEXT reads standard input"
+        raise _not_sent(parser, f"missing message text for {to[0]}", hint)
     given.targets, given.text = to, None if given.text == text[:1] == ["-"] else " ".join(given.text)
     return given
 
@@ -313,7 +333,7 @@ def _read_comm_send(parser: Parser, words: list[str]) -> Namespace:
     at = 0
     while words[at:] and parser.option(words[at]) == "--config":
         at += 1 if "=" in words[at] else 2
-    return _read_send(parser, [*parser.config_first(words[:at]), *_from_comm_send(words[at:])])
+    return _read_send(parser, [*parser.config_first(words[:at]), *_from_comm_send(words[at:])], script=True)
 
 
 def _from_comm_send(words: list[str]) -> list[str]:

@@ -291,15 +291,24 @@ class Results:
             status = EX_FAILED if _is_direct(self._given, self._open[0]) else error.exit_status
             self.status = max(self.status, status)
             to = self._next()
+            hint = "; ".join(filter(None, (error.hint, self._retry_hint() if error.outcome_unknown else "")))
             if self._given.json:
-                output.json_error(error, target=to)
+                output.json_error(error, target=to, **({"hint": hint} if hint else {}))
                 return status
             write = output.err if _is_for_handle(self._given, to) else output.answer
             write(output.shown(f"FAILED -> {to}: {str(error).removeprefix('FAILED: ')}"))
-            if error.hint not in self._hints:
-                self._hints.add(error.hint)
-                output.err(f"hint: {output.shown(error.hint)}")
+            if hint not in self._hints:
+                self._hints.add(hint)
+                output.err(f"hint: {output.shown(hint)}")
         return status
+
+    def _retry_hint(self) -> str:
+        """Advice on sending again after an unknown outcome. A broadcast cannot have a key."""
+        if self._given.id is not None or self._given.key is not None:
+            return "it is safe to run the same command again: the message is filed only once"
+        if getattr(self._given, "broadcast", False):
+            return ""
+        return "sending again may file a second copy; to make a retry safe, pass --key KEY on the first attempt"
 
     def _next(self) -> str:
         """Take the next recipient out before its line is written, so that it never gets a second one."""
@@ -316,5 +325,6 @@ class Results:
         outcome = UNKNOWN if self._handed_over else NOTHING_SENT
         later = len(self._open) - 1
         if later:
-            outcome += f", and nothing was sent to the {later} after it"
-        watchdog.expect(outcome, f"FAILED -> {output.shown(self._open[0])}: ")
+            outcome += f", and nothing was sent to the remaining {later}"
+        hint = self._retry_hint() if self._handed_over else ""
+        watchdog.expect(outcome, f"FAILED -> {output.shown(self._open[0])}: ", hint=hint)

@@ -169,13 +169,15 @@ class Watchdog:
             wait_s: float = getattr(settings, self._lock_wait)
             self._bound_s, self._folder = wait_s + settings.touch_wait_s + settings.mount_wait_s, folder
 
-    def expect(self, outcome: str, prefix: str = USUAL_PREFIX, status: int = EX_FAILED) -> None:
+    def expect(self, outcome: str, prefix: str = USUAL_PREFIX, status: int = EX_FAILED, hint: str = "") -> None:
         """Set the message for a deadline exceeded from now on.
 
         :param outcome: what became of the work.
         :param status: the exit status.
+        :param hint: advice to add to the usual hint.
         """
         self._outcome, self._prefix, self._status = outcome, prefix, status
+        self._hint = f"{HINT}; {hint}" if hint else HINT
 
     def pause(self) -> None:
         """Stop the clock until :meth:`progress`: the command waits for a person or another program."""
@@ -217,14 +219,14 @@ class Watchdog:
             if interrupted
             else f"{whose} did not answer within {self._bound_s:g}s"
         )
-        text = f"{self._prefix}{when}; {self._outcome}\nhint: {HINT}\n"
+        text = f"{self._prefix}{when}; {self._outcome}\nhint: {self._hint}\n"
         try:
             os.write(2, text.encode("utf-8", "backslashreplace"))
         except OSError:
             pass
         try:
             if self.on_timeout and self._status and not interrupted:
-                self.on_timeout(MountHung(f"{when}; {self._outcome}", hint=HINT))
+                self.on_timeout(MountHung(f"{when}; {self._outcome}", hint=self._hint))
         finally:
             os._exit(EX_INTERRUPTED if interrupted and self._prefix == USUAL_PREFIX else self._status)
 

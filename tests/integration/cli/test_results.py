@@ -9,12 +9,14 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import ANY
 
 import pytest
 from support import fork_server
 from support.world import ENTRY, World
 
 from sotbus.cli import main, output, send
+from sotbus.client.connection import NoResponse
 from sotbus.comm.sending import Outbox
 from sotbus.errors import FilingFailed
 from sotbus.machine.box import Box
@@ -93,10 +95,31 @@ def test_an_interrupt_before_the_answer_is_unknown_and_before_the_hand_over_noth
     sending: Sending,
 ) -> None:
     sending.on_send(lambda _: interrupt())
-    assert sending("@b-vm", "x") == (1, [], [f"FAILED -> @b-vm: {UNKNOWN}"])
+    assert sending("@b-vm", "x") == (1, [], [f"FAILED -> @b-vm: {UNKNOWN}", ANY])
     sending.patch.setattr(send, "_from_stdin", lambda *_: interrupt())
     assert sending("@b-vm", "-") == (1, [], [f"FAILED -> @b-vm: {NOTHING}"])
     assert sending("--broadcast", "-") == (1, [], [f"FAILED -> --broadcast: {NOTHING}"])
+
+
+@pytest.mark.parametrize(
+    ("options", "advice"),
+    [((), "pass --key KEY on the first attempt"), (("--key", "k"), "safe to run"), (("--id", "m"), "safe to run")],
+)
+def test_a_send_that_times_out_says_how_to_retry_safely(sending: Sending, options: tuple[str, ...], advice: str):
+    def time_out(*_: object) -> None:
+        raise NoResponse("the daemon did not answer", "internal", hint="its own hint", outcome_unknown=True)
+
+    sending.patch.setattr(send, "send_request", time_out)
+    _, _, [hint] = sending(*options, "guard", "x")
+    assert hint.startswith("hint: its own hint; ")
+    assert advice in hint
+    _, [printed], _ = sending("--json", *options, "guard", "x")
+    assert json.loads(printed)["hint"] == hint.removeprefix("hint: ")
+
+
+def test_a_send_that_certainly_failed_has_no_advice_on_keys(sending: Sending) -> None:
+    status, _, errors = sending("@nobody", "x")
+    assert (status, "--key" in str(errors)) == (1, False)
 
 
 def test_an_interrupted_broadcast_has_one_verdict_for_each(sending: Sending) -> None:
@@ -208,6 +231,19 @@ def test_a_filing_that_hangs_is_unknown_and_the_rest_of_a_broadcast_was_not_sent
     assert err.startswith("FAILED -> @b-vm: the file system of ")
     assert "; the outcome is unknown, and nothing was sent to the remaining 1\n" in err
     assert [json.loads(line)["msg"] for line in three.inbox("c-vm").read_bytes().splitlines()] == []
+
+
+def test_a_filing_that_hangs_says_how_to_retry_safely(three: World, tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "hangs")
+    config = tmp_path / "config.toml"
+    config.write_text("[comm]\nmount_wait_s = 0.1\n")
+    code = (
+        "import os; from sotbus.comm.sending import Outbox; os.environ.update(SOT_INBOX_LOCK_WAIT_SECS='0')\n"
+        f"Outbox.send = lambda *_, **how: os.open({str(tmp_path / 'hangs')!r}, os.O_RDONLY)"
+    )
+    _, err = started(three, "a", "--config", str(config), "send", "@b-vm", "x", code=code).communicate(timeout=20)
+    assert "the outcome is unknown\nhint: " in err
+    assert "pass --key KEY on the first attempt" in err
 
 
 def test_a_hung_file_system_is_a_json_error_with_json(three, tmp_path):

@@ -5,7 +5,7 @@ from importlib import import_module
 
 import pytest
 
-from sotbus.cli import commands
+from sotbus.cli import commands, shortcut
 from sotbus.cli.main import main
 from sotbus.errors import UsageError
 
@@ -19,7 +19,8 @@ def parsed(line):
     [
         ("send --expires=2h --json @b x", {"targets": ["@b"], "text": "x", "expires": 7200, "json": True}),
         ("send a b @c -- - x", {"targets": ["a", "b", "@c"], "text": "- x"}),
-        ("send @a @b -- x", {"targets": ["@a"], "text": "@b -- x"}),
+        ("send @a ask @b -- x", {"targets": ["@a"], "text": "ask @b -- x"}),
+        ("comm send @a @b -- x", {"targets": ["@a"], "text": "@b -- x"}),
         ("send @b -5 degrees", {"text": "-5 degrees"}),
         ("send --id -1 @b x", {"id": "-1"}),
         ("send --broadcast '--- a/file' --json", {"text": "--- a/file", "json": True}),
@@ -75,6 +76,34 @@ def test_options_after_the_text(start, words, text, quiet, noted, capsys):
 def test_an_option_inside_the_text_is_noted(line, name, capsys):
     assert name in str(parsed(line).values())
     assert name in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("others", ["@b", "b@gpu @c"])
+def test_recipients_after_a_handle_are_text_with_a_note(others, capsys):
+    line = f"send @a {others} -- x"
+    assert shortcut.parse(line.split()) is None, "only the full parser prints notes"
+    assert {"targets": ["@a"], "text": f"{others} -- x"}.items() <= parsed(line).items()
+    note = capsys.readouterr().err
+    assert note.startswith("note: only @a is a recipient")
+    suggested = note.split("'")[1].removeprefix("sotbus ")
+    assert parsed(suggested)["targets"] == ["a", *others.split()]
+
+
+@pytest.mark.parametrize(
+    ("line", "problem", "example"),
+    [
+        ("send -- @z x", "the target must come before --", "sotbus send @z -- TEXT"),
+        ("send --quiet -- guard x", "the target must come before --", "sotbus send TARGET -- TEXT"),
+        ("ask -- @z x", "the target must come before --", "sotbus ask @z -- TEXT"),
+        ("reply 01ABC", "missing message text for 01ABC", "sotbus reply 01ABC TEXT"),
+        ("ask --wait 1m guard", "missing message text for guard", "sotbus ask guard TEXT"),
+    ],
+)
+def test_a_misplaced_target_or_a_missing_text_is_explained(line, problem, example, capsys):
+    assert main(line.split()) == 1
+    error, hint = capsys.readouterr().err.splitlines()
+    assert error.startswith(problem)
+    assert f"'{example}'" in hint
 
 
 INVALID = {

@@ -1,0 +1,15 @@
+"""How ``sotbus recipients`` reports the nodes that it could not list."""
+
+from types import SimpleNamespace
+
+from sotbus.cli import addresses, commands
+from sotbus.wire.results import NodeAnswer, Recipients
+
+
+def test_a_peer_that_withholds_the_list_right_is_not_called_unreachable(monkeypatch, capsys):
+    reason = "it does not grant ann.alpha the right 'list'"
+    listing = Recipients(recipients=[], nodes=[NodeAnswer(node="bob.beta", status="unreachable", detail=reason)])
+    monkeypatch.setattr(addresses, "open_client", lambda: None)
+    monkeypatch.setattr(addresses, "node_of", lambda _: SimpleNamespace(listing=lambda *_: listing))
+    assert addresses.run_recipients(commands.parse(["recipients"])) == 0
+    assert capsys.readouterr().err == f"bob.beta is not listed: {reason}\n"
