@@ -1,4 +1,5 @@
-"""The command tree: every command with its arguments and help. Parsing, ``--help`` and completion all come from it.
+"""The command tree: every command with its arguments and help. Parsing, ``--help``, completion and
+docs/commands.md all come from it.
 
 A command ``NAME`` is implemented by ``run_NAME(given)`` in the module that its declaration names. Parsing builds
 only the branch that the command line selects, so each declaration imports what only it needs. That includes argparse,
@@ -55,12 +56,16 @@ def parse(words: list[str]) -> Namespace:
         raise
 
 
-def whole_tree() -> tuple[Parser, dict[str, Parser]]:
-    """The root with every branch built, and the parser of each command. Descriptions are one line, for menus."""
+def whole_tree(*, brief: bool = False) -> tuple[Parser, dict[str, Parser]]:
+    """The root with every branch built, and the parser of each command.
+
+    :param brief: replace each description with its one-line summary, for completion menus.
+    """
     root = _root()
     branches = _add_branches(root, COMMANDS)
     for name, parser in [*branches.items(), *_add_branches(branches["comm"], COMM_COMMANDS).items()]:
-        parser.description = COMMANDS[name].summary
+        if brief:
+            parser.description = COMMANDS[name].summary
     return root, branches
 
 

@@ -63,7 +63,8 @@ def _script(shell: str) -> str:
     import shtab
 
     functions = {"handle": "(_sotbus_handles)" if shell == "fish" else "_sotbus_handles"}
-    text = shtab.complete(commands.whole_tree()[0], shell, preamble=HANDLE_FUNCTIONS[shell], choice_functions=functions)
+    root = commands.whole_tree(brief=True)[0]
+    text = shtab.complete(root, shell, preamble=HANDLE_FUNCTIONS[shell], choice_functions=functions)
     if shell == "zsh":
         text = re.sub(r'(?m)^(  "--[\w-]+)(\[.*\]:)', r"\1=\2", text)  # accept --option=value
         return text.replace("[-1] == eval", "[-1] != loadautofunc")  # allow 'source' as well as 'eval'

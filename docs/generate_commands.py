@@ -1,0 +1,129 @@
+"""Write docs/commands.md from the command tree. Run it with ``make docs``.
+
+It formats the arguments itself, because argparse's own output depends on the terminal and the Python version.
+"""
+
+from __future__ import annotations
+
+import argparse
+import re
+import textwrap
+from collections.abc import Iterator
+from pathlib import Path
+
+from sotbus.cli.commands import COMMANDS, whole_tree
+from sotbus.cli.parser import Parser
+
+PAGE = Path(__file__).with_name("commands.md")
+
+WIDTH = 140
+
+INTRODUCTION = """\
+<!-- Generated from sotbus/cli/commands.py by `make docs`. Do not edit. -->
+
+# Command reference
+
+`sotbus COMMAND --help` prints the same information. Every command also takes `--config FILE`, and `sotbus --version`
+prints the version. See [command-line conventions](command-line.md) for message text, durations and JSON errors."""
+
+COMMON_OPTIONS = {"-h", "--config", "-V"}
+
+
+def page() -> str:
+    root, parsers = whole_tree()
+    groups: dict[str, list[str]] = {}
+    for name, command in COMMANDS.items():
+        groups.setdefault(command.group, []).append(name)
+    index = [(group, ", ".join(f"[`{name}`](#{name})" for name in names)) for group, names in groups.items()]
+    blocks = [INTRODUCTION, table(("group", "commands"), index), prose(str(root.epilog).splitlines()[-1])]
+    for group, names in groups.items():
+        blocks.append(f"## {group.capitalize()}")
+        for name in names:
+            blocks += [f"### {name}", *(menu if name == "comm" else section)(parsers[name])]
+    return "\n\n".join(blocks) + "\n"
+
+
+def section(parser: Parser, summary: str = "") -> Iterator[str]:
+    """The blocks for one command, followed by those for each of its subcommands."""
+    shown = [one for one in parser._actions if one.help != argparse.SUPPRESS]
+    arguments = [one for one in shown if one.help and COMMON_OPTIONS.isdisjoint(one.option_strings)]
+    yield code(synopsis(parser, arguments))
+    yield from map(prose, (parser.description or summary).split("\n\n"))
+    if arguments:
+        yield table(("argument", "meaning"), [(f"`{spelling(one)}`", marked_up(str(one.help))) for one in arguments])
+    if parser.epilog:
+        examples, *notes = parser.epilog.removeprefix("examples:\n").split("\n\n")
+        yield code(examples_of(examples))
+        yield from (prose(line) for note in notes for line in note.splitlines())
+    for branches in subcommands(parser):
+        for choice in branches._choices_actions:
+            branch = branches.choices[choice.dest]
+            yield f"#### {branch.prog.rpartition('sotbus ')[2]}"
+            yield from section(branch, str(choice.help))
+
+
+def menu(parser: Parser) -> Iterator[str]:
+    """The blocks for ``sotbus comm``, whose subcommands have their own sections."""
+    names = ", ".join(f"`{name}`" for name in subcommands(parser)[0].choices)
+    introduction, _, differences = str(parser.epilog).split("\n\n")[1].partition("\n")
+    yield code(f"{parser.prog} COMMAND [ARGUMENT ...]")
+    yield prose(f"Run one of {names}. {introduction}")
+    yield code(textwrap.dedent(differences))
+
+
+def subcommands(parser: Parser) -> list[argparse._SubParsersAction[Parser]]:
+    return [one for one in parser._actions if isinstance(one, argparse._SubParsersAction)]
+
+
+def synopsis(parser: Parser, arguments: list[argparse.Action]) -> str:
+    if parser.usage:
+        return "\n".join(line.strip() for line in (parser.usage % {"prog": parser.prog}).splitlines())
+    options = [one for one in arguments if one.option_strings]
+    words = [parser.prog, *(spelling(one) for one in options if one.required)]
+    if not all(one.required for one in options):
+        words.append("[OPTION ...]")
+    forms = {"?": "[{}]", "*": "[{} ...]", "+": "{} ..."}
+    words += [forms.get(str(one.nargs), "{}").format(value(one)) for one in arguments if not one.option_strings]
+    return " ".join([*words, *(str(one.metavar) for one in subcommands(parser))])
+
+
+def spelling(argument: argparse.Action) -> str:
+    names = ", ".join(argument.option_strings)
+    if argument.nargs == 0:
+        return names
+    return f"{names} [{value(argument)}]" if names and argument.nargs == "?" else f"{names} {value(argument)}".strip()
+
+
+def value(argument: argparse.Action) -> str:
+    return f"{{{','.join(argument.choices)}}}" if argument.choices else str(argument.metavar or argument.dest.upper())
+
+
+def examples_of(text: str) -> str:
+    """Shell lines, with the explanations as aligned comments."""
+    rows = [re.split(r" {2,}", line.strip(), maxsplit=1) for line in text.splitlines()]
+    width = max((len(row[0]) for row in rows if row[1:]), default=0)
+    return "\n".join(f"{row[0]:<{width}}  # {row[1]}" if row[1:] else row[0] for row in rows)
+
+
+def marked_up(text: str) -> str:
+    """The text with quoted words, options and variables as code."""
+    pattern = r"`[^`]+`|(?<!\w)'([^']*)'(?!\w)|(?<![\w-])--(?:[a-z]+(?:-[a-z]+)*)?|\bSOT_\w+(?:=\w+)?|comm-\*\.sh"
+    return re.sub(pattern, lambda found: f"`{found[1] or found[0].strip('`')}`", text)
+
+
+def prose(text: str) -> str:
+    text = marked_up(text[0].upper() + text[1:] + ("" if text.endswith((".", ":")) else "."))
+    return textwrap.fill(text, WIDTH, break_long_words=False, break_on_hyphens=False)
+
+
+def table(head: tuple[str, str], rows: list[tuple[str, str]]) -> str:
+    lines = ["| " + " | ".join(cell.replace("|", r"\|") for cell in row) + " |" for row in (head, *rows)]
+    return "\n".join([lines[0], "|---|---|", *lines[1:]])
+
+
+def code(text: str) -> str:
+    return textwrap.indent(text, "    ")
+
+
+if __name__ == "__main__":
+    PAGE.write_text(page(), encoding="utf-8")
