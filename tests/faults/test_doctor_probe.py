@@ -51,7 +51,7 @@ def test_a_mount_that_grants_every_flock_fails_with_the_count(faultfs_granting: 
     checks = probed(made(world))
     assert checks["probe-exclusion"].status == FAULT
     assert "process 1 got it for writing while process 2 held it for writing" in checks["probe-exclusion"].text
-    assert re.search(r"of \d+ holds by both [1-9]\d* began while", checks["probe-exclusion"].text)
+    assert re.search(r"[1-9]\d* of \d+ holds overlapped", checks["probe-exclusion"].text)
     assert checks["probe-readers"].status == FAULT
     assert checks["probe-death"].status == FAULT
     assert os.listdir(world.folder.inboxes) == []
@@ -81,7 +81,7 @@ def test_the_other_process_that_dies_is_reported_and_what_follows_is_skipped(wor
         for pid in workers_of(world):
             os.kill(pid, signal.SIGKILL)
         left = [check for check in run if check.status != OK]
-    assert left[0].text == "the proof was not finished: the run of process 2 has ended"
+    assert left[0].text == "the test did not finish: process 2 stopped the test"
     assert {check.status for check in left[1:]} == {SKIPPED}
     assert os.listdir(world.folder.inboxes) == []
 

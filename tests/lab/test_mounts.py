@@ -28,7 +28,7 @@ COMMAND_S = 120
 MEET_S = 300
 """How long ``doctor --peer`` waits for the other box, whose start and probe of its own lock are in that time."""
 
-UNDECIDED = ("nothing is proved", "the proof was not finished", "it was not done within", "not tried, because")
+UNDECIDED = ("inconclusive", "the test did not finish", "timed out after", "not run, because")
 """Of these one is in the text of a check that a busy box left open."""
 
 FACTS = """

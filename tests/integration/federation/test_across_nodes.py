@@ -331,7 +331,7 @@ def test_peers_shows_both_directions(pair):
     assert lines[0].startswith("bob.beta (bobs): up, sotbus ")
     assert lines[1:] == [
         "  role        peer",
-        "  it may      send, reply, list",
-        "  we may      send, list",
+        "  its rights  send, reply, list",
+        "  our rights  send, list",
         "  bare names  looked up there",
     ]

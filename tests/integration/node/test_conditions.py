@@ -131,8 +131,8 @@ def unknown_plugin(start: Start) -> None:
         (open_state_folder, "state", "accessible to other users"),
         (no_folder_above_the_socket, "socket", "/gone does not exist"),
         (file_for_a_socket, "socket", "exists and is not a socket"),
-        (torn_config, "config", f"{HOST}.toml:1: is not TOML"),
-        (torn_peers, "peers", f"{HOST}.peers.toml:1: is not TOML"),
+        (torn_config, "config", f"{HOST}.toml:1: invalid TOML"),
+        (torn_peers, "peers", f"{HOST}.peers.toml:1: invalid TOML"),
         (unknown_plugin, "plugins", "'nobodys' is not installed"),
     ],
 )

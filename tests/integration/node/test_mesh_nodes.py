@@ -49,7 +49,7 @@ def test_three_nodes_that_call_each_other_linked(mesh: tuple[list[Box], list[Nod
     checked = boxes[1].command("serve", "--check")
     assert checked.returncode == 0
     assert checked.stdout.count("WARNING: ") == 2
-    assert "both ends call each other linked" in checked.stdout
+    assert "both nodes give each other the role linked" in checked.stdout
 
     boxes[1].amend("stale", host="b1", last_seen="2020-01-01T00:00:00Z")
     assert boxes[0].ask("stale") == {"error": "no live session holds @stale", "code": "no_live_session"}

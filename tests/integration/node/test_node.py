@@ -256,7 +256,7 @@ def test_a_node_without_a_runtime_folder_is_found_from_a_login_session(nodes: No
     assert f"{place}: in use by the running node (pid {node.pid}" in checked.stdout
     sent = nodes.sotbus("a", "send", "--id", "m1", "@far", "x")  # only a node takes a message ID
     assert (sent.returncode, sent.stdout) == (0, "filed -> @far\n"), sent.stderr
-    assert nodes.sotbus("a", "doctor", "--json").stdout.count("runs, no links") == 1
+    assert nodes.sotbus("a", "doctor", "--json").stdout.count("running, no links") == 1
     other = nodes.command("node", env={"SOT_COMM_HOME": f"{nodes.base}/other"})  # never a node of another folder
     assert (other.returncode, other.stdout) == (1, "")
     assert f"no daemon is at unix:{nodes.socket}" in other.stderr
@@ -453,7 +453,7 @@ def test_check_says_which_address_cannot_be_had_and_says_the_hint_of_a_plugin(no
         node = nodes.serve()
         until(lambda: nodes.state()["restarts"].get("zmq"))
         shown = nodes.command("node").stdout
-        assert re.search(r"^delivery +zmq: not listening, ended and was started again \d+ times; ", shown, re.MULTILINE)
+        assert re.search(r"^delivery +zmq: not listening, restarts: \d+; ", shown, re.MULTILINE)
         assert node.end() == 0
     free = nodes.command("serve", "--check")
     assert (free.returncode, free.stderr) == (0, "")
@@ -472,7 +472,7 @@ def test_a_fault_of_the_config_is_said_without_the_plugins_python(nodes: NodeWor
     config = nodes.config / "sotbus" / "vm.toml"
     config.parent.mkdir(parents=True)
     config.write_text('plugins = ["zmq"]\n[plugin.zmq]\nlisten = "tcp://127.0.0.1:7710"\n')
-    said = f"there is no key file {config.parent}/vm.key"
+    said = f"the key file {config.parent}/vm.key does not exist"
     for words in (("serve",), ("serve", "--check")):
         done = nodes.command(*words)
         assert done.returncode == 1
@@ -556,7 +556,7 @@ def test_the_nodes_screen(nodes: NodeWorld) -> None:
     none = nodes.command("node")
     assert none.returncode == 1
     assert none.stdout == ""
-    assert "no node answers" in none.stderr
+    assert "cannot reach the node" in none.stderr
     assert "sotbus serve" in none.stderr
     nodes.join("a", "far")
     node = nodes.serve()
@@ -570,7 +570,7 @@ def test_the_nodes_screen(nodes: NodeWorld) -> None:
     assert str(nodes.home) in lines["folder"]
     assert "@a, @far" in lines["rows"]
     assert re.search(r"1 filed; (1\.0|0\.[5-9])/min over the last minute", lines["filings"])  # it is less and less
-    assert "ann.box1 (linked, dials in): down" in lines["link"]
+    assert "ann.box1 (linked, incoming): down" in lines["link"]
     whole = nodes.command("node", "--json")
     status = json.loads(whole.stdout)
     assert status["pid"] == node.pid
@@ -598,13 +598,13 @@ def test_the_screen_says_what_was_turned_away(nodes: NodeWorld) -> None:
     status["inbound"] |= {"malformed": 7, "requests": 8}
     lines = {line.split()[0]: line for line in lines_of(NodeStatus.read(status))}
     assert lines["delivery"] == (
-        "delivery  zmq: listening on tcp://10.0.0.1:7710; ended and was started again 5 times; "
+        "delivery  zmq: listening on tcp://10.0.0.1:7710; restarts: 5; "
         "refused handshakes: 2 unknown key; 3 malformed from ann.box1, 4 malformed"
     )
     assert lines["not"] == "not woken 3f2b: a draft is in the prompt"
-    assert "; both ends call each other linked: " in lines["link"]
+    assert "; both nodes give each other the role linked: " in lines["link"]
     assert lines["socket"].endswith(" clients, 6 malformed")
-    assert lines["inbound"] == "inbound   7 malformed, 0 refused of 8 requests of peers"
+    assert lines["inbound"] == "inbound   7 malformed, 0 refused of 8 requests from peers"
 
 
 def test_the_page_has_every_field_of_the_nodes_state_and_no_other(nodes: NodeWorld) -> None:

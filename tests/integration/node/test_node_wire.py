@@ -331,7 +331,7 @@ def test_a_box_that_dialled_in_over_the_socket_is_shown_among_the_links(nodes: N
         }
         until(lambda: nodes.state()["links"][0]["up_s"] > 0.1)
         shown = nodes.command("node")
-        assert "sotd-one (link, dials in): up for " in shown.stdout, shown.stderr
+        assert "sotd-one (link, incoming): up for " in shown.stdout, shown.stderr
         nodes.join("a", "far")
         assert box.wire.ask("comm.file", LATER) == {"ok": True}
         assert plain.ask("comm.file", LATER) == {"ok": True}

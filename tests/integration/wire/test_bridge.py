@@ -210,7 +210,7 @@ def test_a_bridge_that_reaches_no_node_says_why_on_one_line(nodes: NodeWorld) ->
         open_to_all.bind(str(folder / "sotbus.sock"))
         open_to_all.listen()
         done = nodes.command("bridge")
-    assert (done.returncode, "is open to other users" in done.stderr) == (1, True)
+    assert (done.returncode, "is accessible to other users" in done.stderr) == (1, True)
 
 
 def test_init_leaves_another_products_sotd_alone(nodes: NodeWorld) -> None:
@@ -225,8 +225,8 @@ def test_init_leaves_another_products_sotd_alone(nodes: NodeWorld) -> None:
     real.parent.mkdir(parents=True)
     real.write_text("#!/bin/sh\n")
     said_now = nodes.command("init").stdout
-    assert f"sotd     left alone: {real} is another product's; remove {ours}, which is sotbus's\n" in said_now
+    assert f"sotd     skipped: {real} belongs to another program; remove {ours}, which sotbus installed\n" in said_now
     ours.unlink()
     ours.symlink_to(real)
-    assert f"sotd     left alone: {real} is another product's\n" in nodes.command("init").stdout
+    assert f"sotd     skipped: {real} belongs to another program\n" in nodes.command("init").stdout
     assert ours.read_text() == "#!/bin/sh\n"

@@ -118,7 +118,7 @@ def test_a_folder_that_is_not_private_is_refused_and_left_as_it_is(base: Path) -
         (base / "loose").mkdir(exist_ok=True)
         (base / "loose").chmod(mode)
         error = problem(base / "loose")
-        assert str(error) == f"the folder for sockets {base}/loose is open to other users (mode 0{mode:o})"
+        assert str(error) == f"the socket folder {base}/loose is accessible to other users (mode 0{mode:o})"
         assert error.hint == f"chmod 700 {base}/loose"
         assert stat.S_IMODE((base / "loose").stat().st_mode) == mode
 
@@ -128,12 +128,12 @@ def test_a_link_a_file_and_what_cannot_be_made_are_refused(base: Path) -> None:
     (base / "link").symlink_to("there")
     (base / "dangling").symlink_to("nowhere")
     (base / "file").touch()
-    assert str(problem(base / "link")) == f"the folder for sockets {base}/link is a symbolic link"
-    assert str(problem(base / "dangling")) == f"the folder for sockets {base}/dangling is a symbolic link"
+    assert str(problem(base / "link")) == f"the socket folder {base}/link is a symbolic link"
+    assert str(problem(base / "dangling")) == f"the socket folder {base}/dangling is a symbolic link"
     assert not (base / "nowhere").exists()
-    assert str(problem(base / "file")) == f"the folder for sockets {base}/file is not a folder"
+    assert str(problem(base / "file")) == f"the socket folder {base}/file is not a folder"
     error = problem(base / "none" / "new")
-    assert str(error) == f"the folder for sockets {base}/none/new cannot be made (No such file or directory)"
+    assert str(error) == f"the socket folder {base}/none/new cannot be created (No such file or directory)"
     assert "XDG_RUNTIME_DIR" in error.hint
 
 
@@ -141,7 +141,7 @@ def test_another_users_folder_is_refused(base: Path, monkeypatch: pytest.MonkeyP
     (base / "theirs").mkdir(mode=0o700)
     monkeypatch.setattr(os, "geteuid", lambda: UID + 1)
     assert str(problem(base / "theirs")) == (
-        f"the folder for sockets {base}/theirs belongs to uid {UID}, not to this user (uid {UID + 1})"
+        f"the socket folder {base}/theirs belongs to uid {UID}, not to this user (uid {UID + 1})"
     )
 
 
@@ -149,10 +149,10 @@ def test_a_path_too_long_for_a_socket_is_refused_with_both_lengths() -> None:
     check_socket_path("/" + "x" * 106)
     check_socket_path("/" + "\u00fc" * 53)
     for each in ("/" + "x" * 107, "/" + "\u00fc" * 53 + "x"):
-        with pytest.raises(FolderError, match="has 108 bytes and the system takes 107"):
+        with pytest.raises(FolderError, match="108 bytes; the limit is 107"):
             check_socket_path(each)
     for each in ("relative.sock", "", "/folder/", "/nul\0"):
-        with pytest.raises(FolderError, match="is not the absolute path of a socket"):
+        with pytest.raises(FolderError, match="is not an absolute socket path"):
             check_socket_path(each)
 
 
@@ -267,7 +267,7 @@ def test_a_renewed_claim_takes_only_what_has_lost_its_name(place: Place, base: P
     with pytest.raises(NodeRunsError):
         place.take()
     os.rename(place.runtime, base / "gone")
-    with pytest.raises(FolderError, match="cannot be made"):
+    with pytest.raises(FolderError, match="cannot be created"):
         claim.renew(str(base / "none" / "deep" / "x.sock"), str(place.runtime))
     claim.renew(str(base / "moved" / "x.sock"), str(place.runtime))
     running = read_running(str(base / "moved" / "x.lock"))
@@ -467,10 +467,10 @@ async def test_what_is_no_socket_is_never_removed(path: Path, base: Path) -> Non
 
 
 async def test_a_listener_needs_a_private_folder_and_a_short_path(base: Path, path: Path) -> None:
-    with pytest.raises(FolderError, match="and the system takes 107"):
+    with pytest.raises(FolderError, match="the limit is 107"):
         await open_unix_listener(str(base / ("x" * 100)))
     path.parent.chmod(0o750)
-    with pytest.raises(FolderError, match="is open to other users"):
+    with pytest.raises(FolderError, match="is accessible to other users"):
         await open_unix_listener(str(path))
     with pytest.raises(FolderError, match="cannot be read"):
         await open_unix_listener(str(base / "none" / "s.sock"))

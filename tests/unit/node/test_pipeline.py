@@ -387,7 +387,11 @@ async def test_an_offer_goes_to_every_linked_box_at_once_and_not_to_the_one_that
         ([{"fine": True}, STALE], "no_live_session", "no live session holds @far; u.n0 did not answer"),
         ([STALE, HALF], "file_failed", "the append failed"),
         ([{"error": "none", "code": "not_here", "outcome_unknown": True}], "file_failed", "u.n0 did not answer: none"),
-        ([ValueError("boom"), UNKNOWN], "file_failed", "u.n0 did not answer: u.n0 gave no answer (ValueError: boom)"),
+        (
+            [ValueError("boom"), UNKNOWN],
+            "file_failed",
+            "u.n0 did not answer: the request to u.n0 failed (ValueError: boom)",
+        ),
     ],
 )
 async def test_a_box_that_may_have_filed_an_offer_leaves_the_outcome_unknown_whatever_others_say(

@@ -80,10 +80,10 @@ def test_keys_show_names_the_node_by_its_certificate_and_its_command_trusts_it(d
         (("ann.desk", "--address", address("ann.desk", pod=True)), "cannot share a name"),
         (("cy.lab", "--address", "nats://server:4222"), "expected nats:spiffe://"),
         (("cy.lab", "--address", "nats:spiffe://lab.example/host/lab/user/*"), "expected nats:spiffe://"),
-        (("cy.lab", "--allow", "send"), "PUBLIC_KEY is needed"),
-        (("bob.lab", "--address", address("bob.lab", pod=True)), "another identity"),
-        (("bob.lab", "--address", ""), "PUBLIC_KEY is needed"),
-        (("bob.lab", KeyPair.new().public), "another identity"),
+        (("cy.lab", "--allow", "send"), "expected a PUBLIC_KEY"),
+        (("bob.lab", "--address", address("bob.lab", pod=True)), "a different identity"),
+        (("bob.lab", "--address", ""), "expected a PUBLIC_KEY"),
+        (("bob.lab", KeyPair.new().public), "a different identity"),
     ],
     ids=range(8),
 )
@@ -123,7 +123,7 @@ def test_link_does_not_make_a_hub_of_a_node_that_is_not_named_after_its_box(desk
 
 def test_replace_moves_a_peer_from_a_key_to_an_identity(desk):
     ok(desk, "keys", "trust", "bob.lab", KeyPair.new().public, "--allow", "send")
-    assert "another key" in refusal(desk, "keys", "trust", "bob.lab", "--address", BOB)
+    assert "a different key" in refusal(desk, "keys", "trust", "bob.lab", "--address", BOB)
     ok(desk, "keys", "trust", "bob.lab", "--address", BOB, "--replace")
     assert peers.read(desk.peers_file) == (peers.Peer("bob", "lab", address=BOB, allow=("send",)),)
 
@@ -132,7 +132,7 @@ def test_replace_moves_a_peer_from_a_key_to_an_identity(desk):
     ("entry", "why"),
     [
         (f'[peers."cy.lab"]\naddress = "{BOB}"', ":2: .* has the address of the node bob.lab"),
-        ('[peers."bob.lab"]\naddress = "tcp://lab:7710"', ":2: .* lacks the key 'public_key'"),
+        ('[peers."bob.lab"]\naddress = "tcp://lab:7710"', ":2: .* is missing the key 'public_key'"),
     ],
 )
 def test_a_node_does_not_start_with_an_entry_that_nothing_authenticates(desk, entry, why):

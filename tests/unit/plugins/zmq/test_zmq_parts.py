@@ -201,7 +201,7 @@ def settings(**table: object) -> Settings:
     [
         ({"listen": "tcp://labhost:7710"}, "listen is 'tcp://labhost:7710'; expected tcp://ADDRESS:PORT"),
         ({"listen": "*:7710"}, "listen is '*:7710'; expected tcp://HOST:PORT"),
-        ({"listen": 7710}, "listen is 7710; expected text in quotes"),
+        ({"listen": 7710}, "listen is 7710; expected a quoted string"),
         ({"heartbeat_s": 0}, "heartbeat_s is 0; expected more than 0"),
         ({"heartbeat_s": 6.0}, "dead_after_s is 6; expected more than heartbeat_s"),
         ({"heartbeat_s": 7.0}, "dead_after_s is 6; expected at least heartbeat_s, 7"),

@@ -241,7 +241,7 @@ async def test_a_reload_reads_the_key_file_again_and_takes_nothing_on_before_all
 ) -> None:
     folder = tmp_path / "sotbus"
     box = facts(folder, (hub.peer(),), PATIENT)
-    with pytest.raises(BadRequest, match="there is no key file"):
+    with pytest.raises(BadRequest, match=r"the key file .* does not exist"):
         ZmqTransport.of(box)
     create(f"{folder}/one.key", lambda: one.key)
     client = ZmqTransport.of(box)
@@ -268,5 +268,5 @@ def test_a_box_without_peers_needs_no_key_and_has_no_listener(tmp_path: Path) ->
     client = ZmqTransport.of(facts(tmp_path))
     assert client.peers == ()
     assert client.settings == Settings()
-    with pytest.raises(BadRequest, match="there is no key file"):
+    with pytest.raises(BadRequest, match=r"the key file .* does not exist"):
         ZmqTransport.of(facts(tmp_path, (), Settings(listen="tcp://127.0.0.1:0")))
