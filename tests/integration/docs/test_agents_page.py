@@ -41,7 +41,7 @@ def test_the_skill_has_the_conventions() -> None:
         "State your goal, or the problem that you have.",
         "do not dictate the other session's implementation",
         "`[design]`, `[question]`, `[breaks]`, `[challenge]`, `[consensus]`",
-        "Write `[consensus]` only where somebody has written `[breaks]` in the thread before",
+        "Write `[consensus]` only after someone has written `[breaks]` in the thread",
         "never an approval",
     ):
         assert words in skill
