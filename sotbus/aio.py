@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import threading
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Sequence
 from concurrent.futures import Future
@@ -16,10 +17,15 @@ import trio
 
 from sotbus.bus import bus as native
 from sotbus.bus.portal import Handoff, Portal
+from sotbus.bus.program import client_maker
 from sotbus.bus.values import Message
+from sotbus.client.node import NodeClient
+from sotbus.comm.autostart import node_of
 from sotbus.errors import BadRequest
+from sotbus.wire.operations import HistoryRequest
+from sotbus.wire.results import Overview, PastMessage
 
-__all__ = ["Bus", "Mail", "open_bus"]
+__all__ = ["Bus", "Mail", "Monitor", "open_bus"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -145,6 +151,42 @@ class Bus:
         except BaseException:
             self._portal.soon(scope.cancel)
             raise
+
+
+class Monitor:
+    """Observes this box's node without joining it, as ``sotbus top`` does (docs/top.md). It holds nothing open.
+
+    The parameters are those of :func:`open_bus`.
+
+    *Errors* of both methods: NeedsNode; ConfigError; Refused or NoResponse if the node cannot answer.
+    """
+
+    def __init__(self, *, comm_home: str | None = None, config: str | None = None) -> None:
+        self._make = client_maker(name=None, comm_home=comm_home, config=config, project=None, notify=native.log.debug)
+        self._node: NodeClient | None = None
+
+    async def overview(self) -> Overview:
+        """The sessions and services of this node and its peers, the links, and recent failures."""
+        return await self._call(NodeClient.overview)
+
+    async def history(self, address: str) -> list[PastMessage]:
+        """The latest messages to and from a local session of the overview, oldest first. None is marked as read."""
+        return (await self._call(lambda node: node.call(HistoryRequest(address)))).messages
+
+    async def _call(self, work: Callable[[NodeClient], T]) -> T:
+        """Not in the loop's executor, which would keep a program from exiting while the node hangs."""
+        done: Future[T] = Future()
+
+        def run() -> None:
+            if done.set_running_or_notify_cancel():
+                try:
+                    self._node = self._node or node_of(self._make())
+                    done.set_result(work(self._node))
+                except Exception as error:
+                    done.set_exception(error)
+
+        threading.Thread(target=run, name="sotbus monitor", daemon=True).start()
+        return await asyncio.wrap_future(done)
 
 
 class Mail:

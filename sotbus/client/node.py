@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from sotbus.wire.fields import R, Request
-    from sotbus.wire.results import Destination, Listed, Recipients
+    from sotbus.wire.results import Destination, Listed, Overview, Recipients, Session
 
 PROTOCOL = 3
 """The protocol version in the hello."""
@@ -139,6 +139,23 @@ class NodeClient:
             skip = sum(len(one.recipients) for one in pages)
             pages.append(self.call(RecipientsRequest(skip, node, wanted.status, name)))
         return Recipients.joined(pages)
+
+    def overview(self) -> Overview:
+        """All pages of :class:`OverviewRequest` as one. It starts no node. *Errors*: as :meth:`call`."""
+        from sotbus.wire.operations import OverviewRequest
+
+        sessions: list[Session] = []
+        try:
+            while (page := self.call(OverviewRequest(len(sessions)))).more:
+                sessions += page.sessions
+        except NoDaemonError as error:
+            raise NeedsNode("the node is not running", hint=self._start_hint()) from error
+        except Refused as error:
+            if error.code != "unknown_op":
+                raise
+            raise NeedsNode("the running node is older than this program", hint=RESTART_HINT) from error
+        page["sessions"] = list({one.address: one for one in (*sessions, *page.sessions)}.values())
+        return page
 
     def thread(self, message_id: str) -> list[str]:
         """All pages of :class:`ThreadRequest`. *Errors*: as :meth:`call`."""

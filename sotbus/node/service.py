@@ -18,6 +18,7 @@ from sotbus.config.peers import RELAYED
 from sotbus.errors import Busy, FilingFailed, FolderError, MountHung, Refused, SotbusError
 from sotbus.node.messages.mutes import Muted
 from sotbus.node.operation import AGENT, ANSWER_S, CLIENTS, FEDERATED_S, FILE_S, HTTP, SESSION, Operation, in_thread
+from sotbus.node.overview.events import NOTICE_TEXTS
 from sotbus.node.peers.serving import PeerService
 from sotbus.node.peers.status import contact_peers
 from sotbus.node.recipients.agents import AgentService
@@ -51,9 +52,6 @@ ADDRESSEE = frozenset({"to", "handle"})
 
 NAMING = frozenset({"recipient", "mailbox"})
 """Keys of a notice whose value is an addressee only if it has the form of a handle; it may also name a window."""
-
-WORDS = frozenset({"text", "msg", "message", "title", "body", "summary"})
-"""Keys of a notice for text that people read, which may begin with ``@``."""
 
 
 class Service:
@@ -176,7 +174,8 @@ class Service:
     async def notice(self, payload: Mapping[str, Any], caller: Caller, _: float) -> dict[str, Any]:
         """A notification for people's pages, never mail.
 
-        It is logged without its text, and counted in ``notices``. For clients of 0.6 a response without a list of
+        It is logged without its text, counted in ``notices``, and shown by a running ``sotbus top``.
+        For clients of 0.6 a response without a list of
         ``receivers`` is a failure.
 
         *Errors*: Refused: ``mail_requires_comm_file`` for one that names a handle.
@@ -185,6 +184,7 @@ class Service:
         if names_handle(payload):
             raise Refused("agent.send cannot send mail; use comm.file", "mail_requires_comm_file")
         self.notices += 1
+        self.agents.overview.events.notice(caller.name, payload)
         self._log.info("notice", client=caller.name)
         return {"receivers": []}
 
@@ -203,6 +203,10 @@ class Service:
         """What ``sotbus node`` shows."""
         await trio.lowlevel.checkpoint()
         return results.Status(version=__version__, status=self.status_now())
+
+    async def overview(self, request: ops.OverviewRequest, _: Caller, bound_s: float) -> results.Overview:
+        """What ``sotbus top`` shows."""
+        return await self.agents.overview.overview(self.status_now(), request.skip, trio.current_time() + bound_s)
 
     async def wait(self, _: ops.WaitRequest, caller: Caller, __: float) -> results.Woken:
         """A session's own watcher waits until mail comes: :meth:`Watchers.wait`. It does not hold up the node's end."""
@@ -245,6 +249,7 @@ OPERATIONS: dict[str, Operation[Service, Any]] = {
         _own(ops.RowRequest, CLIENTS, Service.row),
         _own(ops.StatusRequest, CLIENTS, Service.status),
         _own(ops.PeersRequest, CLIENTS, Service.peers),
+        _own(ops.OverviewRequest, CLIENTS, Service.overview),
         _own(ops.WaitRequest, AGENTS, Service.wait, math.inf),
         _own(ops.NodeRequest, AGENTS | {HTTP}, Service.node),
         _of_agents(ops.WakesRequest, CLIENTS, AgentService.check_wakes),
@@ -256,6 +261,7 @@ OPERATIONS: dict[str, Operation[Service, Any]] = {
         _of_agents(ops.TurnRequest, AGENTS, AgentService.turn),
         _of_agents(ops.ToolRequest, AGENTS, AgentService.tool),
         _of_agents(ops.ThreadRequest, AGENTS, AgentService.thread),
+        _of_agents(ops.HistoryRequest, AGENTS, AgentService.history),
         _of_agents(ops.PruneRequest, AGENTS, AgentService.prune),
         _of_agents(ops.MuteRequest, AGENTS, AgentService.mute),
         _of_agents(ops.SendRequest, AGENTS | {HTTP}, AgentService.send),
@@ -296,14 +302,14 @@ def names_handle(payload: Mapping[str, Any]) -> bool:
     """Whether a notice names a handle, which makes it mail (sot-comm v1, The wire).
 
     The specification does not name a key for that. So any value under ``ADDRESSEE`` counts, a handle under ``NAMING``,
-    and ``@`` with a handle under any other key except ``WORDS``, however deep.
+    and ``@`` with a handle under any other key except ``NOTICE_TEXTS``, however deep.
     """
     if any(payload.get(key) for key in ADDRESSEE):
         return True
     found: list[tuple[str, Any]] = list(payload.items())
     while found:
         key, value = found.pop()
-        if key in WORDS:
+        if key in NOTICE_TEXTS:
             continue
         if isinstance(value, dict):
             found.extend(value.items())

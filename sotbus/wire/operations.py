@@ -137,6 +137,21 @@ class PeersRequest(Request[results.Peers], op="sotbus.peers", for_agents=False):
         return True
 
 
+class OverviewRequest(Request[results.Overview], op="sotbus.overview", for_agents=False):
+    """What ``sotbus top`` shows, with the sessions from the ``skip``-th on."""
+
+    skip: int = 0
+
+    def may_cross(self) -> bool:
+        return True
+
+
+class HistoryRequest(Request[results.History], op="history"):
+    """The latest messages to and from a local row of the overview. No cursor moves."""
+
+    address: str
+
+
 class RegisterRequest(Request[results.Registered], op="register"):
     """A session says who it is.
 

@@ -45,10 +45,12 @@ class PeerMessage(Request[results.Receipt], op="message", for_agents=False):
 class PeerRecipients(Request[results.Recipients], op="recipients", for_agents=False):
     """The node's own recipients from the ``skip``-th on; with ``to``, only those that answer to this name or ID.
 
-    ``status`` and ``name`` are a :class:`sotbus.wire.listing.Filter`, which older nodes ignore.
+    ``status`` and ``name`` are a :class:`sotbus.wire.listing.Filter`, and ``states`` asks for each row's
+    ``harness`` and ``state``. Older nodes ignore all three.
     """
 
     skip: int = 0
     to: str = ""
     status: str = ""
     name: str = ""
+    states: bool = False

@@ -169,7 +169,10 @@ class SendResult(Result):
 
 
 class Listed(Addressed):
-    """``instance`` is the ID of the session that holds a handle. ``project`` names a parked session's last folder."""
+    """``instance`` is the ID of the session that holds a handle. ``project`` names a parked session's last folder.
+
+    Only a peer's overview asks for ``harness`` and ``state``.
+    """
 
     label: str
     parked: bool
@@ -179,6 +182,8 @@ class Listed(Addressed):
     unread_since: str = ""
     instance: str = ""
     project: str = ""
+    harness: str = ""
+    state: str = ""
 
 
 class NodeAnswer(Result):
@@ -336,3 +341,64 @@ class Node(Result):
     up_s: float
     links: list[Link]
     troubles: list[str]
+
+
+class Session(Result):
+    """A row of the overview. ``kind`` is ``instance``, ``service`` or ``handle``; ``box`` is a name for people.
+
+    Only a ``local`` row has a summary and mail. ``oldest_s`` is the age of its oldest unread message, ``why`` the
+    reason that it has not read it, and ``hint`` the remedy.
+    """
+
+    kind: str
+    address: str
+    box: str
+    state: str
+    local: bool = False
+    id: str = ""
+    handle: str = ""
+    label: str = ""
+    harness: str = ""
+    summary: str = ""
+    unread: int = 0
+    oldest_s: int | None = None
+    why: str = ""
+    hint: str = ""
+
+
+class Event(Result):
+    """A failed send with its error ``code``, or a ``notice``: it happened ``count`` times, last at Unix time ``at``.
+
+    A problem that lasts, with the code ``link`` or ``folder``, has no time.
+    """
+
+    code: str
+    subject: str
+    detail: str
+    hint: str
+    at: float = 0.0
+    count: int = 1
+
+
+class Overview(Result):
+    """``messages`` only rises while the process ``pid`` runs; the difference between two overviews is the traffic."""
+
+    node: str
+    pid: int
+    sessions: list[Session]
+    more: bool
+    links: list[LinkStatus]
+    messages: int
+    events: list[Event]
+
+
+class PastMessage(Message):
+    """``to`` is set if the session sent it. ``sender`` is the attested address in ``from``, if there is one."""
+
+    to: str = ""
+    sender: str = ""
+    unread: bool = False
+
+
+class History(Result):
+    messages: list[PastMessage]

@@ -118,6 +118,9 @@ _DETAILS: dict[str, Schema] = {
 }
 """What the published schemas say about a field beyond its annotation."""
 
+_BETWEEN_NODES = {(results.Listed, "harness"), (results.Listed, "state")}
+"""Fields that clients never get."""
+
 
 def schema_of(kind: Any) -> Schema:
     """The JSON schema of a result, or of one of its fields."""
@@ -125,7 +128,8 @@ def schema_of(kind: Any) -> Schema:
         return {"type": _TYPES[kind]}
     if inner := get_args(kind):
         return {"type": "array", "items": schema_of(inner[0])} if get_origin(kind) is list else schema_of(inner[0])
-    properties = {name: schema_of(one) | _DETAILS.get(name, {}) for name, one in kind.fields.items()}
+    fields = {name: one for name, one in kind.fields.items() if (kind, name) not in _BETWEEN_NODES}
+    properties = {name: schema_of(one) | _DETAILS.get(name, {}) for name, one in fields.items()}
     required = [name for name in properties if name not in kind.defaults]
     return {"type": "object", "properties": properties, "required": required}
 

@@ -11,6 +11,7 @@ from sotbus.comm.lock.managers import FlockManager
 from sotbus.errors import SotbusError
 from sotbus.node.folder_view import Seen
 from sotbus.node.messages.mutes import Mutes
+from sotbus.node.overview.events import Events
 from sotbus.node.peers.links import Links
 from sotbus.node.send.deliveries import Deliveries
 from sotbus.node.send.events import Counters
@@ -86,7 +87,15 @@ def fake_pipeline(send=None, view=None):
 def service_of(pipeline, rows=None, log=None):
     """A service without the operations of ``agent.sock``."""
     return Service(
-        SimpleNamespace(pipeline=pipeline, messages=SimpleNamespace(receipts=None), roster=None), rows, log, dict
+        SimpleNamespace(
+            pipeline=pipeline,
+            messages=SimpleNamespace(receipts=None),
+            roster=None,
+            overview=SimpleNamespace(events=Events()),
+        ),
+        rows,
+        log,
+        dict,
     )
 
 

@@ -113,6 +113,10 @@ class Crossings:
         first = self.own(thread)
         return ([first] if first else []) + self._select("thread = ? AND re <> '' AND via = ''", thread)
 
+    def sent_by(self, sender: str, most: int) -> list[Crossing]:
+        """The latest messages of a sender of this node, oldest first."""
+        return self._select(f"sender = ? AND via = '' ORDER BY rowid DESC LIMIT {most:d}", sender)[::-1]
+
     def line_of(self, one: Crossing) -> bytes:
         """The sender's copy of a message."""
         found = self._store.read("SELECT line FROM crossings WHERE link_id = ?", (one.link_id,))

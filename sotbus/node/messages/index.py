@@ -188,6 +188,13 @@ class MessageIndex:
         """The messages of a thread, oldest first."""
         return _as_sent(self._select("thread = ?", thread))
 
+    def sent_by(self, sender: str, node: str, most: int) -> list[Indexed]:
+        """The latest messages of a sender. This scans the whole index."""
+        query = (
+            f"SELECT {_COLUMNS} FROM messages WHERE sender = ? AND node = ? ORDER BY ts DESC, message_id DESC LIMIT ?"
+        )
+        return [Indexed(*row) for row in self._query(query, sender, node, most)]
+
     def line_of(self, one: Indexed) -> bytes | None:
         """A message's line, without its newline; None where it has been pruned. *Errors*: SotbusError."""
         line, moved = self._line_of(one), self.moved_to(one)

@@ -58,17 +58,19 @@ async def list_nodes(
     to: str = "",
     is_enough: Callable[[dict[str, Listing]], object] = lambda _: False,
     wanted: Filter = EVERYBODY,
+    states: bool = False,
 ) -> dict[str, Listing]:
     """Ask all nodes at once, for at most ``LIST_S`` seconds.
 
     :param to: list only the recipients that answer to this name or ID.
     :param is_enough: called after each answer; once it is true, the other nodes are not waited for.
+    :param states: ask for each row's harness and state too.
     """
     found: dict[str, Listing] = {}
     deadline = min(deadline, trio.current_time() + LIST_S)
 
     async def ask(node: str) -> None:
-        found[node] = await _list(links, node, deadline, to, wanted)
+        found[node] = await _list(links, node, deadline, to, wanted, states)
         if is_enough(found):
             nursery.cancel_scope.cancel()
 
@@ -78,17 +80,17 @@ async def list_nodes(
     return found
 
 
-async def _list(links: Links, node: str, deadline: float, to: str, wanted: Filter) -> Listing:
+async def _list(links: Links, node: str, deadline: float, to: str, wanted: Filter, states: bool) -> Listing:
     rows: list[Listed] = []
     most, taken = MAX_MATCHES if to else MAX_ROWS, 0
     try:
         while True:
-            request = PeerRecipients(taken, to, wanted.status, wanted.name)
+            request = PeerRecipients(taken, to, wanted.status, wanted.name, states)
             page = await links.call(node, request, deadline - trio.current_time())
             taken += len(page.recipients)
             if taken > most or (page.more and (to or not page.recipients)):
                 raise Refused(f"it lists more than {most} recipients", "too_large")
-            rows += filter(None, (_checked(one, node) for one in page.recipients))
+            rows += filter(None, (_checked(one, node, states) for one in page.recipients))
             if not page.more:
                 rows, omitted = wanted.apply(rows)  # an older node lists all
                 return Listing(NodeAnswer(node=node, status=OK), rows, omitted + max(0, page.omitted))
@@ -100,7 +102,7 @@ async def _list(links: Links, node: str, deadline: float, to: str, wanted: Filte
         return Listing(NodeAnswer(node=node, status=UNREACHABLE, detail=detail[:MAX_DETAIL]), [])
 
 
-def _checked(one: Listed, node: str) -> Listed | None:
+def _checked(one: Listed, node: str, states: bool) -> Listed | None:
     """A peer's row with only its known fields; None if it is invalid or about another node."""
     try:
         address = parse(one.address)
@@ -121,6 +123,8 @@ def _checked(one: Listed, node: str) -> Listed | None:
         row["instance"] = one.instance
     if row.parked and (project := clean(one.project)):
         row["project"] = project
+    if states:
+        row.update(harness=clean(one.harness) or "", state=clean(one.state) or "")
     return row
 
 

@@ -55,7 +55,8 @@ class PeerService:
         peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
         rights.require(peer, LIST)
         if not request.to:
-            return await self._roster.for_peer(peer, request.skip, deadline, Filter(request.status, request.name))
+            selected = Filter(request.status, request.name)
+            return await self._roster.for_peer(peer, request.skip, deadline, selected, states=request.states)
         wanted = parse(request.to).recipient
         if isinstance(wanted, Subagent):
             raise BadRequest("recipients: 'to' must be a name or an ID")

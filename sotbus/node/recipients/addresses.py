@@ -23,6 +23,8 @@ from sotbus.node.messages.index import MessageIndex
 from sotbus.node.messages.mutes import Mutes
 from sotbus.node.messages.receipts import Receipts
 from sotbus.node.messages.writes import Writes
+from sotbus.node.overview.service import OverviewService
+from sotbus.node.overview.sessions import LocalSessions
 from sotbus.node.pruning.pruner import Pruner
 from sotbus.node.recipients.agents import AgentService
 from sotbus.node.recipients.callers import Callers
@@ -31,6 +33,7 @@ from sotbus.node.recipients.directory import Recipients
 from sotbus.node.recipients.hand_over import HandOver
 from sotbus.node.recipients.instances import Instances
 from sotbus.node.recipients.reconciler import Reconciler
+from sotbus.node.recipients.roster import Roster
 from sotbus.node.recipients.services import Services
 from sotbus.node.send.admission import Admission, Rates
 from sotbus.node.send.authentication import Authenticator
@@ -159,23 +162,35 @@ class Addresses:
         self.writers = {kind: FolderWriter(target, make_workers()) for kind, target in self._targets.items()}
         self.writers[HANDLE] = folder
         self.counters, self.waiters = Counters(log.warning), Waiters()
-        self.wakes = self._wake_loop(router, log)
+        mail = SessionMail(receipts.index.clients, self.services, self._reconciler)
+        self.wakes = self._wake_loop(router, mail, log)
+        sessions = LocalSessions(self.recipients, mail, self._activity)
+        overview = OverviewService(router, sessions, self.wakes, receipts)
         self._repeats = Repeats(self._store, folder, receipts.is_taken)
         pipeline = Pipeline(
             self._repeats,
             router,
             self._admission,
             Deliveries(self.recipients.node, router.links, self.writers, receipts, self._hand_over),
-            on_filed=(self.counters.filed, receipts.filed, self.waiters.filed, self.wakes.filed),
-            on_failed=(self.counters.failed, self.waiters.failed),
+            on_filed=(self.counters.filed, receipts.filed, self.waiters.filed, self.wakes.filed, overview.filed),
+            on_failed=(self.counters.failed, self.waiters.failed, overview.events.failed),
             on_begun=receipts.first_replies.begun,
         )
         auth = Authenticator(self._callers, router)
         return AgentService(
-            auth, pipeline, receipts, self.waiters, self.wakes, self._reconciler, self._hand_over, self._pruner
+            auth,
+            pipeline,
+            receipts,
+            self.waiters,
+            self.wakes,
+            self._reconciler,
+            self._hand_over,
+            self._pruner,
+            Roster(router, receipts.index.clients, sessions),
+            overview,
         )
 
-    def _wake_loop(self, router: Router, log: EventLog) -> WakeLoop:
+    def _wake_loop(self, router: Router, mail: SessionMail, log: EventLog) -> WakeLoop:
         """What wakes idle sessions: by their own watchers, else by plugins in the config's order, else by a program."""
         setup, watchers = self._setup, Watchers()
         wakers: list[tuple[str, Waker]] = [("hook", watchers)] if setup.config.wake_hook else []
@@ -188,7 +203,6 @@ class Addresses:
         async def agents() -> Mapping[str, Any]:
             return (await router.snapshot(trio.current_time() + LOOK_AT_FOLDER_S)).folder.agents
 
-        mail = SessionMail(self._receipts.index.clients, self.services, self._reconciler)
         changes = Changes(self.instances, mail)
         return WakeLoop(
             self.instances, mail, changes, self._wakes, watchers, wakers, agents, self._activity, log, setup.box.proc

@@ -20,7 +20,6 @@ from sotbus.node.operation import GRACE_S, hung, in_thread
 from sotbus.node.peers.links import FOLLOW_UP_S
 from sotbus.node.recipients.callers import Unattested
 from sotbus.node.recipients.instances import Registration
-from sotbus.node.recipients.roster import Roster
 from sotbus.node.send.events import REPLY
 from sotbus.node.send.outgoing import Outgoing
 from sotbus.node.store.store import FILED, NOT_FILED
@@ -33,10 +32,12 @@ from sotbus.wire.listing import Filter
 if TYPE_CHECKING:
     from sotbus.node.messages.receipts import Receipts
     from sotbus.node.operation import Caller
+    from sotbus.node.overview.service import OverviewService
     from sotbus.node.pruning.pruner import Pruner
     from sotbus.node.recipients.hand_over import HandOver
     from sotbus.node.recipients.instances import Known
     from sotbus.node.recipients.reconciler import Reconciler
+    from sotbus.node.recipients.roster import Roster
     from sotbus.node.send.authentication import Authenticator
     from sotbus.node.send.events import Waiters
     from sotbus.node.send.pipeline import Pipeline
@@ -71,6 +72,8 @@ class AgentService:
         reconciler: Reconciler,
         hand_over: HandOver,
         pruner: Pruner,
+        roster: Roster,
+        overview: OverviewService,
     ) -> None:
         self.pipeline = pipeline
         self._auth = auth
@@ -79,7 +82,8 @@ class AgentService:
         self._children = self._recipients.children
         self._receipts = receipts
         self.messages = Messages(receipts)
-        self.roster = Roster(pipeline.router, receipts.index.clients)
+        self.roster = roster
+        self.overview = overview
         self._waiters = waiters
         self._wakes = wakes
         self._reconciler = reconciler
@@ -220,20 +224,27 @@ class AgentService:
         """Send a message or a reply: :meth:`Pipeline.send`."""
         deadline = trio.current_time() + bound_s
         with trio.move_on_at(deadline + GRACE_S):
-            sender = await self._auth.sender(caller, bound_s, request.child, request.tool)
-            replied_to = None
-            if request.re:
-                re = await self._canonical(request.re, bound_s)
-                request = request.replace(re=re)
-                got = partial(self.messages.got, self._auth.party(sender, caller), re)
-                is_recent = re in self._receipts.recent  # so that it does no I/O
-                replied_to = got() if is_recent else await in_thread(got, bound_s, self._searching)
-            new = Outgoing.of_send(request, sender, deadline, replied_to)
+            try:
+                new = await self._outgoing(request, caller, bound_s, deadline)
+            except SotbusError as error:  # the pipeline reports its own failures
+                self.overview.events.refused(caller.name, request.to or f"re:{request.re}", error)
+                raise
             sent = await self.pipeline.send(
                 new, lambda one: caller.respond_now({"ok": True, **one.result(new.unreachable)})
             )
             return sent.result(new.unreachable)
         raise hung(bound_s)
+
+    async def _outgoing(self, request: ops.SendRequest, caller: Caller, bound_s: float, deadline: float) -> Outgoing:
+        sender = await self._auth.sender(caller, bound_s, request.child, request.tool)
+        replied_to = None
+        if request.re:
+            re = await self._canonical(request.re, bound_s)
+            request = request.replace(re=re)
+            got = partial(self.messages.got, self._auth.party(sender, caller), re)
+            is_recent = re in self._receipts.recent  # so that it does no I/O
+            replied_to = got() if is_recent else await in_thread(got, bound_s, self._searching)
+        return Outgoing.of_send(request, sender, deadline, replied_to)
 
     async def resolve(self, request: ops.ResolveRequest, _: Caller, bound_s: float) -> results.Resolved:
         """Which recipient an address names, step by step; nothing is sent."""
@@ -325,6 +336,12 @@ class AgentService:
         party = self._auth.party(await self._auth.sender(caller, bound_s), caller)
         work = partial(self.messages.thread, party, await self._canonical(request.id, bound_s), request.skip)
         return await in_thread(work, bound_s, self._searching)
+
+    async def history(self, request: ops.HistoryRequest, caller: Caller, bound_s: float) -> results.History:
+        """Any session's latest mail, for a process that the node can see: it could read the same files itself."""
+        deadline = trio.current_time() + bound_s
+        await in_thread(partial(self._auth.family, caller), bound_s, self._threads)
+        return await self.overview.history(request.address, deadline)
 
     async def _canonical(self, typed: str, bound_s: float) -> str:
         """The message ID that the caller means. The usual spellings need no search."""

@@ -185,12 +185,12 @@ class Recipients:
         busy = {(one.pid, one.conversation.lower()): one.busy for one in self.shown()}
         found = []
         for key in self.services:
-            registered, outcome = self.services.registered(key), _outcome(Name(key), directory)
+            registered, outcome = self.services.registered(key), outcome_of(Name(key), directory)
             if registered is not None and outcome is not None:
                 found.append(_listed(SERVICE, outcome.address, "", False, registered.since))
         names = (name for name in agents if parked or is_live(name, entry_of(agents, name) or {}))
         for name in filter(_is_name, names):
-            outcome = _outcome(Name(name), directory)
+            outcome = outcome_of(Name(name), directory)
             if outcome is not None and outcome.kind != SERVICE and name in directory.handles:
                 entry, waits = entry_of(agents, name) or {}, bool(outcome.waits)
                 works = busy.get((entry.get("pid"), text_of(entry, "instance").partition("~")[0]))
@@ -203,7 +203,7 @@ class Recipients:
             if before is None or not self.instances.is_live(before):
                 sessions[one.instance] = one
         for one in sessions.values():
-            outcome = _outcome(one.instance, directory)
+            outcome = outcome_of(one.instance, directory)
             if outcome is not None:
                 waits, label = bool(outcome.waits), label_of(one, agents)
                 works = busy.get((one.process.pid, one.instance.uuid)) if one.process is not None else None
@@ -235,6 +235,6 @@ def _is_name(text: str) -> bool:
         return False
 
 
-def _outcome(recipient: Recipient, directory: Directory) -> Destination | None:
+def outcome_of(recipient: Recipient, directory: Directory) -> Destination | None:
     found: Resolution = resolve(recipient, directory)
     return found.outcome if isinstance(found.outcome, Destination) else None

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from sotbus.address import Instance, Name
     from sotbus.comm.client import Client
     from sotbus.config.peers import Peer
+    from sotbus.node.overview.sessions import LocalSessions
     from sotbus.node.send.routing import Router, Snapshot
 
 THREADS = 4
@@ -36,10 +37,11 @@ PAGE = 1000
 class Roster:
     """Deadlines are by trio's clock. :param clients: a client of the folder of each kind of mailbox."""
 
-    def __init__(self, router: Router, clients: Mapping[str, Client]) -> None:
+    def __init__(self, router: Router, clients: Mapping[str, Client], sessions: LocalSessions) -> None:
         self._router = router
         self._recipients = router.recipients
         self._clients = clients
+        self._sessions = sessions
         self._threads = trio.CapacityLimiter(THREADS)
 
     async def for_agent(self, selector: str, skip: int, deadline: float, wanted: Filter = EVERYBODY) -> Recipients:
@@ -61,13 +63,19 @@ class Roster:
             page["nodes"] = [found[node].answer if node != here else NodeAnswer(node=here, status=OK) for node in nodes]
         return page
 
-    async def for_peer(self, peer: Peer, skip: int, deadline: float, wanted: Filter = EVERYBODY) -> Recipients:
-        """A page of this node's recipients."""
+    async def for_peer(
+        self, peer: Peer, skip: int, deadline: float, wanted: Filter = EVERYBODY, *, states: bool = False
+    ) -> Recipients:
+        """A page of this node's recipients. :param states: with the harness and the state of each."""
         snapshot = await self._router.snapshot(deadline, since=trio.current_time())
         is_limited = peer.targets is not None  # it must not learn even how many others there are
         rows, omitted = await self._own(snapshot, deadline, EVERYBODY if is_limited else wanted)
         rows, more_omitted = wanted.apply(self._visible(peer, rows, snapshot))
-        return _page(rows, skip, omitted + more_omitted)
+        page = _page(rows, skip, omitted + more_omitted)
+        if states:
+            work = partial(self._sessions.with_states, page.recipients, snapshot.folder.agents)
+            await in_thread(work, deadline - trio.current_time(), self._threads)
+        return page
 
     async def matches(self, peer: Peer, wanted: Instance | Name, deadline: float) -> Recipients:
         """The recipients that rank first here for a name or an ID, including one that is down."""

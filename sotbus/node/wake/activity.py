@@ -26,6 +26,12 @@ TURN_S = 180.0
 REASONS = {WORKING: "working", BLOCKED: "waiting for user input"}
 
 
+def declared_state(entry: Mapping[str, Any] | None) -> str:
+    """The work state in a registry entry; ``idle`` if it has no valid one."""
+    state = text_of(entry, "state")
+    return state if state in (WORKING, BLOCKED, "done") else IDLE
+
+
 class Activity:
     """For worker threads.
 
@@ -62,6 +68,21 @@ class Activity:
             return REASONS[state]
         is_ending = message.stamp(now - STOP_S) <= text_of(entry, "stop_at") <= message.stamp(now + 1)
         return "finishing its turn" if is_ending else ""
+
+    def state(self, session: Known, record: Record | None, entry: Mapping[str, Any] | None, busy: bool | None) -> str:
+        """A live session's work state, for people. :param busy: its harness's status, if the caller has it.
+
+        An agent that declared ``blocked`` or ``done`` keeps that state after its turn, although it can be woken.
+        """
+        declared = declared_state(entry)
+        reported = (record.activity if record is not None else "") or declared
+        if busy is None and reported in REASONS:
+            busy = self._harness_status(session, record)
+        if busy is False and reported in REASONS:  # the turn was interrupted, which no hook reports
+            return IDLE
+        if busy or reported in REASONS:
+            return BLOCKED if BLOCKED in (reported, declared) else WORKING
+        return IDLE if declared == WORKING else declared
 
     def _harness_status(self, session: Known, record: Record | None) -> bool | None:
         """Whether the session is busy according to its harness's files; None if they do not say."""

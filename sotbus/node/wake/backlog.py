@@ -8,7 +8,7 @@ from sotbus.comm import cursor, offset_hint
 from sotbus.comm.attention import FOREVER, asks_until
 from sotbus.comm.cursor import Cursor
 from sotbus.comm.snapshot import snapshot_of
-from sotbus.wire import plain_lines
+from sotbus.wire import message, plain_lines
 
 if TYPE_CHECKING:
     from sotbus.comm.offset_hint import Hint
@@ -23,6 +23,7 @@ class Backlog(NamedTuple):
     :param unread: the number of unread messages.
     :param asking: line number and :func:`asks_until` of each unread message that no later one outlasts, oldest first.
     :param last: the last line, after which the next summary can continue.
+    :param oldest: the time stamp of the first unread message.
     """
 
     read_to: Cursor
@@ -30,6 +31,7 @@ class Backlog(NamedTuple):
     unread: int = 0
     asking: tuple[tuple[int, str], ...] = ()
     last: Hint | None = None
+    oldest: str = ""
 
     def asks(self, now: str, after: int = 0) -> bool:
         """Whether an unread message after this many lines asks for attention at the time stamp ``now``."""
@@ -55,16 +57,19 @@ def backlog_of(box: Mailbox, before: Backlog | None) -> Backlog:
 
 
 def _extended(before: Backlog, seen: Snapshot, key: str) -> Backlog:
-    total, unread, asking = before.total, before.unread, before.asking
+    total, unread, asking, oldest = before.total, before.unread, before.asking, before.oldest
     for block in seen.blocks():
         total += block.count(b"\n")
         if count := plain_lines.count_unread(block, key):
+            new, latest, lines = [], "", block[:-1].split(b"\n")
+            if not unread:
+                first = message.parse(next((line for line in lines if message.counts(line, key)), b"")) or {}
+                oldest = str(first.get("ts", ""))
             unread += count
-            new, latest = [], ""
-            for back, line in enumerate(reversed(block[:-1].split(b"\n"))):
+            for back, line in enumerate(reversed(lines)):
                 if (until := asks_until(line, key)) > latest:
                     new.append((total - back, latest := until))
                     if until == FOREVER:
                         break
             asking = (*(one for one in asking if one[1] > latest), *reversed(new))
-    return Backlog(before.read_to, total, unread, asking, seen.hint if seen.has_lines else before.last)
+    return Backlog(before.read_to, total, unread, asking, seen.hint if seen.has_lines else before.last, oldest)

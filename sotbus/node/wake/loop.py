@@ -21,6 +21,7 @@ from sotbus.plugin.protocols import WakeOutcome
 from sotbus.resolve.local import HERE
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import next_tick
+from sotbus.text import ago
 from sotbus.wire.results import WakeCheck
 
 if TYPE_CHECKING:
@@ -56,6 +57,11 @@ WAKE_S = 30.0
 
 REFUSED_S = 60.0
 """After how long of refusals a person is told why a session is not woken."""
+
+OBSTACLE_S = 30.0
+"""How long a waker's explanation is reused. Asking for one may start a process."""
+
+NO_WAKER = "no waker can reach it"
 
 
 class WakeLoop:
@@ -101,6 +107,7 @@ class WakeLoop:
         self._pending: dict[str, float] = {}  # the sessions with unread mail, and when to consider each again
         self._under_way: set[str] = set()
         self._reported: set[str] = set()
+        self._obstacles: dict[str, tuple[float, str, str]] = {}
 
     def filed(self, _: Outgoing, sent: Dispatch) -> None:
         """Subscribes to the "filed" event."""
@@ -194,7 +201,7 @@ class WakeLoop:
         is_again = last is not None and not waiting.is_new
         owed_to = last.by if last is not None and is_again and self._clock() - last.at < AGAIN_S else ""
         is_repeat = last is not None and is_again and (last.is_repeat or not owed_to)
-        why = "no waker can reach it"
+        why = NO_WAKER
         for name, waker in self._wakers:
             if owed_to and name != owed_to:
                 continue  # this waker has begun, and the rest is its own
@@ -288,6 +295,34 @@ class WakeLoop:
                 row.update(problem=str(error), hint=error.hint)
         return found
 
+    async def explain(self, session: Known, deadline: float) -> tuple[str, str]:
+        """Why a live session has not read the mail that should wake it, and the remedy if one is needed.
+
+        :param deadline: for asking the wakers about their obstacles, by trio's clock.
+        """
+        key = key_of(session)
+        _, why = self.why_not.get(key, (0, ""))
+        if not why:
+            if (last := self._records.of(key)) is not None:
+                return f"woken {ago(int(self._clock() - last.at))}, but has not read its mail", ""
+            return "about to be woken", ""
+        if why != NO_WAKER:
+            return f"not woken: {why}", ""
+        if not session.harness:
+            return "not woken: not an agent", "it reads its mail with 'sotbus poll'"
+        at, problem, hint = self._obstacles.get(key, (-math.inf, why, "run 'sotbus doctor'"))
+        if at + OBSTACLE_S < trio.current_time() < deadline:
+            self._obstacles[key] = trio.current_time(), problem, hint
+            record = self._mail.last_record(session)
+            with trio.move_on_after(1.0):
+                try:
+                    await self._first_waker(session, record.transcript if record else "")
+                    problem, hint = why, "run 'sotbus doctor'"
+                except SotbusError as error:
+                    problem, hint = str(error), error.hint
+                self._obstacles[key] = trio.current_time(), problem, hint
+        return f"not woken: {problem}", hint
+
     async def _first_waker(self, session: Known, transcript: str) -> str:
         """The name of the first waker that would reach a session, or ``""``. *Errors*: the waker's obstacle."""
         for name, waker in self._wakers:
@@ -300,6 +335,7 @@ class WakeLoop:
     def _settled(self, key: str) -> None:
         self.why_not.pop(key, None)
         self._reported.discard(key)
+        self._obstacles.pop(key, None)
 
     def _refused(self, session: Known, key: str, why: str) -> None:
         """Remember why a session with mail was not woken; after a while a person reads it in the log, once."""

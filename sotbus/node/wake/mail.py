@@ -54,6 +54,14 @@ class SessionMail:
     def record(self, session: Known) -> Record | None:
         return self._reconciler.current(session)
 
+    def last_record(self, session: Known) -> Record | None:
+        """As :meth:`record`, up to a few seconds old. No I/O."""
+        return self._reconciler.cached(session)
+
+    def mailboxes(self, session: Known) -> list[Mailbox]:
+        """A session's mailboxes, also those of handles that it may have lost (:func:`holds`). No I/O."""
+        return list(starmap(Mailbox, self._keys(session)))
+
     def paths(self, session: Known) -> tuple[str, ...]:
         """The paths of a session's mailboxes. No I/O."""
         return tuple(client.folder.inbox(key) for client, key in self._keys(session))
@@ -74,8 +82,7 @@ class SessionMail:
 
         *Errors*: SotbusError where a mailbox cannot be read.
         """
-        named = starmap(Mailbox, self._keys(session))
-        boxes = [box for box in named if box.owner is None or holds(session, box.owner, agents)]
+        boxes = [box for box in self.mailboxes(session) if box.owner is None or holds(session, box.owner, agents)]
         found = {box.name: self._backlog(box) for box in boxes}
         now = message.stamp(self.clients[INSTANCE].clock())
         if not any(one.asks(now) for one in found.values()):

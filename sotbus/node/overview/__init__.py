@@ -1,0 +1,1 @@
+"""What ``sotbus top`` shows: sessions with their mail, links, traffic and recent failures."""

@@ -1,0 +1,196 @@
+"""The rows of the overview: one for each session or service, whichever handles it holds."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from sotbus.comm.own_mail import Mailbox
+from sotbus.comm.registry import entry_of, text_of
+from sotbus.comm.session.handles import is_handle
+from sotbus.comm.session.liveness import age_s
+from sotbus.comm.session.record import IDLE, WORKING
+from sotbus.errors import SotbusError
+from sotbus.node.overview.unread import UnreadCounts
+from sotbus.node.recipients.directory import outcome_of, own_entry
+from sotbus.node.wake.activity import declared_state
+from sotbus.node.wake.mail import holds
+from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
+from sotbus.wire.listing import PARKED
+from sotbus.wire.message import stamp
+from sotbus.wire.results import Session
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+
+    from sotbus.node.recipients.directory import Recipients
+    from sotbus.node.recipients.instances import Known
+    from sotbus.node.send.routing import Snapshot
+    from sotbus.node.wake.activity import Activity
+    from sotbus.node.wake.mail import SessionMail
+    from sotbus.resolve.directory import Directory
+    from sotbus.wire.results import Listed
+
+UP, DOWN = "up", "down"
+
+MAX_TEXT = 300
+"""Characters of a field that another program has written."""
+
+PARKED_S = 30.0
+"""How often all closed conversations are checked for mail that another process filed. There may be thousands."""
+
+
+class Local(NamedTuple):
+    """A row whose mailboxes this node can read. ``session`` is set if this node is the one that wakes it."""
+
+    row: Session
+    boxes: Sequence[Mailbox]
+    session: Known | None = None
+
+
+class LocalSessions:
+    """For one worker thread at a time, except :meth:`with_states` and :meth:`mail_queued`."""
+
+    def __init__(self, recipients: Recipients, mail: SessionMail, activity: Activity) -> None:
+        self.unread = UnreadCounts()
+        self._recipients = recipients
+        self._instances = recipients.instances
+        self._mail = mail
+        self._activity = activity
+        self._parked: list[Known] = []
+        self._parked_at: object = None
+
+    def mail_queued(self) -> None:
+        """A closed conversation has new mail."""
+        self._parked_at = None
+
+    def rows(self, snapshot: Snapshot) -> list[Local]:
+        """Live sessions, closed ones with unread mail, services, and live handles that belong to none of these."""
+        agents, recipients = snapshot.folder.agents, self._recipients
+        directory, state_of = recipients.directory(agents, snapshot.is_live), self._states(agents)
+        self.unread.begin()
+        found, dead = [], []
+        for one in self._instances.running():
+            if self._instances.is_live(one):
+                found.append(self._session(one, agents, state_of(one))._replace(session=one))
+            else:
+                dead.append(one)
+        found += self._parked_with_mail(dead, agents, directory, {one.row.id for one in found})
+        for service in recipients.services.listed():
+            row = self._row(SERVICE, f"{service.name}@{recipients.node}", UP if service.up else DOWN)
+            row.update(label=service.name, why="a service reads its own mail" if service.up else "the service is down")
+            found.append(self._with_mail(row, [Mailbox(self._mail.clients[SERVICE], service.name.lower())]))
+        taken = {box.owner for one in found for box in one.boxes}
+        for name in agents:
+            if name not in taken and snapshot.is_live(name, entry := entry_of(agents, name) or {}) and is_handle(name):
+                handle = directory.handles.get(name)
+                if handle is not None and handle.live:
+                    found.append(self._handle(name, entry, snapshot.host))
+        return found
+
+    def with_states(self, rows: Iterable[Listed], agents: Mapping[str, Any]) -> None:
+        """Add ``harness`` and ``state`` to the live sessions and handles of this node's listing."""
+        live = {str(one.instance): one for one in self._instances.running() if self._instances.is_live(one)}
+        state_of = self._states(agents)
+        for row in rows:
+            name = row.address.partition("@")[0]
+            if row.kind == INSTANCE and name in live:
+                row.update(harness=live[name].harness[:MAX_TEXT], state=state_of(live[name]))
+            elif row.kind == HANDLE and row.live:
+                entry = entry_of(agents, name)
+                row.update(harness=text_of(entry, "harness")[:MAX_TEXT], state=declared_state(entry))
+
+    def _states(self, agents: Mapping[str, Any]) -> Callable[[Known], str]:
+        shown = {(one.pid, one.conversation.lower()): one.busy for one in self._recipients.shown()}
+
+        def state_of(one: Known) -> str:
+            busy = shown.get((one.process.pid if one.process else 0, one.instance.uuid))
+            return self._activity.state(one, self._mail.last_record(one), own_entry(one, agents), busy)
+
+        return state_of
+
+    def _parked_with_mail(
+        self, dead: list[Known], agents: Mapping[str, Any], directory: Directory, live: set[str]
+    ) -> list[Local]:
+        version = self._instances.version, time.monotonic() // PARKED_S
+        candidates = [*self._parked, *dead] if version == self._parked_at else self._instances
+        self._parked_at = version
+        found: dict[str, tuple[Known, Local]] = {}
+        for one in candidates:
+            if not one.ended and str(one.instance) not in live:
+                local = self._session(one, agents, PARKED)
+                if local.row.unread and outcome_of(one.instance, directory) is not None:
+                    local.row["why"] = "the conversation is closed; it gets its mail when it is resumed"
+                    found[local.row.id] = one, local
+        self._parked = [one for one, _ in found.values()]
+        return [local for _, local in found.values()]
+
+    def _session(self, one: Known, agents: Mapping[str, Any], state: str) -> Local:
+        name, entry = str(one.instance), own_entry(one, agents)
+        row = self._row(INSTANCE, f"{name}@{self._recipients.node}", state)
+        row.update(id=name, label=one.label or "", harness=one.harness[:MAX_TEXT])
+        if entry is not None:
+            row.update(handle=one.handle, summary=text_of(entry, "summary")[:MAX_TEXT])
+        services = self._mail.clients[SERVICE]  # they have rows of their own
+        boxes = (box for box in self._mail.mailboxes(one) if box.client is not services)
+        return self._with_mail(row, [box for box in boxes if box.owner is None or holds(one, box.owner, agents)])
+
+    def _handle(self, name: str, entry: Mapping[str, Any], here: str) -> Local:
+        row, host = self._row(HANDLE, f"@{name}", declared_state(entry)), text_of(entry, "host")[:MAX_TEXT]
+        row.update(handle=name, id=text_of(entry, "instance")[:MAX_TEXT])
+        row.update({key: text_of(entry, key)[:MAX_TEXT] for key in ("harness", "summary")})
+        if host.lower() == here.lower():
+            row["why"] = "it is not registered with this node, so it has to poll"
+        else:
+            row.update(box=host, why="only the node of its own box can wake it")
+        return self._with_mail(row, [Mailbox(self._mail.clients[HANDLE], name)])
+
+    def _row(self, kind: str, address: str, state: str) -> Session:
+        return Session(kind=kind, address=address, box=self._recipients.own.host, state=state, local=True)
+
+    def _with_mail(self, row: Session, boxes: Sequence[Mailbox]) -> Local:
+        """Add the unread count and the oldest message's age. ``why`` is dropped if there is no mail to explain."""
+        try:
+            waiting = [found for found in map(self.unread.of, boxes) if found and found.unread]
+        except SotbusError as error:
+            row.update(why=str(error), hint=error.hint or "run 'sotbus doctor'")
+            return Local(row, boxes)
+        if waiting:
+            age = age_s(min(one.oldest for one in waiting))
+            row.update(unread=sum(one.unread for one in waiting), oldest_s=age and max(0, age))
+            if row.state != PARKED and not any(one.asks(stamp()) for one in waiting):
+                row["why"] = "not woken: quiet or expired mail"
+        else:
+            row.pop("why", None)
+        return Local(row, boxes)
+
+
+def with_remote(local: Iterable[Session], listed: Iterable[Listed], box_of: Callable[[str], str]) -> Iterator[Session]:
+    """This node's rows, then those of its peers.
+
+    A handle is merged into the session that holds it. On a shared comm folder the two are on different nodes.
+    """
+    sessions, others = {}, []
+    for one in listed:
+        name, _, node = one.address.partition("@")
+        state = UP if one.kind == SERVICE else one.state or {True: WORKING, False: IDLE, None: "live"}[one.busy]
+        row = Session(kind=one.kind, address=one.address, box=box_of(node), state=state, harness=one.harness)
+        if one.kind == INSTANCE:
+            row.update(id=name, label=one.label)
+            sessions[one.address] = row
+        elif one.kind != SUBAGENT:
+            row.update({"handle": name, "id": one.instance} if one.kind == HANDLE else {"label": name})
+            others.append(row)
+    by_id, shared = {row.id: row for row in sessions.values()}, set()
+    for row in (*local, *others):
+        if row.kind != HANDLE:
+            yield row
+        elif row.local or (row.handle, row.id) not in shared:
+            holder = sessions.get(f"{row.id}@{row.address.partition('@')[2]}") or by_id.get(row.id)
+            if row.local:
+                shared.add((row.handle, row.id))
+            if holder is None:
+                yield row
+            elif not holder.handle:
+                holder.update({**row, **holder})
+    yield from sessions.values()

@@ -1,0 +1,51 @@
+"""Counts the unread mail of many mailboxes, reading only those that changed. For one worker thread at a time."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING
+
+from sotbus.errors import SotbusError
+from sotbus.node.wake.backlog import Backlog, backlog_of
+
+if TYPE_CHECKING:
+    from sotbus.comm.own_mail import Mailbox
+
+Version = tuple[int, int, int] | None
+
+
+class UnreadCounts:
+    """``handle_lines`` counts the lines that handles' inboxes have gained, whichever process filed them."""
+
+    def __init__(self) -> None:
+        self.handle_lines = 0
+        self._before: dict[str, tuple[Version, Version, Backlog | None]] = {}
+        self._now: dict[str, tuple[Version, Version, Backlog | None]] = {}
+
+    def begin(self) -> None:
+        """Start a pass, and forget the mailboxes that the previous one did not ask for."""
+        self._before, self._now = self._now, {}
+
+    def of(self, box: Mailbox) -> Backlog | None:
+        """None if the mailbox does not exist. Takes no lock and moves no cursor. *Errors*: SotbusError."""
+        path = box.path
+        known = self._now.get(path) or self._before.get(path)
+        before = known[2] if known else None
+        try:
+            inbox = _version(path)
+            versions = inbox, inbox and _version(box.client.folder.cursor(box.key))
+            found = before if known and known[:2] == versions else inbox and backlog_of(box, before)
+        except OSError as error:
+            raise SotbusError(f"cannot read the mailbox {path}: {error.strerror}") from error
+        if known and found and box.owner is not None:
+            self.handle_lines += max(0, found.total - (before.total if before else 0))
+        self._now[path] = *versions, found
+        return found
+
+
+def _version(path: str) -> Version:
+    try:
+        found = os.stat(path)
+    except FileNotFoundError:
+        return None
+    return found.st_ino, found.st_size, found.st_mtime_ns
