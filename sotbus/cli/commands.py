@@ -492,6 +492,21 @@ def _poll(parser: Parser) -> None:
     _add_form(parser)
 
 
+@command(EVERYDAY, "top", "watch all sessions, their mail and the links")
+def _top(parser: Parser) -> None:
+    parser.describe(
+        "Show the sessions and services of this box and the linked ones: their state, their unread mail and why it is "
+        "unread, the links, the traffic and recent failures. The screen lists its keys.",
+        "  sotbus top           the live screen; needs the extra 'top'\n"
+        "  sotbus top --once    print a plain table and exit\n\n"
+        "exit status: 1 if --once or --json finds no node",
+    )
+    parser.flag("--once", "print a plain table and exit; the default without a terminal")
+    parser.flag("--json", "print one JSON object and exit")
+    parser.add("--every", "time between refreshes (default: 2s)", type=seconds, default=2.0, metavar="DURATION")
+    parser.add("--name", "the handle that you send as (default: top-HOST)", metavar="NAME")
+
+
 @command(EVERYDAY, "doctor", "check the installation and suggest fixes")
 def _doctor(parser: Parser) -> None:
     parser.describe(

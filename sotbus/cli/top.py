@@ -1,0 +1,58 @@
+"""``sotbus top`` (docs/top.md)."""
+
+from __future__ import annotations
+
+import os
+from argparse import Namespace
+
+from sotbus.cli import output
+from sotbus.cli.context import open_client
+from sotbus.cli.watchdog import watchdog
+from sotbus.client.connection import RESPONSE_WAIT_S
+from sotbus.comm.autostart import ensure_node, node_of
+from sotbus.comm.session import handles
+from sotbus.errors import SotbusError
+from sotbus.lean_json import dumps
+from sotbus.machine.installation import install_hint
+from sotbus.top.tables import report
+
+
+def run_top(given: Namespace) -> int:
+    client = open_client()
+    name = handles.check(given.name or next(handles.tiers("/top", client.box.declared_host)))
+    ensure_node(client, RESPONSE_WAIT_S)
+    if given.json:
+        output.out(output.shown(dumps(node_of(client).overview())))
+    elif given.once or not (os.isatty(0) and os.isatty(1)) or os.environ.get("TERM") == "dumb":
+        output.out("\n".join(report(node_of(client).overview())))
+    else:
+        watchdog.stop()
+        return _show(name, given.every)
+    return 0
+
+
+def _show(name: str, every_s: float) -> int:
+    import asyncio
+
+    from sotbus.aio import Monitor
+    from sotbus.top.sender import Sender
+
+    try:
+        from sotbus.top.app import Top
+    except ModuleNotFoundError as missing:
+        if missing.name is None or missing.name.startswith("sotbus"):
+            raise
+        raise SotbusError(
+            "sotbus top needs Textual; 'sotbus top --once' works without it", hint=install_hint("top")
+        ) from missing
+
+    async def run() -> int:
+        sender = Sender(name)
+        app = Top(Monitor(), sender, every_s)
+        try:
+            await app.run_async(mouse=False)  # so that the terminal's own text selection works
+        finally:
+            await sender.aclose()
+        return app.return_code or 0
+
+    return asyncio.run(run())

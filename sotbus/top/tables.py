@@ -1,0 +1,167 @@
+"""An overview as lines of plain text. Everything that other programs wrote is escaped here."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from typing import TYPE_CHECKING, NamedTuple
+
+from sotbus.cli.layout import cells, padded
+from sotbus.wire.message import shown
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
+
+    from sotbus.wire.results import Event, LinkStatus, Overview, PastMessage, Session
+
+BARS = "▁▂▃▄▅▆▇█"
+
+STATE_STYLES = {"blocked": "bold red", "down": "bold red", "working": "green"}
+
+SHORT_ID = 8
+
+
+class Line(NamedTuple):
+    """``style`` is in Rich's notation, and only ever repeats what the text says."""
+
+    text: str
+    style: str = ""
+
+
+def clipped(text: str, width: int) -> str:
+    """At most ``width`` columns of a text; an ellipsis shows that there is more."""
+    if cells(text) <= width:
+        return text
+    text = text[: max(0, width - 1)]
+    while text and cells(text) >= width:
+        text = text[:-1]
+    return f"{text}…"
+
+
+def age(seconds: float) -> str:
+    units = ((86_400, "d"), (3600, "h"), (60, "m"))
+    return next(
+        (f"{int(seconds // size)}{unit}" for size, unit in units if seconds >= size), f"{max(0, int(seconds))}s"
+    )
+
+
+def name_of(one: Session) -> str:
+    return shown(f"@{one.handle}" if one.handle else one.label or one.id[:SHORT_ID])
+
+
+def program_of(one: Session) -> str:
+    return shown(one.harness or ("service" if one.kind == "service" else "-"))
+
+
+def in_order(sessions: Iterable[Session], wanted: str = "") -> list[Session]:
+    """The sessions that match every word of a filter; first those that are blocked, then those with unread mail."""
+    words = wanted.casefold().split()
+
+    def matches(one: Session) -> bool:
+        texts = (f"@{one.handle}" * bool(one.handle), one.label, one.box, program_of(one), one.state, one.summary)
+        text = " ".join((*texts, "unread" if one.unread else "")).casefold()
+        return all(word in text or one.address.casefold().startswith(word) for word in words)
+
+    found = filter(matches, sessions) if words else sessions
+    return sorted(
+        found, key=lambda one: (one.state != "blocked", not one.why, not one.local, one.box, one.handle or one.label)
+    )
+
+
+def headline(overview: Overview) -> str:
+    sessions = [one for one in overview.sessions if one.kind != "service"]
+    states, services = Counter(one.state for one in sessions), len(overview.sessions) - len(sessions)
+    unread = sum(one.unread > 0 for one in overview.sessions)
+    total = _counted(len(sessions), "session") + (f", {_counted(services, 'service')}" if services else "")
+    return f"{total}: {states['working']} working, {states['blocked']} blocked, {unread} with unread mail"
+
+
+def _counted(count: int, noun: str) -> str:
+    return f"{count} {noun}{'' if count == 1 else 's'}"
+
+
+class Table:
+    """Lays out sessions in columns. :param width: of the screen; None clips nothing."""
+
+    def __init__(self, sessions: Sequence[Session], width: int | None = None) -> None:
+        self._width = width
+        columns = [{"NAME", *map(name_of, sessions)}, {"BOX", *(shown(one.box) for one in sessions)}]
+        columns += ({"HARNESS", *map(program_of, sessions)},)
+        widths = [max(map(cells, column)) + 1 for column in columns]
+        if width is not None:
+            widths = list(map(min, widths, (max(8, width // 4), max(4, width // 8), 11)))
+        self._widths = widths
+        self.heading = Line(self._row(("NAME", "BOX", "HARNESS"), "STATE", "UNREAD", "OLDEST", "SUMMARY"), "bold")
+
+    def lines(self, one: Session) -> list[Line]:
+        """A session's row, and below it why its mail is unread."""
+        unread = str(one.unread) if one.local else "?"
+        oldest = "" if one.oldest_s is None else age(one.oldest_s)
+        names = (name_of(one), shown(one.box), program_of(one))
+        row = Line(
+            self._row(names, shown(one.state), unread, oldest, shown(one.summary)), STATE_STYLES.get(one.state, "")
+        )
+        return [row, Line(f"  └ {shown(one.why)}", "yellow")] if one.why else [row]
+
+    def _row(self, names: Sequence[str], state: str, unread: str, oldest: str, summary: str) -> str:
+        left = " ".join(padded(clipped(text, width), width) for text, width in zip(names, self._widths, strict=True))
+        return f"{left} {clipped(state, 7):<7} {unread:>6} {oldest:>6} {summary}".rstrip()
+
+
+def links_line(links: Sequence[LinkStatus]) -> str:
+    """Those that are down come first, since the line may be clipped."""
+    found = []
+    for link in sorted(links, key=lambda one: one.up):
+        trip = "" if link.round_trip_s is None else f" {link.round_trip_s * 1000:.1f} ms"
+        found.append(f"{shown(link.node)} {f'up{trip}' if link.up else 'DOWN'}")
+    return f"Links    {', '.join(found) or 'none'}"
+
+
+def event_lines(event: Event, now_s: float) -> list[Line]:
+    """What happened, then the remedy."""
+    when = f"{age(now_s - event.at)} ago" if event.at else "now"
+    count = f" ({event.count} times)" if event.count > 1 else ""
+    is_notice = event.code == "notice"
+    text = f"{when:<8} {'notice from ' * is_notice}{event.subject}{count}: {event.detail}"
+    hint = [Line(f"{'':<8} hint: {shown(event.hint)}")] if event.hint else []
+    return [Line(shown(text), "" if is_notice else "red"), *hint]
+
+
+def traffic_line(rates: Sequence[float], width: int) -> str:
+    """A sparkline of messages per second, newest last, scaled to its peak. Only no mail at all is a dot."""
+    rates = rates[-max(1, width - 38) :]
+    peak = max(rates, default=0.0)
+    bars = "".join(BARS[round(rate / peak * (len(BARS) - 1))] if rate else "·" for rate in rates)
+    return f"Traffic  {bars:·>{max(1, width - 38)}} {rates[-1] if rates else 0:5.1f} msg/s, peak {peak:.1f}"
+
+
+def report(overview: Overview) -> list[str]:
+    """Everything but the traffic, unclipped, for ``--once``."""
+    sessions, now_s = in_order(overview.sessions), time.time()
+    table = Table(sessions)
+    lines = [f"{shown(overview.node)}: {headline(overview)}", "", table.heading.text]
+    for one in sessions:
+        lines += (line.text for line in table.lines(one))
+        lines += [f"    hint: {shown(one.hint)}"] if one.hint else []
+    lines += ["", links_line(overview.links)]
+    return lines + [line.text for event in overview.events for line in event_lines(event, now_s)]
+
+
+def in_threads(messages: Iterable[PastMessage]) -> list[PastMessage]:
+    """Each thread's messages together, oldest first; the thread with the newest message last."""
+    threads: dict[object, list[PastMessage]] = {}
+    for number, one in enumerate(messages):
+        key = one.thread or one.id or number
+        threads[key] = [*threads.pop(key, ()), one]
+    return [one for thread in threads.values() for one in thread]
+
+
+def message_lines(one: PastMessage, names: Mapping[str, str]) -> list[Line]:
+    """A heading, then the text behind a bar, so that it cannot imitate a heading. :param names: by address."""
+    who = f"to {names.get(one.to, one.to)}" if one.to else f"from {names.get(one.sender, one.from_)}"
+    marks = "".join(f" [{mark}]" for mark in ("unread", "expired") if one.get(mark))
+    indent = "  " if one.re else ""
+    heading = Line(shown(f"{indent}{one.at} {'reply ' * bool(one.re)}{who}{marks}"), "bold")
+    text = shown(one.text, newlines=True).expandtabs(4).split("\n")
+    cut = [Line(f"{indent}({one.cut}; 'sotbus log' shows all)", "dim")] if one.cut else []
+    return [heading, *(Line(f"{indent}│ {line}") for line in text), *cut]

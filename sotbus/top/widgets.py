@@ -1,0 +1,166 @@
+"""The widgets of ``sotbus top``. They draw plain text, and never parse markup."""
+
+from __future__ import annotations
+
+import re
+from bisect import bisect_right
+from itertools import accumulate
+from typing import TYPE_CHECKING, Generic, TypeVar
+
+from rich.cells import chop_cells
+from rich.segment import Segment
+from rich.style import Style
+from textual import events
+from textual.geometry import Region, Size
+from textual.scroll_view import ScrollView
+from textual.strip import Strip
+from textual.widget import Widget
+from textual.widgets import Input
+
+from sotbus.cli.layout import cells
+from sotbus.top.tables import Line, clipped
+from sotbus.wire.message import shown
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Hashable, Iterable, Sequence
+
+T = TypeVar("T")
+
+MARGIN = 2
+"""Columns before each line of a list, for the selection mark."""
+
+NEWLINE = "↵"
+"""Stands for a pasted line break in the one-line prompt."""
+
+_CONTINUED = re.compile(r" *(?:│ )?")
+"""The start of a line that its continuation lines repeat."""
+
+
+def wrapped(lines: Iterable[Line], width: int) -> list[Line]:
+    """Break lines between words, and words that are longer than a line."""
+    found = []
+    for text, style in lines:
+        head = _CONTINUED.match(text)[0][: width // 2]  # type: ignore[index]  # the pattern matches any text
+        room, rest = max(2, width - len(head)), text[len(head) :]
+        while cells(rest) > room:
+            part = chop_cells(rest[: 2 * room], room)[0]
+            part = part[: part.rfind(" ") + 1] or part
+            found.append(Line(head + part.rstrip(), style))
+            rest = rest[len(part) :]
+        found.append(Line(head + rest, style))
+    return found
+
+
+def _strip(text: str, style: Style, width: int) -> Strip:
+    return Strip([Segment(clipped(text, width), style)]).adjust_cell_length(width, style)
+
+
+class Lines(Widget):
+    """A few lines, each clipped to the width. It is as high as they are."""
+
+    lines: Sequence[Line] = ()
+
+    def show(self, *lines: Line) -> None:
+        if lines != self.lines:
+            self.lines = lines
+            self.styles.height = len(lines)
+            self.refresh()
+
+    def render_line(self, y: int) -> Strip:
+        text, style = self.lines[y] if y < len(self.lines) else Line("")
+        return _strip(text, self.rich_style + Style.parse(style), self.size.width)
+
+
+class Items(ScrollView, Generic[T], can_focus=False):
+    """A scrolling list whose items have one or more lines, and of which one is selected.
+
+    Only the visible items are laid out. Textual's DataTable measures every cell after each change, which takes too long
+    for a thousand rows.
+    """
+
+    DEFAULT_CSS = "Items { height: 1fr; overflow: hidden scroll; scrollbar-size-vertical: 1; }"
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.items: Sequence[T] = ()
+        self._starts = [0]
+        self._lines_of: Callable[[T], Sequence[Line]] = lambda _: ()
+        self._key_of: Callable[[T], Hashable] = id
+        self._at = 0  # the selected line
+
+    @property
+    def text_width(self) -> int:
+        return self.app.size.width - MARGIN - 1
+
+    @property
+    def selected(self) -> T | None:
+        return self.items[self._index(self._at)] if self.items else None
+
+    def show(
+        self,
+        items: Sequence[T],
+        heights: Iterable[int],
+        lines_of: Callable[[T], Sequence[Line]],
+        key_of: Callable[[T], Hashable],
+    ) -> None:
+        """Replace the items. The selection stays on the item with the same key, or else at the same height."""
+        key = None if self.selected is None else self._key_of(self.selected)
+        within, below_top = self._at - self._starts[self._index(self._at)], self._at - round(self.scroll_y)
+        self.items, self._lines_of, self._key_of = items, lines_of, key_of
+        self._starts = list(accumulate(heights, initial=0))
+        self.virtual_size = Size(self.text_width, self._starts[-1])
+        index = next((index for index, one in enumerate(items) if key_of(one) == key), None)
+        line = self._at if index is None else min(self._starts[index] + within, self._starts[index + 1] - 1)
+        if line != self._at:
+            self.scroll_to(y=line - below_top, animate=False, immediate=True)
+        self._at = max(0, min(line, self._starts[-1] - 1))
+        self.refresh()
+
+    def move(self, lines: int) -> None:
+        """Move the selection by at least this many lines. It only stops inside an item that does not fit the screen."""
+        if not self.items:
+            return
+        line = max(0, min(self._at + lines, self._starts[-1] - 1))
+        start, end = self._span(line)
+        if end - start <= self.size.height and lines > 0 and start <= self._at and end < self._starts[-1]:
+            start, end = self._span(line := end)
+        if end - start > self.size.height:
+            start, end = line, line + 1
+        self._at = start
+        self.scroll_to_region(Region(0, start, 1, end - start), animate=False, immediate=True)
+        self.refresh()
+
+    def render_line(self, y: int) -> Strip:
+        line, width = y + round(self.scroll_y), self.size.width - 1
+        if line >= self._starts[-1]:
+            return Strip.blank(width, self.rich_style)
+        index = self._index(line)
+        text, style = self._lines_of(self.items[index])[line - self._starts[index]]
+        is_selected = line == self._at
+        whole = self.rich_style + Style.parse(style) + Style(reverse=is_selected)
+        return _strip(f"{'>' if is_selected else '':<{MARGIN}}{text}", whole, width)
+
+    def _index(self, line: int) -> int:
+        return bisect_right(self._starts, line) - 1
+
+    def _span(self, line: int) -> tuple[int, int]:
+        index = self._index(line)
+        return self._starts[index], self._starts[index + 1]
+
+
+class Prompt(Input):
+    """A one-line editor that keeps all lines of a paste. Textual's own drops all but the first."""
+
+    DEFAULT_CSS = "Prompt { display: none; }"
+
+    def __init__(self) -> None:
+        super().__init__(compact=True, select_on_focus=False)
+        self.cursor_blink = False
+
+    @property
+    def text(self) -> str:
+        return self.value.replace(NEWLINE, "\n")
+
+    def on_paste(self, event: events.Paste) -> None:
+        event.prevent_default().stop()
+        self.replace(shown(re.sub(r"\r\n?|\n", NEWLINE, event.text).expandtabs(4)), *self.selection)

@@ -1,0 +1,265 @@
+"""The screen of ``sotbus top`` at 80 x 24, driven by Textual's pilot against real nodes."""
+
+import asyncio
+import functools
+import time
+from contextlib import asynccontextmanager
+
+import pytest
+from support.bus.bus import enter
+from support.world import WAIT_S
+from textual import events
+
+from sotbus.aio import Monitor
+from sotbus.top.app import KEYS, SESSIONS, Top
+from sotbus.top.sender import Sender
+
+HOSTILE = "[bold red]x[/] [@click=app.quit]y[/] [/oops] \x1b]0;t\x07 \u202e"
+ESCAPED = r"[bold red]x[/] [@click=app.quit]y[/] [/oops] \x1b]0;t\x07 \u202e"
+
+
+def with_asyncio(test):
+    @functools.wraps(test)
+    def run(*arguments, **named):
+        asyncio.run(test(*arguments, **named))
+
+    return run
+
+
+class Screen:
+    def __init__(self, pilot):
+        self.pilot, self.press = pilot, pilot.press
+
+    def lines(self):
+        return [strip.text.rstrip() for strip in self.pilot.app.screen._compositor.render_strips()]
+
+    async def shows(self, *texts, without=()):
+        """Wait until the screen has each text and none of the others; returns it."""
+        deadline = time.monotonic() + WAIT_S
+        while True:
+            screen = "\n".join(self.lines())
+            if all(text in screen for text in texts) and not any(text in screen for text in without):
+                return screen
+            assert time.monotonic() < deadline, f"{texts} without {without} not in:\n{screen}"
+            await asyncio.sleep(0.02)
+
+    async def enter(self, text):
+        self.pilot.app.post_message(events.Paste(text))
+        await self.pilot.pause()
+        await self.press("enter")
+
+    async def select(self, name):
+        await self.press("slash")
+        await self.enter(name)
+        await self.shows(f"> {name}", f"filter: {name}")
+
+
+@asynccontextmanager
+async def top():
+    sender = Sender("top-vm")
+    try:
+        async with Top(Monitor(), sender, 0.1).run_test(size=(80, 24)) as pilot:
+            yield Screen(pilot)
+    finally:
+        await sender.aclose()
+
+
+@pytest.fixture
+def boxes(linked, monkeypatch):
+    """Two linked nodes. This process is on the first one."""
+    here, there = linked
+    enter(here, monkeypatch)
+    monkeypatch.setattr("sotbus.top.app.IDLE_FACTOR", 1)
+    return here, there
+
+
+@with_asyncio
+async def test_everything_fits_one_screen_and_is_said_in_words(boxes):
+    here, there = boxes
+    api, web, _ = here.agent("api"), here.agent("web"), there.agent("train", harness="pi")
+    web.ok("status", "blocked", "may I deploy?")
+    async with top() as screen:
+        await screen.shows("peak 0.0", "@train")
+        api.send("web")
+        api.send("nobody")
+        await screen.shows("└ not woken", "Recent failures (1)", "hint: ", without=["peak 0.0"])
+        lines = screen.lines()
+    assert len(lines) == 24
+    assert lines[0] == "sotbus top  3 sessions: 0 working, 1 blocked, 1 with unread mail"
+    assert "█" in lines[1]
+    assert lines[2].startswith("Links    ann.gpu up ")
+    assert lines[2].endswith(" ms")
+    assert lines[5].split()[:6] == [">", "@web", "vm", "claude", "blocked", "1"]
+    assert "may I deploy?" in lines[5]
+    assert lines[8].split()[:5] == ["@train", "gpu", "pi", "idle", "?"]
+    assert lines[-1] == KEYS[SESSIONS]
+    assert "top-vm" not in here.registry()["agents"], "watching joins nothing"
+
+
+@with_asyncio
+async def test_the_filter_narrows_the_list_and_escape_clears_it(boxes):
+    here, there = boxes
+    here.agent("api"), there.agent("squirrel")
+    async with top() as screen:
+        await screen.shows("@api", "@squirrel")
+        await screen.press("slash", "s", "q")  # as text, not as commands
+        await screen.shows("> @squirrel", without=["@api"])
+        await screen.press("enter", "enter")
+        await screen.shows("filter: sq (1 of 2", "run 'sotbus top' there")
+        await screen.press("slash", "z", "enter", "s", "r", "enter", "down")
+        await screen.shows("No session matches.")
+        await screen.press("escape")
+        await screen.shows("@api", "@squirrel", without=["filter:"])
+
+
+@with_asyncio
+async def test_the_selection_stays_on_its_session_when_the_order_changes(boxes):
+    here, _ = boxes
+    here.join(*(f"s{number:02}" for number in range(30)))
+    async with top() as screen:
+        await screen.shows("> @s00", without=["@s29"])
+        await screen.press("end", "up")
+        await screen.shows("> @s28", "@s29")
+        here.amend("s29", state="blocked")
+        await screen.shows("1 blocked", "> @s28")
+        await screen.press("enter")
+        await screen.shows("Threads of @s28 (no messages)")
+        await screen.press("escape")
+        await screen.shows("> @s28")
+        await screen.press("home")
+        await screen.shows("> @s29")
+
+
+@with_asyncio
+async def test_threads_show_both_directions_and_move_no_cursor(boxes):
+    here, there = boxes
+    api, web, train = here.agent("api"), here.agent("web"), there.agent("train")
+    asked = api.send("train@gpu", "which checkpoint?")
+    web.ok("send", "@api", "plain mail")
+    train.ok("reply", asked["id"], "step 4200")
+    api.send(web.id, "no reply yet")
+    async with top() as screen:
+        await screen.select("@api")
+        await screen.press("enter")
+        text = await screen.shows("latest 4")
+        assert text.count("[unread]") == 2
+        bodies = [line.partition("│ ")[2].strip() for line in text.splitlines() if "│" in line]
+        assert bodies[bodies.index("which checkpoint?") + 1] == "step 4200"
+        await screen.shows(
+            "to train@ann.gpu", "reply from @train on gpu", "to @web on vm", "from @web", "│ no reply yet"
+        )
+    assert sorted(line["msg"] for line in api.mail()) == ["plain mail", "step 4200"]
+
+
+@with_asyncio
+async def test_a_long_message_can_be_read_to_its_end(boxes):
+    here, _ = boxes
+    api = here.agent("api")
+    api.ok("send", "@api", "first")
+    api.ok("send", "@api", "\n".join(["日本語" * 30, *(f"line {number}." for number in range(60)), "x" * 20_000]))
+    async with top() as screen:
+        await screen.shows("> @api")
+        await screen.press("enter")
+        await screen.shows("more characters; 'sotbus log' shows all")
+        await screen.press("home")
+        text = await screen.shows("│ first", "line 0.")
+        assert text.count("日") == 30
+        await screen.press("pagedown", "pagedown")
+        await screen.shows("line 25.", without=["│ first"])
+
+
+@with_asyncio
+async def test_send_then_reply_to_the_answer_in_its_thread(boxes):
+    _, there = boxes
+    train = there.agent("train")
+    async with top() as screen:
+        await screen.shows("> @train")
+        await screen.press("r")
+        await screen.shows("You have no mail")
+        await screen.press("s")
+        await screen.shows("Send to @train on gpu:", "enter send  esc cancel")
+        await screen.enter("how far?\r\n[b]two[/b]")
+        await screen.shows(f"delivered -> {train.id[:8]}")
+        (asked,) = train.mail()
+        assert (asked["msg"], asked["sotbus"]["origin"]["label"]) == ("how far?\n[b]two[/b]", "top-vm")
+        answer = train.json("reply", asked["sotbus"]["id"], "half way")
+        await screen.shows("(you)", "press r to read it")
+        await screen.press("r")
+        await screen.shows("│ half way", ">   20", without=["[unread]"])
+        await screen.press("r")
+        await screen.shows("Reply to train")
+        await screen.enter("thanks")
+        await screen.shows("delivered ->", "│ thanks")
+        (thanks,) = train.mail()
+        assert (thanks["sotbus"]["re"], thanks["sotbus"]["thread"]) == (answer["id"], asked["sotbus"]["id"])
+        await screen.press("escape")
+        await screen.shows("0 with unread mail")
+
+
+@with_asyncio
+async def test_answering_another_sessions_mail_is_a_new_message_in_the_users_own_name(boxes):
+    here, _ = boxes
+    api, web = here.agent("api"), here.agent("web")
+    here.agent("top-vm")  # as a second copy of top would
+    web.send(api.id, "may I?")
+    async with top() as screen:
+        await screen.select("@api")
+        await screen.press("enter")
+        await screen.shows("│ may I?")
+        await screen.press("r")
+        await screen.shows("New message from you to web")
+        await screen.enter("yes")
+        await screen.shows("delivered ->")
+    (line,) = web.mail()
+    assert (line["from"], line["msg"], line["sotbus"].get("re")) == ("top-vm-2", "yes", None)
+
+
+@with_asyncio
+async def test_it_survives_a_node_restart_and_a_failed_send_keeps_its_text(boxes):
+    here, _ = boxes
+    api = here.agent("api")
+    async with top() as screen:
+        await screen.shows("> @api")
+        here.process.end()
+        await screen.shows("NOT UPDATED", "the node is not running", "hint: ", "> @api")
+        await screen.press("s")
+        await screen.enter("precious words")
+        await screen.shows("FAILED: ", "precious words")
+        here.start()
+        here.until_linked()
+        await screen.shows("Traffic", without=["NOT UPDATED"])
+        await screen.press("enter")
+        await screen.shows("delivered ->")
+    assert [line["msg"] for line in api.mail()] == ["precious words"]
+
+
+@with_asyncio
+async def test_escapes_and_markup_are_plain_text_on_every_page(boxes):
+    here, _ = boxes
+    api, marked = here.agent("api"), here.agent(label="[b]lab[/]")
+    here.amend("api", summary=HOSTILE)
+    marked.send("api", HOSTILE)
+    marked.send("[red]who")
+    async with top() as screen:
+        pages = [await screen.shows(ESCAPED, "[b]lab[/] ", "[b]lab[/] -> [red]who")]
+        await screen.press("enter")
+        pages.append(await screen.shows(f"│ {ESCAPED}", "from [b]lab[/]"))
+        await screen.press("r")
+        pages.append(await screen.shows("New message from you to [b]lab[/]"))
+        await screen.press("escape", "f")
+        pages.append(await screen.shows("[b]lab[/] -> [red]who", "and links"))
+    assert all(line.isprintable() for page in pages for line in page.splitlines())
+    assert len(api.mail()) == 1
+
+
+@with_asyncio
+async def test_any_terminal_size_can_be_drawn(boxes):
+    here, _ = boxes
+    here.agent("api").send("api", "a message of some length")
+    async with top() as screen:
+        await screen.shows("> @api")
+        for key in ("down", "enter", "f", "escape"):
+            await screen.press(key)
+            for size in ((1, 1), (10, 4), (200, 60), (80, 24)):
+                await screen.pilot.resize_terminal(*size)
+        await screen.shows("> @api", KEYS[SESSIONS])

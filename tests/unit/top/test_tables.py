@@ -1,0 +1,56 @@
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from sotbus.cli.layout import cells
+from sotbus.node.overview.sessions import with_remote
+from sotbus.top.tables import Line, age, clipped, in_threads, traffic_line
+from sotbus.top.widgets import wrapped
+from sotbus.wire.results import Listed, PastMessage, Session
+
+TEXTS = st.text("ab 日é", max_size=60)
+
+
+@given(TEXTS, st.integers(1, 40))
+def test_a_clipped_text_fits_and_shows_that_it_was_clipped(text, width):
+    short = clipped(text, width)
+    assert cells(short) <= width
+    assert short == text or (short.endswith("…") and text.startswith(short[:-1]))
+
+
+@given(TEXTS, st.integers(8, 40))
+def test_wrapping_loses_nothing_and_keeps_the_bar(text, width):
+    lines = [line.text for line in wrapped([Line(f"│ {text}")], width)]
+    assert all(cells(line) <= width and line.startswith("│") for line in lines)
+    assert "".join(line[1:] for line in lines).replace(" ", "") == text.replace(" ", "")
+
+
+@pytest.mark.parametrize(("seconds", "text"), [(-3, "0s"), (59.9, "59s"), (60, "1m"), (7200, "2h"), (90_000, "1d")])
+def test_ages(seconds, text):
+    assert age(seconds) == text
+
+
+def test_the_sparkline_tells_little_traffic_from_none():
+    assert traffic_line([999, 0, 0.1, 50, 100], 42) == "Traffic  ·▁▅█ 100.0 msg/s, peak 100.0"
+
+
+def test_the_thread_with_the_newest_message_comes_last():
+    fields = [{"id": "A"}, {}, {"id": "B"}, {}, {"id": "C", "thread": "A"}]
+    messages = [PastMessage(text=str(number), **more) for number, more in enumerate(fields)]
+    assert [one.text for one in in_threads(messages)] == ["1", "2", "3", "0", "4"]
+
+
+def listed(kind, address, **more):
+    return Listed(kind=kind, address=address, label="", live=True, parked=False, **more)
+
+
+def test_on_a_shared_folder_a_session_has_one_row_with_its_state_and_its_mail():
+    entry = Session(kind="handle", address="@api", box="g", state="idle", local=True, handle="api", id="X", unread=2)
+    peers = [listed("instance", "X@u.guest", state="working"), listed("handle", "api@u.hub", instance="X")]
+    (row,) = with_remote([entry], peers, str)
+    assert (row.address, row.handle, row.state, row.unread) == ("X@u.guest", "api", "working", 2)
+
+
+def test_a_peer_that_reports_no_states_is_shown_by_what_it_does_report():
+    peers = [listed("instance", f"{busy}@u.old", busy=busy) for busy in (True, False, None)]
+    assert [row.state for row in with_remote([], peers, str)] == ["working", "idle", "live"]
