@@ -1,23 +1,23 @@
-# One command each. Everything runs in .venv, made on first use.
+# Every target runs in .venv, which is created on first use.
 PYTHON ?= $(shell command -v python3.11 || command -v python3)
 VENV := .venv
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip --disable-pip-version-check --quiet
 PYTEST := $(BIN)/python -m pytest
+# Most tests wait for a process or a lock, so it takes three workers per core to keep the cores busy.
 WORKERS ?= $(shell echo $$((3 * $$(nproc))))
-# Most tests wait for a process, a lock or a bound: three workers a core keep the cores busy.
 
 # These count system calls, not time, so they can run in parallel. The other fault tests need a quiet machine.
 KILL_TESTS := tests/faults/test_kill.py $(wildcard tests/faults/test_kill_*.py)
 
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo test compat faults lab soak harness bench bench-tiny spec-map versions lint types clean
+.PHONY: demo test compat faults lab soak harness bench bench-tiny spec-map versions docs pictures lint types clean
 
 demo: $(VENV)/.run        ## sessions ask, wake and reply, on one node and across two
 	@$(BIN)/python demo/demo.py
 
-test: $(VENV)/.compiled   ## the whole suite but for what is marked lab and slow
+test: $(VENV)/.compiled   ## all tests except those marked lab or slow
 	$(PYTEST) -m "not lab and not slow" -n $(WORKERS) --dist worksteal --durations 15
 
 compat: $(VENV)/.dev      ## check the working tree against each release, installed from git history
@@ -44,7 +44,7 @@ bench: $(VENV)/.bench     ## speed, as ratios in one run
 bench-tiny: $(VENV)/.bench  ## every benchmark at a tiny size, without judging times
 	$(BIN)/python -m benchmarks --tiny
 
-spec-map: $(VENV)/.dev    ## each statement of the spec, and the tests that show it
+spec-map: $(VENV)/.dev    ## map each statement of the specification to its tests
 	$(BIN)/python tests/spec/spec_map.py
 
 versions: $(VENV)/.dev    ## the wheel, the sdist and the mcp extra; and some tests with the oldest dependencies and the newest Python
@@ -52,6 +52,12 @@ versions: $(VENV)/.dev    ## the wheel, the sdist and the mcp extra; and some te
 	$(PYTEST) -q -n $(WORKERS) tests/integration/mcp/test_mcp.py tests/integration/mcp/test_doors.py
 	$(BIN)/python demo/doors.py >/dev/null
 	$(BIN)/python tests/versions.py
+
+docs: $(VENV)/.dev        ## regenerate the command reference from the parser
+	$(BIN)/python docs/generate_commands.py
+
+pictures: $(VENV)/.dev    ## regenerate the screenshot of sotbus top; needs tmux
+	$(BIN)/python demo/pictures.py docs/top.svg
 
 lint: $(VENV)/.dev
 	$(BIN)/ruff check .
@@ -62,7 +68,7 @@ types: $(VENV)/.dev
 	$(BIN)/mypy
 
 $(VENV)/bin/python:
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "sotbus needs Python 3.11 or newer; name one: make PYTHON=/path/to/python3.11")'
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "sotbus needs Python 3.11 or newer; choose one with: make PYTHON=/path/to/python3.11")'
 	@$(PYTHON) -m venv $(VENV)
 
 $(VENV)/.run: pyproject.toml $(VENV)/bin/python

@@ -29,6 +29,8 @@ END = "__demo_end__"
 TIMEOUT_S = 120
 """The demo fails instead of hanging if a step never finishes."""
 
+ID_VARIABLES = {"claude": "CLAUDE_CODE_SESSION_ID", "codex": "CODEX_SESSION_ID", "pi": "SOTBUS_PI_SESSION"}
+
 HOLD = """\
 import os, sys, time
 from sotbus.machine.box import Box
@@ -41,19 +43,19 @@ with RegistryLock(Folder.of(os.environ), Box.here(os.environ)).hold(5):
 
 
 class Shell(ExitStack):
-    """A shell whose process is named ``claude``, so that sotbus treats it as a Claude Code session."""
+    """A shell whose process is named after an agent's program, so that sotbus treats it as a session of that agent."""
 
-    def __init__(self, name: str, base: Path) -> None:
+    def __init__(self, name: str, base: Path, harness: str = "claude") -> None:
         super().__init__()
         self.name = name
         (base / name).mkdir()
         conversation = str(uuid.uuid4())
         self._hook_input = json.dumps({"session_id": conversation})
         self._process = subprocess.Popen(
-            ["claude"],
+            [harness],
             executable="/bin/sh",
             cwd=base / name,
-            env=environment(base) | {"CLAUDE_CODE_SESSION_ID": conversation},
+            env=environment(base) | {ID_VARIABLES[harness]: conversation},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
