@@ -764,7 +764,7 @@ def test_show_says_where_the_node_is_and_which_of_its_sources_counts(world: Worl
     assert row["note"] == f"overrides {world.base}/c.toml:3"
     row = shown(world, text, SOT_SOCKET="ssh:hub")["node.socket"]
     assert (row["value"], row["variable"]) == (None, "SOT_SOCKET")
-    assert row["note"] == f"ssh endpoints are not spoken by sotbus: ssh:hub; overrides {world.base}/c.toml:3"
+    assert row["note"] == f"ssh endpoints are not supported: ssh:hub; overrides {world.base}/c.toml:3"
     row = shown(world, None, XDG_STATE_HOME="/srv/xdg")["node.state"]
     assert (row["value"], row["source"]) == ("/srv/xdg/sotbus", "default")
 

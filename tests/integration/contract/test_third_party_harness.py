@@ -114,7 +114,7 @@ def test_the_strangers_harness_is_installed_recognised_woken_and_parked(machine,
     senders = re.findall(r"\[(\S+) · (\S+)@\S+\] from chat-", box.home.run("poll"))
     assert [handle for handle, _ in senders] == ["project-vm", "project-vm-2"]
     (_, first_id), (_, second_id) = senders
-    assert "does not say which one" in sotbus(agent, "poll", status=1)
+    assert "does not identify its conversation" in sotbus(agent, "poll", status=1)
 
     woken = box.watch(agent, second)
     box.send(second_id, "wake up")
@@ -161,6 +161,6 @@ def test_a_harness_with_only_the_released_members_is_asked_and_an_edit_takes_eff
     (packages / "tide_plugin.py").write_text(
         MINIMAL.replace("    def runs_in", "    one_process_each = False\n\n    def runs_in")
     )
-    assert "does not say which one" in sotbus(agent, "poll", status=1)
+    assert "does not identify its conversation" in sotbus(agent, "poll", status=1)
     agent.end()
     assert box.send(V, "for later").lstrip().startswith("queued")

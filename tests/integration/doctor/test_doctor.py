@@ -447,10 +447,10 @@ def test_an_nfs_client_that_takes_lost_locks_back_is_named(
 
 NFS4 = "21 1 0:2 / / rw - nfs4 srv:/x rw,vers=4.2,local_lock=none\n"
 NFS3 = "21 1 0:2 / / rw - nfs srv:/x rw,vers=3,local_lock=none\n"
-RUN = "run: sotbus init (or start its node)"
+RUN = "run 'sotbus init' (or start its node)"
 HUB = "the hub at $SOT_RELAY_ENDPOINT"
 BY_NODE = "or forward mail through this box's node: run 'sotbus serve'"
-OWN = "this box is the hub of its own folder, while far is the topology's"
+OWN = "this box is the hub of its own folder, and a linked box of far"
 
 
 @pytest.mark.parametrize(
@@ -507,7 +507,7 @@ def test_a_guest_is_never_told_to_write_a_record_that_its_own_machine_once_wrote
     check = differing(seeded, f"local {MACHINE}\n{MACHINE}\n", Topology("far"))
     assert "this box is a guest of far" in check.text
     assert check.remedy == (
-        f"send from far, if the folder is on its own disk; else see what sotbus doctor says there; {BY_NODE}"
+        f"send from far if the folder is on its local disk; otherwise run 'sotbus doctor' there; {BY_NODE}"
     )
 
 
@@ -525,7 +525,7 @@ def test_a_box_alone_under_another_machines_record_is_told_both_ways_out(seeded:
     check = differing(seeded, f"nfs4 srv:/x\n{OTHER_MACHINE}\n", NO_TOPOLOGY)
     assert check.remedy == (
         "if this box owns the folder: stop every daemon that uses the folder, rm "
-        f"{seeded.folder.manager_record}; then run: sotbus init; otherwise mount it the same way as that machine"
+        f"{seeded.folder.manager_record}; then run 'sotbus init'; otherwise mount it the same way as that machine"
     )
 
 

@@ -40,7 +40,7 @@ HUBS = f"local {OTHER_MACHINE}\n{OTHER_MACHINE}\n"
 """The record of a hub that has the folder on its own disk."""
 
 LINKED, HUB = Topology("hub"), Topology("vm")
-NOT_ANSWERED = NodeView(absent="no daemon is at unix:/x (No such file or directory)")
+NOT_ANSWERED = NodeView(absent="cannot connect to the node at unix:/x (No such file or directory)")
 
 
 def told(**more: Any) -> NodeView:
@@ -234,7 +234,9 @@ def test_a_hub_that_other_boxes_dial_needs_its_node(own: World) -> None:
     listens = 'plugins = ["zmq"]\n[plugin.zmq]\nlisten = "tcp://*:7710"\n'
     check = checked(place_of(own, HUB, config_path=write_config(own, listens)))
     assert (check.status, check.remedy) == (FAULT, SERVE)
-    assert check.text.startswith("this box is the hub, but other boxes cannot reach it: no daemon is at unix:")
+    assert check.text.startswith(
+        "this box is the hub, but other boxes cannot reach it: cannot connect to the node at unix:"
+    )
     write_peers(own, "linked")
     assert checked(place_of(own, HUB)).remedy == SERVE
 
@@ -308,7 +310,7 @@ def test_a_guest_whose_node_does_not_reach_the_hub_is_told_what_would(
     check = checked(place_of(mounted, LINKED, view), "record-manager")
     assert check.status == FAULT
     assert check.text.endswith("so it cannot file mail directly; this box is a guest of hub")
-    assert check.remedy.startswith("send from hub, if the folder is on its own disk")
+    assert check.remedy.startswith("send from hub if the folder is on its local disk")
     assert f"; or forward mail through this box's node: {remedy}" in check.remedy
 
 
@@ -375,9 +377,9 @@ def test_the_daemon_at_the_hubs_address_is_as_good_for_sending(mounted: World, r
         assert "its mail goes to the daemon at $SOT_RELAY_ENDPOINT" in checked(place, "record-manager").text
     check = checked(place_of(mounted, relayed, env={"SOT_RELAY_ENDPOINT": f"unix:{path}"}))
     assert (check.status, check.remedy) == (FAULT, "run 'sotbus serve'")
-    assert f"; $SOT_RELAY_ENDPOINT: no daemon is at unix:{path}" in check.text
+    assert f"; $SOT_RELAY_ENDPOINT: cannot connect to the node at unix:{path}" in check.text
     check = checked(place_of(mounted, relayed, env={"SOT_RELAY_ENDPOINT": "ssh:hub"}))
-    assert "ssh endpoints are not spoken" in check.text
+    assert "ssh endpoints are not supported" in check.text
 
 
 def test_a_daemon_that_accepts_and_says_nothing_is_waited_for_within_the_bound(

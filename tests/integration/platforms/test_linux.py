@@ -63,7 +63,7 @@ def test_a_job_without_a_session_leader_holds_a_service_until_it_exits(home, job
 
 
 def test_service_register_with_no_process_above_it_names_service_run(job):
-    assert job("exec sotbus service register ci").endswith("sotbus service run ci -- COMMAND\n")
+    assert job("exec sotbus service register ci").endswith("sotbus service run ci -- COMMAND'\n")
 
 
 @pytest.fixture(params=[1, 2])

@@ -200,7 +200,7 @@ def test_a_subagent_that_cannot_be_recognised_is_a_session_of_its_own(nodes, sta
     agy.invoke(U)
     agy.invoke(V)
     assert instances(nodes) == {U, V}
-    assert "does not say which one" in agy.sotbus("", "poll")
+    assert "does not identify its conversation" in agy.sotbus("", "poll")
 
 
 @pytest.mark.parametrize("is_pinned", [False, True], ids=["plain", "pinned as by spawn"])

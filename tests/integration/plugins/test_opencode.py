@@ -186,7 +186,7 @@ def test_a_conversation_that_no_terminal_shows_has_its_own_id_and_leaves_after_i
     agent.replay("end", "ses_batch")
     until(lambda: agent.live() == {agent.id})
     assert not agent.host.call("prompts")
-    assert "does not say which one" in agent.host.sotbus("poll", status=1, OPENCODE_SESSION_ID="")
+    assert "does not identify its conversation" in agent.host.sotbus("poll", status=1, OPENCODE_SESSION_ID="")
 
 
 def test_wake_closed_is_read_when_it_matters(agent):

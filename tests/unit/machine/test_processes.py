@@ -679,7 +679,7 @@ def test_a_pin_or_row_is_refused_where_an_ancestor_cannot_be_read(
     membership.join(client_in(world, proc, **where))
     proc.chain(["bash"], ["bash"])
     proc.end(1000)
-    with pytest.raises(GateRefused, match="cannot all be read"):
+    with pytest.raises(GateRefused, match="cannot read all of"):
         client_in(world, proc, **where).identity()
 
 

@@ -257,7 +257,7 @@ def test_a_request_of_exactly_the_bound_is_carried() -> None:
     request = encode_request("op", {"x": "y" * room})
     assert len(request) == MAX_BYTES
     assert decode_request(request)[0] == "op"
-    with pytest.raises(BadRequest, match=f"it has {MAX_BYTES + 1} bytes"):
+    with pytest.raises(BadRequest, match=f"too large for a link: {MAX_BYTES + 1} bytes"):
         encode_request("op", {"x": "y" * (room + 1)})
 
 
