@@ -222,7 +222,7 @@ def failed(reason: str) -> str:
 
 
 def cursor_not_written(why: str) -> str:
-    return f"the cursor of @b-vm could not be written ({why}); these messages will show again\n"
+    return f"the cursor of @b-vm could not be written ({why}); these messages will be shown again\n"
 
 
 # The disk is full
@@ -451,7 +451,7 @@ def test_a_comm_folder_that_cannot_be_made_is_named_by_every_command(
 ) -> None:
     world = World(tmp_path, home=small_tmpfs / "comm")
     remount("ro")
-    text = f"FAILED: the comm folder {world.home} cannot be made ({EROFS}); nothing was written\n"
+    text = f"FAILED: the comm folder {world.home} cannot be created ({EROFS}); nothing was written\n"
     for session in (ThroughApi(world, "a"), ThroughCommand(world, "a")):
         assert session("join") == (1, "", text)
     answer = ThroughCommand(world, "a")("send", "@b-vm", "text")
@@ -524,7 +524,7 @@ def always(op: str, path: str, errno: str = "EIO") -> dict[str, object]:
         (EIO, [always("open", INBOX)]),
         (ESTALE, [always("open", INBOX, "ESTALE")]),
         (EIO, [always("read", INBOX)]),
-        ("the inbox became shorter meanwhile", [{"op": "read", "path": INBOX, "short": 0}]),
+        ("the inbox was truncated while it was being read", [{"op": "read", "path": INBOX, "short": 0}]),
         (EIO, [always("open", INBOX_LOCK)]),
         (ESTALE, [always("open", INBOX_LOCK, "ESTALE")]),
     ],
@@ -576,7 +576,7 @@ def test_an_append_that_cannot_be_cut_back_says_that_its_outcome_is_unknown_and_
     for session in bus.both("a"):
         bus.inject(always("fsync", INBOX), always("truncate", INBOX))
         answer = bus.send(session)
-        text = f"the append failed: {EIO}; cutting it back failed too ({EIO}), so the outcome is unknown"
+        text = f"the append failed: {EIO}; rolling it back failed too ({EIO}), so the outcome is unknown"
         assert answer == (1, "", failed(text))
         bus.cleared()
         assert bus.changed(before) <= {"registry.json", "inbox/b-vm.jsonl"}
@@ -852,7 +852,7 @@ def test_a_link_that_was_made_although_its_answer_says_otherwise_is_believed(bus
         bus.inject({"op": "link", "path": LOCK, "errno": errno, "applied": True, "times": 1})
         answer = session("join", "--name", name)
         assert answer.status == 0
-        assert not answer.err or answer.err.startswith("note: this session was @one, which was given back; ")
+        assert not answer.err or answer.err.startswith("note: released this session's previous handle @one; ")
         bus.cleared()
         assert name in json.loads((bus.disk / "registry.json").read_bytes())["agents"]
         assert not bus.lock.exists()
@@ -935,7 +935,7 @@ def test_a_join_that_fails_after_its_entry_was_written_says_so_and_is_mended_by_
         bus.inject(always("create", f"*/{step}*"))
         text = (
             f"FAILED: @a-vm is in the registry, but {bus.world.home / step} could not be written ({EIO}); "
-            "join again when that is fixed\n"
+            "fix that and join again\n"
         )
         assert session("join") == (1, "", text)
         bus.cleared()

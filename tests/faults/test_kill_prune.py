@@ -217,7 +217,7 @@ def test_a_disk_that_is_really_full_keeps_the_inbox_and_goes_on_once_there_is_ro
     room = os.statvfs(path)
     with open(filler, "wb") as file:
         file.write(b"\0" * (room.f_bfree * room.f_bsize - 100_000))
-    with pytest.raises(FolderError, match=r"No space left on device\); it is what it was before$"):
+    with pytest.raises(FolderError, match=r"No space left on device\); it is unchanged$"):
         pruning.prune(client, "a-vm")
     assert world.inbox("a-vm").read_bytes() == before
     assert left_over(world) == []

@@ -311,14 +311,14 @@ def test_two_clones_lose_no_change_and_one_of_them_is_refused_by_name(lab: Lab, 
         record = ask(first, "take_registry_lock")
         before = lock_of(lab, shared)
         said = refused(clone, "join")
-        assert "it may be another machine with this one's host name and machine id" in said["text"]
+        assert "it may be another machine with the same host name and machine id" in said["text"]
         assert lock_of(lab, shared) == before
 
         first.kill()
         first.wait()
         lab.server.call("os.unlink(path)", path=on_server(f"{shared}/comm/.registry.lock"))
         assert (
-            f"another machine with this one's host name twin and machine id {a.machine_id}"
+            f"another machine with the same host name (twin) and machine id ({a.machine_id})"
             in (refused(clone, "join")["text"])
         )
         assert a.boot_id() in record

@@ -188,7 +188,7 @@ def test_a_command_on_a_mount_that_hangs_ends_at_its_bound_and_says_so(hang: Han
     whose, outcome = ("FAILED -> @bob: ", "nothing was sent") if name == "send" else ("FAILED: ", ".*")
     assert re.fullmatch(
         rf"{whose}the file system of /nfs/\S+ did not answer within {WITHIN_S:g}s; {outcome}\n"
-        r"hint: the disk is overloaded or the mount hangs; for a network mount, check that its server is reachable\n",
+        r"hint: the disk is overloaded or the mount is hung; for a network mount, check that its server is reachable\n",
         command.err,
     )
     assert command.seconds >= WITHIN_S

@@ -163,7 +163,8 @@ def test_each_right_is_needed(pair):
     refused = sender.send("worker")
     assert (refused["error"], refused["nodes"]) == ("unavailable", ["bob.beta"])
     assert sender.json("peers")["blocks_bare_names"] is True
-    assert "bob.beta is not listed: unreachable" in sender.run("recipients")[2]
+    errors = sender.run("recipients")[2]
+    assert ("bob.beta is not listed: " in errors, "unreachable" in errors) == (True, False)
     b.trust(a, allow=("list",))
     assert sender.send("worker")["error"] == "op_denied"
     assert (a.texts(), b.texts()) == ([], ["text"])

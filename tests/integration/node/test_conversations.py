@@ -202,7 +202,11 @@ def test_several_recipients_each_have_a_line(one: Parent, two: Parent) -> None:
     assert poll(two).count("to all") == 2
     for words in (("git", "checkout"), ("git", "@two"), ("@nosuch",)):
         status, out, errors = one.run("send", "two", *words, "--", "file")
-        assert (status, "nothing was sent to anybody" in out, "goes into quotes" in errors) == (1, True, True)
+        assert (status, "nothing was sent to any recipient" in out, "quote a text that contains --" in errors) == (
+            1,
+            True,
+            True,
+        )
     assert one.run("send", "--id", "x", "two", V, "--", "file")[0] == 1
     assert poll(two) == "No new messages.\n"
 
@@ -254,7 +258,7 @@ def test_ask_passes_over_its_reply_alone(bench: Bench, one: Parent, two: Parent)
     poll(one)
     one.run("prune", "--message", reply, "--yes")
     two.run("send", "@one", "important")
-    assert one.run("ask", "--id", "q1", V, "may I?") == (0, "(a message that was pruned)\n", "")
+    assert one.run("ask", "--id", "q1", V, "may I?") == (0, "(pruned message)\n", "")
     assert "replies" not in bench.nodes.state()["requests"], "it waited for a reply that had come"
     assert one.ask("first_reply", id="q1", wait_s=60)["line"] == ""
     assert "important" in poll(one)
@@ -307,7 +311,10 @@ def test_the_history_is_searched_and_written_to_a_file(one: Parent, two: Parent,
     assert two.run("log", "--from", "one", "--since", "1h")[1].count("\n") == 2
     assert two.run("log", "--thread", first)[1].count("\n") == 1
     assert two.run("log", "--from", "two") == (0, "No messages.\n", "")
-    for words, why in ((("--grep", "("), "no regular expression"), (("--since", "noon"), "is not a time")):
+    for words, why in (
+        (("--grep", "("), "not a valid regular expression"),
+        (("--since", "noon"), "is not a valid time"),
+    ):
         status, _, errors = two.run("log", *words)
         assert (status, why in errors) == (2, True)
     path = tmp_path / "mail.jsonl"
@@ -325,9 +332,9 @@ def test_one_message_is_pruned_once_it_was_read(one: Parent, two: Parent) -> Non
     assert "it is unread" in two.run("prune", "--message", secret, "--yes")[2]
     assert states(one, secret) == ["filed"]
     poll(two)
-    assert "of 1 read line went" in two.run("prune", "--message", secret, "--yes")[1]
+    assert "; freed " in two.run("prune", "--message", secret, "--yes")[1]
     assert "password" not in Path(two._nodes.base, "state", "sotbus", "mail", "instance", f"{V}.jsonl").read_text()
-    assert two.run("thread", secret)[1] == "(a message that was pruned)\n"
+    assert two.run("thread", secret)[1] == "(pruned message)\n"
     assert states(one, secret) == ["filed", "shown"]
     assert two.run("reply", secret, "seen")[0] == 0
 

@@ -227,7 +227,7 @@ def test_check_names_each_fault(nodes: NodeWorld) -> None:
     assert checked.returncode == 1
     assert faults(checked) == ["socket", "state"]
     assert "record     WARNING: " in checked.stdout, "a start serves all the same, and its filings are FAILED"
-    assert "hint: if the folder is another machine's, mount it here as that one does" in checked.stdout
+    assert "hint: if the folder belongs to another machine, mount it here as that machine does" in checked.stdout
     assert f"chmod 700 {state}" in checked.stdout
     assert f"hint: chmod 700 {nodes.socket.parent}\n" in checked.stdout
     assert checked.stderr == ""
@@ -259,7 +259,7 @@ def test_a_node_without_a_runtime_folder_is_found_from_a_login_session(nodes: No
     assert nodes.sotbus("a", "doctor", "--json").stdout.count("running, no links") == 1
     other = nodes.command("node", env={"SOT_COMM_HOME": f"{nodes.base}/other"})  # never a node of another folder
     assert (other.returncode, other.stdout) == (1, "")
-    assert f"no daemon is at unix:{nodes.socket}" in other.stderr
+    assert f"cannot connect to the node at unix:{nodes.socket}" in other.stderr
 
 
 def test_a_killed_nodes_leftovers_hide_no_node_that_lives_in_another_place(nodes: NodeWorld) -> None:
@@ -675,7 +675,7 @@ def test_a_message_id_is_filed_once_and_holds_its_first_text(nodes: NodeWorld) -
     nodes.join("a", "far")
     alone = nodes.sotbus("a", "send", "--id", "m1", "@far", "once")
     assert alone.returncode == 1
-    assert "a message ID needs this box's node" in alone.stderr
+    assert "sending with a message ID needs the node" in alone.stderr
     nodes.serve()
 
     def send(text: str) -> tuple[int, str, str]:

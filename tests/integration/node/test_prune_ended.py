@@ -277,7 +277,7 @@ def test_the_command_clears_up_after_real_sessions(bench: Bench, node_runs: bool
     found = prune("--yes", "--json")
     assert [(one["key"], one["unread"], one["removed"]) for one in found["mailboxes"]] == [(U, 1, False)]
     assert list(bench.nodes.registry()["agents"]) == ["live-vm"]
-    assert f"{U}: 1 unread message went" in prune("--yes", "--unread")
+    assert f"{U}: 1 unread message removed" in prune("--yes", "--unread")
     assert remains() == set()
     assert prune("--json") == {"done": False, "counts": {}, "mailboxes": []}
 

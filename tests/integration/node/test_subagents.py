@@ -76,7 +76,7 @@ def test_nobody_reads_or_sends_as_another_sessions_subagent(bench: Bench) -> Non
         assert two.ask("send", to=U, text="x", child=name)["code"] == "op_denied"
     status, out, errors = two.run("inbox", "--for", f"{U}/a1", CLAUDE_CODE_SESSION_ID=V)
     assert (status, out) == (1, "")
-    assert "is no subagent of this session" in errors
+    assert "is not a subagent of this session" in errors
     assert "has no subagent reviewer" in two.run("inbox", "--for", "reviewer", CLAUDE_CODE_SESSION_ID=V)[2]
     assert bench.mailbox("instance", U) == []
 

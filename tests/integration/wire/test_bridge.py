@@ -198,8 +198,8 @@ def test_a_bridge_takes_what_is_piped_into_it(nodes: NodeWorld) -> None:
 
 def test_a_bridge_that_reaches_no_node_says_why_on_one_line(nodes: NodeWorld) -> None:
     for words, why in {
-        (): f"no daemon is at unix:{nodes.socket} (No such file or directory)",
-        ("--endpoint", "ssh:far"): "ssh endpoints are not spoken by sotbus: ssh:far",
+        (): f"cannot connect to the node at unix:{nodes.socket} (No such file or directory)",
+        ("--endpoint", "ssh:far"): "ssh endpoints are not supported: ssh:far",
         ("--host", "far"): "this box is vm, not far",
     }.items():
         done = nodes.command("bridge", *words)

@@ -603,7 +603,7 @@ OTHERS = [
 @pytest.mark.parametrize("other", OTHERS)
 async def test_the_id_of_another_message_is_a_conflict(node: Node, other: Filing) -> None:
     await node.file(filing("x", "id"))
-    with pytest.raises(Conflict, match="the message ID id is that of another message") as caught:
+    with pytest.raises(Conflict, match="the message ID id is already used by a message") as caught:
         await node.file(other)
     assert caught.value.code == "conflict"
     assert (node.texts("b"), node.texts("c")) == (["x"], [])
