@@ -261,7 +261,7 @@ def test_doctor_says_that_two_boxes_whose_locks_are_their_own_may_not(lab: Lab, 
         faults = {name for name, check in checks.items() if check["status"] == "fault"}
         assert {"peer-lock-manager", "peer-exclusion"} <= faults
         for name in ("a", "b"):
-            wanted = f"on {name} mount {SERVER_ADDRESS}:{EXPORT} on /nfs3 with vers=4.2,local_lock=none"
+            wanted = f"on {name}, mount {SERVER_ADDRESS}:{EXPORT} on /nfs3 with vers=4.2,local_lock=none"
             assert wanted in checks["peer-lock-manager"]["remedy"]
             assert wanted in stderr
         assert "verdict: do NOT let" in stderr

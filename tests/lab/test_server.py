@@ -247,7 +247,7 @@ def test_ctrl_c_ends_a_command_on_a_mount_that_hangs_and_the_next_one_works(lab:
     for job in jobs.values():
         job.kill(signal.SIGINT)
     done = {name: job.completed(10) for name, job in jobs.items()}
-    why = f"interrupted while the file system of {shared} did not answer"
+    why = f"interrupted while waiting for the file system of {shared}"
     assert done["send"].stderr.startswith(f"FAILED -> @bob: {why}; nothing was sent\n")
     assert done["list"].stderr.startswith(f"FAILED: {why}; ")
     assert {name: one.returncode for name, one in done.items()} == {"send": 1, "list": 130}
