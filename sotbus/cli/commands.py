@@ -1204,6 +1204,6 @@ def _comm(parser: Parser) -> None:
         dict.fromkeys(COMM_COMMANDS, "commands"),
         "These commands and the comm-*.sh wrappers parse arguments as the sot-comm scripts do:\n"
         "  join NAME       the first argument is the handle\n"
-        "  send            --broadcast can appear anywhere; every other word after the target is text, even '--';\n"
+        "  send            --broadcast can appear anywhere; all else after the target is text, even '--';\n"
         "                  '-' alone sends the piped input, or a dash if there is none\n\n",
     )
