@@ -52,7 +52,7 @@ def test_a_failure_says_what_to_do(one: Parent, two: Parent) -> None:
     assert [line.partition(":")[0] for line in unknown.splitlines()] == ["not_found", "hint"]
     assert tool.startswith('bad_request: unknown tool "steal"')
     assert argument.startswith('bad_request: send: unknown argument "from"')
-    assert missing == "bad_request: reply needs text"
+    assert missing == "bad_request: reply: 'text' is required"
     assert kind.startswith("bad_request: send: 'quiet' must be true or false")
     assert "not a positive duration" in late
     assert poll(two) == "No new messages.\n"

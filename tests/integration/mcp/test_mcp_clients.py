@@ -121,7 +121,7 @@ def test_null_is_the_same_as_a_missing_argument(client):
     jsonschema.validate(arguments, schemas["send"])
     assert client.call("send", **arguments)["outcome"] == "delivered"
     assert client.call("inbox", **dict.fromkeys(schemas["inbox"]["properties"])) == {"messages": [], "more": False}
-    assert client.call("send", to=name, text=None) == "bad_request: send needs text"
+    assert client.call("send", to=name, text=None) == "bad_request: send: 'text' is required"
 
 
 @pytest.mark.parametrize("method", ["read", "subscribe", "unsubscribe"])
