@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import pty
 import select
@@ -14,18 +13,26 @@ from pathlib import Path
 from benchmarks.crowd import crowd
 from benchmarks.harness import at_most, cpu_s, sized, until
 from benchmarks.node_place import SOTBUS, NodePlace, must, sending
+from sotbus.client.connection import encode
+from sotbus.comm import reading
+from sotbus.comm.state_mail import StateMail
 
 SESSIONS = sized(1000, 3)
 PER_S = 100
+READ_AFTER = 50
+NEVER_READS = 20
+ROUNDS = 10
 WARM_S = sized(12.0, 0.1)
 """Long enough for every session to get mail, and for the first refresh."""
 MEASURED_S = sized(30.0, 0.2)
 
 
 def busy(base: Path) -> bool:
-    """1,000 sessions get 100 messages a second, in turn, and read none. top runs in an 80 x 24 pseudo-terminal.
+    """1,000 sessions get 100 messages a second, in turn. top runs in an 80 x 24 pseudo-terminal.
 
-    The node's share is the difference between its load with top and without it.
+    Each session reads its mail half a second later, except for every 20th, which never does.
+
+    The node's share is the CPU time of one overview, measured when the mail has stopped, times top's refresh rate.
     """
     node = NodePlace(base, "vm")
     node.configure("vm")
@@ -46,14 +53,15 @@ def busy(base: Path) -> bool:
             time.sleep(max(0.0, begun + number / PER_S - time.monotonic()))
             must(sock, sending(ids[sent % len(ids)], "the build is green"))
             sent += 1
+            if sent >= READ_AFTER and (at := (sent - READ_AFTER) % len(ids)) % NEVER_READS:
+                reading.advance(reader, ids[at], reading.look_at(reader, ids[at], print))
             draw()
         return [100 * (cpu_s(pid) - used) / (time.monotonic() - begun) for pid, used in zip(pids, before, strict=True)]
 
     with node.running() as pid, crowd(node, SESSIONS, watchers=True) as ids:
         node.register()
+        reader = node.client("reader").with_folder(StateMail(f"{node.base}/state/sotbus", "instance"))
         with node.connect_agent() as sock:
-            load(WARM_S)
-            (alone,) = load(MEASURED_S, pid)
             environ = node.environ | {"TERM": "xterm-256color"}
             with subprocess.Popen(
                 [*SOTBUS, "top"], env=environ, stdin=terminal, stdout=terminal, stderr=terminal
@@ -62,16 +70,24 @@ def busy(base: Path) -> bool:
                     until(lambda: f"{SESSIONS + 1} sessions".encode() in draw(), "the first screen")
                     load(WARM_S)
                     drawn.clear()
-                    watched, own = load(MEASURED_S, pid, top.pid)
+                    whole, own = load(MEASURED_S, pid, top.pid)
                 finally:
                     top.kill()
-        rows = json.loads(node.sotbus("top", "--json"))["sessions"]
+        with node.connect() as sock:
+            before = cpu_s(pid)
+            for _ in range(ROUNDS):
+                rows = must(sock, encode(1, "sotbus.overview", {}))["sessions"]
+            each_s = (cpu_s(pid) - before) / ROUNDS
     os.close(screen)
     os.close(terminal)
-    assert sum(one.get("unread", 0) for one in rows) == sent
-    print(f"{SESSIONS} sessions, {PER_S} messages/s: {drawn.count(b'Traffic')} refreshes in {MEASURED_S:g} s")
-    print(f"top {own:.1f} % of a core; the node {alone:.1f} % without top, {watched:.1f} % with it")
-    return at_most("top and its share of the node", own + max(0.0, watched - alone), 10, "% of a core")
+    assert next(one["unread"] for one in rows if one["id"] == ids[0]) == len(range(0, sent, len(ids)))
+    refreshes = drawn.count(b"Traffic")  # that line changes with each one
+    share = 100 * each_s * refreshes / MEASURED_S
+    print(
+        f"{SESSIONS} sessions, {PER_S} messages/s: {refreshes} refreshes in {MEASURED_S:g} s, the node at {whole:.0f} %"
+    )
+    print(f"top itself {own:.1f} % of a core; the node {share:.1f} % for it ({each_s * 1000:.0f} ms for each refresh)")
+    return at_most("top and its share of the node", own + share, 10, "% of a core")
 
 
 BENCHMARKS = (busy,)

@@ -36,7 +36,7 @@ def run_node(given: Namespace) -> int:
         response = daemon.call(StatusRequest())
     except NoDaemonError as error:
         hint = start_hint(setup_record(os.environ, box.declared_host))
-        raise NeedsNode(f"cannot reach the node on this box: {error}", hint=hint) from error
+        raise NeedsNode(str(error), hint=hint) from error
     status = response.status
     if status is None:
         raise NeedsNode("the daemon on this box is not a sotbus node, and reports no status")

@@ -43,7 +43,7 @@ RATES_KEPT = 300
 EVENT_LINES = 4
 """Lines for recent failures below the sessions. The failures page has all of them."""
 
-IDLE_FACTOR = 10
+IDLE_FACTOR = 4
 """A refresh is followed by a pause at least this many times as long, so that a slow node is not kept busy."""
 
 LONGEST_PAUSE_S = 10.0

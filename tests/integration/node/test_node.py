@@ -556,7 +556,7 @@ def test_the_nodes_screen(nodes: NodeWorld) -> None:
     none = nodes.command("node")
     assert none.returncode == 1
     assert none.stdout == ""
-    assert "cannot reach the node" in none.stderr
+    assert "cannot connect to the node" in none.stderr
     assert "sotbus serve" in none.stderr
     nodes.join("a", "far")
     node = nodes.serve()
