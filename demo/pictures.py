@@ -64,7 +64,7 @@ def capture(base: Path, stack: ExitStack) -> str:
     window = ["new-session", "-d", "-x", str(COLUMNS), "-y", str(ROWS), "sotbus top --every 1s"]
     subprocess.run([*tmux, *window], env=environ, check=True)
     stack.callback(subprocess.run, [*tmux, "kill-server"], check=False)
-    for count in BURSTS:
+    for count in 2 * BURSTS:
         api.run(f"sleep 0.5 && seq {count} | xargs -r -n1 sotbus send train@gpu shard")
     web.run("sotbus send reviewer 'please look at the diff' || true")
     while True:

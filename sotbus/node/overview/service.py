@@ -65,7 +65,7 @@ class OverviewService:
         explain_until = trio.current_time() + EXPLAIN_S
         for row, _, session in local:
             if session is not None and row.unread and not row.why:
-                row["why"], row["hint"] = await self._wakes.explain(session, explain_until)
+                row["why"], row["hint"] = await self._wakes.explain(session, row.state, explain_until)
         nodes = sorted(links.federated)
         listed = await list_nodes(links, nodes, deadline - GRACE_S, wanted=Filter(LIVE), states=True)
         remote = (row for node in nodes for row in listed[node].rows)

@@ -24,6 +24,7 @@ TURN_S = 180.0
 """How long a report of work is believed without the harness's confirmation: the end of a turn can go unreported."""
 
 REASONS = {WORKING: "working", BLOCKED: "waiting for user input"}
+BUSY = "agent reports busy"
 
 
 def declared_state(entry: Mapping[str, Any] | None) -> str:
@@ -60,7 +61,7 @@ class Activity:
         if busy is not None:
             # A harness counts background subagents as work, even though the main agent is at its prompt.
             only_subagents = record is not None and record.activity == IDLE and bool(record.running)
-            return "agent reports busy" if busy and not only_subagents else ""
+            return BUSY if busy and not only_subagents else ""
         if record is not None and record.activity:
             return REASONS.get(record.activity, "") if now - record.active_at < TURN_S else ""
         state = text_of(entry, "state")

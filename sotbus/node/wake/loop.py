@@ -13,7 +13,9 @@ import trio
 
 from sotbus.comm.registry import entry_of
 from sotbus.comm.session.conversation import environ_at_start
+from sotbus.comm.session.record import BLOCKED, WORKING
 from sotbus.errors import PluginError, SotbusError
+from sotbus.node.wake.activity import BUSY, REASONS
 from sotbus.node.wake.mail import holds, request_notice
 from sotbus.node.wake.records import PID, Wake
 from sotbus.node.wake.watchers import key_of, watcher_key
@@ -62,6 +64,11 @@ OBSTACLE_S = 30.0
 """How long a waker's explanation is reused. Asking for one may start a process."""
 
 NO_WAKER = "no waker can reach it"
+
+BUSY_HINTS = {
+    WORKING: "it is told of its mail after a tool call, or when its turn ends",
+    BLOCKED: "answer it in its own terminal",
+}
 
 
 class WakeLoop:
@@ -295,9 +302,10 @@ class WakeLoop:
                 row.update(problem=str(error), hint=error.hint)
         return found
 
-    async def explain(self, session: Known, deadline: float) -> tuple[str, str]:
+    async def explain(self, session: Known, state: str, deadline: float) -> tuple[str, str]:
         """Why a live session has not read the mail that should wake it, and the remedy if one is needed.
 
+        :param state: its work state, which tells a dialog from work where its harness reports both as busy.
         :param deadline: for asking the wakers about their obstacles, by trio's clock.
         """
         key = key_of(session)
@@ -306,6 +314,8 @@ class WakeLoop:
             if (last := self._records.of(key)) is not None:
                 return f"woken {ago(int(self._clock() - last.at))}, but has not read its mail", ""
             return "about to be woken", ""
+        if why in (BUSY, *REASONS.values()) and state in REASONS:
+            return f"not woken: {REASONS[state]}", BUSY_HINTS[state] if session.harness else ""
         if why != NO_WAKER:
             return f"not woken: {why}", ""
         if not session.harness:

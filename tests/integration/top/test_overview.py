@@ -31,10 +31,9 @@ def test_an_agent_is_followed_through_its_turn_and_its_mail(desk, harness):
     agent.run("status", "working", "migrating")
     row(nodes, handle=handle, state="working", summary="migrating")
     assert desk.send(f"@{handle}", "plain") == desk.send(conversation(1), "addressed") == "delivered"
-    found = until(lambda: (one := row(nodes, handle=handle, unread=2))["why"].startswith("not woken") and one)
-    assert found["oldest_s"] >= 0
+    assert row(nodes, handle=handle, unread=2, why="not woken: working")["oldest_s"] >= 0
     agent.run("status", "blocked", "may I?")
-    row(nodes, handle=handle, state="blocked", summary="may I?")
+    row(nodes, handle=handle, state="blocked", summary="may I?", why="not woken: waiting for user input")
     assert sorted(agent.poll()) == ["addressed", "plain"]
     assert not {"unread", "why", "oldest_s"} & row(nodes, handle=handle).keys()
 
