@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from argparse import Namespace
 
 from sotbus.cli import output
@@ -10,8 +11,9 @@ from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.client.connection import RESPONSE_WAIT_S
 from sotbus.comm.autostart import ensure_node, node_of
-from sotbus.comm.session import handles
-from sotbus.errors import SotbusError
+from sotbus.comm.client import Client
+from sotbus.comm.session import handles, membership
+from sotbus.errors import EX_FAILED, SotbusError
 from sotbus.lean_json import dumps
 from sotbus.machine.installation import install_hint
 from sotbus.top.tables import report
@@ -27,12 +29,13 @@ def run_top(given: Namespace) -> int:
         output.out("\n".join(report(node_of(client).overview())))
     else:
         watchdog.stop()
-        return _show(name, given.every)
+        return _show(client, name, given.every)
     return 0
 
 
-def _show(name: str, every_s: float) -> int:
+def _show(client: Client, name: str, every_s: float) -> int:
     import asyncio
+    import signal
 
     from sotbus.aio import Monitor
     from sotbus.top.sender import Sender
@@ -46,13 +49,21 @@ def _show(name: str, every_s: float) -> int:
             "sotbus top needs Textual; 'sotbus top --once' works without it", hint=install_hint("top")
         ) from missing
 
-    async def run() -> int:
-        sender = Sender(name)
-        app = Top(Monitor(), sender, every_s)
-        try:
-            await app.run_async(mouse=False)  # so that the terminal's own text selection works
-        finally:
-            await sender.aclose()
-        return app.return_code or 0
+    if sys.stdout.encoding.lower() != "utf-8":
+        raise SotbusError("sotbus top needs a UTF-8 terminal", hint="set LC_ALL=C.UTF-8, or run 'sotbus top --once'")
+    sender = Sender(name)
+    app = Top(Monitor(), sender, every_s)
 
-    return asyncio.run(run())
+    async def run() -> int | None:
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, app.exit, 128 + signal.SIGTERM)
+        status = await app.run_async(mouse=False)  # so that the terminal's own text selection works
+        if not app.sending:  # closing would wait for them
+            await sender.aclose()
+        return status
+
+    status = asyncio.run(run())
+    for prompt in (*app.sending, *app.failed):
+        output.err(f"not confirmed, to {prompt.recipient}: {output.shown(prompt.text)}")
+    if sender.handle:  # nobody would read its mail
+        membership.leave(client, sender.handle)
+    return EX_FAILED if status is None else status

@@ -8,7 +8,16 @@ from __future__ import annotations
 import os
 import time
 
-from sotbus.client.connection import FIRST_ID, HELLO_ID, RESPONSE_WAIT_S, Connection, NoDaemonError, encode, wait_for
+from sotbus.client.connection import (
+    FIRST_ID,
+    HELLO_ID,
+    RESPONSE_WAIT_S,
+    Connection,
+    NoDaemonError,
+    NoResponse,
+    encode,
+    wait_for,
+)
 from sotbus.client.connection import RESTART_HINT as RESTART_HINT
 from sotbus.client.connection import version_problem as version_problem
 from sotbus.errors import BadRequest, NeedsNode, Refused, SotbusError
@@ -150,6 +159,8 @@ class NodeClient:
                 sessions += page.sessions
         except NoDaemonError as error:
             raise NeedsNode("the node is not running", hint=self._start_hint()) from error
+        except NoResponse as error:
+            raise NeedsNode("the node is not responding", hint="run 'sotbus doctor'") from error
         except Refused as error:
             if error.code != "unknown_op":
                 raise

@@ -127,7 +127,7 @@ def start_hint(record_path: str | None) -> str:
     if not HAS_NODE:
         return NO_NODE
     if record_path is None or not os.path.exists(record_path):
-        return "run 'sotbus serve' to start the node, or 'sotbus setup' to keep it running"
+        return "run 'sotbus setup' to start the node, or 'sotbus serve' in the foreground"
     stopped = "the node was stopped with 'sotbus node stop'; " if is_stopped(record_path) else ""
     return f"{stopped}run 'sotbus node restart' to start {'it' if stopped else 'the node'}"
 

@@ -174,6 +174,7 @@ class HarnessSession:
 
     ``pid`` and ``start`` (clock ticks since boot, as digits) are its process. ``label`` is the name that the user or
     the harness gave it, ``busy`` whether it is working (None: unknown), and ``pane`` its tmux pane, such as ``%7``.
+    ``waiting`` is whether it shows a dialog to its user (None: unknown).
     """
 
     conversation: str
@@ -182,6 +183,7 @@ class HarnessSession:
     label: str = ""
     busy: bool | None = None
     pane: str = ""
+    waiting: bool | None = field(default=None, compare=False)
 
 
 class NotSentError(SotbusError):

@@ -5,23 +5,27 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
-from collections import deque
+from collections import Counter, deque
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, ClassVar
+from functools import partial
+from itertools import starmap
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
 from textual.app import App
 from textual.binding import Binding
 
 from sotbus.errors import SotbusError
 from sotbus.top import tables
+from sotbus.top.prompt import Prompt
 from sotbus.top.tables import Line, name_of
-from sotbus.top.widgets import MARGIN, Items, Lines, Prompt, wrapped
+from sotbus.top.widgets import MARGIN, Items, Lines, wrapped
 from sotbus.wire.message import shown
 from sotbus.wire.results import PastMessage, Session
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Hashable, Sequence
+    from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
 
+    from textual import events
     from textual.app import ComposeResult
     from textual.binding import BindingType
 
@@ -48,53 +52,55 @@ IDLE_FACTOR = 4
 
 LONGEST_PAUSE_S = 10.0
 
+WAITING_S = 6.0
+"""After how long without a response the screen says so. A silent peer delays one by less."""
 
-class Top(App[None]):
-    """:param every_s: the pause between two refreshes."""
+PROMPT_CHARACTERS = 200
+
+
+class Entry(NamedTuple):
+    """An item of the threads or the failures page."""
+
+    key: Hashable
+    lines: list[Line]
+    message: PastMessage | None = None
+
+
+class Top(App[int]):
+    """Its result is the exit status. :param every_s: the pause between two refreshes.
+
+    ``sending`` has the messages that are under way, and ``failed`` those that wait to be shown in the prompt again.
+    """
 
     ENABLE_COMMAND_PALETTE = False
     ALLOW_SELECT = False
     AUTO_FOCUS = None
-    BINDINGS: ClassVar[list[BindingType]] = [
-        Binding("up,k", "move(-1)"),
-        Binding("down,j", "move(1)"),
-        Binding("pageup", "page(-1)"),
-        Binding("pagedown", "page(1)"),
-        Binding("home", f"move(-{sys.maxsize})"),
-        Binding("end", f"move({sys.maxsize})"),
-        Binding("slash", "filter"),
-        Binding("enter", "threads"),
-        Binding("s", "send"),
-        Binding("r", "reply"),
-        Binding("f", "failures"),
-        Binding("escape", "escape"),
-        Binding("q", "quit"),
-        Binding("ctrl+c", "quit", priority=True),
-    ]
+    BINDINGS: ClassVar[list[BindingType]] = [Binding("ctrl+c,ctrl+q", "leave", priority=True)]
 
     def __init__(self, monitor: Monitor, sender: Sender, every_s: float) -> None:
-        super().__init__()
-        self.theme = "ansi-dark"  # the terminal's own colours
+        super().__init__(ansi_color=True)  # else NO_COLOR turns the terminal's default colours black
+        self.theme = "ansi-dark"
+        self.sending: list[Prompt] = []
+        self.failed: list[Prompt] = []
         self._monitor, self._sender, self._every_s = monitor, sender, every_s
         self._head, self._items, self._foot = Lines(), Items[Any](), Lines()
-        self._prompt, self._keys = Prompt(), Lines()
         self._due = asyncio.Event()
         self._overview: Overview | None = None
         self._overview_at = 0.0
         self._trouble: SotbusError | None = None
         self._rates: deque[float] = deque(maxlen=RATES_KEPT)
+        self._counted = 0, 0, 0.0  # the node's pid, its counter, and when that was read
         self._page = SESSIONS
         self._wanted = ""
+        self._left_at: Hashable = None  # the selection to return to
         self._opened: Session | None = None  # whose threads are shown
         self._messages: list[PastMessage] | None = None
-        self._left_at: Session | None = None  # the selection to return to
+        self._seen: set[Hashable] = set()  # the keys of the messages that have been on the screen
         self._status: Sequence[Line] = ()
-        self._deliver: Callable[[str], Awaitable[Sent]] | None = None  # set while a message is being written
-        self._question = ""
-        self._follows = False  # whether the selection stays on its session when the order changes
+        self._prompt: Prompt | None = None
 
     def compose(self) -> ComposeResult:
-        yield from (self._head, self._items, self._foot, self._prompt, self._keys)
+        yield from (self._head, self._items, self._foot)
 
     def on_mount(self) -> None:
         self._draw()
@@ -106,21 +112,28 @@ class Top(App[None]):
     async def _keep_fresh(self) -> None:
         while True:
             self._due.clear()
-            begun = time.monotonic()
+            begun, waiting = time.monotonic(), self.set_interval(WAITING_S, self._still_waiting)
             try:
                 self._take(await self._monitor.overview())
                 await self._read_threads()
             except SotbusError as error:
                 self._trouble = error
+            waiting.stop()
             self._draw()
             slow_s = min(LONGEST_PAUSE_S, IDLE_FACTOR * (time.monotonic() - begun))
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._due.wait(), max(self._every_s, slow_s))
 
+    def _still_waiting(self) -> None:
+        self._trouble = self._trouble or SotbusError("waiting for the node")
+        self._draw()
+
     def _take(self, overview: Overview) -> None:
-        before, now = self._overview, time.monotonic()
-        if before is not None and before.pid == overview.pid:
-            self._rates.append(max(0, overview.messages - before.messages) / (now - self._overview_at))
+        now, (pid, count, at) = time.monotonic(), self._counted
+        if overview.pid != pid or now - at >= self._every_s:  # an early refresh would exaggerate a single message
+            if overview.pid == pid:
+                self._rates.append(max(0, overview.messages - count) / (now - at))
+            self._counted = overview.pid, overview.messages, now
         self._overview, self._overview_at, self._trouble = overview, now, None
 
     async def _read_threads(self) -> None:
@@ -131,13 +144,14 @@ class Top(App[None]):
             messages = tables.in_threads(await self._monitor.history(opened.address))
             if opened is not self._opened:
                 return
-            is_first = self._messages is None
-            self._messages = messages
+            is_first, self._messages = self._messages is None, messages
             self._draw()
-            if is_first:
-                self.call_after_refresh(self._items.move, sys.maxsize)
-            if self._is_me(opened) and (unread := sum(one.unread for one in messages)):
-                await self._sender.mark_read(unread)
+            if is_first and (entries := self._items.items):
+                unread = (one for one in entries if one.message.unread and self._is_me(opened))
+                self._items.chosen = next(unread, entries[-1]).key
+                self.call_after_refresh(self._reveal)
+            else:
+                self._note_seen()
         except SotbusError as error:
             self._status = _error_lines(error)
 
@@ -163,20 +177,41 @@ class Top(App[None]):
             draw = {SESSIONS: self._sessions, THREADS: self._threads, FAILURES: self._failures}[self._page]
             heading, foot = draw(overview)
             head += [Line("─" * width, "dim"), Line(" " * MARGIN + heading.text, heading.style)]
+        foot += wrapped(self._status, width)[:4]
+        keys = KEYS[self._page]
+        if (prompt := self._prompt) is not None:
+            foot += [Line(prompt.question, "bold"), *wrapped([Line(prompt.around_cursor(PROMPT_CHARACTERS))], width)]
+            keys = "enter send  esc cancel" if prompt.deliver else "enter keep the filter  esc clear it"
         self._head.show(*head)
-        status = [*wrapped(self._status, width)[:4], *([Line(self._question, "bold")] if self._question else ())]
-        self._foot.show(*foot, *status)
-        prompt_keys = "enter send  esc cancel" if self._deliver else "enter keep the filter  esc clear it"
-        self._keys.show(Line(prompt_keys if self._question else KEYS[self._page], "reverse"))
+        self._foot.show(*foot, Line(keys, "reverse"))
+
+    def _reveal(self) -> None:
+        """Scroll to the selection, once the page has its size."""
+        self._draw()
+        self._items.move(0)
+        self._note_seen()
+
+    def _note_seen(self) -> None:
+        """Mark the user's own mail as read once all of it has been on the screen."""
+        if self._opened is not None and self._is_me(self._opened):
+            self._seen.update(entry.key for entry in self._items.visible_items)
+            unread = {entry.key for entry in self._items.items if entry.message.unread}
+            if unread and unread <= self._seen:
+                self._seen.clear()
+                self.run_worker(self._mark_read(len(unread)))
+
+    async def _mark_read(self, count: int) -> None:
+        try:
+            await self._sender.mark_read(count)
+        except SotbusError as error:
+            self._status = _error_lines(error)
 
     def _sessions(self, overview: Overview) -> tuple[Line, list[Line]]:
         if (me := self._me()) is not None:
-            me.update(summary="(you)", why="press r to read it and reply" if me.unread else "", hint="")
+            me.update(summary="(you)", why="press r to open your mail" if me.unread else "", hint="")
         sessions, width = tables.in_order(overview.sessions, self._wanted), self.size.width
         table = tables.Table(sessions, width)
         self._items.show(sessions, (1 + bool(one.why) for one in sessions), table.lines, lambda one: one.address)
-        if not self._follows:
-            self._items.move(-sys.maxsize)
         one = self._items.selected
         if one is None:
             about = [
@@ -184,157 +219,165 @@ class Top(App[None]):
             ]
         else:
             label = one.label if one.label != one.handle else ""
-            about = [Line(shown(f"{one.address}  {label}"))]
-            for text in filter(None, (one.summary, one.hint and f"hint: {one.hint}")):
+            about = [Line(shown(f"address: {one.address}  {label}"))]
+            summary = one.summary if one.local else f"Its summary and unread mail (?) are only visible on {one.box}."
+            for text in filter(None, (summary, one.hint and f"hint: {one.hint}")):
                 about += wrapped([Line(shown(text))], width)[:2]
         now_s = time.time()
-        events = [line for event in overview.events[:EVENT_LINES] for line in tables.event_lines(event, now_s)]
+        recent = [line for event in overview.events[:EVENT_LINES] for line in tables.event_lines(event, now_s)]
         filtered = f"filter: {shown(self._wanted)} ({len(sessions)} of {len(overview.sessions)}; esc clears)"
         rules = (
             _rule(filtered if self._wanted else "", width),
             _rule(f"Recent failures ({len(overview.events)})", width),
         )
-        return table.heading, [rules[0], *about, *([rules[1], *events[:EVENT_LINES]] if events else ())]
+        return table.heading, [rules[0], *about, *([rules[1], *recent[:EVENT_LINES]] if recent else ())]
 
     def _threads(self, overview: Overview) -> tuple[Line, list[Line]]:
         assert self._opened is not None
-        messages = self._messages or []
-        mentioned = {address for one in messages for address in (one.to, one.sender)}
-        names = {one.address: f"{name_of(one)} on {one.box}" for one in overview.sessions if one.address in mentioned}
-        lines = [tables.message_lines(one, names) for one in messages]
-        self._show_wrapped(messages, lines, lambda one: (one.id, one.at, one.text))
-        note = "" if self._is_me(self._opened) else "; reading here does not mark them read"
+        messages, names = self._messages or [], self._names(overview)
+        copies: Counter[Hashable] = Counter()
+        entries = []
+        for one in messages:
+            copies[key := (one.id, one.at, one.from_, one.text)] += 1
+            entries.append(Entry((key, copies[key]), tables.message_lines(one, names), one))
+        self._show_entries(entries)
         count = "loading" if self._messages is None else f"latest {len(messages)}" if messages else "no messages"
-        return Line(f"Threads of {name_of(self._opened)} ({count}{note * bool(messages)})", "bold"), []
+        if unread := sum(one.unread for one in messages):
+            count += f", {unread} unread" + ("" if self._is_me(self._opened) else "; reading here leaves them unread")
+        return Line(f"Threads of {name_of(self._opened)} ({count})", "bold"), []
+
+    def _names(self, overview: Overview) -> dict[str, str]:
+        mentioned = {address for one in self._messages or () for address in (one.to, one.sender)}
+        return tables.names_by_address(one for one in overview.sessions if one.address in mentioned)
 
     def _failures(self, overview: Overview) -> tuple[Line, list[Line]]:
-        now_s, events = time.time(), overview.events
-        lines = [tables.event_lines(one, now_s) for one in events]
+        now_s, failures = time.time(), overview.events
+        lines = [tables.event_lines(one, now_s) for one in failures]
         lines += ([Line(tables.links_line([link]))] for link in overview.links)
-        self._show_wrapped(range(len(lines)), lines, int)
-        return Line(f"Recent failures ({len(events)}) and links", "bold"), []
+        self._show_entries(starmap(Entry, enumerate(lines)))
+        return Line(f"Recent failures ({len(failures)}) and links", "bold"), []
 
-    def _show_wrapped(self, items: Sequence[Any], lines: list[list[Line]], key_of: Callable[[Any], Hashable]) -> None:
-        fitted = [wrapped(several, self._items.text_width) for several in lines]
-        by_key = dict(zip(map(key_of, items), fitted, strict=True))
-        self._items.show(items, (len(by_key[key_of(one)]) for one in items), lambda one: by_key[key_of(one)], key_of)
+    def _show_entries(self, entries: Iterable[Entry]) -> None:
+        fitted = [one._replace(lines=wrapped(one.lines, self._items.text_width)) for one in entries]
+        self._items.show(fitted, (len(one.lines) for one in fitted), lambda one: one.lines, lambda one: one.key)
 
-    # Keys
+    # Keys. They are handled in one place, so that each sees the effect of the one before.
 
-    def check_action(self, action: str, parameters: tuple[object, ...]) -> bool:  # noqa: ARG002
-        return self._deliver is None or action in ("escape", "quit")
+    def on_key(self, event: events.Key) -> None:
+        event.prevent_default().stop()
+        if self._prompt is None:
+            self._status = ()
+            self._command(event.key)
+        elif event.key in ("enter", "escape"):
+            self._close_prompt(self._prompt, accept=event.key == "enter")
+        elif event.is_printable and event.character:
+            self._prompt.insert(event.character)
+        else:
+            self._prompt.edit(event.key)
+        self._typed()
 
-    def action_move(self, lines: int) -> None:
-        self._follows = True
-        self._items.move(lines)
-        self._say()
+    def on_paste(self, event: events.Paste) -> None:
+        if self._prompt is not None:
+            self._prompt.insert(event.text)
+            self._typed()
 
-    def action_page(self, pages: int) -> None:
-        self.action_move(pages * self._items.size.height)
+    def _typed(self) -> None:
+        if self._prompt is not None and self._prompt.deliver is None and self._prompt.text != self._wanted:
+            self._wanted = self._prompt.text
+            self._items.clear()
+        self._draw()
+        self._note_seen()
 
-    def action_filter(self) -> None:
-        if self._page == SESSIONS:
-            self._ask("Filter by name, box, harness, state, summary or 'unread':", self._wanted)
+    def action_leave(self) -> None:
+        self.exit(0)
 
-    def action_threads(self) -> None:
-        if not isinstance(one := self._items.selected, Session):
-            return
+    def _command(self, key: str) -> None:
+        page, one = self._items.size.height, self._items.selected
+        steps = {"up": -1, "k": -1, "down": 1, "j": 1, "pageup": -page, "pagedown": page}
+        if step := (steps | {"home": -sys.maxsize, "end": sys.maxsize}).get(key):
+            self._items.move(step)
+        elif key == "q" and self.sending:
+            self._status = [Line("A message is still being sent. Press Ctrl-C to quit anyway.")]
+        elif key == "q":
+            self.exit(0)
+        elif key == "slash" and self._page == SESSIONS:
+            self._prompt = Prompt("Filter by name, box, harness, state, summary or 'unread':", before=self._wanted)
+        elif key == "enter" and isinstance(one, Session):
+            self._open(one)
+        elif key == "s" and isinstance(to := self._opened or one, Session) and self._is_me(to):
+            self._status = [Line("This is your own mail. Press r to reply, or select another session.")]
+        elif key == "s" and isinstance(to := self._opened or one, Session):
+            self._items.move(0)
+            self._write_to(to.address, tables.names_by_address([to])[to.address], "Send to")
+        elif key == "r":
+            self._reply(one.message if isinstance(one, Entry) else None)
+        elif key == "f":
+            self._turn_to(FAILURES)
+        elif key == "escape" and self._page != SESSIONS:
+            self._turn_to(SESSIONS)
+        elif key == "escape":
+            self._wanted = ""
+
+    def _open(self, one: Session) -> None:
         if one.local:
+            self._items.move(0)
             self._turn_to(THREADS, one)
         else:
-            self._say(Line(f"The mail of {name_of(one)} is on {shown(one.box)}; run 'sotbus top' there to read it."))
+            where = f"The mail of {name_of(one)} is on {shown(one.box)}; run 'sotbus top' there to read it."
+            self._status = [Line(where)]
 
-    def action_failures(self) -> None:
-        self._turn_to(FAILURES)
-
-    def action_escape(self) -> None:
-        if self._deliver is None and self._page != SESSIONS:
-            self._turn_to(SESSIONS)
-            return
-        if self._deliver is None:
-            self._wanted = ""
-        self._close_prompt()
-
-    def action_send(self) -> None:
-        if isinstance(one := self._opened or self._items.selected, Session):
-            self._write_to(one.address, f"Send to {name_of(one)} on {shown(one.box)}:")
-
-    def action_reply(self) -> None:
-        """Reply to the selected message. On the page of sessions, open the user's own mail first."""
-        one = self._items.selected
-        if self._opened is None:
+    def _reply(self, one: PastMessage | None) -> None:
+        """Reply to the selected message. On the other pages, open the user's own mail first."""
+        if self._opened is None or self._overview is None:
             if (me := self._me()) is None:
-                self._say(Line("You have no mail. Press s to write to the selected session."))
+                self._status = [Line("You have no mail. Press s to write to the selected session.")]
             else:
                 self._turn_to(THREADS, me)
-        elif not isinstance(one, PastMessage) or one.to:
-            self._say(Line("Select a message that this session received, or press s to write to the session."))
-        elif one.id and self._is_me(self._opened):
-            self._ask(f"Reply to {shown(one.from_)}:", deliver=lambda text: self._sender.reply(one.id, text))
-        else:  # only its recipient may add to a thread
-            self._write_to(one.sender or one.from_, f"New message from you to {shown(one.from_)}:")
-
-    def on_input_changed(self) -> None:
-        if self._question and self._deliver is None:
-            self._wanted, self._follows = self._prompt.text, False
-            self._draw()
-
-    def on_input_submitted(self) -> None:
-        if self._deliver is None:
-            self._wanted = self._prompt.text
-            self._close_prompt()
-        elif self._prompt.text.strip() and not self._prompt.disabled:
-            self._prompt.disabled = True
-            self._say(Line("Sending..."))
-            self.run_worker(self._send(self._deliver, self._prompt.text))
-
-    async def _send(self, deliver: Callable[[str], Awaitable[Sent]], text: str) -> None:
-        """A message that fails stays in the prompt."""
-        try:
-            sent = await deliver(text)
-        except SotbusError as error:
-            self._prompt.disabled = False
-            if self._deliver is deliver:
-                self._prompt.focus()
-            self._say(*_error_lines(error, "FAILED: "))
+        elif one is None or one.to:
+            self._status = [Line("Select a message that this session received, or press s to write to the session.")]
         else:
-            self._prompt.disabled = False
-            self._close_prompt()
-            self._say(Line(shown(f"{sent.outcome} -> {sent.to}"), "green"))
+            name = tables.sender_of(one, self._names(self._overview))
+            if one.id and self._is_me(self._opened):
+                self._prompt = Prompt(f"Reply to {name}:", partial(self._sender.reply, one.id), name)
+            else:  # only its recipient may add to a thread
+                self._write_to(one.sender or one.from_, name, "New message from you to")
+
+    def _write_to(self, address: str, name: str, action: str) -> None:
+        self._prompt = Prompt(f"{action} {name}:", partial(self._sender.send, address), name)
+
+    def _close_prompt(self, prompt: Prompt, *, accept: bool) -> None:
+        self._prompt = self.failed.pop(0) if self.failed else None
+        if self._prompt is None:
+            self._status = ()
+        if prompt.deliver is None:
+            self._wanted = prompt.text if accept else ""
+        elif accept and prompt.text.strip():
+            self.sending.append(prompt)
+            self._status = [Line(f"Sending to {prompt.recipient}...")]
+            self.run_worker(self._send(prompt, prompt.deliver))
+
+    async def _send(self, prompt: Prompt, deliver: Callable[[str], Awaitable[Sent]]) -> None:
+        """A message that fails returns to the prompt, as soon as that is free."""
+        try:
+            self._status = [Line(f"{(await deliver(prompt.text)).outcome} -> {prompt.recipient}", "green")]
+        except SotbusError as error:
+            self._status = _error_lines(error, f"FAILED -> {prompt.recipient}: ")
+            self.failed.append(prompt)
+            self._prompt = self._prompt or self.failed.pop(0)
+        self.sending.remove(prompt)
+        self._draw()
         self._due.set()
-
-    def _write_to(self, address: str, question: str) -> None:
-        self._ask(question, deliver=lambda text: self._sender.send(address, text))
-
-    def _ask(self, question: str, text: str = "", deliver: Callable[[str], Awaitable[Sent]] | None = None) -> None:
-        if self._prompt.disabled:
-            return  # a send is under way
-        self._question, self._deliver, self._follows = question, deliver, True
-        self._prompt.value, self._prompt.display = text, True
-        self._prompt.cursor_position = len(text)
-        self.screen.set_focus(self._prompt)
-        self._say()
-
-    def _close_prompt(self) -> None:
-        self._question, self._deliver, self._prompt.display = "", None, False
-        self.screen.set_focus(None)
-        self._say()
 
     def _turn_to(self, page: str, opened: Session | None = None) -> None:
         if self._page == SESSIONS:
-            self._left_at = self._items.selected
+            self._left_at = self._items.chosen
         self._page, self._opened, self._messages = page, opened, None
-        back_to = [self._left_at] if page == SESSIONS and self._left_at is not None else []
-        self._items.show([], (), lambda _: (), id)
-        self._items.show(back_to, (1 for _ in back_to), lambda _: [Line("")], lambda one: one.address)
-        self._follows = True
-        self._say()
-        self.call_after_refresh(self._items.move, 0)
+        self._seen.clear()
+        self._items.clear()
+        if page == SESSIONS and self._left_at is not None:
+            self._items.chosen = self._left_at
+            self.call_after_refresh(self._reveal)
         self._due.set()
-
-    def _say(self, *status: Line) -> None:
-        self._status = status
-        self._draw()
 
 
 def _rule(title: str, width: int) -> Line:

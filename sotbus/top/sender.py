@@ -23,16 +23,18 @@ class Sender:
         self.name = name
         self.handle = ""
         self._bus: aio.Bus | None = None
-        self._opening = asyncio.Lock()
+        self._in_order = asyncio.Lock()
 
     async def send(self, address: str, text: str) -> Sent:
         """*Errors*: as :meth:`sotbus.Bus.send`."""
-        return await (await self._opened()).send(address, text)
+        async with self._in_order:
+            return await (await self._opened()).send(address, text)
 
     async def reply(self, message_id: str, text: str) -> Sent:
         """Reply in the thread of a message that this sender received. *Errors*: as :meth:`sotbus.Bus.reply`."""
         received = Message("", "", "", "", "", False, {"sotbus": {"id": message_id, "origin": {}}})
-        return await (await self._opened()).reply(received, text)
+        async with self._in_order:
+            return await (await self._opened()).reply(received, text)
 
     async def mark_read(self, shown: int) -> None:
         """Mark its mail as read, unless there is more of it than the ``shown`` unread messages."""
@@ -48,17 +50,16 @@ class Sender:
             await self._bus.aclose()
 
     async def _opened(self) -> aio.Bus:
-        async with self._opening:
-            number = 1
-            while self._bus is None:
-                try:
-                    name = self.name if number == 1 else f"{self.name}-{number}"
-                    self._bus = await aio.open_bus(name, notify=lambda _note: None)
-                except SlotTaken:
-                    if (number := number + 1) > MOST_NAMES:
-                        raise
-            self.handle = self._bus.handle
-            return self._bus
+        number = 1
+        while self._bus is None:
+            try:
+                name = self.name if number == 1 else f"{self.name}-{number}"
+                self._bus = await aio.open_bus(name, notify=lambda _note: None)
+            except SlotTaken:
+                if (number := number + 1) > MOST_NAMES:
+                    raise
+        self.handle = self._bus.handle
+        return self._bus
 
 
 class _NotAllShown(Exception):

@@ -141,7 +141,7 @@ def report(overview: Overview) -> list[str]:
     table = Table(sessions)
     lines = [f"{shown(overview.node)}: {headline(overview)}", "", table.heading.text]
     for one in sessions:
-        lines += (line.text for line in table.lines(one))
+        lines += [table.lines(one)[0].text, *([f"    {shown(one.why)}"] if one.why else ())]
         lines += [f"    hint: {shown(one.hint)}"] if one.hint else []
     lines += ["", links_line(overview.links)]
     return lines + [line.text for event in overview.events for line in event_lines(event, now_s)]
@@ -156,9 +156,18 @@ def in_threads(messages: Iterable[PastMessage]) -> list[PastMessage]:
     return [one for thread in threads.values() for one in thread]
 
 
+def names_by_address(sessions: Iterable[Session]) -> dict[str, str]:
+    """What to call each session in a sentence."""
+    return {one.address: f"{name_of(one)} on {shown(one.box)}" for one in sessions}
+
+
+def sender_of(one: PastMessage, names: Mapping[str, str]) -> str:
+    return names.get(one.sender) or shown(one.from_)
+
+
 def message_lines(one: PastMessage, names: Mapping[str, str]) -> list[Line]:
     """A heading, then the text behind a bar, so that it cannot imitate a heading. :param names: by address."""
-    who = f"to {names.get(one.to, one.to)}" if one.to else f"from {names.get(one.sender, one.from_)}"
+    who = f"to {names.get(one.to, one.to)}" if one.to else f"from {sender_of(one, names)}"
     marks = "".join(f" [{mark}]" for mark in ("unread", "expired") if one.get(mark))
     indent = "  " if one.re else ""
     heading = Line(shown(f"{indent}{one.at} {'reply ' * bool(one.re)}{who}{marks}"), "bold")

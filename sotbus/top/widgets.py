@@ -4,22 +4,21 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
+from functools import lru_cache
 from itertools import accumulate
 from typing import TYPE_CHECKING, Generic, TypeVar
 
-from rich.cells import chop_cells
+from rich.cells import cell_len, set_cell_size
+from rich.console import Console
 from rich.segment import Segment
 from rich.style import Style
-from textual import events
+from rich.text import Text
 from textual.geometry import Region, Size
 from textual.scroll_view import ScrollView
 from textual.strip import Strip
 from textual.widget import Widget
-from textual.widgets import Input
 
-from sotbus.cli.layout import cells
-from sotbus.top.tables import Line, clipped
-from sotbus.wire.message import shown
+from sotbus.top.tables import Line
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Iterable, Sequence
@@ -29,30 +28,28 @@ T = TypeVar("T")
 MARGIN = 2
 """Columns before each line of a list, for the selection mark."""
 
-NEWLINE = "↵"
-"""Stands for a pasted line break in the one-line prompt."""
-
-_CONTINUED = re.compile(r" *(?:│ )?")
+_CONTINUED = re.compile(r"^ {0,9}(?:│ )?")
 """The start of a line that its continuation lines repeat."""
+
+_CONSOLE = Console()
 
 
 def wrapped(lines: Iterable[Line], width: int) -> list[Line]:
     """Break lines between words, and words that are longer than a line."""
-    found = []
-    for text, style in lines:
-        head = _CONTINUED.match(text)[0][: width // 2]  # type: ignore[index]  # the pattern matches any text
-        room, rest = max(2, width - len(head)), text[len(head) :]
-        while cells(rest) > room:
-            part = chop_cells(rest[: 2 * room], room)[0]
-            part = part[: part.rfind(" ") + 1] or part
-            found.append(Line(head + part.rstrip(), style))
-            rest = rest[len(part) :]
-        found.append(Line(head + rest, style))
-    return found
+    return [Line(part, style) for text, style in lines for part in _parts(text, width)]
+
+
+@lru_cache(4096)  # each refresh and each key draws the same messages again
+def _parts(text: str, width: int) -> list[str]:
+    rest = _CONTINUED.sub("", text, count=1)
+    head = text[: len(text) - len(rest)]
+    return [head + part.plain.rstrip() for part in Text(rest).wrap(_CONSOLE, max(2, width - len(head)))]
 
 
 def _strip(text: str, style: Style, width: int) -> Strip:
-    return Strip([Segment(clipped(text, width), style)]).adjust_cell_length(width, style)
+    if cell_len(text) > width:
+        text = set_cell_size(text, max(0, width - 1)) + "…"
+    return Strip([Segment(text, style)]).adjust_cell_length(width, style)
 
 
 class Lines(Widget):
@@ -87,6 +84,7 @@ class Items(ScrollView, Generic[T], can_focus=False):
         self._lines_of: Callable[[T], Sequence[Line]] = lambda _: ()
         self._key_of: Callable[[T], Hashable] = id
         self._at = 0  # the selected line
+        self.chosen: Hashable = None  # the key of the item that was selected last, even while it is missing
 
     @property
     def text_width(self) -> int:
@@ -96,6 +94,11 @@ class Items(ScrollView, Generic[T], can_focus=False):
     def selected(self) -> T | None:
         return self.items[self._index(self._at)] if self.items else None
 
+    @property
+    def visible_items(self) -> Sequence[T]:
+        top = round(self.scroll_y)
+        return self.items[self._index(top) : self._index(top + self.size.height - 1) + 1]
+
     def show(
         self,
         items: Sequence[T],
@@ -103,18 +106,22 @@ class Items(ScrollView, Generic[T], can_focus=False):
         lines_of: Callable[[T], Sequence[Line]],
         key_of: Callable[[T], Hashable],
     ) -> None:
-        """Replace the items. The selection stays on the item with the same key, or else at the same height."""
-        key = None if self.selected is None else self._key_of(self.selected)
+        """Replace the items. The selection stays on the ``chosen`` one, or else at the same height."""
         within, below_top = self._at - self._starts[self._index(self._at)], self._at - round(self.scroll_y)
         self.items, self._lines_of, self._key_of = items, lines_of, key_of
         self._starts = list(accumulate(heights, initial=0))
         self.virtual_size = Size(self.text_width, self._starts[-1])
-        index = next((index for index, one in enumerate(items) if key_of(one) == key), None)
+        index = next((index for index, one in enumerate(items) if key_of(one) == self.chosen), None)
         line = self._at if index is None else min(self._starts[index] + within, self._starts[index + 1] - 1)
         if line != self._at:
             self.scroll_to(y=line - below_top, animate=False, immediate=True)
         self._at = max(0, min(line, self._starts[-1] - 1))
         self.refresh()
+
+    def clear(self) -> None:
+        """Remove the items. The first of the next ones is selected, until the selection is moved."""
+        self.items, self._starts, self._at, self.chosen = (), [0], 0, None
+        self.scroll_to(y=0, animate=False, immediate=True)
 
     def move(self, lines: int) -> None:
         """Move the selection by at least this many lines. It only stops inside an item that does not fit the screen."""
@@ -126,7 +133,7 @@ class Items(ScrollView, Generic[T], can_focus=False):
             start, end = self._span(line := end)
         if end - start > self.size.height:
             start, end = line, line + 1
-        self._at = start
+        self._at, self.chosen = start, self._key_of(self.items[self._index(start)])
         self.scroll_to_region(Region(0, start, 1, end - start), animate=False, immediate=True)
         self.refresh()
 
@@ -146,21 +153,3 @@ class Items(ScrollView, Generic[T], can_focus=False):
     def _span(self, line: int) -> tuple[int, int]:
         index = self._index(line)
         return self._starts[index], self._starts[index + 1]
-
-
-class Prompt(Input):
-    """A one-line editor that keeps all lines of a paste. Textual's own drops all but the first."""
-
-    DEFAULT_CSS = "Prompt { display: none; }"
-
-    def __init__(self) -> None:
-        super().__init__(compact=True, select_on_focus=False)
-        self.cursor_blink = False
-
-    @property
-    def text(self) -> str:
-        return self.value.replace(NEWLINE, "\n")
-
-    def on_paste(self, event: events.Paste) -> None:
-        event.prevent_default().stop()
-        self.replace(shown(re.sub(r"\r\n?|\n", NEWLINE, event.text).expandtabs(4)), *self.selection)

@@ -91,11 +91,11 @@ class Claude(Session):
     def hook_environ(self):
         return {self.variable: self.conversation, "CLAUDE_PROJECT_DIR": str(self.home), **self.extra}
 
-    def show(self, busy):
+    def show(self, busy, status="busy"):
         pid, folder = self.agent.process.pid, self.desk.nodes.base / ".claude/sessions"
         folder.mkdir(parents=True, exist_ok=True)
         state = {"pid": pid, "procStart": start_ticks(pid), "pidDomain": _pid_domain(), "sessionId": self.conversation}
-        (folder / "new").write_text(json.dumps({**state, "status": "busy" if busy else "idle"}))
+        (folder / "new").write_text(json.dumps({**state, "status": status if busy else "idle"}))
         (folder / "new").rename(folder / f"{pid}.json")
 
     def watch(self):

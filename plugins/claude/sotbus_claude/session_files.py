@@ -96,14 +96,15 @@ def _session(folder: str, pid: int, domain: str) -> HarnessSession | None:
     if not state:
         return None
     conversation, start = _text(state, "sessionId"), _text(state, "procStart")
-    pane = _text(state, "tmux").rpartition(".")[2]
+    pane, status = _text(state, "tmux").rpartition(".")[2], _text(state, "status")
     return HarnessSession(
         conversation,
         pid,
         start,
         label=_text(state, "name"),
-        busy=BUSY.get(_text(state, "status")),
+        busy=BUSY.get(status),
         pane=pane if pane.startswith("%") else "",
+        waiting=status == "waiting" if status in BUSY else None,
     )
 
 

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from sotbus.node.send.outgoing import Dispatch, Outgoing
     from sotbus.node.send.routing import Router
     from sotbus.node.wake.loop import WakeLoop
+    from sotbus.wire.fields import Result
     from sotbus.wire.results import NodeStatus, Session
 
 PAGE_BYTES = 700_000
@@ -70,7 +71,8 @@ class OverviewService:
         listed = await list_nodes(links, nodes, deadline - GRACE_S, wanted=Filter(LIVE), states=True)
         remote = (row for node in nodes for row in listed[node].rows)
         rows = list(with_remote((one.row for one in local), remote, self._box_of))
-        page = _page(rows[skip:])
+        page, events = _page(rows[skip:]), [*_problems(status, listed), *self.events.recent()]
+        _escape_surrogates(*page, *events)
         return Overview(
             node=status.node,
             pid=status.pid,
@@ -78,7 +80,7 @@ class OverviewService:
             more=skip + len(page) < len(rows),
             links=status.links,
             messages=self._filed + self._sessions.unread.handle_lines,
-            events=[*_problems(status, listed), *self.events.recent()],
+            events=events,
         )
 
     async def history(self, address: str, deadline: float) -> History:
@@ -104,6 +106,14 @@ def _page(rows: list[Session]) -> list[Session]:
     while len(rows) > 1 and len(json.dumps(rows)) > PAGE_BYTES:
         rows = rows[: len(rows) // 2]
     return rows
+
+
+def _escape_surrogates(*results: Result) -> None:
+    """The registry and paths can have text that is not valid Unicode, which a frame cannot carry."""
+    for result in results:
+        for key, value in result.items():
+            if isinstance(value, str) and not value.isascii():
+                result[key] = value.encode("utf-8", "backslashreplace").decode()
 
 
 def _problems(status: NodeStatus, listed: Mapping[str, Listing]) -> Iterator[Event]:

@@ -39,6 +39,8 @@ MAX_TEXT = 300
 PARKED_S = 30.0
 """How often all closed conversations are checked for mail that another process filed. There may be thousands."""
 
+PARKED_HINT = "resume it in its agent, and type a prompt if it stays parked"
+
 
 class Local(NamedTuple):
     """A row whose mailboxes this node can read. ``session`` is set if this node is the one that wakes it."""
@@ -101,11 +103,11 @@ class LocalSessions:
                 row.update(harness=text_of(entry, "harness")[:MAX_TEXT], state=declared_state(entry))
 
     def _states(self, agents: Mapping[str, Any]) -> Callable[[Known], str]:
-        shown = {(one.pid, one.conversation.lower()): one.busy for one in self._recipients.shown()}
+        shown = {(one.pid, one.conversation.lower()): one for one in self._recipients.shown()}
 
         def state_of(one: Known) -> str:
-            busy = shown.get((one.process.pid if one.process else 0, one.instance.uuid))
-            return self._activity.state(one, self._mail.last_record(one), own_entry(one, agents), busy)
+            seen = shown.get((one.process.pid if one.process else 0, one.instance.uuid))
+            return self._activity.state(one, self._mail.last_record(one), own_entry(one, agents), seen)
 
         return state_of
 
@@ -120,7 +122,8 @@ class LocalSessions:
             if not one.ended and str(one.instance) not in live:
                 local = self._session(one, agents, PARKED)
                 if local.row.unread and outcome_of(one.instance, directory) is not None:
-                    local.row["why"] = "the conversation is closed; it gets its mail when it is resumed"
+                    why = "the conversation was closed; it gets its mail once it is resumed"
+                    local.row.update(why=why, label=one.label or one.handle, hint=PARKED_HINT)
                     found[local.row.id] = one, local
         self._parked = [one for one, _ in found.values()]
         return [local for _, local in found.values()]

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from sotbus.comm.session.record import Record
     from sotbus.node.recipients.instances import Known
     from sotbus.plugin.base_harness import BaseHarness
+    from sotbus.plugin.protocols import HarnessSession
 
 STOP_S = 60.0
 """How long the registry's ``stop_at`` mark keeps wakes away."""
@@ -70,13 +71,18 @@ class Activity:
         is_ending = message.stamp(now - STOP_S) <= text_of(entry, "stop_at") <= message.stamp(now + 1)
         return "finishing its turn" if is_ending else ""
 
-    def state(self, session: Known, record: Record | None, entry: Mapping[str, Any] | None, busy: bool | None) -> str:
-        """A live session's work state, for people. :param busy: its harness's status, if the caller has it.
+    def state(
+        self, session: Known, record: Record | None, entry: Mapping[str, Any] | None, shown: HarnessSession | None
+    ) -> str:
+        """A live session's work state, for people. :param shown: as its harness's files show it, if they do.
 
         An agent that declared ``blocked`` or ``done`` keeps that state after its turn, although it can be woken.
         """
         declared = declared_state(entry)
         reported = (record.activity if record is not None else "") or declared
+        busy, waiting = (shown.busy, shown.waiting) if shown else (None, None)
+        if waiting or (busy and waiting is False and reported == BLOCKED):  # no hook reports that a dialog is answered
+            return BLOCKED if waiting else WORKING
         if busy is None and reported in REASONS:
             busy = self._harness_status(session, record)
         if busy is False and reported in REASONS:  # the turn was interrupted, which no hook reports

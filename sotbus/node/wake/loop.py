@@ -64,6 +64,7 @@ OBSTACLE_S = 30.0
 """How long a waker's explanation is reused. Asking for one may start a process."""
 
 NO_WAKER = "no waker can reach it"
+UNREACHABLE = "nothing can wake it now", "type a prompt into it, or run 'sotbus doctor'"
 
 BUSY_HINTS = {
     WORKING: "it is told of its mail after a tool call, or when its turn ends",
@@ -320,14 +321,14 @@ class WakeLoop:
             return f"not woken: {why}", ""
         if not session.harness:
             return "not woken: not an agent", "it reads its mail with 'sotbus poll'"
-        at, problem, hint = self._obstacles.get(key, (-math.inf, why, "run 'sotbus doctor'"))
+        at, problem, hint = self._obstacles.get(key, (-math.inf, *UNREACHABLE))
         if at + OBSTACLE_S < trio.current_time() < deadline:
             self._obstacles[key] = trio.current_time(), problem, hint
             record = self._mail.last_record(session)
             with trio.move_on_after(1.0):
                 try:
                     await self._first_waker(session, record.transcript if record else "")
-                    problem, hint = why, "run 'sotbus doctor'"
+                    problem, hint = UNREACHABLE
                 except SotbusError as error:
                     problem, hint = str(error), error.hint
                 self._obstacles[key] = trio.current_time(), problem, hint

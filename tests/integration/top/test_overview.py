@@ -38,6 +38,17 @@ def test_an_agent_is_followed_through_its_turn_and_its_mail(desk, harness):
     assert not {"unread", "why", "oldest_s"} & row(nodes, handle=handle).keys()
 
 
+def test_claude_works_again_as_soon_as_its_dialog_is_answered(desk):
+    agent = desk.claude(conversation(1))
+    agent.begin_turn()
+    agent.hook("blocked")
+    agent.show(busy=True, status="waiting")
+    desk.send(conversation(1), "hello")
+    row(desk.nodes, id=conversation(1), state="blocked", why="not woken: waiting for user input")
+    agent.show(busy=True)
+    row(desk.nodes, id=conversation(1), state="working", why="not woken: working")
+
+
 def test_each_reason_for_unread_mail_is_named(desk):
     nodes = desk.nodes
     woken, quiet, closed = (desk.claude(conversation(n), f"p{n}") for n in (1, 2, 3))
@@ -49,7 +60,7 @@ def test_each_reason_for_unread_mail_is_named(desk):
     woken.expect_wake()
     row(nodes, id=conversation(1), why="woken just now, but has not read its mail")
     row(nodes, id=conversation(2), why="not woken: quiet or expired mail")
-    assert "resumed" in row(nodes, id=conversation(3), state="parked", unread=1)["why"]
+    assert "resumed" in row(nodes, id=conversation(3), state="parked", unread=1, label="p3-vm")["why"]
     assert until(lambda: row(nodes, id=conversation(4), unread=1).get("hint"))
     assert conversation(5) not in json.dumps(overview(nodes)), "a closed conversation without mail is left out"
 
@@ -142,7 +153,7 @@ def test_sessions_that_do_not_fit_one_response_come_in_pages(nodes):
 def test_once_prints_plain_text_and_needs_no_textual(linked, tmp_path):
     site, _ = linked
     site.agent("ann")
-    site.amend("ann", summary="[bold]a\x1b[2J\nb")
+    site.amend("ann", summary="[bold]a\x1b[2J\nb\ud800")
     service = site.agent()
     service.ok("service", "register", "builds")
     site.agent("bob").send("builds")
@@ -153,8 +164,8 @@ def test_once_prints_plain_text_and_needs_no_textual(linked, tmp_path):
     title, _, heading, down, why, ann, *_ = done.stdout.splitlines()
     assert title == "ann.vm: 2 sessions, 1 service: 0 working, 0 blocked, 1 with unread mail"
     assert heading.split() == ["NAME", "BOX", "HARNESS", "STATE", "UNREAD", "OLDEST", "SUMMARY"]
-    assert (down.split()[:5], why) == (["builds", "vm", "service", "down", "1"], "  └ the service is down")
-    assert ann.split() == ["@ann", "vm", "claude", "idle", "0", r"[bold]a\x1b[2J\x0ab"]
+    assert (down.split()[:5], why) == (["builds", "vm", "service", "down", "1"], "    the service is down")
+    assert ann.split() == ["@ann", "vm", "claude", "idle", "0", r"[bold]a\x1b[2J\x0ab\ud800"]
 
 
 @pytest.mark.parametrize(

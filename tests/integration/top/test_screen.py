@@ -2,6 +2,8 @@
 
 import asyncio
 import functools
+import json
+import signal
 import time
 from contextlib import asynccontextmanager
 
@@ -160,6 +162,8 @@ async def test_a_long_message_can_be_read_to_its_end(boxes):
     async with top() as screen:
         await screen.shows("> @api")
         await screen.press("enter")
+        await screen.shows("line 0.")
+        await screen.press("end")
         await screen.shows("more characters; 'sotbus log' shows all")
         await screen.press("home")
         text = await screen.shows("│ first", "line 0.")
@@ -178,16 +182,18 @@ async def test_send_then_reply_to_the_answer_in_its_thread(boxes):
         await screen.shows("You have no mail")
         await screen.press("s")
         await screen.shows("Send to @train on gpu:", "enter send  esc cancel")
-        await screen.enter("how far?\r\n[b]two[/b]")
-        await screen.shows(f"delivered -> {train.id[:8]}")
+        await screen.enter("how far?\r\n\t[b]two[/b]↵")
+        await screen.shows("delivered -> @train on gpu")
         (asked,) = train.mail()
-        assert (asked["msg"], asked["sotbus"]["origin"]["label"]) == ("how far?\n[b]two[/b]", "top-vm")
+        assert (asked["msg"], asked["sotbus"]["origin"]["label"]) == ("how far?\n\t[b]two[/b]↵", "top-vm")
         answer = train.json("reply", asked["sotbus"]["id"], "half way")
-        await screen.shows("(you)", "press r to read it")
+        await screen.shows("(you)", "press r to open your mail")
         await screen.press("r")
-        await screen.shows("│ half way", ">   20", without=["[unread]"])
+        await screen.shows("│ half way", ">   20", without=["unread]"])
+        await screen.press("s")
+        await screen.shows("This is your own mail")
         await screen.press("r")
-        await screen.shows("Reply to train")
+        await screen.shows("Reply to @train on gpu:")
         await screen.enter("thanks")
         await screen.shows("delivered ->", "│ thanks")
         (thanks,) = train.mail()
@@ -207,7 +213,7 @@ async def test_answering_another_sessions_mail_is_a_new_message_in_the_users_own
         await screen.press("enter")
         await screen.shows("│ may I?")
         await screen.press("r")
-        await screen.shows("New message from you to web")
+        await screen.shows("New message from you to @web on vm:")
         await screen.enter("yes")
         await screen.shows("delivered ->")
     (line,) = web.mail()
@@ -224,7 +230,7 @@ async def test_it_survives_a_node_restart_and_a_failed_send_keeps_its_text(boxes
         await screen.shows("NOT UPDATED", "the node is not running", "hint: ", "> @api")
         await screen.press("s")
         await screen.enter("precious words")
-        await screen.shows("FAILED: ", "precious words")
+        await screen.shows("FAILED -> @api", "precious words")
         here.start()
         here.until_linked()
         await screen.shows("Traffic", without=["NOT UPDATED"])
@@ -263,3 +269,57 @@ async def test_any_terminal_size_can_be_drawn(boxes):
             for size in ((1, 1), (10, 4), (200, 60), (80, 24)):
                 await screen.pilot.resize_terminal(*size)
         await screen.shows("> @api", KEYS[SESSIONS])
+
+
+@with_asyncio
+async def test_own_mail_is_read_only_once_all_of_it_has_been_on_the_screen(boxes):
+    here, _ = boxes
+    api = here.agent("api")
+    async with top() as screen:
+        await screen.shows("> @api")
+        await screen.press("s", "x", "enter")
+        await screen.shows("(you)")
+        for number in range(12):
+            api.ok("send", "@top-vm", f"news {number}.")
+        await screen.shows("   12 ")
+        await screen.press("r")
+        await screen.shows("12 unread", "news 0.", without=["news 11."])
+        api.ok("send", "@top-vm", "the last")
+        await screen.shows("13 unread", without=["the last"])
+        await screen.press("end")
+        await screen.shows("the last", "(latest 14)")
+
+
+@with_asyncio
+async def test_equal_messages_are_told_apart(boxes):
+    here, _ = boxes
+    here.agent("docs")
+    with here.inbox("docs").open("a") as file:
+        for sender in ("api", "web", "web"):
+            print(json.dumps({"from": sender, "to": "docs", "msg": "done", "ts": "2026-01-01T00:00:00Z"}), file=file)
+    async with top() as screen:
+        await screen.shows("> @docs")
+        await screen.press("enter")
+        await screen.shows("from @api", "> 2026-01-01T00:00:00Z from @web")
+        await screen.press("up", "up", "r")
+        await screen.shows("New message from you to @api:")
+
+
+@with_asyncio
+async def test_a_silent_node_is_reported_and_quitting_does_not_drop_a_message(boxes, monkeypatch):
+    here, _ = boxes
+    api = here.agent("api")
+    monkeypatch.setattr("sotbus.top.app.WAITING_S", 0.1)
+    async with top() as screen:
+        await screen.shows("> @api")
+        await screen.press("s", "a", "enter")
+        await screen.shows("delivered ->")
+        here.process.tell(signal.SIGSTOP)
+        try:
+            await screen.shows("NOT UPDATED", "waiting for the node")
+            await screen.press("s", "b", "enter", "q")
+            await screen.shows("still being sent")
+        finally:
+            here.process.tell(signal.SIGCONT)
+        await screen.shows("delivered ->")
+    assert [line["msg"] for line in api.mail()] == ["a", "b"]

@@ -1,9 +1,11 @@
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
+from rich.cells import cell_len
 
 from sotbus.cli.layout import cells
 from sotbus.node.overview.sessions import with_remote
+from sotbus.top.prompt import Prompt
 from sotbus.top.tables import Line, age, clipped, in_threads, traffic_line
 from sotbus.top.widgets import wrapped
 from sotbus.wire.results import Listed, PastMessage, Session
@@ -18,10 +20,12 @@ def test_a_clipped_text_fits_and_shows_that_it_was_clipped(text, width):
     assert short == text or (short.endswith("…") and text.startswith(short[:-1]))
 
 
-@given(TEXTS, st.integers(8, 40))
+@given(st.text("ab 日é✔\ufe0f\u0301", max_size=60), st.integers(8, 40))
+@example("e" + "\u0301" * 300 + "x" * 100, 77)
+@example("✔\ufe0f" * 10 + "x" * 55 + "0123456789", 77)
 def test_wrapping_loses_nothing_and_keeps_the_bar(text, width):
     lines = [line.text for line in wrapped([Line(f"│ {text}")], width)]
-    assert all(cells(line) <= width and line.startswith("│") for line in lines)
+    assert all(cell_len(line) <= width and line.startswith("│") for line in lines)
     assert "".join(line[1:] for line in lines).replace(" ", "") == text.replace(" ", "")
 
 
@@ -54,3 +58,20 @@ def test_on_a_shared_folder_a_session_has_one_row_with_its_state_and_its_mail():
 def test_a_peer_that_reports_no_states_is_shown_by_what_it_does_report():
     peers = [listed("instance", f"{busy}@u.old", busy=busy) for busy in (True, False, None)]
     assert [row.state for row in with_remote([], peers, str)] == ["working", "idle", "live"]
+
+
+@pytest.mark.parametrize(
+    ("keys", "expected"),
+    [
+        ("left left backspace", "one ▏wo"),
+        ("ctrl+a right delete", "o▏e two"),
+        ("home left backspace end right delete f5", "one two▏"),
+        ("ctrl+w", "one ▏"),
+        ("left ctrl+u", "▏o"),
+    ],
+)
+def test_editing_keys(keys, expected):
+    prompt = Prompt("?", before="one two")
+    for key in keys.split():
+        prompt.edit(key)
+    assert prompt.around_cursor(40) == expected

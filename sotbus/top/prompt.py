@@ -1,0 +1,59 @@
+"""A line editor without a widget of its own.
+
+Textual's Input gets its keys through the focus, which moves asynchronously: keys that arrive together, as over ssh, can
+run as commands instead. It also drops all but the first line of a paste.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from sotbus.wire.message import shown
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from sotbus.bus.values import Sent
+
+CURSOR = "▏"
+
+
+@dataclass(eq=False)
+class Prompt:
+    """A text that is being written: a message that ``deliver`` sends to ``recipient``, or else the filter."""
+
+    question: str
+    deliver: Callable[[str], Awaitable[Sent]] | None = None
+    recipient: str = ""
+    before: str = ""
+    after: str = ""
+
+    @property
+    def text(self) -> str:
+        return self.before + self.after
+
+    def insert(self, text: str) -> None:
+        """A terminal sends the line breaks of a paste as carriage returns."""
+        self.before += re.sub(r"\r\n?", "\n", text)
+
+    def edit(self, key: str) -> None:
+        """Apply an editing key; others do nothing."""
+        before, after = self.before, self.after
+        self.before, self.after = {
+            "left": (before[:-1], before[-1:] + after),
+            "right": (before + after[:1], after[1:]),
+            "home": ("", before + after),
+            "end": (before + after, ""),
+            "backspace": (before[:-1], after),
+            "delete": (before, after[1:]),
+            "ctrl+u": ("", after),
+            "ctrl+w": (before[: before.rstrip().rfind(" ") + 1], after),
+        }.get({"ctrl+a": "home", "ctrl+e": "end"}.get(key, key), (before, after))
+
+    def around_cursor(self, most: int) -> str:
+        """At most this many characters before the cursor and a quarter as many after it, as plain text."""
+        before, after = (shown(part.replace("\n", "↵")) for part in (self.before[-most - 1 :], self.after[:most]))
+        before = before if len(before) <= most else f"…{before[-most:]}"
+        return before + CURSOR + (after if len(after) <= most // 4 else f"{after[: most // 4]}…")
