@@ -1,4 +1,4 @@
 """``sotbus top``: every session of the linked boxes on one screen (docs/top.md).
 
-Only :mod:`sotbus.top.app` and :mod:`sotbus.top.widgets` need Textual.
+:mod:`sotbus.top.tables`, which ``--once`` prints, does not need Textual.
 """

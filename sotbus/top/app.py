@@ -1,21 +1,21 @@
-"""The screen of ``sotbus top``: what it shows, and what the keys do."""
+"""The screen of ``sotbus top``: its state, its refreshes and its keys."""
 
 from __future__ import annotations
 
 import asyncio
 import sys
 import time
-from collections import Counter, deque
+from collections import deque
 from contextlib import suppress
 from functools import partial
-from itertools import starmap
-from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from textual.app import App
 from textual.binding import Binding
 
 from sotbus.errors import SotbusError
-from sotbus.top import tables
+from sotbus.top import pages, tables
+from sotbus.top.pages import Entry, error_lines
 from sotbus.top.prompt import Prompt
 from sotbus.top.tables import Line, name_of
 from sotbus.top.widgets import MARGIN, Items, Lines, wrapped
@@ -44,9 +44,6 @@ KEYS = {
 
 RATES_KEPT = 300
 
-EVENT_LINES = 4
-"""Lines for recent failures below the sessions. The failures page has all of them."""
-
 IDLE_FACTOR = 4
 """A refresh is followed by a pause at least this many times as long, so that a slow node is not kept busy."""
 
@@ -56,14 +53,6 @@ WAITING_S = 6.0
 """After how long without a response the screen says so. A silent peer delays one by less."""
 
 PROMPT_CHARACTERS = 200
-
-
-class Entry(NamedTuple):
-    """An item of the threads or the failures page."""
-
-    key: Hashable
-    lines: list[Line]
-    message: PastMessage | None = None
 
 
 class Top(App[int]):
@@ -153,7 +142,7 @@ class Top(App[int]):
             else:
                 self._note_seen()
         except SotbusError as error:
-            self._status = _error_lines(error)
+            self._status = error_lines(error)
 
     def _is_me(self, one: Session) -> bool:
         return one.local and bool(one.handle) and one.handle == self._sender.handle
@@ -170,13 +159,13 @@ class Top(App[int]):
         foot: list[Line] = []
         if self._trouble is not None:
             since = f"NOT UPDATED for {tables.age(time.monotonic() - self._overview_at)}: " if overview else ""
-            head += wrapped(_error_lines(self._trouble, since), width)
+            head += wrapped(error_lines(self._trouble, since), width)
         elif overview is not None:
             head += [Line(tables.traffic_line(list(self._rates), width)), Line(tables.links_line(overview.links))]
         if overview is not None:
             draw = {SESSIONS: self._sessions, THREADS: self._threads, FAILURES: self._failures}[self._page]
             heading, foot = draw(overview)
-            head += [Line("─" * width, "dim"), Line(" " * MARGIN + heading.text, heading.style)]
+            head += [pages.rule(width), Line(" " * MARGIN + heading.text, heading.style)]
         foot += wrapped(self._status, width)[:4]
         keys = KEYS[self._page]
         if (prompt := self._prompt) is not None:
@@ -204,7 +193,7 @@ class Top(App[int]):
         try:
             await self._sender.mark_read(count)
         except SotbusError as error:
-            self._status = _error_lines(error)
+            self._status = error_lines(error)
 
     def _sessions(self, overview: Overview) -> tuple[Line, list[Line]]:
         if (me := self._me()) is not None:
@@ -212,35 +201,16 @@ class Top(App[int]):
         sessions, width = tables.in_order(overview.sessions, self._wanted), self.size.width
         table = tables.Table(sessions, width)
         self._items.show(sessions, (1 + bool(one.why) for one in sessions), table.lines, lambda one: one.address)
-        one = self._items.selected
-        if one is None:
-            about = [
-                Line("No session matches." if self._wanted else "No sessions. Start an agent, or run 'sotbus join'.")
-            ]
-        else:
-            label = one.label if one.label != one.handle else ""
-            about = [Line(shown(f"address: {one.address}  {label}"))]
-            summary = one.summary if one.local else f"Its summary and unread mail (?) are only visible on {one.box}."
-            for text in filter(None, (summary, one.hint and f"hint: {one.hint}")):
-                about += wrapped([Line(shown(text))], width)[:2]
-        now_s = time.time()
-        recent = [line for event in overview.events[:EVENT_LINES] for line in tables.event_lines(event, now_s)]
+        nobody = "No session matches." if self._wanted else "No sessions. Start an agent, or run 'sotbus join'."
+        about = [Line(nobody)] if (one := self._items.selected) is None else pages.details(one, width)
         filtered = f"filter: {shown(self._wanted)} ({len(sessions)} of {len(overview.sessions)}; esc clears)"
-        rules = (
-            _rule(filtered if self._wanted else "", width),
-            _rule(f"Recent failures ({len(overview.events)})", width),
-        )
-        return table.heading, [rules[0], *about, *([rules[1], *recent[:EVENT_LINES]] if recent else ())]
+        rule = pages.rule(width, filtered if self._wanted else "")
+        return table.heading, [rule, *about, *pages.latest_failures(overview.events, width)]
 
     def _threads(self, overview: Overview) -> tuple[Line, list[Line]]:
         assert self._opened is not None
-        messages, names = self._messages or [], self._names(overview)
-        copies: Counter[Hashable] = Counter()
-        entries = []
-        for one in messages:
-            copies[key := (one.id, one.at, one.from_, one.text)] += 1
-            entries.append(Entry((key, copies[key]), tables.message_lines(one, names), one))
-        self._show_entries(entries)
+        messages = self._messages or []
+        self._show_entries(pages.thread_entries(messages, self._names(overview)))
         count = "loading" if self._messages is None else f"latest {len(messages)}" if messages else "no messages"
         if unread := sum(one.unread for one in messages):
             count += f", {unread} unread" + ("" if self._is_me(self._opened) else "; reading here leaves them unread")
@@ -251,11 +221,8 @@ class Top(App[int]):
         return tables.names_by_address(one for one in overview.sessions if one.address in mentioned)
 
     def _failures(self, overview: Overview) -> tuple[Line, list[Line]]:
-        now_s, failures = time.time(), overview.events
-        lines = [tables.event_lines(one, now_s) for one in failures]
-        lines += ([Line(tables.links_line([link]))] for link in overview.links)
-        self._show_entries(starmap(Entry, enumerate(lines)))
-        return Line(f"Recent failures ({len(failures)}) and links", "bold"), []
+        self._show_entries(pages.failure_entries(overview))
+        return Line(f"Recent failures ({len(overview.events)}) and links", "bold"), []
 
     def _show_entries(self, entries: Iterable[Entry]) -> None:
         fitted = [one._replace(lines=wrapped(one.lines, self._items.text_width)) for one in entries]
@@ -361,7 +328,7 @@ class Top(App[int]):
         try:
             self._status = [Line(f"{(await deliver(prompt.text)).outcome} -> {prompt.recipient}", "green")]
         except SotbusError as error:
-            self._status = _error_lines(error, f"FAILED -> {prompt.recipient}: ")
+            self._status = error_lines(error, f"FAILED -> {prompt.recipient}: ")
             self.failed.append(prompt)
             self._prompt = self._prompt or self.failed.pop(0)
         self.sending.remove(prompt)
@@ -378,12 +345,3 @@ class Top(App[int]):
             self._items.chosen = self._left_at
             self.call_after_refresh(self._reveal)
         self._due.set()
-
-
-def _rule(title: str, width: int) -> Line:
-    return Line(f"── {title} ".ljust(width, "─") if title else "─" * width, "dim")
-
-
-def _error_lines(error: SotbusError, prefix: str = "") -> list[Line]:
-    hint = [Line(shown(f"hint: {error.hint}"))] if error.hint else []
-    return [Line(shown(f"{prefix}{error}"), "bold red"), *hint]

@@ -1,0 +1,66 @@
+"""The parts of the live screen that ``--once`` does not have, as lines of plain text."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from typing import TYPE_CHECKING, NamedTuple
+
+from sotbus.top import tables
+from sotbus.top.tables import Line
+from sotbus.top.widgets import wrapped
+from sotbus.wire.message import shown
+
+if TYPE_CHECKING:
+    from collections.abc import Hashable, Iterator, Mapping, Sequence
+
+    from sotbus.errors import SotbusError
+    from sotbus.wire.results import Event, Overview, PastMessage, Session
+
+EVENT_LINES = 4
+"""Lines for recent failures below the sessions. The failures page has all of them."""
+
+
+class Entry(NamedTuple):
+    """An item of the threads or the failures page."""
+
+    key: Hashable
+    lines: list[Line]
+    message: PastMessage | None = None
+
+
+def rule(width: int, title: str = "") -> Line:
+    return Line(f"── {title} ".ljust(width, "─") if title else "─" * width, "dim")
+
+
+def error_lines(error: SotbusError, prefix: str = "") -> list[Line]:
+    hint = [Line(shown(f"hint: {error.hint}"))] if error.hint else []
+    return [Line(shown(f"{prefix}{error}"), "bold red"), *hint]
+
+
+def details(one: Session, width: int) -> list[Line]:
+    """What the row of the selected session has no room for."""
+    lines = [Line(shown(f"address: {one.address}  {one.label if one.label != one.handle else ''}"))]
+    summary = one.summary if one.local else f"Its summary and unread mail (?) are only visible on {one.box}."
+    for text in filter(None, (summary, one.hint and f"hint: {one.hint}")):
+        lines += wrapped([Line(shown(text))], width)[:2]
+    return lines
+
+
+def latest_failures(events: Sequence[Event], width: int) -> list[Line]:
+    lines = [line for event in events[:EVENT_LINES] for line in tables.event_lines(event, time.time())]
+    return [rule(width, f"Recent failures ({len(events)})"), *lines[:EVENT_LINES]] if lines else []
+
+
+def thread_entries(messages: Sequence[PastMessage], names: Mapping[str, str]) -> Iterator[Entry]:
+    """Plain mail has no ID, so equal messages are numbered."""
+    copies: Counter[Hashable] = Counter()
+    for one in messages:
+        copies[key := (one.id, one.at, one.from_, one.text)] += 1
+        yield Entry((key, copies[key]), tables.message_lines(one, names), one)
+
+
+def failure_entries(overview: Overview) -> list[Entry]:
+    entries = [tables.event_lines(one, time.time()) for one in overview.events]
+    entries += ([Line(tables.links_line([link]))] for link in overview.links)
+    return [Entry(number, lines) for number, lines in enumerate(entries)]
