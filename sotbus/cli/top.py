@@ -11,8 +11,7 @@ from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.client.connection import RESPONSE_WAIT_S
 from sotbus.comm.autostart import ensure_node, node_of
-from sotbus.comm.client import Client
-from sotbus.comm.session import handles, membership
+from sotbus.comm.session import handles
 from sotbus.errors import EX_FAILED, SotbusError
 from sotbus.lean_json import dumps
 from sotbus.machine.installation import install_hint
@@ -29,11 +28,11 @@ def run_top(given: Namespace) -> int:
         output.out("\n".join(report(node_of(client).overview())))
     else:
         watchdog.stop()
-        return _show(client, name, given.every)
+        return _show(name, given.every)
     return 0
 
 
-def _show(client: Client, name: str, every_s: float) -> int:
+def _show(name: str, every_s: float) -> int:
     import asyncio
     import signal
 
@@ -58,12 +57,11 @@ def _show(client: Client, name: str, every_s: float) -> int:
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, app.exit, 128 + signal.SIGTERM)
         status = await app.run_async(mouse=False)  # so that the terminal's own text selection works
         if not app.sending:  # closing would wait for them
-            await sender.aclose()
+            await sender.aclose(lambda one: output.out(output.shown(f"unread, from {one.sender}: {one.text}")))
         return status
 
     status = asyncio.run(run())
     for prompt in (*app.sending, *app.failed):
         output.err(f"not confirmed, to {prompt.recipient}: {output.shown(prompt.text)}")
-    if sender.handle:  # nobody would read its mail
-        membership.leave(client, sender.handle)
+    sender.leave()
     return EX_FAILED if status is None else status

@@ -282,8 +282,10 @@ class Top(App[int]):
             self._turn_to(FAILURES)
         elif key == "escape" and self._page != SESSIONS:
             self._turn_to(SESSIONS)
-        elif key == "escape":
+        elif key == "escape" and self._wanted:
             self._wanted = ""
+            self._items.move(0)
+            self.call_after_refresh(self._reveal)
 
     def _open(self, one: Session) -> None:
         if one.local:

@@ -6,6 +6,7 @@ import time
 from collections import Counter
 from typing import TYPE_CHECKING, NamedTuple
 
+from sotbus.address import UUID
 from sotbus.top import tables
 from sotbus.top.tables import Line
 from sotbus.top.widgets import wrapped
@@ -48,7 +49,9 @@ def details(one: Session, width: int) -> list[Line]:
 
 
 def latest_failures(events: Sequence[Event], width: int) -> list[Line]:
-    lines = [line for event in events[:EVENT_LINES] for line in tables.event_lines(event, time.time())]
+    """With session IDs shortened, to leave room for the reason."""
+    whole = (line for event in events[:EVENT_LINES] for line in tables.event_lines(event, time.time()))
+    lines = [Line(UUID.sub(lambda found: f"{found[0][: tables.SHORT_ID]}…", text), style) for text, style in whole]
     return [rule(width, f"Recent failures ({len(events)})"), *lines[:EVENT_LINES]] if lines else []
 
 

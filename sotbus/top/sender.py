@@ -6,14 +6,22 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from sotbus import aio
+from sotbus.bus.program import client_maker
 from sotbus.bus.values import Message
+from sotbus.comm.session import membership
 from sotbus.errors import SlotTaken
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from sotbus.bus.values import Sent
 
 MOST_NAMES = 20
 """How many numbered handles are tried while other copies of top hold the earlier ones."""
+
+
+def _ignore(_: object) -> None:
+    """Output would disturb the screen."""
 
 
 class Sender:
@@ -45,16 +53,27 @@ class Sender:
         except _NotAllShown:
             pass
 
-    async def aclose(self) -> None:
+    async def aclose(self, show: Callable[[Message], object] = _ignore) -> None:
+        """Pass on the mail that is still unread, since the next run is another session. *Errors*: SotbusError."""
         if self._bus is not None:
-            await self._bus.aclose()
+            async with self._bus, self._bus.poll() as messages:
+                for one in messages:
+                    if one.unread:
+                        show(one)
+
+    def leave(self) -> None:
+        """Release the handle, if one was taken. *Errors*: SotbusError."""
+        if self.handle:
+            membership.leave(
+                client_maker(name=self.handle, comm_home=None, config=None, project=None, notify=_ignore)()
+            )
 
     async def _opened(self) -> aio.Bus:
         number = 1
         while self._bus is None:
             try:
                 name = self.name if number == 1 else f"{self.name}-{number}"
-                self._bus = await aio.open_bus(name, notify=lambda _note: None)
+                self._bus = await aio.open_bus(name, notify=_ignore)
             except SlotTaken:
                 if (number := number + 1) > MOST_NAMES:
                     raise

@@ -137,6 +137,11 @@ class Items(ScrollView, Generic[T], can_focus=False):
         self.scroll_to_region(Region(0, start, 1, end - start), animate=False, immediate=True)
         self.refresh()
 
+    def on_resize(self) -> None:
+        """The lines around the list come and go; keep the selection in view."""
+        if self.chosen is not None and self.selected is not None and self._key_of(self.selected) == self.chosen:
+            self.move(0)
+
     def render_line(self, y: int) -> Strip:
         line, width = y + round(self.scroll_y), self.size.width - 1
         if line >= self._starts[-1]:

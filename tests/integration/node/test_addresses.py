@@ -403,7 +403,7 @@ def test_without_a_node_a_session_reads_the_mail_of_its_id(bench: Bench) -> None
     assert agent.run("unread")[1] == "1 1\n"
     assert "kept" in agent.run("poll", CLAUDE_CODE_SESSION_ID=U)[1]
     status, _, errors = agent.run("send", U, "more")
-    assert (status, "hint: run 'sotbus serve' to start the node" in errors) == (1, True)
+    assert (status, "hint: run 'sotbus setup' to start the node" in errors) == (1, True)
 
 
 def test_a_session_that_holds_a_services_name_reads_its_mail(bench: Bench) -> None:

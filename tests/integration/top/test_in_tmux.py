@@ -48,10 +48,16 @@ def test_keys_that_arrive_together_send_to_the_right_sessions(terminal):
     assert "8;" not in terminal.tmux("capture-pane", "-p", "-e"), "NO_COLOR keeps the terminal's own colours"
     terminal.tmux("send-keys", "-l", "sgrüße; $(quit)\rsquick\r/web\rsfor web\r")
     terminal.shows("delivered -> @web")
+    web.send("top-vm", "an answer")
     terminal.tmux("send-keys", "q")
-    assert terminal.shows("exit status").split() == ["before", "exit", "status", "0"]
+    assert terminal.shows("exit status").strip().splitlines() == [
+        "before",
+        "unread, from web: an answer",
+        "exit status 0",
+    ]
     assert [[line["msg"] for line in one.mail()] for one in (api, web)] == [["grüße; $(quit)", "quick"], ["for web"]]
     assert set(site.registry()["agents"]) == {"api", "web"}, "its own handle is released"
+    assert not list(site.home.glob("self/*top-vm*")), "doctor would report its self file"
 
 
 def test_sigterm_restores_the_terminal(terminal):

@@ -83,12 +83,12 @@ async def test_everything_fits_one_screen_and_is_said_in_words(boxes):
     async with top() as screen:
         await screen.shows("peak 0.0", "@train")
         api.send("web")
-        api.send("nobody")
-        await screen.shows("└ not woken", "Recent failures (1)", "hint: ", without=["peak 0.0"])
+        assert "█" in (await screen.shows("Traffic", without=["peak 0.0"])).splitlines()[1]
+        api.send("3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90")
+        await screen.shows("api -> 3f2b8c1e…: ", "└ not woken", "Recent failures (1)", "hint: ")
         lines = screen.lines()
     assert len(lines) == 24
     assert lines[0] == "sotbus top  3 sessions: 0 working, 1 blocked, 1 with unread mail"
-    assert "█" in lines[1]
     assert lines[2].startswith("Links    ann.gpu up ")
     assert lines[2].endswith(" ms")
     assert lines[5].split()[:6] == [">", "@web", "vm", "claude", "blocked", "1"]
@@ -108,6 +108,8 @@ async def test_the_filter_narrows_the_list_and_escape_clears_it(boxes):
         await screen.shows("> @squirrel", without=["@api"])
         await screen.press("enter", "enter")
         await screen.shows("filter: sq (1 of 2", "run 'sotbus top' there")
+        await screen.press("escape")
+        await screen.shows("@api", "> @squirrel")
         await screen.press("slash", "z", "enter", "s", "r", "enter", "down")
         await screen.shows("No session matches.")
         await screen.press("escape")
@@ -120,8 +122,10 @@ async def test_the_selection_stays_on_its_session_when_the_order_changes(boxes):
     here.join(*(f"s{number:02}" for number in range(30)))
     async with top() as screen:
         await screen.shows("> @s00", without=["@s29"])
-        await screen.press("end", "up")
-        await screen.shows("> @s28", "@s29")
+        await screen.press("end", "s")
+        await screen.shows("> @s29", "Send to")  # the prompt takes lines from the list
+        await screen.press("escape", "up")
+        await screen.shows("> @s28")
         here.amend("s29", state="blocked")
         await screen.shows("1 blocked", "> @s28")
         await screen.press("enter")
