@@ -185,15 +185,20 @@ def with_remote(local: Iterable[Session], listed: Iterable[Listed], box_of: Call
             row.update({"handle": name, "id": one.instance} if one.kind == HANDLE else {"label": name})
             others.append(row)
     by_id, shared = {row.id: row for row in sessions.values()}, set()
-    for row in (*local, *others):
+    for row in local:
+        if row.kind == HANDLE:
+            shared.add((row.handle, row.id))
+            if (holder := by_id.get(row.id)) is not None:  # a peer supplies only the state, never the address
+                row["state"] = holder.state
+                sessions.pop(holder.address, None)
+        yield row
+    for row in others:
         if row.kind != HANDLE:
             yield row
-        elif row.local or (row.handle, row.id) not in shared:
+        elif (row.handle, row.id) not in shared:
             holder = sessions.get(f"{row.id}@{row.address.partition('@')[2]}") or by_id.get(row.id)
-            if row.local:
-                shared.add((row.handle, row.id))
             if holder is None:
                 yield row
-            elif not holder.handle:
-                holder.update({**row, **holder})
+            else:
+                holder.setdefault("handle", row.handle)
     yield from sessions.values()

@@ -52,7 +52,8 @@ def test_on_a_shared_folder_a_session_has_one_row_with_its_state_and_its_mail():
     entry = Session(kind="handle", address="@api", box="g", state="idle", local=True, handle="api", id="X", unread=2)
     peers = [listed("instance", "X@u.guest", state="working"), listed("handle", "api@u.hub", instance="X")]
     (row,) = with_remote([entry], peers, str)
-    assert (row.address, row.handle, row.state, row.unread) == ("X@u.guest", "api", "working", 2)
+    assert (row.handle, row.state, row.unread) == ("api", "working", 2)
+    assert row.address == "@api", "its threads are read by this address, and no peer may redirect its mail"
 
 
 def test_a_peer_that_reports_no_states_is_shown_by_what_it_does_report():
