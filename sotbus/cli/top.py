@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from argparse import Namespace
+from typing import TYPE_CHECKING
 
 from sotbus.cli import output
 from sotbus.cli.context import open_client
@@ -16,6 +17,9 @@ from sotbus.errors import EX_FAILED, SotbusError
 from sotbus.lean_json import dumps
 from sotbus.machine.installation import install_hint
 from sotbus.top.tables import report
+
+if TYPE_CHECKING:
+    from sotbus.bus.values import Message
 
 
 def run_top(given: Namespace) -> int:
@@ -30,6 +34,12 @@ def run_top(given: Namespace) -> int:
         watchdog.stop()
         return _show(name, given.every)
     return 0
+
+
+def _print_unread(one: Message) -> None:
+    """Flushed at once, since the message is marked as read afterwards."""
+    output.out(output.shown(f"unread, from {one.sender}: {one.text}"))
+    output.flush()
 
 
 def _show(name: str, every_s: float) -> int:
@@ -56,12 +66,12 @@ def _show(name: str, every_s: float) -> int:
     async def run() -> int | None:
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, app.exit, 128 + signal.SIGTERM)
         status = await app.run_async(mouse=False)  # so that the terminal's own text selection works
+        for prompt in (*app.sending, *app.failed):
+            output.err(f"not confirmed, to {prompt.recipient}: {output.shown(prompt.text)}")
         if not app.sending:  # closing would wait for them
-            await sender.aclose(lambda one: output.out(output.shown(f"unread, from {one.sender}: {one.text}")))
+            await sender.aclose(_print_unread)
         return status
 
     status = asyncio.run(run())
-    for prompt in (*app.sending, *app.failed):
-        output.err(f"not confirmed, to {prompt.recipient}: {output.shown(prompt.text)}")
     sender.leave()
     return EX_FAILED if status is None else status
