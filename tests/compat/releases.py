@@ -10,7 +10,7 @@ from support.installed import install
 FIRST = "992cb32"
 """It had mail by handle, the node and links, but no addresses, agent hooks, HTTP or MCP."""
 
-RELEASES = [FIRST, "3c96f41"]
+RELEASES = [FIRST, "3c96f41", "882dd3d"]
 """Released commits, oldest first. Every test in this folder runs once for each, unless it is marked ``since``."""
 
 ROOT = Path(__file__).parents[2]
