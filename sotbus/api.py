@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from sotbus.errors import NoThread as NoThread
     from sotbus.errors import SotbusError as SotbusError
     from sotbus.errors import TooLarge as TooLarge
+    from sotbus.files import read_whole as read_whole
     from sotbus.lean_json import encode_json as encode_json
     from sotbus.machine.file_systems import FileSystem as FileSystem
     from sotbus.machine.file_systems import stale_read_reason as stale_read_reason
@@ -76,6 +77,7 @@ __all__, __getattr__, __dir__ = public_names(
     {
         "sotbus.comm.lock.flock": "LockTimeoutError",
         "sotbus.comm.lock.managers": "FlockManager identity_of",
+        "sotbus.files": "read_whole",
         "sotbus.lean_json": "encode_json",
         "sotbus.machine.mounts": "Mount",
         "sotbus.machine.file_systems": "FileSystem stale_read_reason",

@@ -1,4 +1,4 @@
-"""Opening a file whose name others may have given to something else; syncing a file; and who owns a file.
+"""Opening a file whose name others may have given to something else; reading and syncing a file; and who owns a file.
 
 The open of a FIFO blocks, and a terminal can become this process's own. So a file is opened non-blocking, and its
 descriptor is checked before anything is read or written (open(2), fifo(7)).
@@ -21,6 +21,11 @@ LEASE_S = 2.0
 NFS server takes leases for its clients (fcntl(2), Leases; RFC 8881, 10.4)."""
 
 LEASE_PAUSE_S = 0.01
+
+MAX_FILE_BYTES = 64 << 20
+"""Maximum size of a file that is read into memory whole. It is far above any real settings file, registry or record."""
+
+READ_BYTES = 1 << 20
 
 _KINDS = (
     (stat.S_ISDIR, "a folder"),
@@ -91,6 +96,43 @@ def open_with_status(
         os.close(fd)
         raise
     return fd, found
+
+
+def read_whole(path: str | os.PathLike[str], limit: int = MAX_FILE_BYTES) -> bytes:
+    """Read a file that the user chose, which may be a link, a pipe or a device, unless it is over ``limit`` bytes.
+
+    *Errors*: OSError. For a larger file it is EFBIG, with the limit in ``strerror`` and the path in ``filename``.
+    """
+    fd = os.open(path, os.O_RDONLY | os.O_NOCTTY)
+    try:
+        return read_to_end(fd, path, limit)
+    finally:
+        os.close(fd)
+
+
+def read_regular(path: str, *, follow: bool = False) -> bytes:
+    """Read a file as :func:`read_whole` does, but accept only what :func:`open_regular` opens. *Errors*: OSError."""
+    fd = open_regular(path, follow=follow)
+    try:
+        return read_to_end(fd, path)
+    finally:
+        os.close(fd)
+
+
+def read_to_end(fd: int, path: str | os.PathLike[str], limit: int = MAX_FILE_BYTES) -> bytes:
+    """Read an open file as :func:`read_whole` does. ``path`` is only used in errors. *Errors*: OSError."""
+    parts, size = [], 0
+    try:
+        while size <= limit:  # fstat(2) gives no size for a pipe, a device or a file in /proc
+            if not (part := os.read(fd, READ_BYTES)):
+                return b"".join(parts)
+            parts.append(part)
+            size += len(part)
+    except OSError as error:
+        error.filename = os.fspath(path)
+        raise
+    stated = f"{limit} bytes" if limit % (1 << 20) else f"{limit >> 20} MiB"
+    raise OSError(errno.EFBIG, f"it is larger than the limit of {stated}", os.fspath(path))
 
 
 def sync_file(fd: int, *, data_only: bool = False) -> None:

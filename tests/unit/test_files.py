@@ -116,3 +116,24 @@ def test_a_join_does_not_wait_for_an_inbox_that_is_a_fifo(world: World) -> None:
     os.mkfifo(world.folder.inbox("a-vm"))
     with pytest.raises(FolderError, match="it is a FIFO, not a regular file"):
         membership.join(world.client("a"))
+
+
+def test_a_file_is_read_up_to_its_limit(tmp_path: Path) -> None:
+    path = tmp_path / "settings.json"
+    path.write_bytes(data := os.urandom(files.READ_BYTES + 7))
+    assert files.read_whole(path, len(data)) == files.read_regular(str(path)) == data
+    with pytest.raises(OSError, match=f"{len(data) - 1} bytes") as caught:
+        files.read_whole(path, len(data) - 1)
+    assert (caught.value.errno, caught.value.filename) == (errno.EFBIG, str(path))
+
+
+def test_an_endless_file_is_refused_and_an_empty_device_is_read() -> None:
+    assert files.read_whole(os.devnull) == b""
+    with pytest.raises(OSError, match="64 MiB"):
+        files.read_whole("/dev/zero")
+
+
+def test_the_error_for_reading_a_folder_names_it(tmp_path: Path) -> None:
+    with pytest.raises(IsADirectoryError) as caught:
+        files.read_whole(tmp_path)
+    assert caught.value.filename == str(tmp_path)
