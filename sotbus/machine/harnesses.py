@@ -197,9 +197,25 @@ def _script_of(argv: Sequence[str]) -> str:
     words = iter(argv[1:] if is_interpreter(argv) else ())
     for word in words:
         if word in INLINE_CODE:
-            return ""
+            return _launched_by(next(words, "")) if word == "-c" else ""
         if word in VALUE_OPTIONS:
             next(words, "")
         elif not word.startswith("-") and word not in SUBCOMMANDS:
             return word
+    return ""
+
+
+def _launched_by(code: str) -> str:
+    """Return the module or script that inline Python code runs as the main program, or ``""``.
+
+    A launcher either calls an entry point, ``from MODULE import main``, or uses ``runpy``. The text is only searched:
+    it may be cut short, or be quoted inside another launcher's ``exec``, and ``ast`` and ``re`` are slow to import.
+    """
+    before, found, after = code.rpartition(" import main")
+    if found and "main()" in after:
+        return before.rpartition("from ")[2]
+    for call in ("runpy.run_module(", "runpy.run_path("):
+        target, _, options = code.partition(call)[2].partition(",")
+        if "__main__" in options:
+            return target.strip("\\'\"")
     return ""

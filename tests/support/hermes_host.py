@@ -5,6 +5,8 @@ import json
 import os
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar, copy_context
 from pathlib import Path
 from queue import Queue
 from types import SimpleNamespace
@@ -16,9 +18,11 @@ ctx = SimpleNamespace(
     _manager=SimpleNamespace(_cli_ref=None),
 )
 prompts = Queue()
+in_review = ContextVar("in_review", default=False)
 
 
 def load(folder):
+    sys.modules["tools.skill_provenance"] = SimpleNamespace(is_background_review=in_review.get)
     spec = importlib.util.spec_from_file_location("sotbus_plugin", Path(folder, "__init__.py"))
     module = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
@@ -26,8 +30,9 @@ def load(folder):
     return sorted(tools)
 
 
-def replay(events):
-    """Return what the hooks answered."""
+def replay(events, is_review=False):
+    """Return what the hooks answered. Each runs on a new thread, as in hermes's current source."""
+    in_review.set(is_review)
     answers = []
     for event in events:
         if "terminal" in event:
@@ -35,7 +40,8 @@ def replay(events):
             vars(cli).update(event["terminal"])
             ctx._manager._cli_ref = cli
         elif event["hook"] in hooks:
-            answers.append(hooks[event["hook"]](**event["arguments"]))
+            with ThreadPoolExecutor() as thread:
+                answers.append(thread.submit(copy_context().run, hooks[event["hook"]], **event["arguments"]).result())
     return [answer for answer in answers if answer]
 
 

@@ -22,6 +22,22 @@ VECTORS = Path(__file__).parents[2] / "vectors/extensions"
 DANGEROUS = "rm -rf ./no-such-folder"
 REFUSED = "not a sotbus session"
 
+LAUNCHER = """\
+import contextvars, sys
+from concurrent.futures import ThreadPoolExecutor
+import hermes_bootstrap
+from hermes_cli.plugins import PluginManager
+def on_new_thread(*arguments, invoke=PluginManager.invoke_hook, **fields):
+    if arguments[1] == "on_session_finalize":
+        return invoke(*arguments, **fields)
+    with ThreadPoolExecutor() as thread:
+        return thread.submit(contextvars.copy_context().run, invoke, *arguments, **fields).result()
+PluginManager.invoke_hook = on_new_thread
+from hermes_cli.main import main
+sys.exit(main())
+"""
+"""Makes the PyPI release start, and run its hooks, as hermes's current source does."""
+
 
 def configure(box, key, value):
     box.run("hermes", "config", "set", key, value)
@@ -64,6 +80,27 @@ def resume_and_branch(box, kind):
     agent.switch(f"/resume {session_ids(box)[0]}")
     assert (agent.id, agent.handle) == (first, handle)
     agent.check_wake(first)
+
+
+@scenario(Hermes)
+def inline_launcher(box, kind):
+    script = Path(shutil.which("hermes", path=box.environ["PATH"])).resolve()
+    command = (str(script.with_name("python")), "-I", "-c", LAUNCHER)
+    agent = kind(box, box.terminal(*command))
+    agent.expect_ready()
+    agent.expect_joined()
+    agent.check_wake(agent.id)
+    agent.begin_turn()
+    assert agent.id in agent.run("sotbus whoami --json")
+    agent.tool("send", to="person", text="by tool")
+    assert "by tool" in box.sotbus("poll")
+    agent.end_turn()
+    agent.quit()
+    expect_gone(box, agent)
+    script = steps(kind.tool_step("send", {"to": "person", "text": "one shot"}), "finished")
+    assert "finished" in box.run(*command, "-z", script).stdout
+    assert "one shot" in box.sotbus("poll")
+    wait_until(lambda: not box.live_handles(), "it releases its handle")
 
 
 @scenario(Hermes)

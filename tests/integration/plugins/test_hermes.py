@@ -214,6 +214,14 @@ def test_a_batch_run_is_not_woken(nodes, person, start):
     hermes.exit()
 
 
+def test_a_review_does_not_take_over_a_batch_run(nodes, person, start):
+    hermes = start("-z", "hello")
+    hermes.call("replay", [event for event in RECORDED["prompt"] if "hook" in event])
+    expect(nodes, instance=ID, state="working")
+    hermes.call("replay", [event for event in RECORDED["review"] if "hook" in event], True)
+    assert "gone" not in send(person, ID)
+
+
 @pytest.mark.parametrize("arguments", [("gateway", "run", "-q"), ("some-future-server",)])
 def test_a_process_with_many_conversations_is_refused(nodes, person, start, arguments):
     hermes = start(*arguments)

@@ -155,6 +155,40 @@ def test_a_command_line_is_a_harness_by_its_own_name_or_by_the_script_an_interpr
     assert harnesses.harness_name(argv) == harnesses.harness_of(argv) == harness
 
 
+ENTRY_POINT = """\
+import sys
+if sys.argv[1:2] == ['--run-module']:
+    runpy.run_module(module, run_name='__main__')
+from hermes_cli.main import main
+sys.exit(main())
+"""
+RUN_MODULE = "import runpy; import hermes_bootstrap; runpy.run_module('hermes_cli.main', run_name='__main__')"
+
+DOUBLE_QUOTES = '; print("")'  # repr() then escapes the single quotes
+
+
+@pytest.mark.parametrize(
+    ("code", "harness"),
+    [
+        (ENTRY_POINT, "hermes"),
+        (ENTRY_POINT.replace("hermes_cli.main", "acp_adapter.entry"), "hermes"),
+        (RUN_MODULE, "hermes"),
+        (f"sys.argv = ['-c']; exec({ENTRY_POINT!r})", "hermes"),
+        (f"sys.argv = ['-c']; exec({RUN_MODULE + DOUBLE_QUOTES!r})", "hermes"),
+        ("import runpy; runpy.run_path('/x/venv/bin/hermes', run_name='__main__')", "hermes"),
+        (ENTRY_POINT.replace("hermes_cli.main", "my_hermes_cli.main"), ""),
+        (RUN_MODULE.replace("hermes_cli.main", "hermes_cli.venv_sync"), ""),
+        ("import hermes_bootstrap, hermes_cli.main", ""),
+        ("from hermes_cli.main import main", ""),
+        ("from hermes_cli.main import parser; from tool import main; main()", ""),
+        ("import subprocess; subprocess.run(['hermes'])", ""),
+        ("from math import pi; print(pi)", ""),
+    ],
+)
+def test_inline_python_is_the_program_that_it_launches(code, harness):
+    assert harnesses.harness_of(["/x/bin/python3", "-I", "-c", code, "chat", "-q", RUN_MODULE]) == harness
+
+
 # --- stat, start ticks, life
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import sqlite3
 import sys
-import threading
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from itertools import pairwise
@@ -63,6 +62,8 @@ class Terminal:
 
 def is_server(argv: Sequence[str]) -> bool:
     """Whether this process is known to run many conversations. One that is missed offers tools that refuse."""
+    if "acp_adapter.entry" in sys.modules:  # under an inline launcher, argv[0] is only "-c"
+        return True
     operands = (word for before, word in pairwise(argv) if not word.startswith("-") and not before.startswith("-"))
     return bool(SERVER_SCRIPTS & set(Path(argv[0]).parts[-2:])) or next(operands, "") in SERVER_COMMANDS
 
@@ -78,8 +79,12 @@ def is_batch(argv: Sequence[str]) -> bool:
 
 
 def is_review() -> bool:
-    """Whether this thread runs hermes's own review of a conversation, which borrows the conversation's ID."""
-    return threading.current_thread().name == "bg-review"
+    """Whether the caller is hermes's own review of a conversation, which borrows the conversation's ID.
+
+    hermes keeps this in a context variable. Newer versions run each hook on a new thread, with a copy of the context.
+    """
+    module = sys.modules.get("tools.skill_provenance")
+    return bool(module and module.is_background_review())
 
 
 def is_interrupted() -> bool:
