@@ -13,7 +13,7 @@ from benchmarks.harness import at_most, ms, ratio, sized, skip, until_idle
 ROUNDS = sized(20, 1)
 
 TARGETS = {"send NAME": 2.5, "poll": 2.5, "reply": 2.5, "comm-poll.sh": 2.5, "send @handle": 1.8}
-"""Multiples of ``python -c pass``. A wake tells Claude Code to run ``comm-poll.sh``."""
+"""Multiples of ``python -c pass``. A wake that is typed into a terminal names the wrapper ``comm-poll.sh``."""
 
 
 def commands(base: Path) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from sotbus.lean_json import dumps
 from sotbus.machine.harnesses import runs_program
 from sotbus.plugin.hook_events import HOOK_EVENTS
+from sotbus.plugin.wording import READ_MAIL
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -56,7 +57,7 @@ class BaseHarness:
     """Whether its extension passes an MCP call's ``_meta`` as an argument, overwriting whatever the model wrote."""
 
     events: Mapping[str, str] = {event: event for event in HOOK_EVENTS}
-    words = "run sotbus poll"
+    words = READ_MAIL
 
     usage = ""
     """Replaces the greeting's sentences about the mail commands."""

@@ -17,6 +17,7 @@ from sotbus.comm.lock.protocol import LockManager as LockManager
 from sotbus.comm.topology import NO_TOPOLOGY, Topology
 from sotbus.errors import SotbusError
 from sotbus.plugin.hook_events import HOOK_EVENTS as HOOK_EVENTS
+from sotbus.plugin.wording import READ_MAIL
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -341,8 +342,8 @@ class Harness(Protocol):
 
     @property
     def words(self) -> str:
-        """How its agent is asked to read mail, as a part of a sentence: ``run sotbus poll``."""
-        return "run sotbus poll"
+        """How its agent is asked to read mail, as a part of a sentence, such as ``run sotbus poll``."""
+        return READ_MAIL
 
     def runs_in(self, argv: Sequence[str]) -> bool:
         """Whether a process with this command line is a session of this harness."""

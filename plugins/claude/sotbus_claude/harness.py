@@ -22,7 +22,7 @@ DIALOGS = ("", "permission_prompt", "elicitation_dialog")
 TOOL_USE = "claudecode/toolUseId"
 """Names a tool use in an MCP call. The hook before the call says which subagent makes it."""
 
-TASK = "You were started by 'sotbus spawn' with a task. Read it with 'sotbus poll', then carry it out."
+TASK = f"You were started by 'sotbus spawn' with a task. To read it, {BaseHarness.words}. Then carry it out."
 
 GLYPH = "❯\xa0"
 
@@ -64,8 +64,6 @@ class Claude(BaseHarness):
         "SubagentStop": "subagent-end",
         "SessionEnd": "end",
     }
-    words = "run comm-poll.sh now"
-    wake_words = "run comm-poll.sh"
 
     def read_input(
         self, event: str, environ: Mapping[str, str], hook_input: Mapping[str, object]

@@ -13,9 +13,10 @@ from collections.abc import Callable, Mapping
 import trio
 
 from sotbus.api import WakeOutcome
+from sotbus_claude.harness import Claude
 from sotbus_claude.session_files import state_of
 
-LINE = "[sot-comm] you have mail: run comm-poll.sh"
+LINE = f"[sot-comm] you have mail: {Claude.words}"
 
 BOUND_S = 5.0
 """How long the session may take to begin its turn."""

@@ -54,9 +54,9 @@ class Codex(BaseHarness):
         "which needs the user's approval"
     )
     usage = (
-        "Use sotbus's tools, because its commands cannot run in the sandbox: 'send' writes to an address (NAME@NODE), "
-        "'ask' also waits for the answer, 'inbox' reads your mail, 'reply' answers a message by its ID, and 'list' "
-        "shows addresses."
+        "Use the sotbus tools, because the commands cannot run in the sandbox: 'send' writes to an address "
+        "(NAME@NODE), 'ask' also waits for the answer, 'inbox' reads your mail, 'reply' answers a message by its ID, "
+        "and 'list' shows addresses."
     )
 
     def is_busy(self, transcript: str) -> bool | None:

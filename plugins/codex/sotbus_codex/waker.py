@@ -19,7 +19,7 @@ from sotbus.api import SotbusError, WakeOutcome
 from sotbus_codex.app_server import AppServer, connect
 from sotbus_codex.transcript import last_turn_event
 
-LINE = "[sot-comm] you have mail: read it with sotbus's tool 'inbox'"
+LINE = "[sot-comm] you have mail: read it with the sotbus tool 'inbox'"
 """The line in the sot-comm specification names a command, which cannot run in Codex's sandbox."""
 
 QUEUE_S = 15.0

@@ -59,8 +59,9 @@ def command_in_wake_line(box):
     agent = box.start(Claude)
     text = box.send(agent.address)
     agent.expect_wake(0)
-    command = re.search(rf"{re.escape(WAKE_LINE)}.*?(comm-poll.sh|sotbus poll)", agent.request.text("user"))[1]
+    command = re.search(rf"{re.escape(WAKE_LINE)}: run (.*?) \(", agent.request.text("user"))[1]
     assert text in agent.run(command)
+    assert box.send(agent.address) in agent.run("comm-poll.sh")  # which a typed wake names
 
 
 @scenario(Claude, Codex)
@@ -71,7 +72,7 @@ def turn_is_held(box, kind):
     text = box.send(f"@{agent.handle}")
     agent.respond("done")
     assert NOTICE.search(agent.next_request().text())
-    assert text in (agent.run("comm-poll.sh") if kind is Claude else agent.read_mail())
+    assert text in agent.read_mail()
     agent.end_turn()
     assert box.wakes() == 0
 

@@ -15,6 +15,8 @@ from support.paths import ROOT, TESTS
 from support.setup_home import setup_home
 from support.world import until
 
+from sotbus.plugin.wording import READ_MAIL
+
 MINIMAL = """\
 from sotbus.api import hookimpl
 
@@ -144,7 +146,7 @@ def test_the_documented_example_works_and_commands_do_not_import_it(machine, tmp
     assert "You are @project-vm" in json.loads(box.fire(agent, "opened", given))["text"]
     woken = box.watch(agent, given)
     box.send(U, "wake up")
-    until(lambda: woken().endswith("run sotbus poll\nstatus 2\n"))
+    until(lambda: woken().endswith(f"{READ_MAIL}\nstatus 2\n"))
     imports = sotbus(agent, "send", "@person", "hello", TIDE_CHAT=U, PYTHONPROFILEIMPORTTIME="1")
     assert "filed" in imports
     assert "tide_plugin" not in imports

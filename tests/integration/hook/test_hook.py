@@ -35,7 +35,8 @@ U = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 V = "018f6d2a-77c1-7b3e-9d40-5a1c2b3d4e5f"
 
 HOLD = (
-    '{"decision":"block","reason":"New sot-comm mail for @%s — run comm-poll.sh now, act on it, then end the turn."}\n'
+    '{"decision":"block","reason":"New sot-comm mail for @%s — run sotbus poll (in a sandbox or without a shell, '
+    "use the sotbus tool 'inbox'), act on it, then end the turn.\"}\n"
 )
 
 

@@ -19,7 +19,7 @@ from sotbus.node.wake import command
 from sotbus.node.wake.command import CommandWaker
 from sotbus.plugin.protocols import WakeOutcome
 
-LINE = "[sot-comm] you have mail: run comm-poll.sh\n"
+LINE = "[sot-comm] you have mail: run sotbus poll (in a sandbox or without a shell, use the sotbus tool 'inbox')\n"
 
 
 class Watcher:

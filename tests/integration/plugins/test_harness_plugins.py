@@ -10,7 +10,8 @@ import pytest
 from sotbus_claude.harness import Claude
 from support.plugins.harness_plugins import OLD, Home, home, state
 
-from sotbus.machine.harnesses import BUNDLED
+from sotbus.machine.harnesses import BUNDLED, load_bundled
+from sotbus.plugin.wording import USAGE
 
 __all__ = ["home"]
 
@@ -39,3 +40,13 @@ def test_another_program_may_register_under_the_name_of_a_harness(bench, name):
     program = bench.agent("hermes")
     assert program.run("register", "--harness", name, "--conversation", OLD)[0] == 0
     assert program.run("send", OLD, "to itself")[0] == 0
+
+
+@pytest.mark.parametrize("name", BUNDLED)
+def test_every_harness_is_told_the_same_command_and_tool(name):
+    harness = load_bundled(name)
+    for text in (harness.words, harness.wake_words, harness.usage or USAGE):
+        assert "inbox" in text
+        assert "comm-poll" not in text
+    assert "sotbus poll" in harness.words
+    assert "sotbus poll" in harness.wake_words

@@ -31,6 +31,7 @@ from sotbus.api import (
 from sotbus.errors import BadRequest, PluginError, SotbusError
 from sotbus.plugin.guards import GuardedDelivery, GuardedHarness, GuardedLockManager, GuardedTransport, GuardedWaker
 from sotbus.plugin.manager import Plugins
+from sotbus.plugin.wording import READ_MAIL
 
 WHO = "plugin 'spool' (spool-dist 1.0)"
 FILING = Filing("a", "b", "r", "hello")
@@ -221,7 +222,7 @@ def test_optional_members_have_defaults(inherits):
     reported = []
     assert guarded(Transport, Pigeons(), reported).prepare(BOX)() is None
     tide = guarded(Harness, Tide(), reported)
-    assert (tide.one_process_each, tide.events, tide.words, tide.sessions({})) == (True, {}, "run sotbus poll", [])
+    assert (tide.one_process_each, tide.events, tide.words, tide.sessions({})) == (True, {}, READ_MAIL, [])
     assert (tide.conversation({}, {}), tide.answer("start", "hello")) == (None, "")
     assert (tide.prompt(SCREEN), tide.is_free_prompt(SCREEN)) == (None, True)
     assert reported == []
