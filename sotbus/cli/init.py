@@ -25,7 +25,7 @@ from sotbus.comm.session import former_hosts
 from sotbus.comm.topology import GUEST
 from sotbus.config import loader as configuration
 from sotbus.errors import BadRequest, ConfigError, FilingFailed, FolderError
-from sotbus.files import is_there, sync_file
+from sotbus.files import is_there, read_whole, sync_file
 from sotbus.machine import installation
 from sotbus.machine.box import first_line, host_problem
 from sotbus.package import FOLDER, __version__
@@ -170,8 +170,7 @@ def _may_be_shared(path: str, own: str) -> bool:
 
 def _write_own(client: Client, new_id: str, path: str, own: str) -> None:
     """The file of this host, a copy of the shared one with a new machine id in it, where it will be read."""
-    with open(path, encoding="utf-8-sig", newline="") as file:
-        text = _with_machine_id(file.read(), new_id)
+    text = _with_machine_id(read_whole(path).decode("utf-8-sig"), new_id)
     if text is None or os.environ.get("SOTBUS_CONFIG") or os.path.lexists(own):
         _propose(new_id, f"other boxes may also read {path}, so add this to {own} and use that file on this box")
         return

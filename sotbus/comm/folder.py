@@ -255,18 +255,6 @@ def write_whole(fd: int, data: bytes) -> None:
         view = view[os.write(fd, view) :]
 
 
-def read_file(path: str) -> bytes:
-    """A file's bytes through a new descriptor. *Errors*: OSError."""
-    fd = open_regular(path)
-    try:
-        parts = []
-        while part := os.read(fd, 1 << 20):
-            parts.append(part)
-        return b"".join(parts)
-    finally:
-        os.close(fd)
-
-
 def read_start(path: str, *, follow: bool = False) -> bytes:
     """The first 64 KiB of a file that should be tiny; read again if another box replaced it during the read.
 

@@ -11,6 +11,7 @@ from sotbus.comm.session.record import Record, Records
 from sotbus.comm.session.session import same_process
 from sotbus.comm.state_mail import state_of
 from sotbus.errors import RegistryUnreadable
+from sotbus.files import read_whole
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -97,8 +98,7 @@ def _derived(client: Caller) -> Record:
 
 def _old_note(client: Caller, what: str) -> str:
     try:
-        with open(f"{state_of(client)[0]}/mail/self/{client.session.slot}.{what}", encoding="utf-8") as file:
-            return file.read()
+        return read_whole(f"{state_of(client)[0]}/mail/self/{client.session.slot}.{what}").decode()
     except (OSError, UnicodeDecodeError):
         return ""
 

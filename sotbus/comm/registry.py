@@ -10,7 +10,6 @@ from sotbus.comm import registry_json
 from sotbus.comm.folder import (
     ROOT_FILES,
     ROOT_PREFIXES,
-    read_file,
     refresh_folder,
     remove_left_temps,
     remove_quietly,
@@ -22,7 +21,7 @@ from sotbus.comm.lock.boots import REMEDY
 from sotbus.comm.lock.registry_lock import RegistryLock
 from sotbus.comm.session.handles import check, is_handle
 from sotbus.errors import RegistryUnreadable, RegistryWriteFailed
-from sotbus.files import is_there, reason_of
+from sotbus.files import is_there, read_regular, reason_of
 from sotbus.machine import file_systems
 from sotbus.wire.message import shown
 
@@ -161,7 +160,7 @@ class Registry:
         path = self.folder.registry
         refresh_folder(self.folder.root)
         try:
-            data = read_file(path)
+            data = read_regular(path)
             if data:
                 return data
         except FileNotFoundError:
@@ -175,9 +174,12 @@ class Registry:
             time.sleep(pause)
             try:
                 touch_folder(self.folder.root)
-                data = read_file(path)
+                data = read_regular(path)
             except OSError as error:
                 reason = error.strerror or errno.errorcode.get(error.errno or 0, "an error")
+                if error.errno == errno.EFBIG:  # some callers show only the hint
+                    hint = f"move {path} aside, because {reason}; the next command creates an empty registry"
+                    break
                 if isinstance(error, PermissionError):  # nothing is wrong with the registry
                     hint = (
                         f"give this user (uid {os.geteuid()}) read and write access: run 'chmod u+rw {path}' as the "
@@ -297,7 +299,7 @@ def _finish_cut_off_write(folder: Folder, box: Box) -> bool:
     """
     temp = folder.registry + ".tmp"
     try:
-        registry_json.parse(read_file(temp))
+        registry_json.parse(read_regular(temp))
         if _was_moved_aside(folder, box, os.lstat(temp).st_ctime):
             return False
         os.link(temp, folder.registry)

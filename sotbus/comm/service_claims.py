@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 
 from sotbus.comm.state_mail import StateMail
+from sotbus.files import read_whole
 from sotbus.machine.processes import is_alive
 
 TYPE_CHECKING = False
@@ -28,8 +29,7 @@ def path_of(state: str, name: str) -> str:
 def read(state: str, name: str) -> str | None:
     """The current claim, which is the file's first line; None if the node is too old to write one."""
     try:
-        with open(path_of(state, name), encoding="ascii", errors="replace") as file:
-            return file.readline().strip()
+        return read_whole(path_of(state, name)).partition(b"\n")[0].decode("ascii", "replace").strip()
     except FileNotFoundError:
         return None
 

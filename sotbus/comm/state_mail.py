@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import os
 
-from sotbus.comm.folder import Folder, make_folders, open_regular, replace_file
+from sotbus.comm.folder import Folder, make_folders, replace_file
 from sotbus.comm.lock.managers import FlockManager
 from sotbus.errors import FolderError
-from sotbus.files import reason_of
+from sotbus.files import read_regular, reason_of
 from sotbus.machine import file_systems
 
 TYPE_CHECKING = False
@@ -57,8 +57,7 @@ def announce_state(client: Located, state: str) -> None:
 def state_of(client: Located) -> tuple[str, bool]:
     """The state folder of this box's node, and whether a node has announced it. Until then the config decides."""
     try:
-        with open(open_regular(_announcement(client)), "rb") as file:
-            announced = os.fsdecode(file.read())
+        announced = os.fsdecode(read_regular(_announcement(client)))
     except OSError:
         announced = ""
     if os.path.isabs(announced):

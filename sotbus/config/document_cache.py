@@ -9,7 +9,7 @@ import os
 import stat
 
 from sotbus.comm.folder import make_folder, replace_file
-from sotbus.files import open_regular
+from sotbus.files import open_regular, read_to_end
 from sotbus.wire import message
 
 try:
@@ -42,7 +42,7 @@ class DocumentCache:
                 found = os.fstat(fd)
                 if found.st_uid != os.geteuid() or found.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
                     return None
-                kept = message.parse(os.read(fd, found.st_size))
+                kept = message.parse(read_to_end(fd, self._path))
             finally:
                 os.close(fd)
         except OSError:

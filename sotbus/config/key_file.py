@@ -16,6 +16,7 @@ from codecs import BOM_UTF8
 from sotbus.comm.folder import remove_quietly, sync_folder, write_synced
 from sotbus.config.peers import KEY_CHARACTERS, is_public_key
 from sotbus.errors import BadRequest
+from sotbus.files import read_to_end
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -89,10 +90,10 @@ def load_key_pair(path: str) -> KeyPair:
                 f"the key file {path} is a symlink, so it is not used", hint="replace the symlink with the file itself"
             ) from None
         raise KeyFileError(f"the key file {path} cannot be opened: {error.strerror or error}") from None
-    with open(fd, "rb") as file:
+    with open(fd, "rb"):
         _check_file(path, os.fstat(fd))
         try:
-            data = file.read(MAX_FILE_BYTES + 1)
+            data = read_to_end(fd, path, MAX_FILE_BYTES)
         except OSError as error:
             raise KeyFileError(f"the key file {path} cannot be read: {error.strerror or error}") from None
     return _parse(path, data)
@@ -129,7 +130,7 @@ def _parse(path: str, data: bytes) -> KeyPair:
     """The two keys. *Errors*: KeyFileError, which repeats nothing of the content."""
     keys: dict[str, str] = {}
     try:
-        lines = data.removeprefix(BOM_UTF8).decode("ascii").splitlines() if len(data) <= MAX_FILE_BYTES else []
+        lines = data.removeprefix(BOM_UTF8).decode("ascii").splitlines()
     except UnicodeDecodeError:
         lines = []
     for line in lines:

@@ -12,6 +12,7 @@ from sotbus.comm.settings import INBOX_LOCK_WAIT_S, INBOX_READ_WAIT_S, LOCK_WAIT
 from sotbus.config import key
 from sotbus.config.key import Key, setting
 from sotbus.errors import ConfigError
+from sotbus.files import read_whole
 from sotbus.machine.harnesses import BUNDLED
 from sotbus.wire.message import MAX_TEXT_BYTES
 
@@ -248,8 +249,7 @@ def read(path: str | None, cache: str | None = None) -> tuple[Config, list[Probl
     if path is None:
         return config, []
     try:
-        with open(path, "rb") as file:
-            data = file.read()
+        data = read_whole(path)
     except OSError as error:
         raise ConfigError(f"{path}: cannot be read: {error.strerror or error}") from error
     if has_no_key(data):

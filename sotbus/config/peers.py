@@ -24,7 +24,7 @@ from sotbus.config.key import Key, is_dotted, text
 from sotbus.config.loader import peers_file as peers_file
 from sotbus.config.table import Problem, Reader, parse, quoted, shown
 from sotbus.errors import BadRequest, ConfigError
-from sotbus.files import open_regular
+from sotbus.files import open_regular, read_to_end
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -272,7 +272,7 @@ def read_bytes(path: str) -> bytes:
                     f"{path}: writable by other users, who could add trusted peers",
                     hint=f"review its content, then run: chmod 600 {path}",
                 )
-            return file.read()
+            return read_to_end(file.fileno(), path)
     except FileNotFoundError:
         return b""
     except OSError as error:

@@ -10,7 +10,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from sotbus.comm import registry_json
-from sotbus.comm.folder import Folder, read_file
+from sotbus.comm.folder import Folder
 from sotbus.comm.lock.boots import Boots
 from sotbus.comm.lock.managers import inbox_lock_manager
 from sotbus.comm.registry import Registry
@@ -19,6 +19,7 @@ from sotbus.comm.topology import NO_TOPOLOGY, Topology
 from sotbus.config import loader as configuration
 from sotbus.doctor.check import NotChecked
 from sotbus.errors import RegistryUnreadable, SotbusError
+from sotbus.files import read_regular
 from sotbus.machine.box import Box
 from sotbus.machine.mounts import Mount
 from sotbus.plugin import harnesses
@@ -189,7 +190,7 @@ class Place:
         except RegistryUnreadable:
             pass  # the checks find the reason in the bytes
         try:
-            return read_file(self.folder.registry)
+            return read_regular(self.folder.registry)
         except OSError as error:
             raise NotChecked("the registry cannot be read (see registry)") from error
 

@@ -9,7 +9,6 @@ import subprocess
 import time
 from contextlib import ExitStack, suppress
 from functools import cached_property, partial
-from pathlib import Path
 
 import tomli
 
@@ -21,6 +20,7 @@ from sotbus.comm.lock.lock_file import acquire
 from sotbus.comm.topology import PEER
 from sotbus.config import documents, key_file, loader, peers, peers_edit
 from sotbus.errors import ConfigError, SotbusError
+from sotbus.files import read_whole
 from sotbus.link import config_edit, endpoints, probes
 from sotbus.link.facts import Facts, read_peers
 from sotbus.link.memo import Memo
@@ -313,7 +313,7 @@ class LocalBox:
 
 def _content(path: str) -> bytes | None:
     with suppress(FileNotFoundError):
-        return Path(path).read_bytes()
+        return read_whole(path)
     return None
 
 

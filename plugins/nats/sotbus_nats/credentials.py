@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 from cryptography import x509
 
-from sotbus.api import BadRequest, Identity, SotbusError
+from sotbus.api import BadRequest, Identity, SotbusError, read_whole
 from sotbus_nats import spiffe
 
 if TYPE_CHECKING:
@@ -113,7 +113,6 @@ def _read(key: str, path: str) -> bytes:
     try:
         if not stat.S_ISREG(os.stat(path).st_mode):
             raise BadRequest(f"[plugin.nats] {key} {path} is not a regular file", hint=FILE_HINT)
-        with open(path, "rb") as file:
-            return file.read()
+        return read_whole(path)
     except OSError as error:
         raise BadRequest(f"cannot read [plugin.nats] {key} {path}: {error.strerror or error}", hint=FILE_HINT) from None

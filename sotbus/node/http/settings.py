@@ -8,6 +8,7 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
 from sotbus.errors import ConfigError
+from sotbus.files import read_to_end
 from sotbus.machine.installation import install_hint
 
 if TYPE_CHECKING:
@@ -35,12 +36,16 @@ def check_http(config: Config) -> str:
     return ", ".join(places)
 
 
+TOKEN_CHARACTERS = 1024
+"""Only this many characters of a token file count."""
+
+
 def read_token(path: str) -> str:
     """The token in a file that nobody else can read. *Errors*: ConfigError."""
     try:
-        with open(path, encoding="ascii") as file:
+        with open(path, "rb") as file:
             mode = os.fstat(file.fileno()).st_mode
-            token = file.read(1024).strip()
+            token = read_to_end(file.fileno(), path).decode("ascii")[:TOKEN_CHARACTERS].strip()
     except (OSError, ValueError) as error:
         why = error.strerror if isinstance(error, OSError) else "it is not ASCII"
         raise ConfigError(f"cannot read the token file {path}: {why}") from error

@@ -20,6 +20,7 @@ from sotbus.address import MAX_SERVICE, is_service
 from sotbus.comm import service_claims
 from sotbus.comm.folder import replace_file
 from sotbus.errors import BadRequest, Conflict
+from sotbus.files import read_whole
 from sotbus.machine.process_id import ProcessId
 from sotbus.node.store.database import StoreError
 from sotbus.resolve.directory import Service
@@ -100,8 +101,8 @@ class Services(Mapping[str, Service]):
         with self._mutex:
             for leaf in os.listdir(folder) if is_new_store else ():
                 if leaf.endswith(service_claims.SUFFIX):
-                    with suppress(ValueError, TypeError), open(f"{folder}/{leaf}", encoding="ascii") as file:
-                        *fields, token = json.loads(file.read().partition("\n")[2])
+                    with suppress(ValueError, TypeError):
+                        *fields, token = json.loads(read_whole(f"{folder}/{leaf}").partition(b"\n")[2])
                         self._save(_registered_of(*fields, bytes.fromhex(token)))
             for one in self._registered.values():
                 claim = service_claims.read(self._state, one.name) or ""
