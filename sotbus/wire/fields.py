@@ -42,13 +42,13 @@ def convert(kind: Any, value: Any) -> Any:
     """A JSON value as the annotated type. *Errors*: ValueError."""
     if type(value) is kind or (kind is float and type(value) is int):
         return value
-    origin, inner = getattr(kind, "__origin__", None), getattr(kind, "__args__", [])
-    if origin is type(value):
+    inner = getattr(kind, "__args__", [])
+    if type(None) in inner:  # X | None
+        return None if value is None else convert(inner[0], value)
+    if getattr(kind, "__origin__", None) is type(value):
         if isinstance(value, list):
             return [convert(inner[0], one) for one in value]
         return value if inner[1] == "Any" else {key: convert(inner[1], one) for key, one in value.items()}
-    if inner and origin is None:  # X | None
-        return None if value is None else convert(inner[0], value)
     if type(value) is dict and hasattr(kind, "fields"):
         return kind.read(value)
     raise ValueError(f"unexpected {quoted(value)}")
