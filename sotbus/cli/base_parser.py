@@ -89,11 +89,12 @@ class BaseParser:
         """Parse the options and positionals in ``head``, and ``words`` as the text and any options after it.
 
         Options may follow ``-`` or a single argument with a space in it (docs/command-line.md, Message text).
+        ``--help`` may not: the command would succeed without sending the text.
         """
         if words[:1] == ["--"]:
             return self.parse([*head, *(LITERAL + word for word in words[1:])])
         options, rest = self.split_options(words[1:])
-        is_delimited = options and not rest and (words[0] == "-" or " " in words[0])
+        is_delimited = options and not rest and not any(map(is_help, options)) and (words[0] == "-" or " " in words[0])
         if is_delimited and (given := self.try_parse([*head, LITERAL + words[0], *options])):
             return given
         given = self.parse([*head, *(LITERAL + word for word in words)])
@@ -110,6 +111,10 @@ class InvalidArguments(UsageError):
     def __init__(self, text: str, status: int, hint: str = "", usage: Callable[[], str] | None = None) -> None:
         super().__init__(text, hint=hint)
         self.exit_status, self.usage = status, usage
+
+
+def is_help(word: str) -> bool:
+    return word in ("-h", "--help")
 
 
 def may_be_option(word: str) -> bool:

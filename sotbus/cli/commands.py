@@ -12,7 +12,7 @@ import sys
 import time
 
 from sotbus.cli import output
-from sotbus.cli.base_parser import LITERAL, InvalidArguments
+from sotbus.cli.base_parser import LITERAL, InvalidArguments, is_help
 from sotbus.errors import EX_FAILED, EX_USAGE, UsageError
 from sotbus.machine.harnesses import BUNDLED
 from sotbus.package import __version__
@@ -326,10 +326,11 @@ def _no_target(parser: Parser, words: list[str]) -> UsageError:
 
 def _read_note(parser: Parser, words: list[str]) -> Namespace:
     """``WORD [TEXT ...]``, for ``status`` and ``ack``, where valid options may precede or follow any text."""
-    if given := parser.try_parse(words):
-        return given
     before, rest = parser.split_options(parser.config_first(words))
     between, text = parser.split_options(rest[1:])
+    mentions_help = any(map(is_help, text[: [*text, "--"].index("--")]))  # which is text, as for a message
+    if not mentions_help and (given := parser.try_parse(words)):
+        return given
     parser.parse([*before, *rest[:1], *between])  # reports an error that is not about the text
     return parser.parse_with_text([*before, *between, *rest[:1]], text)
 

@@ -63,6 +63,9 @@ def test_arguments(line, expected, capsys):
         ("-- 'two words' --quiet", "two words --quiet", False, False),
         ("-- -", "-", False, False),
         ("- --quite", "- --quite", False, True),
+        ("'run it again with' --help", "run it again with --help", False, True),
+        ("'two words' --quiet -h", "two words --quiet -h", False, True),
+        ("- --help", "- --help", False, True),
     ],
 )
 def test_options_after_the_text(start, words, text, quiet, noted, capsys):
@@ -76,6 +79,20 @@ def test_options_after_the_text(start, words, text, quiet, noted, capsys):
 def test_an_option_inside_the_text_is_noted(line, name, capsys):
     assert name in str(parsed(line).values())
     assert name in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("start", "field"), [("status working", "summary"), ("ack ID", "note")])
+@pytest.mark.parametrize("words", [["fixing", "--help"], ["two words", "-h"], ["two words", "--help", "too"]])
+def test_help_after_a_note_is_text(start, field, words, capsys):
+    assert parsed(f"{start} {shlex.join(words)}")[field] == words
+    assert "is sent as text" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("line", ["send --help", "status working --help", "ack ID -h"])
+def test_help_before_any_text_prints_the_help(line, capsys):
+    with pytest.raises(SystemExit):
+        parsed(line)
+    assert capsys.readouterr().out.startswith("usage:")
 
 
 @pytest.mark.parametrize("others", ["@b", "b@gpu @c"])
