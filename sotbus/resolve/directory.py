@@ -38,7 +38,7 @@ class Service:
 class Handle:
     """A name of the registry. ``parked`` where it is not live and its session can be taken up again.
 
-    ``dead`` is its session's ID if the node knows that the session's process has ended.
+    ``dead`` is its session's ID if the session is an agent's, and the node knows that its process has ended.
     """
 
     name: str

@@ -50,7 +50,7 @@ class Handles(Mapping[str, Handle]):
     :param agents: the registry's entries.
     :param is_live: whether the session of an entry is live.
     :param is_known: whether this node knows an instance, by its ID: its conversation can be taken up again here.
-    :param dead: the ID in an entry whose process has ended.
+    :param dead: the ID in an entry whose agent has exited.
     """
 
     def __init__(
@@ -146,7 +146,12 @@ class Recipients:
         )
 
     def _dead(self, entry: Mapping[str, Any]) -> Instance | None:
-        """The ID in a registry entry of this box whose process has ended, however fresh its stamp is."""
+        """Return the ID in an entry of this box whose agent has exited, however fresh its stamp is.
+
+        Scripts and programs are exempt: their mail belongs to the handle, and waits there for the next run.
+        """
+        if not text_of(entry, "harness"):
+            return None
         processes, (pid, start) = self.instances.processes, process_of(entry)
         is_here = text_of(entry, "host").lower() == self._host.lower() and text_of(entry, "pidns") == processes.pidns
         if not is_here or not (type(pid) is type(start) is int):
