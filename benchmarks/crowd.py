@@ -9,11 +9,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from sotbus.client.node import PROTOCOL
 from sotbus.comm.session import membership
 from sotbus.comm.session import record as records
 from sotbus.machine.process_id import Processes
 from sotbus.machine.processes import start_ticks
+from sotbus.wire.frame_lines import PROTOCOLS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -61,7 +61,7 @@ def crowd(place: NodePlace, count: int, *, watchers: bool) -> Iterator[list[str]
     path = str(Path(place.socket).with_name("agent.sock"))
     client = place.client("template")
     template = membership.join(client).handle
-    words = [sys.executable, "-S", "-c", FORKER, path, place.host, str(PROTOCOL), str(count), str(watchers)]
+    words = [sys.executable, "-S", "-c", FORKER, path, place.host, str(PROTOCOLS[0]), str(count), str(watchers)]
     with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as forker:
         assert forker.stdout is not None
         entry, processes = client.registry.entry(template) or {}, Processes(client.box)

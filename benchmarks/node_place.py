@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any
 from benchmarks.brokers import LOOPBACK, free_port
 from benchmarks.harness import running
 from sotbus.client.connection import HELLO_ID, encode
-from sotbus.client.node import PROTOCOL
 from sotbus.machine.processes import start_ticks
+from sotbus.wire.frame_lines import PROTOCOLS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -139,7 +139,7 @@ class NodePlace:
         try:
             sock.settimeout(START_S)
             sock.connect(path)
-            exchange(sock, encode(HELLO_ID, "hello", {"protocol": PROTOCOL, "host": self.host, "role": "cli"}))
+            exchange(sock, encode(HELLO_ID, "hello", {"protocol": PROTOCOLS[0], "host": self.host, "role": "cli"}))
         except BaseException:
             sock.close()
             raise

@@ -57,6 +57,10 @@ class NoResponse(Refused):
     """The daemon did not respond. The outcome is unknown if it may have read the whole request."""
 
 
+class ProtocolMismatch(Refused):
+    """The daemon refused the hello's protocol version, and did not respond to the request."""
+
+
 class Connection:
     """A non-blocking connection to a daemon of this user. ``ended`` is the reason why no more responses can come.
 
@@ -74,6 +78,7 @@ class Connection:
         self.ended = ""
         self.has_unread = False
         self._version = ""
+        self._is_accepted = False
         self._lines = FrameLines()
         self._refusal: Response | None = None
         try:
@@ -132,6 +137,19 @@ class Connection:
                     return self.result(request, payload)
         raise self.failure(request, written=not unsent)
 
+    def greet(self, deadline: float) -> bool:
+        """Send only the hello, and return whether the daemon accepts it by the deadline."""
+        poll = select.poll()
+        poll.register(self.sock, select.POLLIN)
+        try:
+            self.sock.sendall(self.hello, NO_SIGNAL)  # it fits the empty buffer
+        except OSError:
+            return False
+        while not (self._is_accepted or self._refusal or self.ended) and (left_s := deadline - time.monotonic()) > 0:
+            poll.poll(left_s * 1000 + 1)
+            self.receive()
+        return self._is_accepted
+
     def receive(self) -> list[tuple[int, object, object]]:
         """The ID, operation and payload of each response that has arrived. Does not block."""
         found: list[tuple[int, object, object]] = []
@@ -159,6 +177,7 @@ class Connection:
                     self._refusal = read_response(payload, "the daemon")
                     self.ended = "" if self._refusal.code == PROTOCOL_MISMATCH else "it refused the hello"
                 elif isinstance(payload, dict):
+                    self._is_accepted = True
                     self._version = str(payload.get("app_version")).partition("sotbus ")[2]
         except LineError as error:
             self.ended = f"it sent an invalid response: {error}"
@@ -187,7 +206,9 @@ class Connection:
         """The error for a request that got no response. :param written: whether all of it was sent."""
         if self._refusal is not None:
             code, text = self._refusal.code, f"hello refused: {self._refusal.error}"
-            return _error(Refused, request, text, code, unknown=written and code == PROTOCOL_MISMATCH)
+            if code == PROTOCOL_MISMATCH:
+                return _error(ProtocolMismatch, request, text, code, unknown=written)
+            return _error(Refused, request, text, code, unknown=False)
         why = f": {self.ended}" if self.ended else ""
         return _error(NoResponse, request, f"the daemon did not answer at unix:{self.path}{why}", unknown=written)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 import weakref
 from contextlib import suppress
 from functools import partial
@@ -10,7 +11,15 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.client.connection import HELLO_ID, NO_SIGNAL, RESPONSE_WAIT_S, NoDaemonError, encode, wait_for
+from sotbus.client.connection import (
+    HELLO_ID,
+    NO_SIGNAL,
+    RESPONSE_WAIT_S,
+    NoDaemonError,
+    ProtocolMismatch,
+    encode,
+    wait_for,
+)
 from sotbus.client.waiting import LONG_POLL_S, first_reply, until_state
 from sotbus.errors import SotbusError
 from sotbus.wire.operations import FirstReplyRequest, MessageRequest
@@ -64,6 +73,10 @@ class KeptConnections:
             return await connection.call(request, wait_for(request), shield=True)
         except NoDaemonError:
             pass
+        except ProtocolMismatch:
+            deadline = time.monotonic() + RESPONSE_WAIT_S
+            if not await self._in_thread(partial(self._node.negotiate, request.for_agents, deadline)):
+                raise
         finally:
             self._room.release()
             if self._closed:

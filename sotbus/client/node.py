@@ -15,6 +15,7 @@ from sotbus.client.connection import (
     Connection,
     NoDaemonError,
     NoResponse,
+    ProtocolMismatch,
     encode,
     wait_for,
 )
@@ -22,6 +23,7 @@ from sotbus.client.connection import RESTART_HINT as RESTART_HINT
 from sotbus.client.connection import version_problem as version_problem
 from sotbus.errors import BadRequest, NeedsNode, Refused, SotbusError
 from sotbus.machine.runtime_folder import lock_path, socket_path, sockets_of
+from sotbus.wire.frame_lines import PROTOCOLS
 from sotbus.wire.message import shown, unicode_of
 
 TYPE_CHECKING = False
@@ -30,9 +32,6 @@ if TYPE_CHECKING:
 
     from sotbus.wire.fields import R, Request
     from sotbus.wire.results import Destination, Listed, Overview, Recipients, Session
-
-PROTOCOL = 3
-"""The protocol version in the hello."""
 
 SOCKET = "SOT_SOCKET"
 RELAY_ENDPOINT = "SOT_RELAY_ENDPOINT"
@@ -75,7 +74,7 @@ class NodeClient:
         self._hello = {
             "client_id": "sot-comm",
             "last_seen_revision": 0,
-            "protocol": PROTOCOL,
+            "protocol": PROTOCOLS[0],
             "app_version": "comm",
             "host": unicode_of(host),
             "os_user": f"uid:{os.geteuid()}",
@@ -104,7 +103,7 @@ class NodeClient:
         return [*(path for path in others if path != own), own]
 
     def call(self, request: Request[R], timeout_s: float | None = None) -> R:
-        """Send a request, never twice, and return its result.
+        """Send a request and return its result. It is repeated only if the daemon has certainly ignored it.
 
         :param timeout_s: for connecting and the response; by default :func:`wait_for`. Starting a node may take
             up to 5 s more.
@@ -122,8 +121,30 @@ class NodeClient:
             connection, deadline = self._start_node(min(timeout_s, RESPONSE_WAIT_S)), time.monotonic() + timeout_s
         try:
             return connection.exchange(request, frame, deadline)
+        except ProtocolMismatch:
+            if not self.negotiate(request.for_agents, deadline):
+                raise
+            connection.close()
+            connection = self._open(request.for_agents, deadline)
+            return connection.exchange(request, frame, deadline)
         finally:
             connection.close()
+
+    def negotiate(self, for_agents: bool, deadline: float) -> bool:
+        """After a :class:`ProtocolMismatch`, switch to the newer protocol version if the daemon accepts it.
+
+        Only then may the request be sent again. An older daemon serves a request even after refusing its hello, so
+        this hello goes out alone.
+        """
+        older, newer = PROTOCOLS
+        try:
+            connection = self._open(for_agents, deadline, protocol=newer)
+        except NoDaemonError:
+            return False
+        is_accepted = connection.greet(deadline)
+        connection.close()
+        self._hello["protocol"] = newer if is_accepted else older
+        return is_accepted
 
     def recipients(self, node: str = "", status: str = "", name: str = "") -> list[Listed]:
         """The rows of :meth:`listing`."""
@@ -196,8 +217,8 @@ class NodeClient:
             raise NoDaemonError(f"the node at unix:{connection.path} is not accepting connections")
         return connection
 
-    def _open(self, for_agents: bool, deadline: float) -> Connection:
-        hello = encode(HELLO_ID, "hello", {**self._hello, **self._conversation} if for_agents else self._hello)
+    def _open(self, for_agents: bool, deadline: float, **changes: int) -> Connection:
+        hello = encode(HELLO_ID, "hello", {**self._hello, **(self._conversation if for_agents else {}), **changes})
         *others, own = self.candidates(for_agents)
         for path in others:
             try:

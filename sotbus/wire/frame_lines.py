@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+PROTOCOLS = (3, 4)
+"""The protocol versions of a hello. Ship of Tools 0.7 sends 4; the mail operations are the same in both."""
+
 MAX_FRAME_BYTES = 1 << 20
 """Longest frame, 1 MiB. It is not specified whether the line feed counts: it does in what is sent, and does
 not in what is received."""

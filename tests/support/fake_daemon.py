@@ -62,3 +62,21 @@ def answering(data: bytes) -> Script:
         conn.recv(1)
 
     return script
+
+
+def only_protocol_4(fake, conn):
+    """Accept only a hello with protocol 4, and then file one message. Close after any other hello."""
+    fake.read(conn, 1)
+    hello = b'{"v":1,"id":0,"kind":"res","op":"hello","payload":%s}\n'
+    if b'"protocol":4' not in fake.got[-1]:
+        fake.read(conn)
+        conn.sendall(hello % b'{"error":"protocol 4 here","code":"protocol_mismatch"}')
+        return
+    conn.sendall(hello % b'{"protocol":4}')
+    fake.read(conn)
+    conn.sendall(b'{"v":1,"id":1,"kind":"res","op":"comm.file","payload":{"ok":true}}\n')
+
+
+def accepted_filings(fake):
+    """Count the messages that followed a hello with protocol 4."""
+    return sum(got.count(b'"op":"comm.file"') for got in fake.got if b'"protocol":4' in got)

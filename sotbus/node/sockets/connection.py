@@ -19,6 +19,7 @@ from sotbus.node.standstill import Standstill, elapsed_s
 from sotbus.package import __version__
 from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
 from sotbus.text import seconds
+from sotbus.wire.frame_lines import PROTOCOLS
 from sotbus.wire.frames import Decoder, Frame, FrameError, encode
 from sotbus.wire.operations import FileRequest, SendRequest, WaitRequest
 
@@ -28,9 +29,6 @@ if TYPE_CHECKING:
     from sotbus.machine.process_id import CallingProcess
     from sotbus.node.service import Service
     from sotbus.node.sockets.unix_stream import UnixStream
-
-PROTOCOL = 3
-"""The wire's protocol number in a hello and in its answer."""
 
 READ_BYTES = 1 << 16
 
@@ -181,8 +179,9 @@ class Connection:
         """Respond to the hello; returns whether it was accepted."""
         if frame.kind != "req" or frame.op != "hello":
             refusal = ("the first request on a connection must be a hello", "hello_required")
-        elif frame.payload.get("protocol") != PROTOCOL:
-            refusal = (f"unsupported protocol version; this node uses protocol {PROTOCOL}", "protocol_mismatch")
+        elif (protocol := frame.payload.get("protocol")) not in PROTOCOLS:
+            known = " and ".join(map(str, PROTOCOLS))
+            refusal = (f"unsupported protocol version; this node accepts {known}", "protocol_mismatch")
         else:
             self.hello = frame.payload
             name = frame.payload.get("name")
@@ -191,7 +190,7 @@ class Connection:
             named = frame.payload.get("conversation")
             if self.process is not None and isinstance(named, str):
                 self.process.conversation = named
-            await self._send(frame.response(self._wire.hello_response()))
+            await self._send(frame.response(self._wire.hello_response(int(protocol))))
             self._wire.joined(self)
             return True
         await self._send(frame.refuse(*refusal))
@@ -339,14 +338,14 @@ class Wire:
         self._links = service.links
         self._host = host
 
-    def hello_response(self) -> dict[str, Any]:
-        """The payload of the response to a hello."""
+    def hello_response(self, protocol: int) -> dict[str, Any]:
+        """The payload of the response to a hello, which repeats the client's protocol version."""
         return {
             "session_id": f"sotbus-{self._host}",
             "revision": 0,
             "snapshot_pending": False,
             "host": self._host,
-            "protocol": PROTOCOL,
+            "protocol": protocol,
             "app_version": f"sotbus {__version__}",
         }
 

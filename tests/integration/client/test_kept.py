@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 import trio
 import trio.testing
-from support.fake_daemon import FakeDaemon, Script
+from support.fake_daemon import FakeDaemon, Script, accepted_filings, only_protocol_4
 from support.node_world import NodeWorld
 from support.world import WAIT_S, World, until
 
@@ -282,6 +282,16 @@ async def test_a_message_is_sent_again_only_where_the_daemon_has_not_read_it(tmp
             await bus.send("@far", "four")
     assert refused.value.outcome_unknown
     assert asked(fake) == [1, 1, 2]
+
+
+async def test_a_kept_connection_uses_protocol_4_after_a_mismatch(tmp_path):
+    def script(fake, conn):
+        if len(fake.got) > 1:  # the join must not find out first
+            only_protocol_4(fake, conn)
+
+    async with daemon_and_bus(tmp_path, script) as (fake, bus):
+        await bus.send("@far", "x")
+    assert accepted_filings(fake) == 1
 
 
 async def test_a_refused_hello_is_the_answer_to_every_message(tmp_path: Path) -> None:

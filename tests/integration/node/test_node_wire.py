@@ -75,15 +75,24 @@ def test_the_pages_bytes_file_a_message(nodes: NodeWorld, node: NodeProcess, siz
     assert line.startswith(b'{"from":"projA-vm","to":"far","repo":"daemon","msg":"/slash msg","ts":"')
 
 
+def test_a_hello_with_protocol_4_is_answered_in_kind(nodes, node):
+    with nodes.wire() as wire:
+        wire.say(HELLO.replace(b'"protocol":3', b'"protocol":4') + FILE)
+        assert wire.hear()["payload"]["protocol"] == 4
+        assert wire.hear()["payload"] == {"ok": True}
+    assert filed(nodes) == [SENT]
+
+
 @pytest.mark.spec("S84")
 @pytest.mark.parametrize(
     ("first", "code"),
     [
+        (HELLO.replace(b'"protocol":3', b'"protocol":5'), "protocol_mismatch"),
         (HELLO.replace(b'"protocol":3', b'"protocol":2'), "protocol_mismatch"),
         (HELLO.replace(b'"protocol":3,', b""), "protocol_mismatch"),
         (b"", "hello_required"),
     ],
-    ids=["another protocol", "no protocol", "no hello"],
+    ids=["newer protocol", "older protocol", "no protocol", "no hello"],
 )
 def test_a_refused_hello_is_the_answer(nodes: NodeWorld, node: NodeProcess, first: bytes, code: str) -> None:
     with nodes.wire() as wire:

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support.fake_daemon import FakeDaemon, Script, answering
+from support.fake_daemon import FakeDaemon, Script, accepted_filings, answering, only_protocol_4
 from support.node_world import FILE, HELLO
 
 from sotbus.client import connection as daemon
@@ -267,11 +267,22 @@ def test_a_protocol_mismatch_waits_for_the_answer_that_an_older_daemon_gives(fak
 
 def test_a_protocol_mismatch_is_the_answer_where_no_other_comes(fake: Start) -> None:
     def closing(fake: FakeDaemon, conn: socket.socket) -> None:
-        fake.read(conn)
+        fake.read(conn, 1)
+        if b'"protocol":3' in fake.got[-1]:
+            fake.read(conn)
         conn.sendall(MISMATCH)
 
     expected = ("hello refused: protocol 2 here", "protocol_mismatch", True, UNKNOWN)
     assert shown(filed(fake(closing))) == expected
+    assert [got.count(b"comm.file") for got in fake.last.got] == [1, 0]  # it may have filed the first
+
+
+def test_after_a_protocol_mismatch_the_client_uses_protocol_4(fake):
+    client = fake(only_protocol_4)
+    for _ in range(2):
+        client.call(FileRequest("a", "b", "text"), PATIENT_S)
+    assert accepted_filings(fake.last) == 2
+    assert [b'"protocol":4' in got for got in fake.last.got] == [False, True, True, True]
 
 
 def test_after_a_protocol_mismatch_nothing_was_done_unless_all_was_written(fake: Start) -> None:
