@@ -17,6 +17,9 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 
+FINISHED = (None, "", "NO_TOOL_CALL", "model_stop")
+"""The values of ``terminationReason`` with which the model ended its turn itself. They differ between versions."""
+
 PATIENCE_S = 1.5
 """The longest that one hook waits for sotbus."""
 
@@ -117,7 +120,7 @@ def events_of(hook: str, given: Mapping[str, object], notes: Notes, locks: set[s
     noted = notes.get(own)
     if hook == "Stop":
         if noted != ENDED:
-            yield "turn-end" if given.get("terminationReason") in (None, "", "NO_TOOL_CALL") else "turn-abort", given
+            yield "turn-end" if given.get("terminationReason") in FINISHED else "turn-abort", given
         return
     for closed in notes.keys_with(LOCKED) if own in locks and noted != LOCKED else ():
         if closed not in locks:  # by /new or /resume

@@ -169,6 +169,9 @@ def test_a_conversation_joins_is_told_of_mail_is_held_and_parks(nodes, start_agy
     assert held["decision"] == "continue"
     assert "sotbus poll" in held["reason"]
     assert "first" in agy.sotbus(U, "poll")
+    assert send(U, "again") == "delivered"
+    assert agy.stop(U, "model_stop")["decision"] == "continue"
+    assert "again" in agy.sotbus(U, "poll")
     assert agy.stop(U) == {}
 
     agy.process.communicate()
