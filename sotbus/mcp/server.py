@@ -258,7 +258,9 @@ def _warn(text: str) -> None:
 
 def _described(tool: Tool) -> types.Tool:
     one = tool.operation
-    hints = types.ToolAnnotations(read_only_hint=not one.changes, destructive_hint=False, open_world_hint=False)
+    hints = types.ToolAnnotations(
+        read_only_hint=not one.changes, destructive_hint=False, open_world_hint=one.sends_text
+    )
     return types.Tool(
         name=one.name,
         description=one.says,

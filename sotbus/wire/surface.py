@@ -74,6 +74,11 @@ class Operation:
     changes: bool = True
 
     @property
+    def sends_text(self) -> bool:
+        """Whether it passes a message to a recipient, who may be another user or on another box."""
+        return "text" in self.arguments
+
+    @property
     def schema(self) -> Schema:
         """The JSON schema of its arguments. An optional one may be null, which is the same as leaving it out."""
         properties = {name: argument.schema for name, argument in self.arguments.items()}

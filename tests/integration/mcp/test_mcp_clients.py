@@ -114,6 +114,11 @@ def test_a_long_reply_to_ask_comes_whole(client):
     assert client.call("inbox")["messages"] == []
 
 
+def test_the_tools_that_send_text_declare_an_open_world(client):
+    tools = client.request("tools/list")["result"]["tools"]
+    assert {tool["name"] for tool in tools if tool["annotations"]["openWorldHint"]} == {"send", "ask", "reply"}
+
+
 def test_null_is_the_same_as_a_missing_argument(client):
     name, _ = client.place.service()
     schemas = {tool["name"]: tool["inputSchema"] for tool in client.request("tools/list")["result"]["tools"]}
