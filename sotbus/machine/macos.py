@@ -54,7 +54,7 @@ def stat_fields(pid: int) -> list[str]:
     The start is in whole seconds since the epoch.
     """
     with _process(pid) as process, process.oneshot():
-        state = "Z" if process.status() == psutil.STATUS_ZOMBIE else "S"
+        state = {psutil.STATUS_ZOMBIE: "Z", psutil.STATUS_STOPPED: "T"}.get(process.status(), "S")
         terminal = process.terminal()
         device = os.stat(terminal).st_rdev if terminal and os.path.exists(terminal) else 0
         return list(map(str, (state, process.ppid(), 0, os.getsid(pid), device, *[0] * 14, _start(process))))

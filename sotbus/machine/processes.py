@@ -135,6 +135,14 @@ def is_alive(pid: object, start: object, proc: str = "/proc") -> bool:
     return fields is not None and len(fields) > 19 and fields[19] == str(start) and fields[0] not in DEAD_STATES
 
 
+def is_stopped(pid: int, proc: str = "/proc") -> bool:
+    """Whether a signal, such as Ctrl-Z's, has stopped a process. False if that cannot be known."""
+    try:
+        return (stat_fields(pid, proc) or [""])[0] == "T"
+    except OSError:
+        return False
+
+
 def read_process(pid: int, proc: str = "/proc") -> Process | None:
     """A process now, or None where it is gone. :raises OSError: it exists and cannot be read."""
     fields = stat_fields(pid, proc)

@@ -16,9 +16,11 @@ if TYPE_CHECKING:
 
 BARS = "▁▂▃▄▅▆▇█"
 
-STATE_STYLES = {"blocked": "bold red", "down": "bold red", "working": "green"}
+STATE_STYLES = {"blocked": "bold red", "down": "bold red", "suspended": "yellow", "working": "green"}
 
 SHORT_ID = 8
+
+STATE_WIDTH = len("suspended")
 
 
 class Line(NamedTuple):
@@ -105,7 +107,7 @@ class Table:
 
     def _row(self, names: Sequence[str], state: str, unread: str, oldest: str, summary: str) -> str:
         left = " ".join(padded(clipped(text, width), width) for text, width in zip(names, self._widths, strict=True))
-        return f"{left} {clipped(state, 7):<7} {unread:>6} {oldest:>6} {summary}".rstrip()
+        return f"{left} {clipped(state, STATE_WIDTH):<{STATE_WIDTH}} {unread:>6} {oldest:>6} {summary}".rstrip()
 
 
 def links_line(links: Sequence[LinkStatus]) -> str:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from sotbus.comm.registry import text_of
 from sotbus.comm.session.conversation import environ_at_start
 from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
+from sotbus.machine.processes import is_stopped
 from sotbus.wire import message
 
 if TYPE_CHECKING:
@@ -26,6 +27,9 @@ TURN_S = 180.0
 
 REASONS = {WORKING: "working", BLOCKED: "waiting for user input"}
 BUSY = "agent reports busy"
+
+SUSPENDED = "suspended"
+"""The state of a session whose process is stopped, and the reason for not waking it."""
 
 
 def declared_state(entry: Mapping[str, Any] | None) -> str:
@@ -58,6 +62,8 @@ class Activity:
             return "conversation ended"
         if record is not None and not record.interactive:
             return "non-interactive run"
+        if self._is_suspended(session):
+            return SUSPENDED
         busy, now = self._harness_status(session, record), self._clock()
         if busy is not None:
             # A harness counts background subagents as work, even though the main agent is at its prompt.
@@ -78,6 +84,8 @@ class Activity:
 
         An agent that declared ``blocked`` or ``done`` keeps that state after its turn, although it can be woken.
         """
+        if self._is_suspended(session):
+            return SUSPENDED
         declared = declared_state(entry)
         reported = (record.activity if record is not None else "") or declared
         busy, waiting = (shown.busy, shown.waiting) if shown else (None, None)
@@ -90,6 +98,9 @@ class Activity:
         if busy or reported in REASONS:
             return BLOCKED if BLOCKED in (reported, declared) else WORKING
         return IDLE if declared == WORKING else declared
+
+    def _is_suspended(self, session: Known) -> bool:
+        return session.process is not None and is_stopped(session.process.pid, self._proc)
 
     def _harness_status(self, session: Known, record: Record | None) -> bool | None:
         """Whether the session is busy according to its harness's files; None if they do not say."""

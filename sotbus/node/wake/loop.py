@@ -15,7 +15,7 @@ from sotbus.comm.registry import entry_of
 from sotbus.comm.session.conversation import environ_at_start
 from sotbus.comm.session.record import BLOCKED, WORKING
 from sotbus.errors import PluginError, SotbusError
-from sotbus.node.wake.activity import BUSY, REASONS
+from sotbus.node.wake.activity import BUSY, REASONS, SUSPENDED
 from sotbus.node.wake.mail import holds, request_notice
 from sotbus.node.wake.records import PID, Wake
 from sotbus.node.wake.watchers import key_of, watcher_key
@@ -309,6 +309,8 @@ class WakeLoop:
         :param state: its work state, which tells a dialog from work where its harness reports both as busy.
         :param deadline: for asking the wakers about their obstacles, by trio's clock.
         """
+        if state == SUSPENDED:
+            return "its process is suspended", "run 'fg' in its terminal"
         key = key_of(session)
         _, why = self.why_not.get(key, (0, ""))
         if not why:

@@ -2,6 +2,7 @@
 
 from harness.agents import Claude, Codex
 from harness.scenario import scenario
+from harness.scenarios.extensions import expect_no_turn
 from harness.terminal import wait_until
 
 
@@ -35,3 +36,33 @@ def top_follows_a_dialog(box):
     expect_row(box, agent, state="working")
     gate.touch()
     agent.next_request()
+
+
+def start_as_job(box, kind):
+    """Start an agent from a shell with job control."""
+    agent = kind(box, box.terminal("bash", "--norc", "-i"))
+    agent.terminal.enter("codex --no-daemon" if kind is Codex else kind.PROGRAM)
+    if kind is Codex:
+        agent.expect_prompt()
+    else:
+        agent.terminal.expect("❯")
+    agent.take_turn()
+    agent.expect_joined()
+    return agent
+
+
+@scenario(Claude, Codex)
+def top_shows_ctrl_z(box, kind):
+    agent = start_as_job(box, kind)
+    agent.terminal.press("C-z")
+    expect_row(box, agent, state="suspended")
+    wakes, text = box.wakes(), box.send(agent.address)
+    expect_row(box, agent, state="suspended", unread=1, why="its process is suspended")
+    assert " suspended " in box.sotbus("top", "--once")
+    expect_no_turn(box)
+    assert box.wakes() == wakes
+    agent.terminal.enter("fg")
+    agent.expect_wake(wakes)
+    assert text in agent.read_mail()
+    agent.end_turn()
+    expect_row(box, agent, state="idle")

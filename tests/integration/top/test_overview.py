@@ -2,6 +2,7 @@
 
 import json
 
+import psutil
 import pytest
 from support.agent_world import conversation, desk
 from support.world import until
@@ -47,6 +48,22 @@ def test_claude_works_again_as_soon_as_its_dialog_is_answered(desk):
     row(desk.nodes, id=conversation(1), state="blocked", why="not woken: waiting for user input")
     agent.show(busy=True)
     row(desk.nodes, id=conversation(1), state="working", why="not woken: working")
+
+
+def test_a_stopped_agent_is_suspended_and_is_woken_once_it_continues(desk):
+    nodes, agent = desk.nodes, desk.claude(conversation(1))
+    handle = row(nodes, id=conversation(1), state="idle")["handle"]
+    process = psutil.Process(nodes.registry()["agents"][handle]["pid"])
+    process.suspend()
+    try:
+        row(nodes, handle=handle, state="suspended")
+        desk.send(conversation(1), "hello")
+        assert "fg" in row(nodes, handle=handle, unread=1, why="its process is suspended")["hint"]
+        assert " suspended " in nodes.command("top", "--once").stdout
+    finally:
+        process.resume()
+    agent.expect_wake()
+    row(nodes, handle=handle, why="woken just now, but has not read its mail")
 
 
 def test_each_reason_for_unread_mail_is_named(desk):
