@@ -64,14 +64,23 @@ def _show(name: str, every_s: float) -> int:
     app = Top(Monitor(), sender, every_s)
 
     async def run() -> int | None:
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, app.exit, 128 + signal.SIGTERM)
-        status = await app.run_async(mouse=False)  # so that the terminal's own text selection works
-        for prompt in (*app.sending, *app.failed):
-            output.err(f"not confirmed, to {prompt.recipient}: {output.shown(prompt.text)}")
-        if not app.sending:  # closing would wait for them
-            await sender.aclose(_print_unread)
+        for number in (signal.SIGTERM, signal.SIGHUP):
+            if signal.getsignal(number) != signal.SIG_IGN:
+                asyncio.get_running_loop().add_signal_handler(number, app.end, number)
+        try:
+            try:
+                await sender.resume()
+            except (SotbusError, OSError) as error:
+                output.err(f"warning: cannot open the unread mail of an earlier run: {output.shown(str(error))}")
+            status = await app.run_async(mouse=False)  # so that the terminal's own text selection works
+            for prompt in (*app.sending, *app.failed):
+                output.err(f"not confirmed, to {prompt.recipient}: {output.shown(prompt.text)}")
+            # Closing would wait for the sends. After a hangup, a write can still succeed although nobody sees it.
+            if not (app.sending or app.is_hung_up):
+                await sender.aclose(_print_unread)
+        finally:
+            sender.leave()  # while the signals are still handled: a closing terminal and its shell each send one
         return status
 
     status = asyncio.run(run())
-    sender.leave()
     return EX_FAILED if status is None else status

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import signal
 import sys
 import time
 from collections import deque
@@ -15,6 +16,7 @@ from textual.binding import Binding
 
 from sotbus.errors import SotbusError
 from sotbus.top import pages, tables
+from sotbus.top.driver import Driver
 from sotbus.top.pages import Entry, error_lines
 from sotbus.top.prompt import Prompt
 from sotbus.top.tables import Line, name_of
@@ -54,6 +56,9 @@ WAITING_S = 6.0
 
 PROMPT_CHARACTERS = 200
 
+LAST_SENDS_S = 5.0
+"""How long the messages that are under way may delay the exit after a signal."""
+
 
 class Top(App[int]):
     """Its result is the exit status. :param every_s: the pause between two refreshes.
@@ -67,10 +72,12 @@ class Top(App[int]):
     BINDINGS: ClassVar[list[BindingType]] = [Binding("ctrl+c,ctrl+q", "leave", priority=True)]
 
     def __init__(self, monitor: Monitor, sender: Sender, every_s: float) -> None:
-        super().__init__(ansi_color=True)  # else NO_COLOR turns the terminal's default colours black
+        super().__init__(Driver, ansi_color=True)  # else NO_COLOR turns the terminal's default colours black
         self.theme = "ansi-dark"
         self.sending: list[Prompt] = []
         self.failed: list[Prompt] = []
+        self.is_hung_up = False
+        self._signals: asyncio.Queue[int] = asyncio.Queue()
         self._monitor, self._sender, self._every_s = monitor, sender, every_s
         self._head, self._items, self._foot = Lines(), Items[Any](), Lines()
         self._due = asyncio.Event()
@@ -94,6 +101,22 @@ class Top(App[int]):
     def on_mount(self) -> None:
         self._draw()
         self.run_worker(self._keep_fresh())
+        self.run_worker(self._exit_at_signal())
+
+    def end(self, number: int) -> None:
+        """Quit because of a signal. It may be called before or after the app runs."""
+        self.is_hung_up |= number == signal.SIGHUP
+        self._signals.put_nowait(number)
+
+    def on_hung_up(self) -> None:
+        self.end(signal.SIGHUP)
+
+    async def _exit_at_signal(self) -> None:
+        number = await self._signals.get()
+        deadline = time.monotonic() + LAST_SENDS_S
+        while self.sending and time.monotonic() < deadline:
+            await asyncio.sleep(0.05)
+        self.exit(128 + number)
 
     def on_resize(self) -> None:
         self.call_after_refresh(self._draw)
@@ -182,7 +205,7 @@ class Top(App[int]):
 
     def _note_seen(self) -> None:
         """Mark the user's own mail as read once all of it has been on the screen."""
-        if self._opened is not None and self._is_me(self._opened):
+        if self._opened is not None and self._is_me(self._opened) and not self.is_hung_up:
             self._seen.update(entry.key for entry in self._items.visible_items)
             unread = {entry.key for entry in self._items.items if entry.message.unread}
             if unread and unread <= self._seen:
@@ -244,9 +267,11 @@ class Top(App[int]):
         self._typed()
 
     def on_paste(self, event: events.Paste) -> None:
-        if self._prompt is not None:
+        if self._prompt is None:
+            self._status = [Line("Pasted text was ignored. Press s, r or / first.")]
+        else:
             self._prompt.insert(event.text)
-            self._typed()
+        self._typed()
 
     def _typed(self) -> None:
         if self._prompt is not None and self._prompt.deliver is None and self._prompt.text != self._wanted:

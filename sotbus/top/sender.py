@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from sotbus import aio
@@ -10,11 +11,13 @@ from sotbus.bus.program import client_maker
 from sotbus.bus.values import Message
 from sotbus.comm.session import membership
 from sotbus.errors import SlotTaken
+from sotbus.top import unfinished
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from sotbus.bus.values import Sent
+    from sotbus.comm.client import Client
 
 MOST_NAMES = 20
 """How many numbered handles are tried while other copies of top hold the earlier ones."""
@@ -24,14 +27,30 @@ def _ignore(_: object) -> None:
     """Output would disturb the screen."""
 
 
+def _client(handle: str) -> Client:
+    return client_maker(name=handle, comm_home=None, config=None, project=None, notify=_ignore)()
+
+
 class Sender:
-    """``handle`` is empty until the first send. :param name: the handle to take; ``NAME-2``, ... if that is held."""
+    """The user's session. ``handle`` is empty until it has sent something, or has resumed an earlier session.
+
+    :param name: the handle to take; ``NAME-2``, ... if that is held.
+    """
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.handle = ""
+        self._names = [name, *(f"{name}-{number}" for number in range(2, MOST_NAMES + 1))]
         self._bus: aio.Bus | None = None
         self._in_order = asyncio.Lock()
+
+    async def resume(self) -> None:
+        """Continue a session of this name that ended with unread mail, if any. *Errors*: SotbusError, OSError."""
+        for instance, handle in unfinished.remembered(_client(self.name)).items():
+            if handle in self._names:
+                with suppress(SlotTaken), unfinished.resuming(_client(handle), instance):
+                    await self._join(handle)
+                    return
 
     async def send(self, address: str, text: str) -> Sent:
         """*Errors*: as :meth:`sotbus.Bus.send`."""
@@ -54,7 +73,7 @@ class Sender:
             pass
 
     async def aclose(self, show: Callable[[Message], object] = _ignore) -> None:
-        """Pass on the mail that is still unread, since the next run is another session. *Errors*: SotbusError."""
+        """Pass on the mail that is still unread, and mark it as read unless ``show`` raises. *Errors*: SotbusError."""
         if self._bus is not None:
             async with self._bus, self._bus.poll() as messages:
                 for one in messages:
@@ -62,21 +81,24 @@ class Sender:
                         show(one)
 
     def leave(self) -> None:
-        """Release the handle, if one was taken. *Errors*: SotbusError."""
+        """Release the handle, if one was taken. Unread mail waits for the next run. *Errors*: SotbusError, OSError."""
         if self.handle:
-            membership.leave(
-                client_maker(name=self.handle, comm_home=None, config=None, project=None, notify=_ignore)()
-            )
+            client = _client(self.handle)
+            try:
+                unfinished.remember(client, self.handle)
+            finally:
+                membership.leave(client)
 
     async def _opened(self) -> aio.Bus:
-        number = 1
-        while self._bus is None:
-            try:
-                name = self.name if number == 1 else f"{self.name}-{number}"
-                self._bus = await aio.open_bus(name, notify=_ignore)
-            except SlotTaken:
-                if (number := number + 1) > MOST_NAMES:
-                    raise
+        if self._bus is not None:
+            return self._bus
+        for name in self._names[:-1]:
+            with suppress(SlotTaken):
+                return await self._join(name)
+        return await self._join(self._names[-1])
+
+    async def _join(self, name: str) -> aio.Bus:
+        self._bus = await aio.open_bus(name, notify=_ignore)
         self.handle = self._bus.handle
         return self._bus
 
