@@ -256,6 +256,7 @@ OPERATIONS: dict[str, Operation[Service, Any]] = {
         _of_agents(ops.RegisterRequest, AGENTS, AgentService.register),
         _of_agents(ops.SyncRequest, AGENTS, AgentService.sync),
         _of_agents(ops.ReleaseRequest, AGENTS, AgentService.release),
+        _of_agents(ops.EndProbeRequest, AGENTS, AgentService.end_probe),
         _of_agents(ops.ServiceRequest, AGENTS, AgentService.service),
         _of_agents(ops.BindRequest, AGENTS, AgentService.bind),
         _of_agents(ops.TurnRequest, AGENTS, AgentService.turn),

@@ -17,6 +17,9 @@ if TYPE_CHECKING:
 NOTICE = "agent.send"
 """A notification for people, with any payload; never mail."""
 
+PROBE = "sotbus:probe"
+"""The label of the throwaway sessions of ``sotbus doctor --probe``, and the prefix of their ``handle``."""
+
 
 class HelloRequest(Request[results.Hello], op="hello", for_agents=False):
     """Sent by each end when a link is up. Here and in the response, ``role`` is the role that it gives the other."""
@@ -178,6 +181,10 @@ class ReleaseRequest(Request[Result], op="release"):
     """The caller's session ends for good. ``ended`` is ``released``, or ``closed`` where its harness says so."""
 
     ended: str = "released"
+
+
+class EndProbeRequest(Request[Result], op="end_probe"):
+    """Removes the calling process's probe sessions (:data:`PROBE`), with their mail."""
 
 
 class ServiceRequest(Request[results.Services], op="service"):

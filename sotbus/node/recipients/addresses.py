@@ -25,6 +25,7 @@ from sotbus.node.messages.receipts import Receipts
 from sotbus.node.messages.writes import Writes
 from sotbus.node.overview.service import OverviewService
 from sotbus.node.overview.sessions import LocalSessions
+from sotbus.node.pruning.probes import Probes
 from sotbus.node.pruning.pruner import Pruner
 from sotbus.node.recipients.agents import AgentService
 from sotbus.node.recipients.callers import Callers
@@ -53,6 +54,7 @@ from sotbus.node.wake.watchers import Watchers
 from sotbus.resolve.local import HANDLE, INSTANCE, SUBAGENT
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import tick
+from sotbus.wire.operations import PROBE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -61,6 +63,7 @@ if TYPE_CHECKING:
     from sotbus.comm.settings import Settings
     from sotbus.node.filing.mailbox_writer import Workers
     from sotbus.node.log.log import EventLog
+    from sotbus.node.send.outgoing import Outgoing
     from sotbus.node.send.routing import Router
     from sotbus.node.setup import Setup
     from sotbus.node.store.store import Store
@@ -133,6 +136,7 @@ class Addresses:
         self._receipts = Receipts(index, self._store, self._mutes, time.time, self.recipients.node)
         tables = (self.instances, self.children, self._mutes, self._wakes)
         self._pruner = Pruner(self._setup.make_client(), self._store, *tables, index)
+        self._probes = Probes(self._store, self.instances, index)
         self._reconciler = Reconciler(client, self.instances, self.children, self._hand_over)
         try:
             self._recover(client, state, log)
@@ -167,13 +171,18 @@ class Addresses:
         sessions = LocalSessions(self.recipients, mail, self._activity)
         overview = OverviewService(router, sessions, self.wakes, receipts)
         self._repeats = Repeats(self._store, folder, receipts.is_taken)
+
+        def show_failure(new: Outgoing, error: SotbusError) -> None:
+            if new.sender.label != PROBE:  # doctor reports it
+                overview.events.failed(new, error)
+
         pipeline = Pipeline(
             self._repeats,
             router,
             self._admission,
             Deliveries(self.recipients.node, router.links, self.writers, receipts, self._hand_over),
             on_filed=(self.counters.filed, receipts.filed, self.waiters.filed, self.wakes.filed, overview.filed),
-            on_failed=(self.counters.failed, self.waiters.failed, overview.events.failed),
+            on_failed=(self.counters.failed, self.waiters.failed, show_failure),
             on_begun=receipts.first_replies.begun,
         )
         auth = Authenticator(self._callers, router)
@@ -186,6 +195,7 @@ class Addresses:
             self._reconciler,
             self._hand_over,
             self._pruner,
+            self._probes,
             Roster(router, receipts.index.clients, sessions),
             overview,
         )
@@ -224,6 +234,8 @@ class Addresses:
         while True:
             await run_in_thread(self._hand_over.retry, thread)
             await run_in_thread(self.instances.park_dead, thread)
+            with suppress(SotbusError):  # the next pass retries
+                await run_in_thread(self._probes.remove, thread)
             await trio.sleep(SAVED_EVERY_S)
             await run_in_thread(self.instances.save_calls, thread)
 

@@ -18,6 +18,7 @@ from sotbus.node.messages.messages import Messages, unknown
 from sotbus.node.messages.service_mailbox import ServiceMailbox
 from sotbus.node.operation import GRACE_S, hung, in_thread
 from sotbus.node.peers.links import FOLLOW_UP_S
+from sotbus.node.pruning.probes import Probes, is_probe
 from sotbus.node.recipients.callers import Unattested
 from sotbus.node.recipients.instances import Registration
 from sotbus.node.send.events import REPLY
@@ -72,6 +73,7 @@ class AgentService:
         reconciler: Reconciler,
         hand_over: HandOver,
         pruner: Pruner,
+        probes: Probes,
         roster: Roster,
         overview: OverviewService,
     ) -> None:
@@ -89,6 +91,7 @@ class AgentService:
         self._reconciler = reconciler
         self._hand_over = hand_over
         self._pruner = pruner
+        self._probes = probes
         self._pruning = trio.CapacityLimiter(1)
         self._threads = trio.CapacityLimiter(THREADS)
         self._searching = trio.CapacityLimiter(SEARCHES)
@@ -144,6 +147,10 @@ class AgentService:
                 self._hand_over.retry()
 
         await in_thread(work, bound_s, self._threads)
+
+    async def end_probe(self, _: ops.EndProbeRequest, caller: Caller, bound_s: float) -> None:
+        """Remove the calling process's probe sessions, and those that killed processes have left."""
+        await in_thread(lambda: self._probes.remove(self._auth.family(caller).caller), bound_s, self._threads)
 
     async def bind(self, request: ops.BindRequest, caller: Caller, bound_s: float) -> results.Bound:
         """The caller's session has a subagent; the response has its ``address``.
@@ -227,7 +234,8 @@ class AgentService:
             try:
                 new = await self._outgoing(request, caller, bound_s, deadline)
             except SotbusError as error:  # the pipeline reports its own failures
-                self.overview.events.refused(caller.name, request.to or f"re:{request.re}", error)
+                if not is_probe(caller.name):
+                    self.overview.events.refused(caller.name, request.to or f"re:{request.re}", error)
                 raise
             sent = await self.pipeline.send(
                 new, lambda one: caller.respond_now({"ok": True, **one.result(new.unreachable)})

@@ -1,0 +1,73 @@
+"""Removal of the throwaway sessions of ``sotbus doctor --probe``, with their mail."""
+
+from __future__ import annotations
+
+import math
+import threading
+from contextlib import ExitStack
+from typing import TYPE_CHECKING
+
+from sotbus.comm.lock.flock import LockTimeoutError
+from sotbus.errors import FolderError, InboxBusy
+from sotbus.files import reason_of
+from sotbus.node.messages.writes import Writes
+from sotbus.node.pruning import mailboxes
+from sotbus.resolve.local import INSTANCE
+from sotbus.wire.operations import PROBE
+
+if TYPE_CHECKING:
+    from sotbus.machine.process_id import ProcessId
+    from sotbus.node.messages.index import MessageIndex
+    from sotbus.node.recipients.instances import Instances, Known
+    from sotbus.node.store.store import Store
+
+LOCK_WAIT_S = 2.0
+"""A sender gets its response just before the writer releases the mailbox's lock."""
+
+
+def is_probe(name: str) -> bool:
+    """Tell whether a session's handle belongs to a probe. No real handle contains a colon."""
+    return name.startswith(PROBE)
+
+
+class Probes:
+    """The probe sessions of one node. For worker threads."""
+
+    def __init__(self, store: Store, instances: Instances, index: MessageIndex) -> None:
+        self._store = store
+        self._instances = instances
+        self._index = index
+        self._mutex = threading.Lock()
+
+    def remove(self, caller: ProcessId | None = None) -> None:
+        """Remove the probe sessions of ``caller``, and those whose process has ended.
+
+        *Errors*: SotbusError. The session is forgotten last, so the next call finishes the removal.
+        """
+        with self._mutex:
+            for session in self._sessions():
+                if caller is not None and session.process == caller:
+                    self._instances.release(session, "released")
+            ended = [session for session in self._sessions() if self._instances.has_ended(session.instance, math.inf)]
+            for session in ended:
+                self._remove_mail(session)
+            self._instances.drop(ended)
+
+    def _sessions(self) -> list[Known]:
+        return [session for session in self._instances.labels.get(PROBE, ()) if is_probe(session.handle)]
+
+    def _remove_mail(self, session: Known) -> None:
+        folder, key = self._index.clients[INSTANCE].folder, str(session.instance)
+        assert folder.own_manager is not None
+        try:
+            with folder.own_manager.hold(folder.inbox_lock(key), True, LOCK_WAIT_S), ExitStack() as opened:
+                if isinstance(writes := getattr(folder, "manager", None), Writes):
+                    writes.done(key, dict(writes.pending()).get(key, -1))  # indexing it would recreate its lock file
+                self._index.drop(INSTANCE, [key])
+                mailboxes.remove(folder, [mailboxes.examine(folder, key, None, opened)])
+        except LockTimeoutError as error:
+            raise InboxBusy(f"cannot remove {folder.inbox(key)}: it is in use") from error
+        except OSError as error:
+            raise FolderError(f"cannot remove {error.filename or folder.inbox(key)}: {reason_of(error)}") from error
+        sql = "DELETE FROM filings WHERE at >= ? AND mailbox = ?"
+        self._store.change(lambda database: database.execute(sql, (session.since, key)))
