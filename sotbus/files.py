@@ -121,7 +121,8 @@ def read_regular(path: str, *, follow: bool = False) -> bytes:
 
 def read_to_end(fd: int, path: str | os.PathLike[str], limit: int = MAX_FILE_BYTES) -> bytes:
     """Read an open file as :func:`read_whole` does. ``path`` is only used in errors. *Errors*: OSError."""
-    parts, size = [], 0
+    parts: list[bytes] = []
+    size = 0
     try:
         while size <= limit:  # fstat(2) gives no size for a pipe, a device or a file in /proc
             if not (part := os.read(fd, READ_BYTES)):

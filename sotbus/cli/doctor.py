@@ -19,7 +19,7 @@ from sotbus.doctor import checkup, signals
 from sotbus.doctor.check import FAULT, OK, SKIPPED, Check, counted
 from sotbus.doctor.checks.box import loadable
 from sotbus.doctor.place import Place
-from sotbus.doctor.prove import peer, probe
+from sotbus.doctor.prove import peer, probe, round_trip
 from sotbus.errors import EX_FAILED, ConfigError, FolderError, SotbusError, UsageError
 from sotbus.machine.box import Box
 from sotbus.plugin.lock_managers import resolve
@@ -27,7 +27,10 @@ from sotbus.plugin.lock_managers import resolve
 LEAST_ROOM = 20
 """Columns that a terminal needs beside the names, for the texts to be broken into them."""
 
-COLOURS = {OK: output.GREEN, SKIPPED: output.DIM, FAULT: output.RED}
+WARNING = "warning"
+"""Shown in place of ``ok`` for a check that has a remedy."""
+
+COLOURS = {OK: output.GREEN, WARNING: output.YELLOW, SKIPPED: output.DIM, FAULT: output.RED}
 
 
 def run_doctor(given: Namespace) -> int:
@@ -40,6 +43,7 @@ def run_doctor(given: Namespace) -> int:
     with signals.raised():
         if given.probe or given.peer:
             checks += _made(probe.run(place))
+            checks.append(round_trip.run(place))
         if given.peer:
             wait_s = peer.WAIT_S if given.wait is None else given.wait
             _report(
@@ -136,15 +140,21 @@ def _print(place: Place, checks: Sequence[Check]) -> None:
     output.out(output.colour(output.shown(f"{where} on {place.box.declared_host}"), output.BOLD))
     width = max(len(check.name) for check in checks)
     indent = len(SKIPPED) + width + 6
-    for check in sorted(checks, key=lambda check: check.status == FAULT):
-        status = output.colour(check.status.ljust(len(SKIPPED)), COLOURS[check.status])
+    for check in sorted(checks, key=lambda check: (check.status == FAULT, _level(check) == WARNING)):
+        status = output.colour(_level(check).ljust(len(SKIPPED)), COLOURS[_level(check)])
         output.out(f"  {status}  {check.name:<{width}}  {_beside(output.shown(check.text), indent)}")
         if check.remedy:
             output.out(f"{'':<{indent}}-> {_beside(output.shown(check.remedy), indent + 3)}")
     faults, skipped = (sum(check.status == status for check in checks) for status in (FAULT, SKIPPED))
     summary = counted(faults, "fault") if faults else "no faults"
     summary = output.colour(summary, output.RED if faults else output.GREEN)
+    if warnings := sum(_level(check) == WARNING for check in checks):
+        summary += f" and {counted(warnings, 'warning')}"
     output.out(f"{summary} in {counted(len(checks) - skipped, 'check')}, {skipped} skipped")
+
+
+def _level(check: Check) -> str:
+    return WARNING if check.status == OK and check.remedy else check.status
 
 
 def _beside(text: str, indent: int) -> str:

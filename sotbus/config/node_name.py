@@ -14,6 +14,9 @@ if TYPE_CHECKING:
     from sotbus.config.loader import Config
 
 
+NO_CONFIG = "the config, which 'sotbus init' creates"
+
+
 def check_hub(config: Config, host: str) -> None:
     """*Errors*: ConfigError if the config names this box as the hub by its full name: it would be its own guest."""
     hub = config.hub or ""
@@ -39,16 +42,18 @@ def own_user(config: Config, host: str) -> str:
     try:
         name = pwd.getpwuid(uid).pw_name
     except KeyError:
-        raise _unnamed(f"uid {uid} has no user name on this box, so the node cannot be named", f"user{uid}") from None
+        raise _unnamed(
+            f"uid {uid} has no user name on this box, so the node cannot be named", f"user{uid}", config
+        ) from None
     if not is_dotted(name):
         plain = name.rpartition("\\")[2].partition("@")[0]
         plain = "".join(c if c in WORD else "_" for c in plain)
-        raise _unnamed(f"the user name {quoted(name)} cannot be used in a node name", plain or f"user{uid}")
+        raise _unnamed(f"the user name {quoted(name)} cannot be used in a node name", plain or f"user{uid}", config)
     return name
 
 
-def _unnamed(problem: str, proposal: str) -> ConfigError:
+def _unnamed(problem: str, proposal: str, config: Config) -> ConfigError:
     return ConfigError(
         f"{problem}; expected characters from A-Za-z0-9_-, optionally separated by dots",
-        hint=f'set user = "{proposal}" under [node] in the config',
+        hint=f'set user = "{proposal}" under [node] in {config.path or NO_CONFIG}',
     )

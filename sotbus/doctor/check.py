@@ -18,7 +18,7 @@ LISTED = 5
 
 @dataclass(frozen=True)
 class Check:
-    """What one check found: the remedy is one sentence, ``""`` where nothing is wrong.
+    """What one check found: the remedy is one sentence, ``""`` where nothing is wrong. With ok, it is a warning's.
 
     ``name`` and ``status`` (ok, fault or skipped) are for programs and do not change; the name is set by what runs the
     check. A fault that is not ``proved`` leaves the question open.
@@ -49,6 +49,11 @@ def ok(text: str) -> Check:
 
 def fault(text: str, remedy: str) -> Check:
     return Check("", FAULT, text, remedy)
+
+
+def warning(text: str, remedy: str) -> Check:
+    """Return a finding that needs attention but leaves the exit status at 0."""
+    return Check("", OK, text, remedy)
 
 
 def reason_of(error: Exception) -> str:

@@ -15,6 +15,7 @@ from sotbus.doctor.checks import hooks as hook_checks
 from sotbus.doctor.checks import locks as lock_checks
 from sotbus.doctor.checks import mail as mail_checks
 from sotbus.doctor.checks import node as node_checks
+from sotbus.doctor.checks import node_start
 from sotbus.doctor.checks import registry as registry_checks
 from sotbus.doctor.checks import self_files as self_checks
 from sotbus.doctor.checks.access import unreadable
@@ -45,6 +46,7 @@ def all_checks() -> Sequence[tuple[str, Callable[[Place], Check]]]:
         ("record", lock_checks.record),
         ("record-manager", lock_checks.record_manager),
         ("node", node_checks.node),
+        ("linger", node_start.linger),
         ("registry", registry_checks.registry),
         ("registry-empty", registry_checks.registry_empty),
         ("registry-json", registry_checks.registry_json_),

@@ -10,11 +10,13 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from sotbus.comm import registry_json
+from sotbus.comm.client import Client
 from sotbus.comm.folder import Folder
 from sotbus.comm.lock.boots import Boots
 from sotbus.comm.lock.managers import inbox_lock_manager
 from sotbus.comm.registry import Registry
 from sotbus.comm.session.handles import is_handle
+from sotbus.comm.settings import Settings
 from sotbus.comm.topology import NO_TOPOLOGY, Topology
 from sotbus.config import loader as configuration
 from sotbus.doctor.check import NotChecked
@@ -132,6 +134,11 @@ class Place:
         if self.config_problem is not None:
             raise NotChecked("the config is invalid (see config)")
         return configuration.load(self.config_path)
+
+    @cached_property
+    def client(self) -> Client:
+        """A client of the comm folder with default settings. *Errors*: :class:`NotChecked`."""
+        return Client(self.folder, self.box, self.environ, Settings(), notify=lambda _: None)
 
     @cached_property
     def installers(self) -> Mapping[str, Installer]:

@@ -168,7 +168,12 @@ def running_node(path: str) -> RunningNode | None:
 
 
 def _listeners(setup: Setup) -> Iterator[Line]:
-    """Whether plugins can listen on their addresses: a TCP address in a setting called ``listen``."""
+    """Whether HTTP can listen on its address, and plugins on theirs: a TCP address in a setting called ``listen``."""
+    if http := setup.config.http_listen:
+        host, port = http
+        if trouble := _unbindable(f"{TCP}{host}:{port}"):
+            text = f"cannot listen on {host} port {port}: {trouble}"
+            yield Line("http", text, FAULT, "change [http] listen in the config")
     for name, settings in setup.plugins.settings.items():
         listen = getattr(settings, "listen", None)
         if not isinstance(listen, str) or not listen.startswith(TCP):

@@ -109,6 +109,12 @@ def socket_unclaimed(setup: Setup) -> None:
         for path in (*folder_lock_paths(setup.runtime, root), *([own] if own is not None else [])):
             check_unlocked(path, f"the comm folder {root}")
     check_listener(setup.socket)
+    if agents := setup.config.node_agent_socket:
+        check_socket_path(agents)
+        if (folder := os.path.dirname(agents)) not in (os.path.dirname(setup.socket), setup.runtime):  # those are made
+            check_private_folder(folder)
+        is_left_over(agents)
+        check_listener(agents)
 
 
 def store_unclaimed(setup: Setup) -> None:

@@ -10,6 +10,7 @@ from sotbus.comm.topology import ENDPOINT, HUB
 from sotbus.config.loader import setup_record
 from sotbus.doctor.check import FAULT, Check, NotChecked, counted, fault, ok
 from sotbus.doctor.checks.hooks import programs_with_hooks
+from sotbus.doctor.checks.node_start import obstacle
 from sotbus.doctor.place import Place
 from sotbus.machine import HAS_NODE, NO_NODE
 
@@ -23,8 +24,10 @@ AGAIN = "check the node's log, stop the node, then run 'sotbus serve'"
 
 
 def node(place: Place) -> Check:
-    """The node runs where one is needed, its peers file is valid, and no peer that is down blocks bare names."""
+    """The node runs or could start, its peers file is valid, and no peer that is down blocks bare names."""
     found = _runs(place)
+    if place.node.absent:
+        found = obstacle(place, is_needed=found.status == FAULT) or found
     if found.status == FAULT:
         return found
     in_view = {peer.name for peer in place.peers if peer.in_view}
@@ -44,8 +47,8 @@ def _runs(place: Place) -> Check:
     its mail itself there. Agents with hooks always need it.
     """
     view = place.node
-    if view.silent:
-        return fault(view.silent, AGAIN)
+    if view.problem:
+        return fault(view.problem, AGAIN)
     if view.version_problem:
         from sotbus.client.node import RESTART_HINT
 
@@ -109,13 +112,13 @@ def way_to_hub(place: Place) -> tuple[str, Check]:
     view, topology = place.node, place.topology
     if view.absent:
         relay = place.relay if topology.relayed else view
-        if not relay.absent and not relay.silent:
+        if not relay.absent and not relay.problem:
             way = f"to the daemon at ${ENDPOINT}"
             return way, ok(f"no node is running; mail for other boxes goes {way}")
-        why = view.absent if relay is view else f"{view.absent}; ${ENDPOINT}: {relay.absent or relay.silent}"
+        why = view.absent if relay is view else f"{view.absent}; ${ENDPOINT}: {relay.absent or relay.problem}"
         return "", fault(f"no node is running, but mail for {topology.hub_name} needs one: {why}", SERVE)
-    if view.silent:
-        return "", fault(view.silent, AGAIN)
+    if view.problem:
+        return "", fault(view.problem, AGAIN)
     if view.strange:
         return "", fault(
             f"a daemon is running but does not report its status: {view.strange}", "check that it can reach the hub"

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from sotbus.client.connection import NoDaemonError, NoResponse
 from sotbus.client.node import RELAY_ENDPOINT, NodeClient, version_problem
 from sotbus.comm.topology import HUB
-from sotbus.errors import Refused, SotbusError
+from sotbus.errors import Busy, Refused, SotbusError
 from sotbus.machine.runtime_folder import NODE_LOCK, folders, sockets_of
 from sotbus.wire.operations import StatusRequest
 
@@ -30,14 +30,14 @@ class NodeView:
 
     :param status: what ``sotbus node --json`` shows.
     :param absent: why there is none to ask: nothing was sent.
-    :param silent: why a node that runs did not answer.
+    :param problem: why a node that runs gave no valid answer.
     :param strange: the answer of a daemon that has no state: another program's, or a node that is ending.
     :param version_problem: how the node's version differs from this one, if it does.
     """
 
     status: NodeStatus | None = None
     absent: str = ""
-    silent: str = ""
+    problem: str = ""
     strange: str = ""
     version_problem: str = ""
 
@@ -102,7 +102,7 @@ def ask_node(environ: Mapping[str, str], box: Box, configured: str | None, folde
         return _view(NodeClient(environ, box.declared_host, socket=configured, comm_home=home))
     except NoDaemonError as error:
         holder = _holder(environ, folder, box) if folder is not None else ""
-        return NodeView(silent=f"{holder}; {error}") if holder else NodeView(absent=str(error))
+        return NodeView(problem=f"{holder}; {error}") if holder else NodeView(absent=str(error))
 
 
 def _holder(environ: Mapping[str, str], folder: Folder, box: Box) -> str:
@@ -146,7 +146,13 @@ def _view(node: NodeClient) -> NodeView:
     try:
         found = node.call(StatusRequest(), ASK_S)
     except Refused as error:
-        return NodeView(silent=str(error)) if isinstance(error, NoResponse) else NodeView(strange=str(error))
+        if error.code in ("unknown_op", Busy.code) or str(error).startswith("unknown op"):
+            return NodeView(strange=str(error))
+        if isinstance(error, NoResponse):
+            return NodeView(problem=str(error))
+        return NodeView(problem=f"the node is running, but the request for its status failed: {error}")
+    if found.status is None and found.version:
+        return NodeView(problem="the node sent an invalid response: it contains no status")
     if found.status is None:
         return NodeView(strange="its response contains no status")
     return NodeView(status=found.status, version_problem=version_problem(found.version))

@@ -36,7 +36,7 @@ from sotbus.doctor.checks import registry as registry_checks
 from sotbus.doctor.checks.access import denied
 from sotbus.doctor.checks.box import loadable
 from sotbus.doctor.place import Place
-from sotbus.doctor.prove import peer, probe
+from sotbus.doctor.prove import peer, probe, round_trip
 from sotbus.errors import ConfigError, PluginError, RegistryUnreadable
 from sotbus.machine.box import Box
 from sotbus.machine.processes import start_ticks
@@ -77,6 +77,7 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def seeded(made: Path, world: World) -> World:
     """A sound folder of the test's own, to be spoiled."""
     shutil.copytree(made, world.home)
+    (world.base / "tmp").mkdir()
     return world
 
 
@@ -137,7 +138,7 @@ def test_a_sound_folder_has_no_fault_and_every_check_in_its_order(seeded: World)
     assert list(checks) == [name for name, _ in checkup.all_checks()]
     assert {name: check.text for name, check in checks.items() if check.status == FAULT} == {}
     skipped = {name for name, check in checks.items() if check.status == SKIPPED}
-    assert skipped == {"hooks", "identity", "nfs-recovery", "registry-lock-holder", "registry-lock-age"}
+    assert skipped == {"hooks", "identity", "linger", "nfs-recovery", "registry-lock-holder", "registry-lock-age"}
     assert all((check.remedy != "") == (check.status == FAULT) for check in checks.values())
 
 
@@ -737,7 +738,7 @@ def test_the_command_is_exit_1_on_a_fault_and_shows_it_last_with_its_remedy_and_
     assert lines[0] == f"{seeded.home} on vm"
     assert [line.split()[:2] for line in lines[-5:-1:2]] == [["fault", "registry-entries"], ["fault", "torn-tail"]]
     assert lines[-2].split()[0] == "->"
-    assert lines[-1] == "2 faults in 32 checks, 5 skipped"
+    assert lines[-1] == "2 faults in 32 checks, 6 skipped"
     columns = {line.index(line.split()[1]) for line in lines[1:-1] if not line.split()[0].startswith("->")}
     assert len(columns) == 1
     assert "\x1b" not in done.stdout
@@ -745,7 +746,7 @@ def test_the_command_is_exit_1_on_a_fault_and_shows_it_last_with_its_remedy_and_
 
 def test_the_page_documents_every_name_and_no_other() -> None:
     documented = re.findall(r"^\| `([a-z-]+)` \|", DOCS.read_text(), flags=re.MULTILINE)
-    proofs = [*probe.PROOFS, (peer.FOUND, None), *peer.STEPS]
+    proofs = [*probe.PROOFS, (round_trip.NAME, None), (peer.FOUND, None), *peer.STEPS]
     assert documented == [name for name, _ in [*checkup.all_checks(), *proofs]]
 
 

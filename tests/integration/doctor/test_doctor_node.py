@@ -145,8 +145,8 @@ HALF_UP = told(links=[link("linked"), link("guest", up=False)])
         (NO_TOPOLOGY, STRANGE, OK, "a daemon is running but does not report its status: unknown op", ""),
         (LINKED, STRANGE, SKIPPED, "a daemon is running but does not report its status: unknown op", ""),
         (HUB, HALF_UP, OK, "running, 1 of 2 links up", ""),
-        (HUB, NodeView(silent="no answer"), FAULT, "no answer", AGAIN),
-        (LINKED, NodeView(silent="no answer"), FAULT, "no answer", AGAIN),
+        (HUB, NodeView(problem="no answer"), FAULT, "no answer", AGAIN),
+        (LINKED, NodeView(problem="no answer"), FAULT, "no answer", AGAIN),
         (
             LINKED,
             NOT_ANSWERED,
@@ -212,11 +212,24 @@ def test_in_a_topology_a_node_of_another_folder_is_a_fault(own: World, topology:
 
 
 @pytest.mark.parametrize("status", [b"{}", b'{"links":5,"pid":"x"}', b"7"])
-def test_a_state_of_another_shape_is_no_failure_of_the_check(own, runtime, status):
+def test_an_invalid_status_is_a_fault(own, runtime, status):
     path = runtime / "other" / "s.sock"
     with daemon(path, b'{"v":1,"id":1,"kind":"res","op":"sotbus.status","payload":{"ok":true,"status":%s}}\n' % status):
         place = place_of(own, NO_TOPOLOGY, env={"SOT_SOCKET": str(path)})
-        assert (checked(place).status, place.node.status) == (OK, None)
+        assert (checked(place).status, "invalid response" in checked(place).text) == (FAULT, True)
+
+
+@pytest.mark.parametrize("topology", [NO_TOPOLOGY, LINKED, HUB])
+@pytest.mark.parametrize(
+    "payload", [b"7", b'{"ok":false}', b'{"ok":true,"version":"0.2.0"}', b'{"error":"a bug","code":"internal"}']
+)
+def test_a_status_request_that_fails_is_a_fault(own, runtime, topology, payload):
+    path = runtime / "other" / "s.sock"
+    with daemon(path, b'{"v":1,"id":1,"kind":"res","op":"sotbus.status","payload":%s}\n' % payload):
+        assert checked(place_of(own, topology, env={"SOT_SOCKET": str(path)})).status == FAULT
+        if topology is LINKED:
+            relayed = place_of(own, Topology(relayed=True), env={"SOT_RELAY_ENDPOINT": f"unix:{path}"})
+            assert checked(relayed).status == FAULT
 
 
 # ---- the hub
@@ -293,7 +306,7 @@ def test_a_guest_whose_node_reaches_the_hub_has_no_fault(mounted: World) -> None
     ("view", "remedy"),
     [
         (NOT_ANSWERED, "run 'sotbus serve'"),
-        (NodeView(silent="it hangs"), "check the node's log, stop the node, then run 'sotbus serve'"),
+        (NodeView(problem="it hangs"), "check the node's log, stop the node, then run 'sotbus serve'"),
         (NodeView(strange="unknown op"), "check that it can reach the hub"),
         (told(), "run: sotbus keys trust USER.hub"),
         (told(links=[link("peer")]), "run: sotbus keys trust USER.hub"),

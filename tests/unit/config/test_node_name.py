@@ -10,7 +10,7 @@ import pytest
 
 from sotbus.cli import commands, keys
 from sotbus.config.loader import Config
-from sotbus.config.node_name import own_user
+from sotbus.config.node_name import NO_CONFIG, own_user
 from sotbus.errors import ConfigError
 from sotbus.node.checking import FAULT, check
 
@@ -43,7 +43,7 @@ def test_a_user_name_that_no_node_can_have_is_refused_with_what_to_set(
     named(monkeypatch, name)
     with pytest.raises(ConfigError) as caught:
         own_user(Config(), "vm")
-    assert caught.value.hint == f'set user = "{proposal}" under [node] in the config'
+    assert caught.value.hint == f'set user = "{proposal}" under [node] in {NO_CONFIG}'
     config = Config()
     config.node_user = proposal
     assert own_user(config, "vm") == proposal

@@ -1,0 +1,129 @@
+"""Checks that a stopped node could start, and that a node under systemd outlives the user's logins."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import subprocess
+from collections.abc import Mapping, Sequence
+
+from sotbus.client.node import SOCKET
+from sotbus.comm import autostart
+from sotbus.comm.state_mail import state_of
+from sotbus.config.loader import config_folder, setup_record
+from sotbus.doctor.check import Check, NotChecked, fault, ok, warning
+from sotbus.doctor.place import Place
+from sotbus.files import open_regular
+from sotbus.machine import HAS_NODE
+from sotbus.setup import systemd
+from sotbus.setup.record import Record
+
+PROGRAM_WAIT_S = 10.0
+
+LOG_END_BYTES = 2000
+
+SETUP = "run 'sotbus setup'"
+RESTART = "fix the cause, then run 'sotbus node restart'"
+
+CHECKED_ELSEWHERE = ("box", "folder")
+"""The parts of ``serve --check`` whose faults are those of ``host-name`` and of the comm folder's checks."""
+
+
+def obstacle(place: Place, *, is_needed: bool) -> Check | None:
+    """Return what keeps a stopped node from starting, if anything. *Errors*: SotbusError.
+
+    An unusable default location is only a warning on a box that has never used a node and needs none: a network home
+    is normal there, and setup would choose another state folder.
+    """
+    if not HAS_NODE or place.environ.get(SOCKET):  # that daemon is started by someone else
+        return None
+    try:
+        client = place.client
+    except NotChecked:
+        return None
+    from sotbus.node.checking import FAULT, check
+
+    record, config = _record(place), place.config
+    launch = record.node if record.node and autostart.serves(record.node, client, config.path or "") else {}
+    if launch and (failure := _run([*launch["command"], "--version"], launch["environ"])[1]):
+        return fault(f"the node cannot start, because {shlex.join(launch['command'])} fails: {failure}", SETUP)
+    is_used = is_needed or launch or state_of(client)[1]
+    is_default = {"state": not config.node_state, "socket": not (config.node_socket or config.node_agent_socket)}
+    found = None
+    for line in check(launch["environ"] if launch else place.environ, None):
+        if line.level == FAULT and line.name not in CHECKED_ELSEWHERE:
+            remedy = line.hint or "fix this, then run 'sotbus serve --check'"
+            if is_used or not is_default.get(line.name):
+                return fault(f"the node cannot start: {line.text}", remedy)
+            found = found or warning(f"no node is needed, but none could start: {line.text}", remedy)
+    return _last_failure(place, record) if launch else found
+
+
+def _last_failure(place: Place, record: Record) -> Check | None:
+    """Return a fault if the node's last run failed, for a reason that no condition shows."""
+    if autostart.is_stopped(record.path):
+        return None
+    if record.unit:
+        unit = os.path.basename(record.unit)
+        result = _run(["systemctl", "--user", "show", unit, "--property=Result", "--value"], place.environ)[0].strip()
+        if result in ("", "success"):
+            return None
+        return fault(f"{unit} has failed ({result})", f"see 'journalctl --user -u {unit}', {RESTART}")
+    from sotbus.node.sockets.node_lock import is_locked
+
+    lock, log = autostart.lock_path(record.node), autostart.log_path(record.node)
+    if not os.path.isfile(lock) or not os.path.getsize(lock) or is_locked(lock):
+        return None
+    return fault(f"the node's last start failed: {_last_lines(log) or 'it logged nothing'}", f"see {log}, {RESTART}")
+
+
+def _last_lines(path: str) -> str:
+    """Return the end of a log: an error and its hint."""
+    try:
+        with open(open_regular(path), "rb") as file:
+            file.seek(max(0, os.fstat(file.fileno()).st_size - LOG_END_BYTES))
+            return "; ".join(file.read(LOG_END_BYTES).decode(errors="replace").splitlines()[-2:])
+    except OSError:
+        return ""
+
+
+def _record(place: Place) -> Record:
+    return Record.load(setup_record(place.environ, place.box.declared_host))
+
+
+def linger(place: Place) -> Check:
+    """Warn if systemd stops the node's unit when the user logs out."""
+    by_hand = f"{os.path.dirname(config_folder(place.environ))}/systemd/user/default.target.wants/{systemd.NAME}"
+    unit = os.path.basename(_record(place).unit or (by_hand if os.path.exists(by_hand) else ""))
+    if not unit:
+        raise NotChecked("the node has no systemd user unit")
+    answer, failure = _run(["loginctl", "show-user", str(os.geteuid()), "--property=Linger"], place.environ)
+    if failure and "not logged in or lingering" not in failure:
+        raise NotChecked(f"cannot ask loginctl: {failure}")
+    if answer.strip() == "Linger=yes":
+        return ok(f"{unit} keeps running while you are logged out")
+    return warning(
+        f"linger is off, so {unit} stops when you log out, and does not start at boot", "run: loginctl enable-linger"
+    )
+
+
+def _run(command: Sequence[str], environ: Mapping[str, str]) -> tuple[str, str]:
+    """Return a program's output, and the reason if it failed."""
+    try:
+        done = subprocess.run(
+            command,
+            env=environ,
+            cwd="/",
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            errors="replace",
+            timeout=PROGRAM_WAIT_S,
+            check=False,
+        )
+    except OSError as error:
+        return "", error.strerror or str(error)
+    except subprocess.TimeoutExpired:
+        return "", f"timed out after {PROGRAM_WAIT_S:g}s"
+    if not done.returncode:
+        return done.stdout, ""
+    return "", done.stderr.strip().rpartition("\n")[2] or f"exit status {done.returncode}"

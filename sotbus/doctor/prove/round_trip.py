@@ -1,0 +1,135 @@
+"""A message and its reply through the running node, between two throwaway sessions of this process.
+
+The sessions register, send and read with the same code as real ones. They take no handle and keep their records in
+memory, so they write nothing to the comm folder. The node removes them (:mod:`sotbus.node.pruning.probes`).
+"""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+
+from sotbus.bus.program import ProgramClient
+from sotbus.bus.values import message_of
+from sotbus.client.connection import RESPONSE_WAIT_S, RESTART_HINT
+from sotbus.comm.addresses import register_session
+from sotbus.comm.autostart import node_of
+from sotbus.comm.own_mail import in_order, own_mailboxes
+from sotbus.comm.service_claims import SERVICE_VARIABLE
+from sotbus.comm.session.record import Record
+from sotbus.doctor import checkup, signals
+from sotbus.doctor.check import Check, NotChecked, ok
+from sotbus.doctor.checks.node import AGAIN
+from sotbus.doctor.place import Place
+from sotbus.errors import Refused, SotbusError
+from sotbus.plugin.assembly import assemble
+from sotbus.wire.operations import PROBE, EndProbeRequest, SendRequest
+
+NAME = "probe-mail"
+
+
+def run(place: Place) -> Check:
+    """Make the round trip. It is skipped unless a node of this version serves the comm folder; none is started.
+
+    *Cancellation*: signals are delayed until the sessions are removed. *Errors*: NoThread.
+    """
+    with signals.raised(), signals.held():
+        [check] = checkup.run(place, [(NAME, _round_trip)])
+    return check
+
+
+def _round_trip(place: Place) -> Check:
+    _require_node(place)
+    sender, recipient = _Session(place, "sender"), _Session(place, "recipient")
+    with _removed_afterwards(sender):
+        with _step("register a session"):
+            sender.register()
+            address = recipient.register()
+        with _step("send a message"):
+            question = sender.send(address, "ping")
+        with _step("read a message"):
+            recipient.expect(question, "ping")
+        with _step("reply to a message"):
+            answer = recipient.send("", "pong", re=question)
+        with _step("read a reply"):
+            sender.expect(answer, "pong")
+    return ok(f"a message and its reply went through the node {address.partition('@')[2]}")
+
+
+def _require_node(place: Place) -> None:
+    """*Errors*: NotChecked if there is no node to test; SotbusError if it is broken."""
+    view = place.node
+    if view.problem:
+        raise SotbusError(view.problem, hint=AGAIN)
+    if view.absent:
+        raise NotChecked("no node is running")
+    if view.strange:
+        raise NotChecked(f"the running daemon is not a usable sotbus node: {view.strange}")
+    if view.version_problem:
+        raise NotChecked(f"{view.version_problem}; {RESTART_HINT}")
+    if not view.serves(place.folder.root):
+        raise NotChecked(f"the node serves another comm folder, {view.comm_folder}")
+
+
+@contextmanager
+def _removed_afterwards(session: _Session) -> Iterator[None]:
+    """Remove this process's probe sessions at the end, after checking that the node can do so."""
+
+    def remove() -> None:
+        with _step("remove the test sessions"):
+            try:
+                session.node.call(EndProbeRequest())
+            except Refused as error:
+                if error.code == "unknown_op":
+                    raise NotChecked(f"the running node is too old for this check; {RESTART_HINT}") from error
+                raise
+
+    remove()
+    try:
+        yield
+    except BaseException:
+        with suppress(SotbusError, NotChecked):  # the node removes them itself once this process has ended
+            remove()
+        raise
+    remove()
+
+
+@contextmanager
+def _step(action: str) -> Iterator[None]:
+    try:
+        yield
+    except SotbusError as error:
+        hint = AGAIN if error.outcome_unknown or not error.hint else error.hint
+        raise SotbusError(f"the test could not {action}: {error}", hint=hint) from error
+
+
+class _Session:
+    """One end of the round trip. As a named bus of this process, it is never the caller's own session."""
+
+    def __init__(self, place: Place, role: str) -> None:
+        self._name = f"{PROBE}:{role}"
+        environ = {name: value for name, value in place.environ.items() if name != SERVICE_VARIABLE}
+        kind = partial(ProgramClient, self._name, "/")
+        self._client = assemble(place.box, environ, place.config, lambda _: None, kind)
+        self._client.settings.autostart_config = None
+        self._client.edited = Record()  # in place of the file
+        self.node = node_of(self._client, self._name)
+
+    def register(self) -> str:
+        """Return the new address."""
+        return register_session(self._client, label=PROBE, handle=self._name, conversation=str(uuid.uuid4()))
+
+    def send(self, to: str, text: str, re: str = "") -> str:
+        """Return the message ID. The message is quiet, or a waker could type into the caller's terminal."""
+        return self.node.call(SendRequest(to, text, re=re, quiet=True), RESPONSE_WAIT_S).id
+
+    def expect(self, message_id: str, text: str) -> None:
+        """Read the new mail. *Errors*: SotbusError unless it contains this message."""
+        boxes = own_mailboxes(self._client)
+        unread = boxes.read(self._client.notify)
+        messages = [message_of(line, "") for block in in_order(unread) for line in block.splitlines()]
+        boxes.advance(unread)
+        if not any(message and (message.id, message.text) == (message_id, text) for message in messages):
+            raise SotbusError(f"the node accepted it, but it is not in {', '.join(box.path for box in boxes)}")

@@ -1,0 +1,198 @@
+"""The round trip of ``doctor --probe`` finds a broken node, and leaves nothing behind however it ends."""
+
+import json
+import signal
+import sqlite3
+import sys
+from contextlib import closing
+
+import pytest
+from support import fork_server
+from support.world import ENTRY, files, until
+
+PRELUDE = f"""
+import os, signal, sys
+sys.path.insert(0, {str(ENTRY.parent)!r})
+import sotbus_command
+sotbus_command.use_test_machine()
+from sotbus.doctor.prove import probe, round_trip
+probe.run = lambda place: (check for check in ())  # the lock proofs take seconds
+"""
+MAIN = "\nsys.exit(sotbus_command.main())\n"
+
+SIGNALLED = """
+expect = round_trip._Session.expect
+def signalled(*arguments):
+    os.kill(os.getpid(), {number})
+    expect(*arguments)
+round_trip._Session.expect = signalled
+signal.signal(signal.SIGINT, signal.default_int_handler)
+"""
+
+
+def program(nodes, patch=""):
+    """Return a sotbus command that runs ``patch`` first."""
+    path = nodes.base / f"program-{abs(hash(patch))}.py"
+    path.write_text(PRELUDE + patch + MAIN)
+    return sys.executable, str(path)
+
+
+def run(nodes, patch="", env=None):
+    command = [*program(nodes, patch), "doctor", "--probe", "--json"]
+    return fork_server.run(command, env=nodes.environ(env), cwd=nodes.base, capture_output=True, check=False)
+
+
+def probed(nodes, patch="", env=None):
+    done = run(nodes, patch, env)
+    rows = json.loads(done.stdout)
+    assert done.returncode == any(row["status"] == "fault" for row in rows)
+    assert rows[-1]["name"] == "probe-mail"
+    return rows[-1]
+
+
+def traces(nodes):
+    """Return every mail file, session record, database row, recipient and failure."""
+    state, rows = nodes.base / "state/sotbus", []
+    for path in state.glob("*.db"):
+        with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as database:
+            tables = [name for (name,) in database.execute("SELECT name FROM sqlite_master WHERE type = 'table'")]
+            for table in sorted(set(tables) - {"scanned"}):
+                rows += [(table, row[0]) for row in database.execute(f"SELECT * FROM {table}")]
+    listed = nodes.command("recipients", "--status", "all", "--json").stdout
+    with nodes.wire() as wire:
+        events = wire.greet().ask("sotbus.overview", {})["events"]
+    return sorted(rows), sorted(files(state / "mail")), sorted(files(nodes.home)), listed, events
+
+
+@pytest.fixture
+def box(nodes):
+    assert nodes.command("init").returncode == 0
+    return nodes
+
+
+def test_the_round_trip_leaves_nothing_and_wakes_nobody(box):
+    woken = box.base / "woken"
+    (waker := box.base / "waker").write_text(f"#!/bin/sh\ntouch {woken}\n")
+    waker.chmod(0o755)
+    (box.config / "sotbus/vm.toml").write_text(f'[wake]\ncommand = "{waker}"\n')
+    box.serve()
+    before = traces(box)
+    assert probed(box)["status"] == "ok"
+    assert box.state()["filings"] == {"filed": 2}
+    assert traces(box) == before
+    assert (box.state()["woken"], box.state()["not_woken"], woken.exists()) == ({}, {}, False)
+
+
+def test_the_index_does_not_bring_the_mailboxes_back(box):
+    box.node_program = program(box, "from sotbus.node.recipients import addresses\naddresses.SAVED_EVERY_S = 0.01")
+    box.serve()
+    before = traces(box)
+    assert probed(box)["status"] == "ok"
+    assert traces(box) == before
+
+
+@pytest.mark.parametrize("is_own_process", [False, True])
+def test_the_callers_identity_and_unread_mail_are_untouched(box, is_own_process):
+    box.serve()
+    script = f"""
+from sotbus.cli.context import open_client
+from sotbus.cli.doctor import place_here
+from sotbus.comm import addresses, joining, own_mail
+from sotbus.machine.processes import start_ticks
+from sotbus.wire.operations import SendRequest
+client = open_client()
+if {is_own_process}:
+    client.session.process = os.getpid(), start_ticks(os.getpid())
+joining.join(client, name="me")
+address, node = addresses.register_session(client), addresses.node_of(client)
+node.call(SendRequest(address, "mine"))
+before = client.registry.agents()["me"]["instance"], node.recipients(status="all")
+assert round_trip.run(place_here()).status == "ok"
+assert (client.registry.agents()["me"]["instance"], node.recipients(status="all")) == before
+assert b"mine" in b"".join(own_mail.in_order(own_mail.own_mailboxes(client).read(print)))
+node.call(SendRequest(address, "still me"))
+sys.exit()
+"""
+    done = run(box, script)
+    assert done.returncode == 0, done.stderr.decode()
+
+
+def test_a_peer_that_is_down_does_not_matter(box):
+    (box.config / "sotbus/vm.toml").write_text('plugins = ["filesystem", "zmq"]\n')
+    assert box.command("keys", "new").returncode == 0
+    assert box.command("keys", "trust", "ann.far", "0" * 40, "--allow", "send,reply,list").returncode == 0
+    box.serve()
+    assert [link["up"] for link in box.state()["links"]] == [False]
+    assert probed(box)["status"] == "ok"
+
+
+def test_without_a_node_it_is_skipped_and_starts_none(box):
+    assert probed(box)["status"] == "skipped"
+    assert not box.socket.exists()
+
+
+@pytest.mark.parametrize(
+    "older",
+    [
+        "from sotbus.node import service\ndel service.OPERATIONS['end_probe']",
+        "from sotbus.node import service\nservice.__version__ = '0.2.0'",
+    ],
+)
+def test_an_older_node_gets_no_sessions(box, older):
+    box.node_program = program(box, older)
+    box.serve()
+    before, row = traces(box), probed(box)
+    assert (row["status"], "restart" in row["text"]) == ("skipped", True)
+    assert traces(box) == before
+
+
+@pytest.mark.parametrize(
+    ("step", "bug"),
+    [
+        ("register", "from sotbus.wire import results\nresults.Registered = lambda **_: {'id': 7}"),
+        ("send", "from sotbus.node.send.outgoing import Dispatch\nDispatch.result = lambda *_: {'id': 7}"),
+        (
+            "reply",
+            "from sotbus.errors import FilingFailed\nfrom sotbus.node.send.pipeline import Pipeline\n"
+            "def fail(*_):\n    raise FilingFailed('a bug')\nPipeline._resolve_reply = fail",
+        ),
+        (
+            "read",
+            "import trio\nfrom sotbus.node.send.deliveries import Deliveries\n"
+            "Deliveries.deliver = lambda *_: trio.lowlevel.checkpoint()",
+        ),
+    ],
+)
+def test_a_bug_in_the_node_is_a_fault_and_leaves_nothing(box, step, bug):
+    box.node_program = program(box, bug)
+    box.serve()
+    before, row = traces(box), probed(box)
+    assert (row["status"], f"could not {step}" in row["text"], bool(row["remedy"])) == ("fault", True, True)
+    assert traces(box) == before
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
+def test_a_signal_ends_doctor_after_the_sessions_are_removed(box, number):
+    box.serve()
+    before, done = traces(box), run(box, SIGNALLED.format(number=int(number)))
+    assert done.returncode in (128 + number, -number)
+    assert traces(box) == before
+
+
+def test_the_node_removes_the_sessions_of_a_killed_doctor(box):
+    node = box.serve()
+    before = traces(box)
+    assert run(box, SIGNALLED.format(number=int(signal.SIGKILL))).returncode == -signal.SIGKILL
+    assert traces(box) != before
+    node.end()
+    box.serve()
+    until(lambda: traces(box) == before)
+
+
+def test_a_real_session_with_the_probes_label_keeps_its_mail(box):
+    box.serve()
+    address = box.command("register", "--label", "sotbus:probe").stdout.strip()
+    assert box.command("send", address, "keep this").returncode == 0
+    assert box.command("release").returncode == 0
+    assert probed(box)["status"] == "ok"
+    assert "keep this" in (box.base / f"state/sotbus/mail/instance/{address.partition('@')[0]}.jsonl").read_text()
