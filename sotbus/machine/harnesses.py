@@ -141,6 +141,12 @@ def is_server(name: str, argv: Sequence[str]) -> bool:
     return kind is not None and bool(kind.server_argument) and kind.server_argument in argv[1:]
 
 
+def is_launcher(name: str, argv: Sequence[str]) -> bool:
+    """Whether a command line of a harness runs a daemon that starts a process for each conversation."""
+    kind = named(name)
+    return kind is not None and kind.one_process_each and list(argv[1:2]) == [kind.daemon_argument]
+
+
 def shared_variables() -> list[str]:
     """The variables that name a conversation of such a harness."""
     return [name for kind in known() if not kind.one_process_each for name in kind.variables or [kind.variable]]
@@ -180,12 +186,18 @@ class Program:
         *folders, script = _script_of(argv).lower().split("/")
         for ending in (".js", ".mjs", ".cjs", ".py", ".ts"):
             script = script.removesuffix(ending)
-        self._names = {script, argv[0].rpartition("/")[2].lower()} if argv else {script}
+        self._names = {script, _name_of_executable(argv[0])} if argv else {script}
         self._packages = set(folders if "node_modules" in folders else ())
 
     def is_one_of(self, programs: Sequence[str], packages: Sequence[str]) -> bool:
         """See :func:`runs_program`."""
         return not (self._names.isdisjoint(programs) and self._packages.isdisjoint(packages))
+
+
+def _name_of_executable(path: str) -> str:
+    """Return a path's base name in lower case; NAME for ``NAME/versions/1.2.3``, the layout of a self-updater."""
+    *folders, name = path.lower().split("/")
+    return folders[-2] if len(folders) > 1 and folders[-1] == "versions" and name[:1].isdigit() else name
 
 
 def is_interpreter(argv: Sequence[str]) -> bool:

@@ -6,7 +6,7 @@ import errno
 import os
 
 from sotbus.machine import IS_MACOS
-from sotbus.machine.harnesses import harness_of, is_interpreter, is_server
+from sotbus.machine.harnesses import harness_of, is_interpreter, is_launcher, is_server
 
 if IS_MACOS:
     from sotbus.machine import macos
@@ -30,9 +30,10 @@ class Process:
     ``session`` is the pid of its session's leader, 0 where that is outside of this pid namespace. ``terminal`` is the
     device number of its controlling terminal, 0 without one. ``wrapper``: an interpreter runs the harness, which may
     run a native child of its own. ``server``: it is the private server of the harness's terminal that started it.
+    ``launcher``: it is the harness's daemon, which starts a process for each conversation.
     """
 
-    __slots__ = ("harness", "parent", "pid", "server", "session", "start", "terminal", "wrapper")
+    __slots__ = ("harness", "launcher", "parent", "pid", "server", "session", "start", "terminal", "wrapper")
 
     def __init__(
         self,
@@ -45,6 +46,7 @@ class Process:
         *,
         wrapper: bool,
         server: bool = False,
+        launcher: bool = False,
     ) -> None:
         self.pid = pid
         self.parent = parent
@@ -54,6 +56,7 @@ class Process:
         self.terminal = terminal
         self.wrapper = wrapper
         self.server = server
+        self.launcher = launcher
 
 
 def stat_fields(pid: int | str, proc: str = "/proc") -> list[str] | None:
@@ -154,9 +157,9 @@ def read_process(pid: int, proc: str = "/proc") -> Process | None:
         return None
     name = harness_of(argv)
     wrapper, server = bool(name) and is_interpreter(argv), bool(name) and is_server(name, argv)
-    return Process(
-        pid, int(fields[1]), int(fields[3]), fields[19], name, int(fields[4]), wrapper=wrapper, server=server
-    )
+    launcher = bool(name) and is_launcher(name, argv)
+    parent, session, terminal = int(fields[1]), int(fields[3]), int(fields[4])
+    return Process(pid, parent, session, fields[19], name, terminal, wrapper=wrapper, server=server, launcher=launcher)
 
 
 class Ancestry:
@@ -180,16 +183,22 @@ class Ancestry:
     def layers(self) -> list[Process]:
         """Harnesses, nearest first. A native child and the wrapper that runs it, of one name, are one: the child.
 
-        So are a private server and the terminal that started it.
+        So are a private server and the terminal that started it, and a conversation's process and its launcher.
         """
         found: list[Process] = []
         previous: Process | None = None
         for process in self.chain:
             wraps = previous is not None and (previous.server or (process.wrapper and not previous.wrapper))
-            if process.harness and not (wraps and previous is not None and previous.harness == process.harness):
+            is_same = wraps and previous is not None and previous.harness == process.harness
+            if process.harness and not is_same and not (found and process is self.launcher_of(found[-1])):
                 found.append(process)
             previous = process
         return found
+
+    def launcher_of(self, agent: Process) -> Process | None:
+        """Return the daemon that started an agent in this chain, if one did."""
+        above = next((one for one in self.chain[self.chain.index(agent) + 1 :] if one.harness), None)
+        return above if above is not None and above.launcher and above.harness == agent.harness else None
 
 
 def ancestry(pid: int, proc: str = "/proc") -> Ancestry:

@@ -42,7 +42,10 @@ class BaseHarness:
     one_process_each = True
 
     daemon_argument = ""
-    """The argument with which it runs as one daemon for all terminals, whose environment belongs to none of them."""
+    """The argument with which it runs as one daemon for all terminals, whose environment belongs to none of them.
+
+    With ``one_process_each`` it must come first, and the daemon does not count as an agent above those that it starts.
+    """
 
     server_argument = ""
     """The argument with which its terminal starts a private server. The two processes count as one agent."""

@@ -9,6 +9,7 @@ from uuid import uuid4
 from harness.model import ERROR
 from harness.terminal import wait_until
 
+MESSAGE_ID = re.compile(r"\b[0-9A-Z]{26}\b")
 WAKE_LINE = "[sot-comm] you have mail"
 WAKE = re.compile(rf'(^|": ){re.escape(WAKE_LINE)}', re.MULTILINE)
 """The wake line by itself, or after Claude Code's name for the hook; not a mention of it in a greeting."""
@@ -161,6 +162,23 @@ class Agent(Conversation):
         self.end_turn()
         return mail
 
+    def check_reply(self, with_tools=False):
+        """Check that the idle session is woken, reads its mail, and gets a reply to the sender."""
+        self.expect_idle()
+        before, answer = self.box.wakes(), unique("answer")
+        text = self.box.send(self.address)
+        self.expect_wake(before)
+        assert ("tool 'inbox'" if with_tools else "sotbus poll") in self.request.text("user")
+        mail = self.tool("inbox") if with_tools else self.run("sotbus poll")
+        assert text in mail
+        message = MESSAGE_ID.search(mail)[0]
+        if with_tools:
+            self.tool("reply", id=message, text=answer)
+        else:
+            self.run(f"sotbus reply {message} {answer}")
+        self.end_turn()
+        assert f"{self.id}@{self.box.node_name}] {answer}" in self.box.sotbus("poll")
+
     def quit(self):
         self.terminal.enter("/exit")
         self.terminal.expect_end()
@@ -190,6 +208,18 @@ class Claude(Agent):
 
         self.id = wait_until(new_id, "Claude Code opens a conversation")
         self.terminal.expect("❯")
+
+    def expect_server(self):
+        """Wait for the MCP tools without a shell, by taking turns."""
+
+        def offered():
+            self.take_turn()
+            return self.request.offers(self.tools)
+
+        wait_until(offered, "the MCP server starts")
+
+    def pid(self):
+        return self._state(sessionId=self.id).get("pid")
 
     def is_idle(self):
         return self._state(sessionId=self.id).get("status") in ("idle", "shell")

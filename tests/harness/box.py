@@ -99,6 +99,11 @@ class Box:
         assert self.sotbus("send", target, text).lstrip().startswith(outcome)
         return text
 
+    def diagnosis(self, name):
+        """One check of ``sotbus doctor``."""
+        checks = json.loads(self.sotbus("doctor", "--json", status=None))
+        return next(check for check in checks if check["name"] == name)
+
     def wakes(self):
         return sum(self.json("node")["woken"].values())
 

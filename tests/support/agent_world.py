@@ -87,6 +87,8 @@ class Claude(Session):
     def __init__(self, *arguments):
         super().__init__(*arguments)
         self.watchers = []
+        self.state = {}
+        """More fields for its session file."""
 
     def hook_environ(self):
         return {self.variable: self.conversation, "CLAUDE_PROJECT_DIR": str(self.home), **self.extra}
@@ -95,7 +97,7 @@ class Claude(Session):
         pid, folder = self.agent.process.pid, self.desk.nodes.base / ".claude/sessions"
         folder.mkdir(parents=True, exist_ok=True)
         state = {"pid": pid, "procStart": start_ticks(pid), "pidDomain": _pid_domain(), "sessionId": self.conversation}
-        (folder / "new").write_text(json.dumps({**state, "status": status if busy else "idle"}))
+        (folder / "new").write_text(json.dumps({**state, **self.state, "status": status if busy else "idle"}))
         (folder / "new").rename(folder / f"{pid}.json")
 
     def watch(self):

@@ -41,8 +41,10 @@ class Claude(BaseHarness):
 
     name = "claude"
     parkable = True
-    programs = ("claude",)
+    programs = ("claude", "claude.exe", "claude bg-spare")
+    """Its daemon starts a background session by the executable's real path, or uses a spare process with that title."""
     packages = ("claude-code",)
+    daemon_argument = "daemon"
     variables = (VARIABLE,)
     identity_variables = (
         *("AI_AGENT", "CLAUDECODE", "CLAUDE_PID", "CLAUDE_PROJECT_DIR"),
@@ -76,9 +78,14 @@ class Claude(BaseHarness):
         return {**hook_input, "cwd": folder, "running_agents": running}
 
     def is_interactive(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> bool:
-        """False for ``claude -p`` and the Agent SDK."""
-        is_sdk = environ.get("CLAUDE_CODE_ENTRYPOINT", "").startswith("sdk-")
-        return environ.get("CLAUDE_CODE_SESSION_ATTENDED") != "0" and not is_sdk
+        """False for ``claude -p`` and the Agent SDK. ``claude --bg`` is unattended too, but waits for more prompts."""
+        if environ.get("CLAUDE_CODE_ENTRYPOINT", "").startswith("sdk-"):
+            return False
+        if environ.get("CLAUDE_CODE_SESSION_ATTENDED") != "0":
+            return True
+        from sotbus_claude.session_files import is_in_background
+
+        return is_in_background(environ)
 
     def mcp_caller(self, meta: Mapping[str, str]) -> Mapping[str, str]:
         return {"tool_use_id": meta[TOOL_USE]} if TOOL_USE in meta else {}

@@ -33,6 +33,11 @@ def calling_session(environ: Mapping[str, str]) -> HarnessSession | None:
     return next((session for session in found if session), None)
 
 
+def is_in_background(environ: Mapping[str, str]) -> bool:
+    """Whether the nearest agent above this process is a session of ``claude --bg``."""
+    return any(state_of(environ, agent.pid).get("kind") == "bg" for agent in ancestry(os.getpid()).layers()[:1])
+
+
 def live_sessions(environ: Mapping[str, str]) -> list[HarnessSession]:
     """The sessions that run here, by pid."""
     folder = _folder(environ)
@@ -49,10 +54,15 @@ def _is_pid(text: str) -> bool:
     return text.isascii() and text.isdigit() and len(text) <= 10
 
 
+def config_folder(environ: Mapping[str, str]) -> str:
+    """Return Claude Code's settings folder; ``""`` if the environment does not determine it."""
+    home = environ.get("HOME")
+    return environ.get("CLAUDE_CONFIG_DIR") or (f"{home}/.claude" if home else "")
+
+
 def _folder(environ: Mapping[str, str]) -> str:
     """Where the files are, ``""`` where nothing says it."""
-    home = environ.get("HOME")
-    config = environ.get("CLAUDE_CONFIG_DIR") or (f"{home}/.claude" if home else "")
+    config = config_folder(environ)
     return f"{config}/sessions" if config else ""
 
 

@@ -58,14 +58,14 @@ def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str
         between = [one.pid for one in ancestors.chain[: ancestors.chain.index(harness)]]
         shared = (harness.pid, harness.start)
         conversation = parent or _conversation(harness.harness, environ, between[::-1], box.proc)
-        if conversation and (pin or row):
-            from sotbus.comm.session.conversation import environ_of_daemon
-
-            inherited = environ_of_daemon(harness.harness, harness.pid, box.proc)
-            pin = "" if pin == inherited.get("SOT_COMM_SELF_FILE") else pin
-            row = "" if row == inherited.get("SOT_WORKSPACE_ID") else row
     else:
         process = (harness.pid, harness.start)
+    if harness and (pin or row) and (daemon := harness if conversation else ancestors.launcher_of(harness)):
+        from sotbus.comm.session.conversation import environ_of_daemon
+
+        inherited = environ_of_daemon(harness.harness, daemon.pid, box.proc)
+        pin = "" if pin == inherited.get("SOT_COMM_SELF_FILE") else pin
+        row = "" if row == inherited.get("SOT_WORKSPACE_ID") else row
     name = harness.harness if harness else ""
     base = f"{folder.selves}/{box.declared_host}__"
 

@@ -3,12 +3,11 @@
 import json
 import re
 
-from harness.agents import WAKE_LINE, Claude, Codex, unique
+from harness.agents import MESSAGE_ID, WAKE_LINE, Claude, Codex, unique
 from harness.scenario import scenario
 
 from sotbus.wire.surface import OPERATIONS
 
-MESSAGE_ID = re.compile(r"\b[0-9A-Z]{26}\b")
 NOTICE = re.compile(r"(unread|new) (\S+ )?(message|mail)|mail is waiting", re.IGNORECASE)
 
 

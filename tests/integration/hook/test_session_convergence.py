@@ -5,7 +5,7 @@ import resource
 import time
 
 import pytest
-from support.agent_world import children, conversation, desk, kill, kill_watchers
+from support.agent_world import Claude, children, conversation, desk, kill, kill_watchers
 from support.agents import NODE
 from support.world import until
 
@@ -161,6 +161,15 @@ def test_mail_does_not_hold_a_non_interactive_run(desk):
     session.extra = {"CLAUDE_CODE_SESSION_ATTENDED": "0"}
     desk.send(U, "hello")
     assert session.end_turn() == ""
+
+
+def test_a_background_session_is_woken_although_it_is_unattended(desk):
+    session = Claude(desk, desk.agent("claude bg-spare"), U)
+    session.extra, session.state = {"CLAUDE_CODE_SESSION_ATTENDED": "0"}, {"kind": "bg"}
+    session.start()
+    assert desk.send(U, "hello") == "delivered"
+    session.expect_wake()
+    assert session.poll() == ["hello"]
 
 
 def diagnosis(desk, name):

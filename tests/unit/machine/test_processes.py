@@ -120,6 +120,11 @@ def client_in(
     [
         (["claude"], "claude"),
         (["/usr/local/bin/claude", "--resume"], "claude"),
+        (["claude bg-spare", "--bg-spare", "/tmp/x.claim.sock"], "claude"),
+        (["/x/node_modules/@anthropic-ai/claude-code/bin/claude.exe", "--session-id", SESSION_ID], "claude"),
+        (["/home/ann/.local/share/claude/versions/2.1.358", "--session-id", SESSION_ID], "claude"),
+        (["claude bg-pty-host", "--bg-pty-host", "/tmp/x.pty.sock"], ""),
+        (["/x/claude/versions/cleanup"], ""),
         (["codex", "exec", "do it"], "codex"),
         (["opencode"], "opencode"),
         (["hermes"], "hermes"),
@@ -293,6 +298,21 @@ def test_a_harness_and_the_native_child_of_its_wrapper_are_one_layer(
 ) -> None:
     proc.chain(*commands)
     assert [one.pid for one in proc.ancestry().layers()] == layers
+
+
+BACKGROUND = (["/x/claude.exe", "daemon", "run"], ["claude bg-pty-host"], ["claude bg-spare"], ["bash"])
+
+
+def test_a_background_session_and_its_daemon_are_one_layer(proc):
+    proc.chain(*BACKGROUND, ["claude", "-p"])
+    assert [one.pid for one in proc.ancestry().layers()] == [1004, 1002]
+
+
+def test_a_background_session_ignores_the_pin_that_its_daemon_inherited(world, proc):
+    proc.chain(*BACKGROUND)
+    (proc.root / "1000/environ").write_text(f"SOT_COMM_SELF_FILE={world.home}/self/first.txt\0")
+    assert key_of(client_in(world, proc, pin="first.txt")) == "vm__sotbus-claude-1002-10020"
+    assert key_of(client_in(world, proc, pin="own.txt")) == "own.txt"
 
 
 # --- the key of a session
