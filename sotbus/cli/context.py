@@ -9,7 +9,7 @@ from sotbus.machine.box import Box
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
     from sotbus.comm.client import Client
     from sotbus.errors import NotJoined
@@ -47,6 +47,21 @@ def open_client(*, new_config: bool = False, environ: Mapping[str, str] = os.env
     *Errors*: ConfigError, FolderError, PluginError.
     """
     from sotbus.cli import output
+
+    client = load_client(lambda line: output.err(output.shown(line)), new_config=new_config, environ=environ)
+    if not is_script:
+        client.not_joined = _not_joined
+    watchdog.bound(client.settings, client.folder.root)
+    client.folder.check_owner()
+    if os.path.lexists(client.folder.registry_lock):  # checked here, to save importing the registry
+        client.registry.lock.free_dead()  # sot-comm promises that any command frees the lock of a dead holder
+    return client
+
+
+def load_client(
+    notify: Callable[[str], None], *, new_config: bool = False, environ: Mapping[str, str] = os.environ
+) -> Client:
+    """Build the client of :func:`open_client` without touching the comm folder."""
     from sotbus.comm.client import Client as CommClient
     from sotbus.config import loader as configuration
     from sotbus.plugin.assembly import assemble
@@ -56,11 +71,4 @@ def open_client(*, new_config: bool = False, environ: Mapping[str, str] = os.env
     if new_config and path is not None and not os.path.lexists(path):
         path = None
     config = configuration.load(path, configuration.cache_folder(environ))
-    client = assemble(here, environ, config, lambda line: output.err(output.shown(line)), CommClient)
-    if not is_script:
-        client.not_joined = _not_joined
-    watchdog.bound(client.settings, client.folder.root)
-    client.folder.check_owner()
-    if os.path.lexists(client.folder.registry_lock):  # checked here, to save importing the registry
-        client.registry.lock.free_dead()  # sot-comm promises that any command frees the lock of a dead holder
-    return client
+    return assemble(here, environ, config, notify, CommClient)

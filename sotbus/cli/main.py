@@ -36,14 +36,14 @@ def main(argv: Sequence[str] | None = None, box: Box | None = None) -> int:
     """
     os.umask(0o077)
     words = list(sys.argv[1:] if argv is None else argv)
-    name = ""
+    name, is_script = "", False
     as_json = "--json" in words[: words.index("--") if "--" in words else None]  # a guess, for usage errors
     try:
         given = shortcut.parse(words) or commands.parse(words)
-        name, as_json = given.subcommand, getattr(given, "json", False)
+        name, as_json, is_script = given.subcommand, getattr(given, "json", False), given.script
         return _run(given, box, as_json=as_json)
     except (SotbusError, OSError) as error:
-        status = _failed(name, error, as_json=as_json)
+        status = _failed(name, error, as_json=as_json, is_script=is_script)
         return 0 if name == "hook" else status  # Claude Code takes a hook's exit status 2 for a refusal
     except SystemExit as stop:  # argparse's, after the help
         return stop.code if isinstance(stop.code, int) else 0
@@ -65,6 +65,10 @@ def _run(given: Namespace, box: Box | None, *, as_json: bool) -> int:
         context.box, context.is_script = box, given.script
         if given.config and name != "config":  # which shows how the file was found
             os.environ["SOTBUS_CONFIG"] = os.path.abspath(given.config)
+        if name == "doctor":
+            from sotbus.cli import sandbox
+
+            sandbox.refuse_diagnosis()
         run = getattr(__import__(f"sotbus.cli.{given.module}", fromlist=["run"]), f"run_{name}")
         if given.module not in BRIEF:
             gc.enable()
@@ -81,15 +85,15 @@ def _run(given: Namespace, box: Box | None, *, as_json: bool) -> int:
             os.environ["SOTBUS_CONFIG"] = before
 
 
-def _failed(name: str, error: SotbusError | OSError, *, as_json: bool) -> int:
+def _failed(name: str, error: SotbusError | OSError, *, as_json: bool, is_script: bool) -> int:
     """Report the error that ended the command, unless it is a closed pipe; returns the exit status."""
-    from sotbus.cli import output
+    from sotbus.cli import output, sandbox
 
     shown = error if isinstance(error, SotbusError) else FolderError(f"sotbus {name}: {output.reason_of(error)}")
     if isinstance(error, InboxBusy):  # the text, which sot-comm fixes, names another program to run again
         error.hint = f"run 'sotbus {name}' again"
     if not isinstance(error, BrokenPipeError):
-        output.report(shown)
+        output.report(sandbox.explained(shown, error, is_script=is_script))
         if as_json:
             output.json_error(shown)
     if isinstance(error, OSError):

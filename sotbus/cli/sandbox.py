@@ -1,0 +1,90 @@
+"""Recognises a command inside its agent's sandbox, and corrects the errors that the sandbox causes.
+
+There the comm folder is read-only, sockets are blocked or the agent's process is hidden, which looks like a session
+that has not joined or a node that is down. The MCP server runs outside, so its tools work. Some sandboxes allow some
+commands, so the test is made only after a failure.
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+
+from sotbus.cli import context
+from sotbus.comm.session import record
+from sotbus.errors import NeedsNode, NotJoined, SotbusError
+from sotbus.machine import harnesses
+from sotbus.plugin.wording import TOOLS
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from sotbus.comm.client import Client
+
+DENIED = (errno.EROFS, errno.EPERM, errno.EACCES)
+
+USE_TOOLS = f"use the sotbus tools instead: {TOOLS}; if you have none, ask your user to run 'sotbus doctor'"
+
+
+def explained(error: SotbusError, cause: BaseException, *, is_script: bool) -> SotbusError:
+    """Return the error, with the right text and hint if a sandbox caused it. Its code and exit status stay.
+
+    :param cause: the exception that was caught: the error itself, or the OSError that it describes.
+    :param is_script: whether to keep the text, as the specification of ``sotbus comm`` requires.
+    """
+    is_misleading = isinstance(error, NotJoined | NeedsNode) or getattr(error, "unattested", False)
+    if error.outcome_unknown or not (is_misleading or _was_denied(cause)) or not is_sandboxed():
+        return error
+    if is_misleading and not is_script:
+        error.args = ("this command cannot reach sotbus from inside the agent's sandbox; nothing was sent or read",)
+        error.hint = USE_TOOLS
+    else:
+        error.hint = f"this command runs in the agent's sandbox; {USE_TOOLS}"
+    return error
+
+
+def refuse_diagnosis() -> None:
+    """Refuse to run ``doctor`` in a sandbox, whose limits it would report as faults. *Errors*: SotbusError."""
+    if is_sandboxed():
+        raise SotbusError(
+            "this command runs in the agent's sandbox, which hides the node and the agents; nothing was checked",
+            hint=f"ask your user to run 'sotbus doctor' in a terminal; for mail, use the sotbus tools: {TOOLS}",
+        )
+
+
+def is_sandboxed() -> bool:
+    """Whether an agent started this process, and has cut it off from sockets or from the agent's own process."""
+    try:
+        client = context.load_client(notify=lambda _: None)
+        named = {kind.conversation(client.environ).lower() for kind in harnesses.known() if kind.variables} - {""}
+        return bool(named) and (_blocks_sockets() or _hides_agent(client, named))
+    except (SotbusError, OSError):
+        return False
+
+
+def _was_denied(error: BaseException | None) -> bool:
+    while error is not None and not (isinstance(error, OSError) and error.errno in DENIED):
+        error = error.__cause__ or error.__context__
+    return error is not None
+
+
+def _blocks_sockets() -> bool:
+    """Whether a system call filter forbids Unix sockets. Without one, connecting to an empty address is invalid."""
+    try:
+        with socket.socket(socket.AF_UNIX) as probe:
+            probe.connect("")
+    except OSError as error:
+        return error.errno == errno.EPERM
+    return False
+
+
+def _hides_agent(client: Client, conversations: set[str]) -> bool:
+    """Whether no agent is visible, and the hooks of one of these conversations run in another pid namespace."""
+    session = client.session
+    if session.ancestry.layers():
+        return False
+    records = map(record.read, record.paths_in(record.Records(client.folder, client.box).current))
+    return any(
+        found.conversation in conversations and found.activity and found.pidns not in ("", session.pidns)
+        for found in records
+        if found is not None and not found.ended
+    )
