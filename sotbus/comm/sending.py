@@ -74,7 +74,15 @@ class Outbox:
         alone = self.file_here(to, text, broadcast=broadcast, message_id=message_id)
         if alone is None:
             return True
-        self.hand_over(to, text, alone, broadcast=broadcast, message_id=message_id)
+        try:
+            self.hand_over(to, text, alone, broadcast=broadcast, message_id=message_id)
+        except SotbusError as error:
+            if error.code == NotHere.code and not error.hint:
+                from sotbus.comm.session.unprompted import first_prompt_hint, unprompted
+
+                terminals = unprompted(self.client.folder, self.client.box, self.client.environ)
+                error.hint = first_prompt_hint(to, terminals, self.client.box.raw_host)
+            raise
         return False
 
     def broadcast(self, text: str) -> Iterator[tuple[str, SotbusError | None]]:

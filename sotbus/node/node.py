@@ -35,6 +35,7 @@ from sotbus.node.peers.reloading import Reloading
 from sotbus.node.peers.status import links_of, statistics_of
 from sotbus.node.recipients.addresses import Addresses
 from sotbus.node.send.admission import Rates
+from sotbus.node.send.first_prompts import FirstPrompts
 from sotbus.node.send.routing import Router
 from sotbus.node.service import Service
 from sotbus.node.sockets.connection import Wire
@@ -162,7 +163,11 @@ class Node:
         async with trio.open_nursery() as background:
             self.heartbeat = Heartbeat(stamping, self.rows, limiter, self.log.warning)
             router = Router(
-                FolderView(client, limiter), self.links, self.addresses.recipients, self.heartbeat.sees_alive
+                FolderView(client, limiter),
+                self.links,
+                self.addresses.recipients,
+                self.heartbeat.sees_alive,
+                FirstPrompts(client),
             )
             folder = FolderWriter(self._folder, self._workers(limiter))
             on_state = await limiter_of(os.path.dirname(setup.store))

@@ -11,6 +11,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
+    from sotbus.errors import SotbusError
     from sotbus.plugin.installer import Installer
     from sotbus.plugin.protocols import HarnessSession, Prompt, Screen
 
@@ -128,6 +129,21 @@ class BaseHarness:
     def spawn_command(self, command: Sequence[str], *, has_task: bool, has_node: bool) -> Sequence[str]:
         """The whole command line; override this instead if the arguments depend on the program's version."""
         return [command[0], *self.spawn_arguments(command[1:], has_task=has_task, has_node=has_node)]
+
+    def unprompted_folder(self, argv: Sequence[str]) -> str | None:
+        """Return the folder of a terminal that joins only at its first prompt; None for any other command line.
+
+        The folder may be relative to the process's working directory.
+        """
+        return None
+
+    def shell_limits(self, environ: Mapping[str, str]) -> Sequence[str]:
+        """Describe each setting that keeps its sessions from running sotbus's commands, for ``sotbus doctor``."""
+        return ()
+
+    def tools_failure(self, environ: Mapping[str, str]) -> SotbusError | None:
+        """Return an error with a remedy if its sessions start without the MCP tools, for ``sotbus doctor``."""
+        return None
 
     def installer(self, environ: Mapping[str, str]) -> Installer | None:
         """How ``sotbus setup`` connects it; None if there is nothing to install."""

@@ -295,6 +295,17 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
     def spawn_command(self, command: Sequence[str], *, has_task: bool, has_node: bool) -> Sequence[str]:
         return _texts(self._call("spawn_command", list | tuple, command, command, has_task=has_task, has_node=has_node))
 
+    def unprompted_folder(self, argv: Sequence[str]) -> str | None:
+        folder: str | None = self._call("unprompted_folder", str, None, argv)
+        return folder
+
+    def shell_limits(self, environ: Mapping[str, str]) -> Sequence[str]:
+        return _texts(self._call("shell_limits", list | tuple, (), environ))
+
+    def tools_failure(self, environ: Mapping[str, str]) -> SotbusError | None:
+        failure: SotbusError | None = self._call("tools_failure", SotbusError, None, environ)
+        return failure
+
     def installer(self, environ: Mapping[str, str]) -> Installer | None:
         from sotbus.plugin.installer import Installer
 

@@ -100,6 +100,14 @@ class Home:
         (self.path / ".codex").mkdir()
         (self.path / ".codex/config.toml").write_text(CODEX_CONFIG.format(url=self.model_url, project=self.project))
 
+    def set_claude(self, **tables: Mapping[str, object]) -> None:
+        """Add to tables of Claude Code's user settings."""
+        path = self.path / ".claude/settings.json"
+        settings = json.loads(path.read_text())
+        path.write_text(
+            json.dumps(settings | {name: {**settings.get(name, {}), **more} for name, more in tables.items()})
+        )
+
     def hook(self, command: str) -> None:
         """Have both agents run a command on all their events."""
         hooks = [{"hooks": [{"type": "command", "command": command}]}]

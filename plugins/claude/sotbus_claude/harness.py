@@ -8,7 +8,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from sotbus.api import HarnessSession, Installer, Prompt, Screen
+    from sotbus.api import HarnessSession, Installer, Prompt, Screen, SotbusError
 
 VARIABLE = "CLAUDE_CODE_SESSION_ID"
 """Names the conversation to all that the process starts; what runs on after a ``/clear`` has the old one."""
@@ -102,6 +102,16 @@ class Claude(BaseHarness):
         from sotbus_claude.installer import ClaudeInstaller
 
         return ClaudeInstaller(self, "Claude Code", environ, "settings.json")
+
+    def shell_limits(self, environ: Mapping[str, str]) -> Sequence[str]:
+        from sotbus_claude.diagnosis import shell_limits
+
+        return shell_limits(environ)
+
+    def tools_failure(self, environ: Mapping[str, str]) -> SotbusError | None:
+        from sotbus_claude.diagnosis import tools_failure
+
+        return tools_failure(environ)
 
     def prompt(self, screen: Screen) -> Prompt | None:
         return prompt_of(screen)

@@ -94,6 +94,11 @@ class Codex(BaseHarness):
 
         return arguments(given, has_task=has_task)
 
+    def unprompted_folder(self, argv: Sequence[str]) -> str | None:
+        from sotbus_codex.command_line import unprompted_folder
+
+        return unprompted_folder(argv[1:])
+
     def installer(self, environ: Mapping[str, str]) -> Installer:
         from sotbus_codex.installer import CodexInstaller
 

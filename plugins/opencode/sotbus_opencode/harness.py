@@ -35,6 +35,10 @@ class Opencode(BaseHarness):
 
         return spawn.command_line(command, has_task=has_task)
 
+    def unprompted_folder(self, argv: Sequence[str]) -> str | None:
+        """Recognise the plain terminal only. An argument may be a subcommand, or open an earlier conversation."""
+        return None if argv[1:] else "."
+
     def installer(self, environ: Mapping[str, str]) -> Installer:
         from sotbus_opencode.installer import OpencodeInstaller
 

@@ -9,16 +9,19 @@ from sotbus.comm.client import Client
 from sotbus.comm.registry import entry_of, text_of
 from sotbus.comm.session.conversation import environ_at_start
 from sotbus.comm.session.record import Record, Records
+from sotbus.comm.session.unprompted import unprompted
 from sotbus.comm.settings import Settings
 from sotbus.comm.state_mail import FOLDERS, state_of
 from sotbus.doctor.check import Check, NotChecked, fault, ok, some
 from sotbus.machine import HAS_NODE
+from sotbus.machine.installation import install_hint
 from sotbus.plugin.harnesses import harness_named, is_configured
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
     from sotbus.doctor.place import Place
+    from sotbus.plugin.installer import Installer
     from sotbus.wire.results import WakeCheck
 
 RESTART = "run 'sotbus node restart'"
@@ -58,9 +61,32 @@ def agents(place: Place) -> Check:
     problems = [problem for record in hooked for problem in _of_record(place, record, rows)]
     problems += [problem for row in rows.values() for problem in _of_row(place, row)]
     problems += _not_joined(place, {one.pid for one in records})
+    installed = [installer for installer in place.installers.values() if installer.is_installed()]
+    problems += [problem for installer in installed for problem in _of_tools(place, installer)]
+    waiting = [
+        f"{terminal.title} in {terminal.root} (pid {terminal.pid}) needs a first prompt before it joins"
+        for terminal in unprompted(place.folder, place.box, place.environ)
+    ]
     if problems:
-        return fault("; ".join(text for text, _ in problems), "; ".join(dict.fromkeys(one for _, one in problems)))
-    return ok(some(list(map(_summary, rows.values()))) or "no agent with hooks is running")
+        texts = [*(text for text, _ in problems), *waiting]
+        return fault("; ".join(texts), "; ".join(dict.fromkeys(remedy for _, remedy in problems)))
+    running = [some(list(map(_summary, rows.values()))), *waiting] if rows else waiting
+    limits = filter(None, (_limits(place, installer) for installer in installed))
+    return ok("; ".join([*(running or ["no agent with hooks is running"]), *limits]))
+
+
+def _limits(place: Place, installer: Installer) -> str:
+    """Say which settings leave an agent only the tools; ``""`` if none does."""
+    limits = harness_named(installer.name).shell_limits(place.environ)
+    return f"{installer.title} must use the MCP tools for mail, because {' and '.join(limits)}" if limits else ""
+
+
+def _of_tools(place: Place, installer: Installer) -> Iterator[Problem]:
+    if installer.mcp_command:
+        if failure := harness_named(installer.name).tools_failure(place.environ):
+            yield str(failure), failure.hint
+    elif limits := _limits(place, installer):
+        yield f"{limits}, but the extra 'mcp' is not installed", f"{install_hint('mcp')} && sotbus setup"
 
 
 def _ask_node(place: Place) -> dict[str, WakeCheck]:

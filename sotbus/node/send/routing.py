@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from sotbus.node.messages.lines import Indexed
     from sotbus.node.peers.links import Links
     from sotbus.node.recipients.directory import Recipients
+    from sotbus.node.send.first_prompts import FirstPrompts
     from sotbus.node.send.outgoing import Hop
 
 STEPS = {HERE: "live", ANY_BOX: "not registered here; a send would be offered to the linked boxes"}
@@ -108,18 +109,25 @@ class Router:
     """Resolves targets for one node. Deadlines are by trio's clock.
 
     :param sees_alive: see :class:`Snapshot`.
+    :param first_prompts: adds a hint to the refusal of an unknown name.
 
     *Errors*: BadRequest, BadHandle; UnknownNode; FilingFailed if the comm folder cannot be read by the deadline.
     """
 
     def __init__(
-        self, view: FolderView, links: Links, recipients: Recipients, sees_alive: Callable[[str], bool]
+        self,
+        view: FolderView,
+        links: Links,
+        recipients: Recipients,
+        sees_alive: Callable[[str], bool],
+        first_prompts: FirstPrompts | None = None,
     ) -> None:
         self.view = view
         self.links = links
         self.recipients = recipients
         self.nodes = View(recipients.own, links)
         self._sees_alive = sees_alive
+        self._first_prompts = first_prompts
 
     async def snapshot(self, deadline: float, since: float | None = None) -> Snapshot:
         """A recent snapshot, or one that is not older than ``since``."""
@@ -153,7 +161,14 @@ class Router:
             if found.is_here:
                 snapshot.folder.routes[to] = found
         elif not target.node and self.links.federated and not _polled_handle(target, snapshot):
-            return await self._over_view(target, found, snapshot, deadline)
+            found = await self._over_view(target, found, snapshot, deadline)
+        return await self._with_hint(found, target, deadline)
+
+    async def _with_hint(self, found: Resolution, target: Target, deadline: float) -> Resolution:
+        """Say so if an unknown name is that of an agent which has had no prompt yet."""
+        if self._first_prompts and isinstance(found.outcome, NotFound | NotHere):
+            name = target.name if isinstance(target, AtHandle) else str(target.recipient)
+            found.outcome.hint = await self._first_prompts.hint(name, deadline) or found.outcome.hint
         return found
 
     async def _find_fresh(self, target: Target, hop: Hop, deadline: float) -> tuple[Resolution, Snapshot]:
@@ -205,6 +220,7 @@ class Router:
             )
         if not is_visible:
             raise NotFound(f"unknown recipient {bounded(str(address.recipient))}")
+        await self._with_hint(found, address, deadline)
         if hop.live_only and found.destination().waits:
             raise Refused(f"{address.recipient} is not live", NOT_LIVE)
         return found

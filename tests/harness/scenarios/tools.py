@@ -1,5 +1,6 @@
 """The MCP tools are there when an agent first needs them."""
 
+import re
 import sys
 from pathlib import Path
 
@@ -8,6 +9,9 @@ from harness.drivers.hermes import Hermes
 from harness.drivers.opencode import Opencode1, Opencode2
 from harness.drivers.pi import Pi
 from harness.scenario import scenario
+from harness.terminal import wait_until
+
+REAL = Path(sys.executable).with_name("sotbus")
 
 DELAY_S = 6
 
@@ -17,9 +21,8 @@ CODEX_DELAY_S = 12
 
 def delay_server(box, kind):
     """Make ``sotbus mcp`` start as slowly as on a busy machine."""
-    real = Path(sys.executable).with_name("sotbus")
     delay_s = CODEX_DELAY_S if kind is Codex else DELAY_S
-    box.replace_command(f'[ "$1" != mcp ] || {{ echo >> {box.home.path}/starts; sleep {delay_s}; }}\nexec {real} "$@"')
+    box.replace_command(f'[ "$1" != mcp ] || {{ echo >> {box.home.path}/starts; sleep {delay_s}; }}\nexec {REAL} "$@"')
 
 
 def begin_first_turn(box, kind, *arguments):
@@ -63,3 +66,21 @@ def setup_makes_codex_wait(box):
     agent.expect_tools()
     assert (box.home.path / "starts").read_text() == "\n", "Codex started the server again"
     agent.expect_joined()
+
+
+@scenario(own_command=True)
+def missed_start_is_remembered(box):
+    """Claude Code skips a server that failed once. The remedy that doctor prints brings the tools back."""
+    box.replace_command(f'[ "$1" != mcp ] || exec sleep 100\nexec {REAL} "$@"')
+    first = box.start(Claude)
+    wait_until(lambda: "/mcp" in box.diagnosis("agents")["remedy"], "doctor reports the failure", interval_s=3)
+    first.quit()
+    box.replace_command(f'exec {REAL} "$@"')
+    agent = box.start(Claude)
+    agent.check_wake()
+    assert not agent.request.offers(agent.tools)
+    agent.terminal.enter(re.search("'(/mcp .*?)'", box.diagnosis("agents")["remedy"])[1])
+    agent.terminal.expect("Reconnected")
+    agent.check_reply(with_tools=True)
+    assert box.diagnosis("agents")["status"] == "ok"
+    box.start(Claude).check_reply(with_tools=True)

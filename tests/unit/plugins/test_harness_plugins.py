@@ -257,3 +257,21 @@ def test_the_table_has_what_each_bundled_plugins_hook_returns() -> None:
 
 def test_three_harnesses_park() -> None:
     assert harnesses.parkable() == {"claude", "codex", "antigravity"}
+
+
+@pytest.mark.parametrize(
+    ("arguments", "folder"),
+    [
+        ("", "."),
+        ("--no-daemon -m exec", "."),
+        ("-C ../api", "../api"),
+        ("--cd=/api resume --last", "/api"),
+        ("resume ID", "."),
+        ("resume ID go", None),
+        ("go", None),
+        ("app-server", None),
+        ("--remote ws://host", None),
+    ],
+)
+def test_only_codexs_terminal_without_a_prompt_waits_for_one(arguments, folder):
+    assert Codex().unprompted_folder(["codex", *arguments.split()]) == folder

@@ -1,0 +1,65 @@
+"""Reads from Claude Code's files why a session cannot run sotbus's commands, or has no MCP tools."""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from sotbus.api import SotbusError, read_whole
+from sotbus_claude.marketplace import NAME
+from sotbus_claude.session_files import config_folder, live_sessions, state_of
+
+MANAGED = "/Library/Application Support/ClaudeCode" if sys.platform == "darwin" else "/etc/claude-code"
+
+DENY_RULES = ("Bash", "Bash(*)", "Bash(sotbus:*)", "Bash(sotbus *)")
+"""The rules that deny all of sotbus's commands."""
+
+SERVER = f"plugin:{NAME}:{NAME}"
+
+FAILURES = "mcp-needs-auth-cache.json"
+"""Despite its name, this file also lists the plugins' servers that failed to start (seen with 2.1.358)."""
+
+SKIPPED_S = 15 * 60
+"""How long new sessions skip a server that is listed there."""
+
+
+def shell_limits(environ: Mapping[str, str]) -> list[str]:
+    """Return the settings that block the commands: those of each running session's project, else the user's."""
+    folders = [state_of(environ, session.pid).get("cwd") for session in live_sessions(environ)] or [None]
+    return list(dict.fromkeys(limit for folder in folders for limit in _limits(environ, folder)))
+
+
+def tools_failure(environ: Mapping[str, str]) -> SotbusError | None:
+    """Return the error if Claude Code remembers that ``sotbus mcp`` failed to start."""
+    failed_ms = _value(f"{config_folder(environ)}/{FAILURES}", SERVER, "timestamp")
+    if not isinstance(failed_ms, int | float) or not 0 <= time.time() * 1000 - failed_ms < SKIPPED_S * 1000:
+        return None
+    return SotbusError(
+        "'sotbus mcp' failed or took over 30 s to start, so Claude Code starts its sessions without the tools for "
+        f"{SKIPPED_S // 60} minutes",
+        hint=f"type '/mcp reconnect {SERVER}' into each session that lacks them, or into a new one",
+    )
+
+
+def _limits(environ: Mapping[str, str], folder: object) -> Iterator[str]:
+    """The first file that sets ``sandbox.enabled`` decides, and a deny rule counts in any file."""
+    project = [f"{folder}/.claude/settings.local.json", f"{folder}/.claude/settings.json"] if folder else []
+    paths = [f"{MANAGED}/managed-settings.json", *project, f"{config_folder(environ)}/settings.json"]
+    deciding = next((path for path in paths if isinstance(_value(path, "sandbox", "enabled"), bool)), None)
+    if deciding and _value(deciding, "sandbox", "enabled"):
+        yield f"{deciding} enables its sandbox"
+    for path in paths:
+        denied = _value(path, "permissions", "deny")
+        if isinstance(denied, list):
+            yield from (f"{path} denies {rule}" for rule in DENY_RULES if rule in denied)
+
+
+def _value(path: str, table: str, key: str) -> Any:
+    """Return a value in a JSON file; None if the file or the value is missing or invalid."""
+    try:
+        return json.loads(read_whole(path))[table][key]
+    except (OSError, ValueError, LookupError, TypeError, RecursionError):
+        return None

@@ -1,0 +1,95 @@
+"""Finds the agents that are open but have not joined, because they run no hook before their first prompt."""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from contextlib import suppress
+from typing import TYPE_CHECKING, NamedTuple
+
+from sotbus.comm.session import handles
+from sotbus.comm.session.conversation import environ_at_start
+from sotbus.comm.session.project import project_of
+from sotbus.comm.session.record import Records
+from sotbus.errors import SotbusError
+from sotbus.machine import harnesses
+from sotbus.machine.processes import arguments_of, pid_namespace, read_process
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping, Sequence
+
+    from sotbus.comm.folder import Folder
+    from sotbus.machine.box import Box
+
+
+class Terminal(NamedTuple):
+    """An agent's terminal. ``root`` is its project, and ``name`` the handle that its environment asks for, or empty."""
+
+    title: str
+    harness: str
+    pid: int
+    root: str
+    name: str
+
+
+def unprompted(folder: Folder, box: Box, environ: Mapping[str, str]) -> list[Terminal]:
+    """Return the terminals that will join this comm folder at their first prompt. It reads all of /proc.
+
+    A daemon's conversation does not name its terminal. So each accounts for one in its project, oldest first.
+    """
+    terminals = list(_terminals(folder, box, environ))
+    pids = {terminal.pid for terminal in terminals}
+    records = list(Records(folder, box).live()) if terminals else []
+    joined = {record.pid for record in records}
+    served = Counter(
+        (record.harness, record.root_for(""))
+        for record in records
+        if record.shared and record.interactive and record.pid not in pids
+    )
+    waiting = []
+    for terminal in terminals:
+        if terminal.pid not in joined:
+            served[terminal.harness, terminal.root] -= 1
+            waiting += [terminal] if served[terminal.harness, terminal.root] < 0 else []
+    return waiting
+
+
+def first_prompt_hint(name: str, terminals: Sequence[Terminal], raw_host: str) -> str:
+    """Return the hint for an unknown recipient that an unprompted agent may become; ``""`` for any other name."""
+    base, _, number = name.rpartition("-")
+    wanted = {name, base} if number.isdigit() else {name}
+    for terminal in terminals:
+        if wanted & ({terminal.name} if terminal.name else set(handles.tiers(terminal.root, raw_host))):
+            return (
+                f"{terminal.title} is open in that project, but needs a first prompt before it joins; "
+                "type any prompt into it, then send again"
+            )
+    return ""
+
+
+def _terminals(folder: Folder, box: Box, environ: Mapping[str, str]) -> Iterator[Terminal]:
+    """Yield this user's terminals whose agents join at a prompt, whether or not they have had one."""
+    try:
+        pids = sorted(int(name) for name in os.listdir(box.proc) if name.isdigit())
+    except OSError:
+        return
+    for pid in pids:
+        with suppress(OSError, SotbusError):
+            if os.stat(f"{box.proc}/{pid}").st_uid == os.geteuid() and (found := _terminal(pid, folder, box, environ)):
+                yield found
+
+
+def _terminal(pid: int, folder: Folder, box: Box, environ: Mapping[str, str]) -> Terminal | None:
+    process = read_process(pid, box.proc)
+    kind = harnesses.named(process.harness) if process and process.terminal and not process.wrapper else None
+    start = kind.harness.unprompted_folder(arguments_of(pid, box.proc)) if kind else None
+    if kind is None or start is None or pid_namespace(pid, box.proc) != pid_namespace(os.getpid(), box.proc):
+        return None
+    own = environ_at_start(pid, box.proc)
+    if own.get("HOME") != environ.get("HOME") or own.get("SOT_COMM_HOOKS") == "off":
+        return None
+    installer = kind.harness.installer(environ)
+    if own.get("SOT_COMM_HOME", folder.root) != folder.root or installer is None or not installer.is_installed():
+        return None
+    root = project_of(os.path.join(os.readlink(f"{box.proc}/{pid}/cwd"), start)).root
+    return Terminal(installer.title, kind.name, pid, root, own.get("SOT_COMM_NAME", ""))
