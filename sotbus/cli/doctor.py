@@ -42,8 +42,8 @@ def run_doctor(given: Namespace) -> int:
     verdict = ""
     with signals.raised():
         if given.probe or given.peer:
-            checks += _made(probe.run(place))
             checks.append(round_trip.run(place))
+            checks += _made(probe.run(place))
         if given.peer:
             wait_s = peer.WAIT_S if given.wait is None else given.wait
             _report(

@@ -746,7 +746,7 @@ def test_the_command_is_exit_1_on_a_fault_and_shows_it_last_with_its_remedy_and_
 
 def test_the_page_documents_every_name_and_no_other() -> None:
     documented = re.findall(r"^\| `([a-z-]+)` \|", DOCS.read_text(), flags=re.MULTILINE)
-    proofs = [*probe.PROOFS, (round_trip.NAME, None), (peer.FOUND, None), *peer.STEPS]
+    proofs = [(round_trip.NAME, None), *probe.PROOFS, (peer.FOUND, None), *peer.STEPS]
     assert documented == [name for name, _ in [*checkup.all_checks(), *proofs]]
 
 

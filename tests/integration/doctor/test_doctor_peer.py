@@ -531,7 +531,7 @@ def test_the_command_alone_is_exit_1_and_says_what_to_do(joined: World) -> None:
     assert process.returncode == 1
     lines = shown.decode().splitlines()
     assert lines[-1].startswith("verdict: inconclusive: no other box joined the test within 0.2s; run 'sotbus doctor")
-    assert lines[-2].startswith("1 fault in ")
+    assert lines[-2].startswith("1 fault ")
     assert told.decode().splitlines() == [
         "sotbus doctor: waiting up to 0.2s for the other box; run 'sotbus doctor --probe --peer' there now, on "
         "the same comm folder"
