@@ -9,12 +9,16 @@ from compat.releases import RELEASES, install_release
 
 def pytest_configure(config):
     config.addinivalue_line("markers", "since(commit): the first release that has what the test checks")
+    config.addinivalue_line("markers", "before(commit): the first release that no longer has the limit under test")
 
 
 def pytest_collection_modifyitems(items):
     def applies(item):
-        since = item.get_closest_marker("since")
-        return not since or item.callspec.params["release"] in RELEASES[RELEASES.index(*since.args) :]
+        first, end = (
+            RELEASES.index(*marker.args) if marker else None
+            for marker in map(item.get_closest_marker, ("since", "before"))
+        )
+        return first is end is None or item.callspec.params["release"] in RELEASES[first:end]
 
     items[:] = filter(applies, items)
 

@@ -21,6 +21,7 @@ sys.path.insert(0, {packages!r})
 import sotbus
 assert sotbus.__file__.startswith({packages!r})
 import importlib, os
+os.environ |= {described!r} | os.environ  # a node that setup starts does not inherit these
 runtime_folder = importlib.import_module("{machine}.runtime_folder")
 runtime_folder.RUN_USER, runtime_folder.TMP = os.environ["TEST_RUN_USER"], os.environ["TEST_TMP"]
 Box = importlib.import_module("{machine}.box").Box
@@ -80,13 +81,10 @@ class Machine(ExitStack):
     def install(self, version):
         self.version = version
         machine = "sotbus.comm" if version.commit == FIRST else "sotbus.machine"
+        described = {name: value for name, value in self.environ.items() if name.startswith("TEST_")}
+        fields = {"python": self.bin / "python", "packages": str(version.packages), "described": described}
         for name, program in PROGRAMS.items():
-            self.add_program(
-                name,
-                LAUNCHER.format(
-                    python=self.bin / "python", packages=str(version.packages), machine=machine, program=program
-                ),
-            )
+            self.add_program(name, LAUNCHER.format(machine=machine, program=program, **fields))
 
     def upgrade(self, node):
         """Install the working tree. :param node: one of ``NODES``."""

@@ -11,7 +11,7 @@ FIRST = "992cb32"
 """It had mail by handle, the node and links, but no addresses, agent hooks, HTTP or MCP."""
 
 RELEASES = [FIRST, "3c96f41", "882dd3d"]
-"""Released commits, oldest first. Every test in this folder runs once for each, unless it is marked ``since``."""
+"""Released commits, oldest first. Each test here runs once for each, unless marked ``since`` or ``before``."""
 
 ROOT = Path(__file__).parents[2]
 

@@ -13,14 +13,14 @@ with sotbus.sync.open_bus("program") as bus:
     sent = bus.send("api-vm", "once", key="k", expires_s=600, quiet=True)
     print(bus.receipt(sent.id).state, bus.resolve("api-vm").kind, bus.ask("api-vm", "unanswered", 0.1))
     try:
-        bus.ask("@api-vm", "too new")
+        print(bus.ask("@api-vm", "by handle", 0.1))
     except sotbus.SotbusError as error:
         print(error.code, "restart" in error.hint)
 """
 
 
 @pytest.mark.since("3c96f41")
-def test_ask_and_the_python_api_work_with_an_old_node(machine):
+def test_ask_and_the_python_api_work_with_an_old_node(release, machine):
     machine.serve()
     machine.upgrade("old node")
     api, web = Session(machine, "api"), Session(machine, "web")
@@ -30,5 +30,6 @@ def test_ask_and_the_python_api_work_with_an_old_node(machine):
     [question] = until(lambda: api.json("poll"))
     api("reply", question["sotbus"]["id"], "8080")
     assert json.loads(web.result()[1])["msg"] == "8080"
-    assert surface.python(web, PROGRAM).splitlines() == ["filed handle None", "bad_request True"]
-    assert [message["msg"] for message in api.json("poll")] == ["once", "unanswered"]
+    by_handle, filed = ("bad_request True", []) if release.commit == "3c96f41" else ("None", ["by handle"])
+    assert surface.python(web, PROGRAM).splitlines() == ["filed handle None", by_handle]
+    assert [message["msg"] for message in api.json("poll")] == ["once", "unanswered", *filed]

@@ -3,11 +3,25 @@
 import json
 import random
 
+from compat.releases import FIRST
 from support.installed import run
 
 from sotbus.cli import commands, shortcut
 
-RELEASED_PARSER = """\
+PARSER = """\
+import json
+from sotbus.cli import commands
+from sotbus.errors import UsageError
+accepted = []
+for line in json.load(open("lines.json")):
+    try:
+        accepted.append([line, {key: value for key, value in vars(commands.parse(line)).items() if key != "run"}])
+    except (UsageError, SystemExit):
+        pass
+json.dump(accepted, open("accepted.json", "w"), default=str)
+"""
+
+PARSER_OF_0_1 = """\
 import json, os, sys
 from unittest.mock import Mock
 from sotbus.cli import main, options, send
@@ -68,7 +82,7 @@ def generated_lines(count):
 
 
 def is_corrected(release, line, old):
-    """Whether docs/upgrading.md lists this line under "Corrected results"."""
+    """Whether the changelog lists the result that 0.1.0 gave for this line as corrected."""
     if "config" in line and old.keys() == {"action", "config"}:  # 992cb32 refused a missing action after parsing
         return True
     if "text" not in old:
@@ -85,12 +99,13 @@ def is_corrected(release, line, old):
 
 def test_accepted_lines_keep_their_meaning(release, tmp_path):
     (tmp_path / "lines.json").write_text(json.dumps(list(generated_lines(100))))
-    done = run(release.packages, "-c", RELEASED_PARSER, cwd=tmp_path)
+    is_0_1 = release.commit in (FIRST, "3c96f41")
+    done = run(release.packages, "-c", PARSER_OF_0_1 if is_0_1 else PARSER, cwd=tmp_path)
     assert done.returncode == 0, done.stderr[-2000:]
     accepted = json.loads((tmp_path / "accepted.json").read_text())
     assert len(accepted) > 1000
     for line, old in accepted:
-        if not is_corrected(release, line, old):
+        if not (is_0_1 and is_corrected(release, line, old)):
             assert differences(line, old) == {}, line
 
 

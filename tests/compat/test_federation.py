@@ -1,4 +1,4 @@
-"""A new node that carries addresses is linked to an old one that does not, and opens the old one's databases."""
+"""A new node is linked to an old one, and opens the old one's databases."""
 
 import json
 import sqlite3
@@ -14,6 +14,10 @@ from support.zmq_ends import reserved
 from sotbus.node.messages import index
 
 pytestmark = pytest.mark.since("3c96f41")
+
+WITHOUT_ADDRESSES = pytest.mark.before("882dd3d")
+
+INDEX_VERSIONS = {"3c96f41": 1, "882dd3d": 3}
 
 RIGHTS = ("--allow", "send,reply,list,forward,relayed")
 
@@ -86,6 +90,7 @@ def test_an_entry_without_allow_leaves_bare_names_local(link):
     assert (texts(both.new), texts(both.old)) == (["to myself"], [])
 
 
+@WITHOUT_ADDRESSES
 def test_an_address_on_an_old_node_certainly_fails_and_the_hint_names_what_works(link):
     both = link(*RIGHTS)
     for options in ("", "--key once", "--key once"):
@@ -97,6 +102,7 @@ def test_an_address_on_an_old_node_certainly_fails_and_the_hint_names_what_works
     assert texts(both.old) == []
 
 
+@WITHOUT_ADDRESSES
 def test_an_old_node_in_the_view_makes_bare_names_certainly_fail(link):
     both = link(*RIGHTS)
     for name in ("old", "new"):
@@ -106,6 +112,7 @@ def test_an_old_node_in_the_view_makes_bare_names_certainly_fail(link):
     assert texts(both.old) == texts(both.new) == []
 
 
+@WITHOUT_ADDRESSES
 def test_peers_says_that_a_node_is_of_an_older_release(link):
     both = link(*RIGHTS)
     both.new.begin("sotbus peers")
@@ -125,7 +132,7 @@ def index_of(machine):
 
 
 @pytest.mark.parametrize("pruned", [False, True], ids=["in its mailbox", "pruned"])
-def test_a_message_in_the_old_databases_can_be_replied_to(machine, pruned):
+def test_a_message_in_the_old_databases_can_be_replied_to(release, machine, pruned):
     """Only ``messages.db`` still knows a pruned message, so that file must be migrated and not rebuilt."""
     machine.serve()
     api, web = Session(machine, "api"), Session(machine, "web")
@@ -139,7 +146,7 @@ def test_a_message_in_the_old_databases_can_be_replied_to(machine, pruned):
     if pruned:
         api("prune", "--message", question, "--yes")
         assert "which port?" not in (machine.base / "comm" / "inbox" / "api-vm.jsonl").read_text()
-    assert index_of(machine) == (1, {question, later})
+    assert index_of(machine) == (INDEX_VERSIONS[release.commit], {question, later})
 
     machine.upgrade("new node")
 

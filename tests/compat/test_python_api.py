@@ -1,6 +1,7 @@
 """Programs written for a release: public names, signatures and the documented example."""
 
 import json
+import re
 import shutil
 from importlib import metadata
 
@@ -109,6 +110,18 @@ def test_the_version_is_higher_so_that_pip_upgrades(release):
     assert Version(sotbus.__version__) > Version(released.version)
 
 
+@pytest.mark.since("882dd3d")
+def test_the_examples_in_the_docs_of_the_release_print_what_they_show(release, machine):
+    manual = (release.source / "docs/python-api.md").read_text()
+    examples = re.findall(r"```python\n(.*?)```\n```text\n(.*?)```", manual, re.DOTALL)
+    assert examples
+    machine.upgrade("new node")
+    session = Session(machine, "program")
+    for code, printed in examples:
+        assert surface.python(session, code) == printed
+
+
+@pytest.mark.before("882dd3d")
 def test_the_example_in_the_docs_of_the_release_runs(release, machine):
     example = (release.source / "docs/python-api.md").read_text().partition("```python\n")[2].partition("```")[0]
     machine.upgrade("no node")

@@ -1,0 +1,80 @@
+"""What a release's setup and link wrote is used, updated and undone after an upgrade."""
+
+import json
+import re
+from contextlib import contextmanager
+
+import pytest
+from compat.machine import Machine, Session
+from compat.releases import WORKING_TREE
+from support.agent_program import install_program
+from support.world import until
+from support.zmq_ends import reserved
+
+from sotbus.config import loader
+
+pytestmark = pytest.mark.since("882dd3d")
+
+
+@contextmanager
+def admin(machine):
+    """A terminal. The node that setup or link starts is no child of the test, so it is stopped by the command."""
+    session = Session(machine, "admin")
+    try:
+        yield session
+    finally:
+        session.begin("sotbus node stop")
+        session.result()
+
+
+@pytest.mark.parametrize("again", [False, True], ids=["at once", "after a new setup"])
+def test_remove_undoes_the_setup_of_the_release(machine, again):
+    install_program(machine.bin, "claude")
+    settings = machine.base / ".claude/settings.json"
+    settings.parent.mkdir()
+    own = {"model": "opus", "permissions": {"allow": ["Bash(sotbus poll:*)"]}}
+    settings.write_text(json.dumps(own))
+    with admin(machine) as session:
+        session("setup", "--yes", "--no-systemd")
+        assert json.loads(settings.read_text()) != own
+        machine.install(WORKING_TREE)
+        if again:
+            session("setup", "--yes")
+        session("setup", "--remove", "--yes")
+    assert json.loads(settings.read_text()) == own
+    assert not (machine.base / "plugin-claude").exists()
+    assert not list(machine.config.parent.glob("*.setup.json"))
+
+
+def invite(session, *options):
+    return re.search(r"sotbus link --accept (\S+)", session("link", "--invite", *options))[1]
+
+
+@pytest.mark.parametrize("upgraded", ["listener", "caller"])
+def test_an_old_and_a_new_node_link_by_invitation_and_exchange_replies(release, tmp_path, upgraded):
+    with (
+        reserved() as address,
+        Machine(tmp_path / "desk", release, "desk") as desk,
+        Machine(tmp_path / "lab", release, "lab") as lab,
+        admin(desk) as listener,
+        admin(lab) as caller,
+    ):
+        from_listener = invite(listener, "--address", "127.0.0.1", "--port", address.rpartition(":")[2])
+        from_caller = invite(caller, "--no-listen")
+        (desk if upgraded == "listener" else lab).install(WORKING_TREE)
+        listener("link", "--accept", from_caller, "--yes")
+        caller("link", "--accept", from_listener, "--yes")
+        for session in (listener, caller):
+            session("join", "--name", "admin")
+
+        for sender, recipient, host in ((caller, listener, "desk"), (listener, caller, "lab")):
+            [question] = sender.json("send", f"admin@{host}", "which port?")
+            [received] = until(lambda recipient=recipient: recipient.json("poll"))
+            recipient("reply", received["sotbus"]["id"], "8080")
+            assert [(one["msg"], one["sotbus"]["re"]) for one in sender.json("poll")] == [("8080", question["id"])]
+
+        desk.install(WORKING_TREE)
+        config = desk.config.with_name("desk.toml")
+        assert loader.load(str(config)).plugin_tables
+        listener("unlink", listener.json("peers")[0]["node"], "--yes")
+        assert not loader.load(str(config)).plugin_tables  # only links.json says that the link opened the port
