@@ -47,11 +47,10 @@ bench-tiny: $(VENV)/.bench  ## every benchmark at a tiny size, without judging t
 spec-map: $(VENV)/.dev    ## map each statement of the specification to its tests
 	$(BIN)/python tests/spec/spec_map.py
 
-versions: $(VENV)/.dev    ## the wheel, the sdist and the mcp extra; and some tests with the oldest dependencies and the newest Python
+versions: $(VENV)/.dev    ## the wheel and the sdist; the main job with the oldest dependencies, and on newer Pythons (PYTHONS=)
 	$(PYTEST) -q tests/packaging
-	$(PYTEST) -q -n $(WORKERS) tests/integration/mcp/test_mcp.py tests/integration/mcp/test_doors.py
 	$(BIN)/python demo/doors.py >/dev/null
-	$(BIN)/python tests/versions.py
+	$(BIN)/python tests/versions.py $(PYTHONS)
 
 docs: $(VENV)/.dev        ## regenerate the command reference from the parser
 	$(BIN)/python docs/generate_commands.py

@@ -1,8 +1,12 @@
-"""The demo and a part of the unit tests at the oldest versions that pyproject.toml allows, and on the newest Python.
+"""``make versions``: install the wheel in several environments, and run the main job, the demos and some tests in each.
 
-``make versions`` runs it; it makes its environments in ``.venv/versions``. All unit tests would take ten minutes twice.
-The part is what shows a dependency of another version: the bus and the node's sockets run on trio, plugins are loaded
-by pluggy, the peers file is read by tomli, and links are made by pyzmq and, on asyncio, nats-py.
+The environments, in ``.venv/versions``, are:
+
+- Python 3.11 with the oldest allowed version of every dependency, those of the extras included;
+- Python 3.11 with the oldest base dependencies, and whichever versions pip then chooses for the extras;
+- each Python named on the command line, or else the newest one installed, with the newest dependencies.
+
+The whole suite would take ten minutes in each. The chosen tests are those that lean on a dependency.
 """
 
 from __future__ import annotations
@@ -19,7 +23,21 @@ import tomli
 
 ROOT = Path(__file__).parents[1]
 
+FOLDER = ROOT / ".venv" / "versions"
+
+OLDEST_PYTHON = (3, 11)
+
+MAIN_TESTS = (
+    "integration/test_main_job.py",
+    "integration/mcp/test_doors.py",
+    "integration/node/test_http.py::test_a_script_and_a_service_hold_a_conversation",
+    "integration/top/test_screen.py::test_everything_fits_one_screen_and_is_said_in_words",
+)
+"""These use the extras mcp, http and top."""
+
 TESTS = (
+    *MAIN_TESTS,
+    "integration/top/test_in_tmux.py",
     "integration/docs/test_plugins_page.py",
     "unit/bus/test_bus.py",
     "integration/bus/test_bus.py",
@@ -35,11 +53,18 @@ TESTS = (
 Version = tuple[int, ...]
 
 
+def requirements(project):
+    """The base dependencies and those of the extra ``all``."""
+    extras = project["optional-dependencies"]
+    names = re.fullmatch(r"sotbus\[(.*)\]", *extras["all"])[1].split(",")
+    return list(dict.fromkeys([*project["dependencies"], *(line for name in names for line in extras[name])]))
+
+
 def oldest(dependencies: Iterable[str]) -> list[str]:
     """Requirements of the form ``name>=version``, pinned to that version. *Errors*: ValueError for another form."""
     pins = []
     for one in dependencies:
-        found = re.fullmatch(r"([A-Za-z0-9_-]+)>=([0-9.]+)(?:,<[0-9.]+)?(;.*)?", one)
+        found = re.fullmatch(r"([A-Za-z0-9_-]+(?:\[\w+\])?)>=([0-9.]+)(?:,<[0-9.]+)?(;.*)?", one)
         if found is None:
             raise ValueError(f"{one!r} in pyproject.toml does not say its oldest version; expected NAME>=VERSION")
         pins.append(f"{found[1]}=={found[2]}{found[3] or ''}")
@@ -63,40 +88,52 @@ def _version(python: str) -> Version | None:
     return tuple(map(int, done.stdout.split())) if done.returncode == 0 else None
 
 
-def run(title: str, python: str, requirements: Iterable[str] = ()) -> None:
-    """The demo and the tests in an environment of their own. *Errors*: CalledProcessError."""
-    folder = ROOT / ".venv" / "versions" / title
+def build_wheel():
+    shutil.rmtree(FOLDER, ignore_errors=True)
+    subprocess.run([sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", FOLDER], cwd=ROOT, check=True)
+    [wheel] = FOLDER.glob("*.whl")
+    return wheel
+
+
+def run(wheel, title, python, pins, tests):
+    """Run the demos and the tests in a new environment. *Errors*: CalledProcessError, OSError."""
+    folder = FOLDER / title
     own = str(folder / "bin" / "python")
-    subprocess.run([python, "-m", "venv", "--clear", folder], check=True)
+    version = subprocess.check_output([python, "--version"], text=True).strip()
+    print(f"{version} with {', '.join(pins) or 'the newest dependencies'}", flush=True)
+    subprocess.run([python, "-m", "venv", folder], check=True)
     pip = [own, "-m", "pip", "--disable-pip-version-check", "--quiet", "install"]
-    subprocess.run([*pip, "-e", f"{ROOT}[test,http,nats]", "trustme", *requirements], check=True)
+    subprocess.run([*pip, f"{wheel}[all,test]", "trustme", *pins], check=True)
     for demo in ("demo/demo.py", "demo/day.py", "demo/conversation.py"):
         subprocess.run([own, demo], cwd=ROOT, check=True, stdout=subprocess.DEVNULL)
-    workers = str(3 * (os.cpu_count() or 1))
-    tests = [f"tests/{name}" for name in TESTS]
-    command = [own, "-m", "pytest", "-q", "-n", workers, "--dist", "worksteal", "-m", "not lab and not slow", *tests]
-    subprocess.run(command, cwd=ROOT, check=True)
+    workers = str(2 * (os.cpu_count() or 1))
+    options = ["-q", "-n", workers, "--dist", "worksteal", "-m", "not lab and not slow"]
+    # Without -P, the tests would import the source tree instead of the wheel.
+    subprocess.run([own, "-P", "-m", "pytest", *options, *(f"tests/{name}" for name in tests)], cwd=ROOT, check=True)
 
 
-def main() -> int:
+def main(newer_pythons):
     project = tomli.loads((ROOT / "pyproject.toml").read_text())["project"]
-    pins = oldest([*project["dependencies"], *project["optional-dependencies"]["nats"]])
-    print(f"Python {sys.version.split()[0]} with {', '.join(pins)}", flush=True)
+    missing = []
+    if sys.version_info[:2] != OLDEST_PYTHON:
+        missing.append("NOT RUN on Python 3.11: run 'make clean versions PYTHON=/path/to/python3.11'")
+    if not newer_pythons and (newest := newest_python(os.environ, sys.version_info[:2])):
+        newer_pythons = [newest[0]]
+    if not newer_pythons:
+        missing.append("NOT RUN on a newer Python: none is on the PATH or in pyenv; name one with PYTHONS=")
     try:
-        run("oldest", sys.executable, pins)
-        newest = newest_python(os.environ, sys.version_info[:2])
-        if newest is None:
-            wanted = f"Python 3.{sys.version_info[1] + 1}"
-            print(f"NOT RUN on a newer Python: neither PATH nor ~/.pyenv/versions has {wanted} or newer")
-            return 0
-        path, version = newest
-        print(f"Python {'.'.join(map(str, version))} ({path}) with the newest dependencies", flush=True)
-        run("newest", path)
-    except subprocess.CalledProcessError as error:
-        print(f"FAILED: {' '.join(map(str, error.cmd))}", file=sys.stderr)
+        wheel = build_wheel()
+        run(wheel, "oldest", sys.executable, oldest(requirements(project)), TESTS)
+        run(wheel, "oldest-base", sys.executable, oldest(project["dependencies"]), MAIN_TESTS)
+        for number, python in enumerate(newer_pythons):
+            run(wheel, f"newer-{number}", python, [], TESTS)
+    except (subprocess.CalledProcessError, OSError) as error:
+        print(f"FAILED: {error}", file=sys.stderr)
         return 1
-    return 0
+    for line in missing:
+        print(line)
+    return int(bool(missing) and os.environ.get("SOTBUS_NO_SKIP") == "1")
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(sys.argv[1:]))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import ast
+import re
 import shutil
 import sys
 from pathlib import Path
@@ -41,15 +43,29 @@ def test_the_newest_python_is_the_highest_version_that_runs(tmp_path: Path) -> N
     assert versions.newest_python(environ, (3, 11)) == (f"{tmp_path}/.pyenv/versions/3.13.0/bin/python3", (3, 13, 0))
 
 
-def test_without_a_newer_python_it_says_which_is_missing(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    ran: list[tuple[str, str]] = []
-    monkeypatch.setattr(versions, "run", lambda title, python, _pins=(): ran.append((title, python)))
+@pytest.mark.parametrize(("no_skip", "status"), [("", 0), ("1", 1)])
+def test_a_missing_python_is_named_and_fails_in_ci(monkeypatch, capsys, no_skip, status):
+    monkeypatch.setenv("SOTBUS_NO_SKIP", no_skip)
+    monkeypatch.setattr(versions, "build_wheel", lambda: "wheel")
+    monkeypatch.setattr(versions, "run", lambda *_: None)
     monkeypatch.setattr(versions, "newest_python", lambda _environ, _above: None)
-    assert versions.main() == 0
-    assert ran == [("oldest", sys.executable)]
-    assert f"has Python 3.{sys.version_info[1] + 1} or newer" in capsys.readouterr().out
+    assert versions.main([]) == status
+    assert "NOT RUN on a newer Python" in capsys.readouterr().out
+
+
+def test_every_imported_package_is_declared_with_a_lower_bound():
+    declared = {re.match(r"[\w-]+", pin)[0] for pin in versions.oldest(versions.requirements(PROJECT))}
+    imported = set()
+    for path in (*versions.ROOT.glob("sotbus/**/*.py"), *versions.ROOT.glob("plugins/**/*.py")):
+        for node in ast.walk(ast.parse(path.read_text())):
+            if isinstance(node, ast.Import):
+                imported |= {alias.name.partition(".")[0] for alias in node.names}
+            elif isinstance(node, ast.ImportFrom) and not node.level:
+                imported.add(node.module.partition(".")[0])
+    third_party = {name for name in imported - sys.stdlib_module_names if not name.startswith("sotbus")}
+    names = {"zmq": "pyzmq", "nats": "nats-py"}
+    needed = {names.get(name, name.replace("_", "-")) for name in third_party}
+    assert needed - declared == {"pytest"}  # for the contract suites, which only tests import
 
 
 @pytest.mark.parametrize("words", [("serve",), ("serve", "--check"), ("watch",)], ids=" ".join)
