@@ -62,7 +62,7 @@ class Decoder:
     """
 
     strict = True
-    object_hook = object_pairs_hook = None
+    object_hook = object_pairs_hook = array_hook = None  # Python 3.15 reads array_hook
 
     def __init__(
         self,

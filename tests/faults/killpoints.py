@@ -24,6 +24,7 @@ import signal
 import struct
 import sys
 import traceback
+import warnings
 from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple, NoReturn
@@ -130,7 +131,9 @@ def _run(operation: Callable[[], object], n: int) -> KillPoint:
     sys.stdout.flush()
     sys.stderr.flush()
     answers, answer_fd = os.pipe()
-    pid = os.fork()
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore", DeprecationWarning)  # about pytest's threads, whose locks the child never takes
+        pid = os.fork()
     if pid == 0:
         _child(operation, answer_fd)
     os.close(answer_fd)

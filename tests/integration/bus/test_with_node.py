@@ -60,7 +60,7 @@ def test_the_asyncio_example_survives_a_question_whose_sender_has_ended(served, 
 def test_mail_to_the_name_of_an_exited_script_waits_for_its_next_run(served):
     def run_worker():
         code = """from sotbus.sync import open_bus
-with open_bus("worker") as bus, bus.poll() as new:
+with open_bus("nightly") as bus, bus.poll() as new:
     for mail in new:
         print(mail.text)
         mail.reply("done")
@@ -68,8 +68,8 @@ with open_bus("worker") as bus, bus.poll() as new:
         return subprocess.check_output([sys.executable, "-c", code], text=True)
 
     assert run_worker() == ""
-    with open_bus("boss") as boss:
-        assert boss.send("worker", "job").outcome == "delivered"
+    with open_bus("planner") as boss:
+        assert boss.send("nightly", "job").outcome == "delivered"
         assert run_worker() == "job\n"
         assert [mail.text for mail in boss.messages(wait_s=0)] == ["done"]
 

@@ -25,7 +25,10 @@ def set_platform(name):
     """Only sotbus sees the name: trio and psutil must go on using this kernel."""
 
     class Sys(types.ModuleType):
-        platform = property(lambda _: name if called_by_sotbus() else "linux")
+        def __getattribute__(self, attribute):  # Python 3.14 optimises a module's property away
+            if attribute == "platform":
+                return name if called_by_sotbus() else "linux"
+            return super().__getattribute__(attribute)
 
     sys.__class__ = Sys
 
