@@ -85,6 +85,10 @@ class AddressNode:
         mailboxes = {kind: client.with_folder(target.folder) for kind, target in self.targets.items()}
         self.receipts = Receipts(MessageIndex(state, mailboxes), self.store, self.mutes, time.time, "u.vm")
 
+    def close(self):
+        self.receipts.index.close()
+        self.store.close()
+
     def register(self, conversation: str, pid: int = 0, label: str | None = None) -> Known:
         """A session; of this process, unless another one is named."""
         process = self.processes.named(pid or os.getpid(), int(start_ticks(pid or os.getpid()) or 0))

@@ -163,7 +163,7 @@ def mail(tmp_path: Path) -> Iterator[AddressNode]:
     made.children.bind(made.register(U).instance, "a1", "reviewer")
     made.register(V)
     yield made
-    made.store.close()
+    made.close()
 
 
 HEADER = f"to={U}/reviewer agent_id=a1"

@@ -33,7 +33,7 @@ def node(tmp_path: Path) -> Iterator[AddressNode]:
     made.children.begin(session, "a1")
     made.register(V)
     yield made
-    made.store.close()
+    made.close()
 
 
 @pytest.mark.parametrize("named", [{}, {"id": "m1"}, {"key": "k1"}])

@@ -57,7 +57,7 @@ class MailMachine(RuleBasedStateMachine):
     def teardown(self) -> None:
         if hasattr(self, "node"):
             self.node.receipts.index.close()
-            self.node.store.close()
+            self.node.close()
         shutil.rmtree(self.base)
 
     def sent(self, sender: str, mailbox: str, message_id: str, thread: str = "") -> None:
@@ -128,7 +128,7 @@ class MailMachine(RuleBasedStateMachine):
     @rule()
     def restart(self) -> None:
         self.node.receipts.index.close()
-        self.node.store.close()
+        self.node.close()
         self.start()
 
     @invariant()

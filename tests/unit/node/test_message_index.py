@@ -33,7 +33,7 @@ def node(tmp_path: Path) -> Iterator[AddressNode]:
     made.register(U)
     made.register(V)
     yield made
-    made.store.close()
+    made.close()
 
 
 def inbox(node: AddressNode) -> Path:
@@ -49,7 +49,8 @@ def found(index: MessageIndex, message_id: str) -> Indexed:
 def again(node: AddressNode) -> MessageIndex:
     """The index of the next node."""
     node.receipts.index.close()
-    return MessageIndex(node.state, node.receipts.index.clients)
+    node.receipts.index = MessageIndex(node.state, node.receipts.index.clients)
+    return node.receipts.index
 
 
 @pytest.mark.parametrize(
@@ -135,7 +136,8 @@ def test_what_is_old_and_pruned_is_forgotten(node: AddressNode) -> None:
     node.receipts.expire(time.time() + 60)
     assert node.store.read("SELECT count(*) FROM acks") == [(0,)]
     node.receipts.index.close()
-    index = MessageIndex(node.state, node.receipts.index.clients, 60, lambda: time.time() + 120)
+    node.receipts.index.close()
+    index = node.receipts.index = MessageIndex(node.state, node.receipts.index.clients, 60, lambda: time.time() + 120)
     assert index.find(first) is not None
     lines = inbox(node).read_bytes().splitlines(keepends=True)
     inbox(node).with_name("new").write_bytes(b"\n" + lines[1])

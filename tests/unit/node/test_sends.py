@@ -49,7 +49,7 @@ def node(tmp_path: Path) -> Iterator[Node]:
     tmp_path.chmod(0o700)
     made = Node(tmp_path)
     yield made
-    made.store.close()
+    made.close()
 
 
 async def send(delivery: Pipeline, text: str = "once", **named: Any) -> Dispatch:

@@ -94,8 +94,7 @@ def near(tmp_path, world, monkeypatch):
         monkeypatch.setattr(f"sotbus.node.{module}.run_in_thread", inline)
     node = AddressNode(str(tmp_path / "state"), world.box())
     yield Near(node)
-    node.receipts.index.close()
-    node.store.close()
+    node.close()
 
 
 LOOKUP = [("recipients", OTHER), ("recipients", OWN)]
