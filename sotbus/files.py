@@ -110,9 +110,9 @@ def read_whole(path: str | os.PathLike[str], limit: int = MAX_FILE_BYTES) -> byt
         os.close(fd)
 
 
-def read_regular(path: str, *, follow: bool = False) -> bytes:
+def read_regular(path: str, *, follow: bool = False, opener: Callable[[str, int, int], int] | None = None) -> bytes:
     """Read a file as :func:`read_whole` does, but accept only what :func:`open_regular` opens. *Errors*: OSError."""
-    fd = open_regular(path, follow=follow)
+    fd = open_regular(path, follow=follow, opener=opener)
     try:
         return read_to_end(fd, path)
     finally:

@@ -255,6 +255,11 @@ def write_whole(fd: int, data: bytes) -> None:
         view = view[os.write(fd, view) :]
 
 
+def read_file(path: str, *, follow: bool = False) -> bytes:
+    """:func:`sotbus.files.read_regular` of a file in a comm folder, as its file system needs. *Errors*: OSError."""
+    return files.read_regular(path, follow=follow, opener=file_systems.open_file)
+
+
 def read_start(path: str, *, follow: bool = False) -> bytes:
     """The first 64 KiB of a file that should be tiny; read again if another box replaced it during the read.
 

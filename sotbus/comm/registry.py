@@ -10,6 +10,7 @@ from sotbus.comm import registry_json
 from sotbus.comm.folder import (
     ROOT_FILES,
     ROOT_PREFIXES,
+    read_file,
     refresh_folder,
     remove_left_temps,
     remove_quietly,
@@ -21,7 +22,7 @@ from sotbus.comm.lock.boots import REMEDY
 from sotbus.comm.lock.registry_lock import RegistryLock
 from sotbus.comm.session.handles import check, is_handle
 from sotbus.errors import RegistryUnreadable, RegistryWriteFailed
-from sotbus.files import is_there, read_regular, reason_of
+from sotbus.files import is_there, reason_of
 from sotbus.machine import file_systems
 from sotbus.wire.message import shown
 
@@ -160,7 +161,7 @@ class Registry:
         path = self.folder.registry
         refresh_folder(self.folder.root)
         try:
-            data = read_regular(path)
+            data = read_file(path)
             if data:
                 return data
         except FileNotFoundError:
@@ -174,7 +175,7 @@ class Registry:
             time.sleep(pause)
             try:
                 touch_folder(self.folder.root)
-                data = read_regular(path)
+                data = read_file(path)
             except OSError as error:
                 reason = error.strerror or errno.errorcode.get(error.errno or 0, "an error")
                 if error.errno == errno.EFBIG:  # some callers show only the hint
@@ -299,7 +300,7 @@ def _finish_cut_off_write(folder: Folder, box: Box) -> bool:
     """
     temp = folder.registry + ".tmp"
     try:
-        registry_json.parse(read_regular(temp))
+        registry_json.parse(read_file(temp))
         if _was_moved_aside(folder, box, os.lstat(temp).st_ctime):
             return False
         os.link(temp, folder.registry)

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import os
 
-from sotbus.comm.folder import Folder, make_folders, replace_file
+from sotbus.comm.folder import Folder, make_folders, read_file, replace_file
 from sotbus.comm.lock.managers import FlockManager
 from sotbus.errors import FolderError
-from sotbus.files import read_regular, reason_of
+from sotbus.files import reason_of
 from sotbus.machine import file_systems
 
 TYPE_CHECKING = False
@@ -57,7 +57,7 @@ def announce_state(client: Located, state: str) -> None:
 def state_of(client: Located) -> tuple[str, bool]:
     """The state folder of this box's node, and whether a node has announced it. Until then the config decides."""
     try:
-        announced = os.fsdecode(read_regular(_announcement(client)))
+        announced = os.fsdecode(read_file(_announcement(client)))
     except OSError:
         announced = ""
     if os.path.isabs(announced):

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from sotbus.comm import registry_json
 from sotbus.comm.client import Client
-from sotbus.comm.folder import Folder
+from sotbus.comm.folder import Folder, read_file
 from sotbus.comm.lock.boots import Boots
 from sotbus.comm.lock.managers import inbox_lock_manager
 from sotbus.comm.registry import Registry
@@ -21,7 +21,6 @@ from sotbus.comm.topology import NO_TOPOLOGY, Topology
 from sotbus.config import loader as configuration
 from sotbus.doctor.check import NotChecked
 from sotbus.errors import RegistryUnreadable, SotbusError
-from sotbus.files import read_regular
 from sotbus.machine.box import Box
 from sotbus.machine.mounts import Mount
 from sotbus.plugin import harnesses
@@ -197,7 +196,7 @@ class Place:
         except RegistryUnreadable:
             pass  # the checks find the reason in the bytes
         try:
-            return read_regular(self.folder.registry)
+            return read_file(self.folder.registry)
         except OSError as error:
             raise NotChecked("the registry cannot be read (see registry)") from error
 

@@ -31,19 +31,19 @@ SHOWN_FAULTS = 10
 def count_read_errors() -> Counter[str]:
     """From now on, what each single read of the registry's file meets: "reads", "empty", and names of errnos."""
     met: Counter[str] = Counter()
-    read_regular = registry.read_regular
+    read_file = registry.read_file
 
     def counted(path: str) -> bytes:
         met["reads"] += 1
         try:
-            data = read_regular(path)
+            data = read_file(path)
         except OSError as error:
             met[errno.errorcode.get(error.errno or 0, "?")] += 1
             raise
         met["empty"] += not data
         return data
 
-    patch.object(registry, "read_regular", counted).start()
+    patch.object(registry, "read_file", counted).start()
     return met
 
 

@@ -67,7 +67,7 @@ class Notes:
 def _read(path: str) -> str:
     try:
         with open(path, encoding="ascii", errors="replace") as file:
-            return file.read()
+            return file.read(65_536)  # its files hold a few words
     except OSError:
         return ""
 

@@ -8,11 +8,12 @@ from __future__ import annotations
 import os
 from functools import partial
 
+from sotbus.comm.folder import read_file
 from sotbus.comm.lock.boots import PREFIX, Boots
 from sotbus.comm.registry import entry_of, text_of
 from sotbus.comm.session.liveness import is_live
 from sotbus.comm.session.session import PROCESS_FIELDS
-from sotbus.files import is_there, read_regular
+from sotbus.files import is_there
 from sotbus.machine import file_systems
 from sotbus.machine.processes import pid_namespace
 
@@ -122,7 +123,7 @@ def _of_config_files(folder: str, machine_id: str | None) -> Iterator[str]:
             yield name.removesuffix(".key")
         elif machine_id and name.endswith(".toml") and not name.endswith(".peers.toml") and name != COMMON_CONFIG:
             try:
-                if machine_id.encode() in read_regular(f"{folder}/{name}", follow=True):
+                if machine_id.encode() in read_file(f"{folder}/{name}", follow=True):
                     yield name.removesuffix(".toml")
             except OSError:
                 continue

@@ -9,9 +9,8 @@ from __future__ import annotations
 import os
 import time
 
-from sotbus.comm.folder import make_folders, open_regular, remove_quietly, replace_file
+from sotbus.comm.folder import make_folders, open_regular, read_file, remove_quietly, replace_file
 from sotbus.comm.lock import flock
-from sotbus.files import read_regular
 from sotbus.lean_json import Decoder, dumps
 from sotbus.machine.processes import is_alive, pid_namespace
 
@@ -159,7 +158,7 @@ def paths_in(folder: str) -> list[str]:
 def read(path: str) -> Record | None:
     """A stored record; None if it is missing or damaged."""
     try:
-        stored = Decoder(parse_constant=float).decode(read_regular(path).decode("ascii"))
+        stored = Decoder(parse_constant=float).decode(read_file(path).decode("ascii"))
     except (OSError, ValueError, RecursionError):
         return None
     if not isinstance(stored, dict):

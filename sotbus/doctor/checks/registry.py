@@ -7,13 +7,13 @@ import shlex
 import stat
 
 from sotbus.comm import registry_json
+from sotbus.comm.folder import read_file
 from sotbus.comm.registry import entry_of, text_of
 from sotbus.comm.session.handles import is_handle
 from sotbus.comm.session.liveness import age_s, is_live
 from sotbus.doctor.check import Check, NotChecked, counted, fault, ok, some
 from sotbus.doctor.checks.access import unreadable
 from sotbus.doctor.place import Place
-from sotbus.files import read_regular
 from sotbus.wire.message import shown
 
 SKEW_S = 5
@@ -34,7 +34,7 @@ def registry(place: Place) -> Check:
     if not stat.S_ISREG(mode):
         return fault(f"{path} is not a regular file", _aside(path))
     try:
-        read_regular(path)
+        read_file(path)
     except OSError as error:
         return unreadable(path, error)
     return ok(path)

@@ -20,12 +20,11 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from sotbus.comm.folder import Folder, make_folder, remove_quietly
+from sotbus.comm.folder import Folder, make_folder, read_file, remove_quietly
 from sotbus.doctor import signals
 from sotbus.doctor.check import Check, NotChecked, NotProved, reason_of
 from sotbus.doctor.place import PROBE_FILES, Place
 from sotbus.doctor.prove.contender import FREE_S, Contender
-from sotbus.files import read_regular
 from sotbus.machine import file_systems
 from sotbus.runtime.daemon_thread import start_daemon_thread
 
@@ -193,7 +192,7 @@ class Pair:
             Path(f"{path}look").touch()
             os.unlink(f"{path}look")
         remove_quietly(f"{path}{self._steps - 1}")  # the other is here, so it has read that
-        theirs: dict[str, Any] = json.loads(read_regular(f"{self.root}/{wanted}"))
+        theirs: dict[str, Any] = json.loads(read_file(f"{self.root}/{wanted}"))
         return theirs
 
     def ask(

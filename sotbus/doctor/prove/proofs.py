@@ -12,12 +12,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 
-from sotbus.comm.folder import touch_folder, write_synced
+from sotbus.comm.folder import read_file, touch_folder, write_synced
 from sotbus.doctor.check import Check, NotProved, fault, ok
 from sotbus.doctor.checks.registry import SKEW_S
 from sotbus.doctor.prove.contender import FREE_S, Contender, counted_lines, line
 from sotbus.doctor.prove.pair import SIDES, Pair
-from sotbus.files import read_regular
 from sotbus.machine import file_systems
 from sotbus.package import FOLDER
 
@@ -214,7 +213,7 @@ def _read(path: str) -> bytes:
     for _ in range(STALE_TRIES):
         touch_folder(os.path.dirname(path))
         try:
-            return read_regular(path)
+            return read_file(path)
         except FileNotFoundError:
             break
         except OSError as error:

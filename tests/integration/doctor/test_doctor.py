@@ -583,9 +583,9 @@ def test_a_registry_that_may_not_be_read_is_given_its_mode_back_and_never_moved_
 ) -> None:
     path = seeded.folder.registry
     os.chmod(path, 0o000)
-    monkeypatch.setattr(registry_checks, "read_regular", denies)
-    monkeypatch.setattr(registry, "read_regular", denies)
-    monkeypatch.setattr("sotbus.doctor.place.read_regular", denies)
+    monkeypatch.setattr(registry_checks, "read_file", denies)
+    monkeypatch.setattr(registry, "read_file", denies)
+    monkeypatch.setattr("sotbus.doctor.place.read_file", denies)
     with pytest.raises(RegistryUnreadable) as caught:
         seeded.client("a").registry.read()
     assert f"chmod u+rw {path}" in caught.value.hint

@@ -22,6 +22,7 @@ from support import fork_server
 from support.world import ENTRY, World, until
 
 from sotbus.api import FlockManager
+from sotbus.comm.folder import read_file
 from sotbus.comm.lock import manager_record
 from sotbus.doctor.check import FAULT, OK, SKIPPED, Check, NotProved
 from sotbus.doctor.place import Place
@@ -29,7 +30,6 @@ from sotbus.doctor.prove import pair, peer, probe, proofs
 from sotbus.doctor.prove.contender import counted_lines, line
 from sotbus.doctor.prove.pair import PEER_FILES, Pair, Party
 from sotbus.doctor.prove.peer import party_here
-from sotbus.files import read_regular
 
 NFS4 = "21 1 0:2 / / rw,relatime - nfs4 srv:/x rw,vers=4.2,local_lock=none\n"
 A, B, C = "a" * 32, "b" * 32, "c" * 32
@@ -338,10 +338,10 @@ def test_a_name_that_was_asked_for_before_must_be_found_and_a_stale_one_is_opene
         if "/name-" in path and failed.count(key) < times:
             failed.append(key)
             raise OSError(number, os.strerror(number))
-        return read_regular(path)
+        return read_file(path)
 
     only(monkeypatch, "peer-rename")
-    monkeypatch.setattr(proofs, "read_regular", opened)
+    monkeypatch.setattr(proofs, "read_file", opened)
     assert text in both(shared)[0]["peer-rename"].text
     assert failed
 

@@ -141,7 +141,7 @@ REFUSED: dict[str, tuple[Callable[[Path], object], str]] = {
     "a FIFO": (_fifo, "is not a regular file"),
     "missing": (Path.unlink, "does not exist"),
     "cut": (lambda path: path.write_text(path.read_text()[:-10]), "is invalid: expected public"),
-    "huge": (lambda path: path.write_text(path.read_text() + "#" * 5000), "is invalid"),
+    "huge": (lambda path: path.write_text(path.read_text() + "#" * 5000), "limit of 4096 bytes"),
     "not text": (lambda path: path.write_bytes(path.read_bytes() + b"\xff\n"), "is invalid"),
 }
 

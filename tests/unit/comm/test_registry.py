@@ -22,10 +22,10 @@ from support.world import EXT4, World, until
 
 from sotbus.comm import registry as module
 from sotbus.comm import registry_json
+from sotbus.comm.folder import read_file
 from sotbus.comm.registry import Registry, entry_of, text_of
 from sotbus.comm.sending import touch
 from sotbus.errors import RegistryUnreadable, RegistryWriteFailed
-from sotbus.files import read_regular
 
 __all__ = ["none_yet", "registry"]
 
@@ -73,7 +73,7 @@ def test_a_registry_that_cannot_be_looked_at_is_unreadable_and_not_missing(
 
     with monkeypatch.context() as patch:
         patch.setattr(os, "lstat", refuse(errno.ESTALE))
-        patch.setattr(module, "read_regular", refuse(errno.ENOENT))
+        patch.setattr(module, "read_file", refuse(errno.ENOENT))
         with pytest.raises(RegistryUnreadable, match=r"cannot be read: No such file"):
             registry.read()
         registry.create()
@@ -125,7 +125,7 @@ class Reads:
     def __init__(self, monkeypatch: pytest.MonkeyPatch, *outcomes: bytes | int) -> None:
         self.outcomes = list(outcomes)
         self.log: list[str | float] = []
-        monkeypatch.setattr(module, "read_regular", self._read)
+        monkeypatch.setattr(module, "read_file", self._read)
         monkeypatch.setattr(module, "touch_folder", lambda _path: self.log.append("folder"))
         monkeypatch.setattr(module, "refresh_folder", lambda _path: self.log.append("folder"))
         monkeypatch.setattr(time, "sleep", self.log.append)
@@ -553,7 +553,7 @@ def test_an_entry_that_was_read_is_the_callers_own(registry: Registry) -> None:
 @pytest.mark.spec("S9", "S22")
 def test_a_write_is_under_the_lock_synced_and_then_renamed(registry: Registry, monkeypatch: pytest.MonkeyPatch) -> None:
     log: list[str] = []
-    real_fsync, real_rename, real_read = os.fsync, os.rename, read_regular
+    real_fsync, real_rename, real_read = os.fsync, os.rename, read_file
     lock, path = Path(registry.folder.registry_lock), path_of(registry)
     temp = path.with_name("registry.json.tmp")
 
@@ -572,7 +572,7 @@ def test_a_write_is_under_the_lock_synced_and_then_renamed(registry: Registry, m
         log.append(f"rename {source == str(temp)} {target == str(path)} {lock.exists()}")
         real_rename(source, target)
 
-    monkeypatch.setattr(module, "read_regular", read)
+    monkeypatch.setattr(module, "read_file", read)
     monkeypatch.setattr(os, "fsync", fsync)
     monkeypatch.setattr(os, "rename", rename)
     assert registry.update(set_summary, 1) is True
