@@ -1,77 +1,98 @@
-"""Edit a JSON or TOML settings file atomically, keeping its other content, its mode and any symbolic link to it."""
+"""Edit a JSON, TOML or YAML settings file, keeping the rest of its text, its mode and any link to it."""
 
 from __future__ import annotations
 
-import json
+import errno
 import os
-import re
 import stat
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, TypeVar
 
-import tomli
-import tomlkit
-from tomlkit.exceptions import TOMLKitError
-
 from sotbus.comm.folder import remove_quietly, sync_folder
+from sotbus.config.baseline import Baseline
+from sotbus.config.syntax.json_text import JsonSyntax
+from sotbus.config.syntax.patch import Syntax, added, patch, plain
+from sotbus.config.syntax.toml_text import TomlSyntax
 from sotbus.errors import ConfigError
-from sotbus.files import sync_file
+from sotbus.files import read_regular, sync_file
 
 T = TypeVar("T")
 
+BOM = "\ufeff"
 
-def edit(path: str, change: Callable[[Any], T], *, dry_run: bool = False) -> T:
-    """Call ``change`` with the parsed file, write the file if it changed, and return the call's result.
+READ_ONLY = (errno.EROFS, errno.EACCES, errno.EPERM)
 
-    A missing file counts as empty. *Errors*: ConfigError; the file is unchanged then.
+NOT_REPLACEABLE = (errno.EBUSY, errno.EXDEV, *READ_ONLY)
+"""The errors for a file that is a mount point, or is in a read-only folder. It may still be writable."""
+
+
+class ManualEditError(ConfigError):
+    """A settings file that only the user can change. ``instructions`` are lines that show the change."""
+
+    def __init__(self, text: str, instructions: Sequence[str]) -> None:
+        super().__init__(text, hint="change it by hand")
+        self.instructions = instructions
+
+
+def load(path: str, *, suffix: str = "") -> dict[str, Any]:
+    """Parse a file. A missing one counts as empty. *Errors*: ConfigError.
+
+    :param suffix: selects the format, if the file's own does not: ``.json``, ``.jsonc``, ``.yaml`` or ``.toml``.
     """
-    try:
-        old = read(path)
-        new, result = (_edit_json if path.endswith((".json", ".jsonc")) else edit_toml)(old, change)
-        if new != old and not dry_run:
-            write(path, new)
-    except OSError as error:
-        raise ConfigError(f"{path} cannot be edited: {error.strerror}", hint="fix that and try again") from error
-    except (ValueError, TypeError, AttributeError) as error:
-        raise ConfigError(f"{path} has unexpected content: {error}", hint="fix the file and try again") from error
+    with _explained(path):
+        data = _syntax(suffix or path).loads(read(path))
+        if not isinstance(data, dict):
+            raise ValueError("it is not a table of settings")
+        return data
+
+
+def edit(
+    path: str, change: Callable[[Any], T], *, dry_run: bool = False, suffix: str = "", baseline: Baseline | None = None
+) -> T:
+    """Call ``change`` with the parsed file, write what it changed, and return the call's result.
+
+    :param suffix: see :func:`load`.
+    :param baseline: is updated when something is added, so that removing it again leaves the file as it was. A file
+        that did not exist is then deleted.
+
+    *Errors*: ConfigError, or ManualEditError for a read-only file or an unsupported layout; nothing is changed then.
+    """
+    syntax = _syntax(suffix or path)
+    with _explained(path):
+        original = _read_with_bom(path)
+        text = original.removeprefix(BOM)
+        old = plain(syntax.loads(text))
+        result = change(new := plain(old))
+        new = plain(new)
+        if baseline:
+            baseline.keep(old, new)
+        try:
+            edited = patch(syntax, text, old, new)
+        except ValueError as error:
+            raise ManualEditError(f"{path}: {error}", _instructions(path, syntax, old, new)) from error
+        if edited == text or dry_run:
+            return result
+        if baseline and not old and os.path.exists(path):
+            baseline.note_file(text)
+        final = baseline.restore_file(edited) if baseline and not new else edited
+        try:
+            _save(path, syntax, final, original.removesuffix(text))
+        except OSError as error:
+            if error.errno in READ_ONLY:
+                raise ManualEditError(f"{path} is read-only", _instructions(path, syntax, old, new)) from error
+            raise
     return result
 
 
-def _edit_json(text: str, change: Callable[[Any], T]) -> tuple[str, T]:
-    before, document = (json.loads(text.strip() or "{}") for _ in range(2))
-    result = change(document)
-    if document == before:
-        return text, result
-    indent = re.search(r"^[ \t]+", text, re.MULTILINE)
-    return json.dumps(document, indent=indent[0] if indent else 2, ensure_ascii=False) + "\n", result
-
-
 def edit_toml(text: str, change: Callable[[Any], T]) -> tuple[str, T]:
-    """Return the changed text and the call's result. The change is also made to plain data, to verify tomlkit's output.
-
-    *Errors*: ValueError.
-    """
-    expected = tomli.loads(text)
-    result = change(expected)
-    if expected == tomli.loads(text):
-        return text, result
-    document = tomlkit.parse(text)
-    try:
-        change(document)
-    except TOMLKitError as error:
-        raise ValueError(error) from error
-    new = document.as_string()
-    if _without_empty(tomli.loads(new)) != _without_empty(expected):
-        raise ValueError("editing it would change other settings; write its tables with [headers]")
-    return new, result
-
-
-def _without_empty(value: object) -> object:
-    if not isinstance(value, dict):
-        return value
-    return {key: kept for key, item in value.items() if (kept := _without_empty(item)) != {}}
+    """Return the changed text and the call's result. *Errors*: ValueError."""
+    syntax = TomlSyntax()
+    old = syntax.loads(text)
+    result = change(new := plain(old))
+    return patch(syntax, text, old, plain(new)), result
 
 
 def put(document: Any, keys: tuple[str, ...], value: object) -> bool:
@@ -85,27 +106,104 @@ def put(document: Any, keys: tuple[str, ...], value: object) -> bool:
     return True
 
 
+def discard(document: Any, keys: Sequence[str]) -> None:
+    """Delete a nested key if it is set, and the tables that this leaves empty."""
+    first, *rest = keys
+    if not rest:
+        document.pop(first, None)
+    elif isinstance(table := document.get(first), dict) and table:
+        discard(table, rest)
+        if len(table) == 0:
+            del document[first]
+
+
 def read(path: str) -> str:
-    """A file's text, ``""`` if it is missing. *Errors*: OSError, ValueError."""
+    """Return a file's text, or ``""`` if it is missing. *Errors*: OSError, ValueError."""
+    return _read_with_bom(path).removeprefix(BOM)
+
+
+def write(path: str, text: str) -> None:
+    """Replace a file, or the target of a link, by a synced new one. *Errors*: OSError.
+
+    A file that cannot be replaced, or has other hard links, is overwritten in place. That is not atomic.
+    """
+    target, data = Path(os.path.realpath(path)), text.encode()
+    if not (target.is_file() and target.stat().st_nlink > 1):
+        try:
+            _replace(target, data)
+            return
+        except OSError as error:
+            if error.errno not in NOT_REPLACEABLE or not target.is_file():
+                raise
+    _overwrite(target, data)
+
+
+def _syntax(name: str) -> Syntax:
+    if name.endswith((".yaml", ".yml")):
+        from sotbus.config.syntax.yaml_text import YamlSyntax
+
+        return YamlSyntax()
+    return JsonSyntax(has_comments=name.endswith(".jsonc")) if name.endswith((".json", ".jsonc")) else TomlSyntax()
+
+
+@contextmanager
+def _explained(path: str) -> Iterator[None]:
     try:
-        return Path(path).read_bytes().decode("utf-8-sig")
+        yield
+    except OSError as error:
+        raise ConfigError(f"{path} cannot be used: {error.strerror}", hint="fix that and try again") from error
+    except (ValueError, TypeError, AttributeError, RecursionError) as error:
+        raise ConfigError(f"{path} has unexpected content: {error}", hint="fix the file and try again") from error
+
+
+def _instructions(path: str, syntax: Syntax, old: Any, new: Any) -> list[str]:
+    parts = ((f"Remove from {path}:", added(new, old)), (f"Add to {path}:", added(old, new)))
+    return [line for title, part in parts if part for line in (title, *syntax.dumps(part).rstrip().split("\n"))]
+
+
+def _read_with_bom(path: str) -> str:
+    try:
+        return read_regular(path, follow=True).decode()
     except FileNotFoundError:
         return ""
 
 
-def write(path: str, text: str) -> None:
-    """Replace a file, or the target of a link, by a synced new one. *Errors*: OSError."""
-    target = Path(os.path.realpath(path))
+def _save(path: str, syntax: Syntax, text: str | None, bom: str) -> None:
+    """Write a file, or delete it if ``text`` is None. A link or a mount point is emptied instead."""
+    if os.path.exists(path) and not os.access(path, os.W_OK):  # replacing it would override the user's choice
+        raise OSError(errno.EACCES, os.strerror(errno.EACCES))
+    if text is None and not os.path.islink(path):
+        remove_quietly(path)
+    if text is not None or os.path.lexists(path):
+        write(path, bom + (syntax.dumps({}) if text is None else text))
+
+
+def _replace(target: Path, data: bytes) -> None:
     target.parent.mkdir(0o700, parents=True, exist_ok=True)
     fd, temporary = tempfile.mkstemp(dir=target.parent, prefix=f".{target.name}.")
     try:
         with open(fd, "wb") as file:
             if target.exists():
                 os.fchmod(fd, stat.S_IMODE(target.stat().st_mode))
-            file.write(text.encode())
+            file.write(data)
             file.flush()
             sync_file(fd)
         os.replace(temporary, target)
     finally:
         remove_quietly(temporary)
     sync_folder(str(target.parent))
+
+
+def _overwrite(target: Path, data: bytes) -> None:
+    size = target.stat().st_size
+    try:
+        with open(target, "ab") as file:  # grow it first, so that a full disk leaves the old text intact
+            file.write(b"\n" * (len(data) - size))
+    except OSError as error:
+        if error.errno not in READ_ONLY:
+            os.truncate(target, size)
+        raise
+    with open(target, "r+b") as file:
+        file.write(data)
+        file.truncate()
+        sync_file(file.fileno())

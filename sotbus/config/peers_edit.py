@@ -5,15 +5,10 @@ from __future__ import annotations
 import os
 from typing import Any
 
-import tomli
-import tomlkit
-from tomlkit.items import Table
-
 from sotbus.comm.lock.flock import FileLock, LockTimeoutError
 from sotbus.comm.lock.lock_file import acquire
 from sotbus.config import documents
 from sotbus.config.peers import KEYS, TABLE, Peer, read_bytes, validate
-from sotbus.config.toml_lines import comments_of
 from sotbus.errors import ConfigError
 
 LOCK_WAIT_S = 5.0
@@ -44,7 +39,10 @@ def _replace(path: str, name: str, new: Peer | None) -> Peer | None:
         old = next((one for one in peers if one.is_called(name)), None)
         if old is None and new is None:
             return None
-        text = _edited(data.decode("utf-8-sig"), old, new)
+        try:
+            text = _edited(data.decode("utf-8-sig"), old, new)
+        except ValueError as error:
+            raise ConfigError(f"{path}: {error}; nothing was changed") from error
         if problems := validate(path, text.encode("utf-8", "replace"))[1]:
             raise ConfigError(f"{problems[0].text}; nothing was changed")
         try:
@@ -56,19 +54,12 @@ def _replace(path: str, name: str, new: Peer | None) -> Peer | None:
 
 def _edited(text: str, old: Peer | None, new: Peer | None) -> str:
     def change(document: Any) -> None:
-        if old is not None and (new is None or new.name != old.name):
-            _delete(document, old.name)
+        if old is not None:
+            del document[TABLE][old.name]
         if new is not None:
-            values = table_of(new)
-            if not documents.put(document, (TABLE, new.name), values):
-                _update(document[TABLE][new.name], values)
+            documents.put(document, (TABLE, new.name), table_of(new))
 
-    try:
-        return documents.edit_toml(text, change)[0]
-    except ValueError:  # tomlkit cannot edit every layout of dotted keys; write the file anew, comments first
-        plain = tomli.loads(text)
-        change(plain)
-        return "".join(f"{comment}\n" for comment in comments_of(text)) + tomlkit.dumps(plain)
+    return documents.edit_toml(text, change)[0]
 
 
 def table_of(peer: Peer) -> dict[str, Any]:
@@ -79,31 +70,6 @@ def table_of(peer: Peer) -> dict[str, Any]:
         for key, value in given.items()
         if key == "role" or value != getattr(Peer, key, None)
     }
-
-
-def _update(table: Any, values: dict[str, Any]) -> None:
-    """Give a peer exactly these values. New keys go above the comments that introduce the next peer."""
-    body, comments = table.value.body if isinstance(table, Table) else [], []
-    while body and body[-1][0] is None:
-        comments.append(body.pop())
-    table.update(values)
-    body.extend(reversed(comments))
-    for key in table.keys() - values.keys():
-        del table[key]
-
-
-def _delete(document: Any, name: str) -> None:
-    """Delete a peer but keep its comment lines: tomlkit counts those above the next peer as part of this one."""
-    names = list(document[TABLE])
-    following = [document[TABLE][other] for other in names[names.index(name) + 1 :]]
-    table = document[TABLE].pop(name)
-    if isinstance(table, Table):
-        table.clear()
-        comments = table.as_string().lstrip("\r\n")
-        if following and isinstance(following[0], Table):
-            following[0].trivia.indent += comments
-        elif comments:
-            document.add(tomlkit.ws(comments))
 
 
 def _locked(path: str) -> FileLock:

@@ -72,11 +72,6 @@ def line_of(path: Path, lines: Mapping[Path, int]) -> int | None:
     return lines.get(path)
 
 
-def comments_of(text: str) -> list[str]:
-    """The comments of a text, each from its ``#`` to the end of its line."""
-    return [token.rstrip("\r") for token in _TOKEN.findall(text) if token.startswith("#")]
-
-
 def _unquoted(part: str) -> str:
     """One part of a key without its quotes."""
     if part.startswith('"') and "\\" in part:

@@ -5,9 +5,6 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any
 
-import tomlkit
-from tomlkit.items import Table
-
 from sotbus.config import documents
 from sotbus.config.loader import DEFAULT_PLUGINS
 
@@ -38,22 +35,8 @@ def add(hub: str, listen: str, document: Any) -> list[str]:
 def remove(settings: Collection[str], document: Any) -> None:
     """The transport stays loaded if the user has given it other settings."""
     for setting in _KEYS.keys() & settings:
-        if comments := _delete(document, _KEYS[setting]):
-            document.add(tomlkit.ws(comments))
+        documents.discard(document, _KEYS[setting])
     if PLUGIN in settings and DEFAULT in document.get("plugins", ()) and DEFAULT not in document.get("plugin", ()):
         document["plugins"].remove(DEFAULT)
         if tuple(document["plugins"]) == DEFAULT_PLUGINS:
             del document["plugins"]
-
-
-def _delete(table: Any, keys: tuple[str, ...]) -> str:
-    """Delete a nested key and the tables that become empty; return the comment lines of those tables."""
-    first, rest = keys[0], keys[1:]
-    if first not in table:
-        return ""
-    comments = _delete(table[first], rest) if rest else ""
-    if not rest or not table[first]:
-        deleted = table.pop(first)
-        if isinstance(deleted, Table):
-            comments += deleted.as_string().lstrip("\r\n")
-    return comments

@@ -298,7 +298,7 @@ def test_a_changed_peer_takes_the_place_of_the_old_one_and_comments_stay(path: P
 def test_a_removed_peer_is_gone_and_comments_stay(path: Path, name: str) -> None:
     assert peers_edit.remove(written(path, FILE), name) == PEERS[0]
     assert [peer.name for peer in peers.read(str(path))] == ["bob.smith.box2"]
-    assert path.read_text() == "# who this box talks to\n" + FILE[FILE.index("# the laptop") :]
+    assert path.read_text() == "# who this box talks to\n\n" + FILE[FILE.index("# the laptop") :]
     assert peers_edit.remove(str(path), "ann.labhost") is None
 
 

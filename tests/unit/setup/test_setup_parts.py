@@ -1,8 +1,9 @@
 """Settings edits, permission rules, the node's fingerprint and install hints."""
 
+import errno
 import json
+import os
 import sys
-from contextlib import suppress
 
 import pytest
 import tomli
@@ -67,6 +68,38 @@ def test_an_edit_keeps_a_link_and_the_mode(tmp_path):
     assert (json.loads(target.read_text()), target.stat().st_mode & 0o777) == ({"a": 1}, 0o640)
 
 
+def test_a_file_that_cannot_be_replaced_is_written_in_place(tmp_path, monkeypatch):
+    def busy(*_):
+        raise OSError(errno.EBUSY, "a mount point")
+
+    monkeypatch.setattr(os, "replace", busy)
+    path = tmp_path / "settings.json"
+    path.write_text('{"a": 1}')
+    documents.edit(str(path), lambda file: file.update(b=2))
+    assert path.read_text() == '{"a": 1, "b": 2}'
+    documents.edit(str(path), lambda file: file.pop("b"))
+    assert (path.read_text(), os.listdir(tmp_path)) == ('{"a": 1}', [path.name])
+
+
+def test_an_edit_keeps_a_hard_link(tmp_path):
+    path, other = tmp_path / "settings.json", tmp_path / "dotfile"
+    path.write_text('{"a": 1}')
+    other.hardlink_to(path)
+    documents.edit(str(path), lambda file: file.update(b=2))
+    assert other.read_text() == '{"a": 1, "b": 2}'
+
+
+def test_a_read_only_file_gets_instructions_without_the_users_values(tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "access", lambda *_: False)  # root may write any file
+    path, text = tmp_path / "config.toml", 'token = "secret"\nold = 1\nlist = ["mine"]\n'
+    path.write_text(text)
+    with pytest.raises(documents.ManualEditError) as raised:
+        documents.edit(str(path), lambda file: (file.pop("old"), file["list"].append("new")))
+    shown = [line for line in raised.value.instructions if not line.startswith("#")]
+    assert shown == [f"Remove from {path}:", "old = 1", f"Add to {path}:", 'list = ["new"]']
+    assert path.read_text() == text
+
+
 def test_a_unit_that_the_user_wrote_is_kept(tmp_path, monkeypatch):
     monkeypatch.setattr(systemd, "systemctl", lambda *_: "")
     unit = tmp_path / "sotbus.service"
@@ -102,9 +135,7 @@ def test_an_install_hint_names_the_source(tmp_path, monkeypatch, marker, origin,
 
 
 def test_an_edit_never_moves_another_key(tmp_path):
-    """tomlkit can put a new table between two dotted keys."""
     path = tmp_path / "config.toml"
     path.write_text('[plugins]\n"sotbus@sotbus".enabled = true\nother.enabled = true\n')
-    with suppress(ConfigError):
-        documents.edit(str(path), lambda file: rules_of("codex").add(file, "send"))
+    documents.edit(str(path), lambda file: rules_of("codex").add(file, "send"))
     assert tomli.loads(path.read_text())["plugins"]["other"] == {"enabled": True}

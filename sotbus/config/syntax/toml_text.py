@@ -1,0 +1,183 @@
+"""Edits to TOML text. A statement is deleted with the comment on its line; lines that hold only a comment stay."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+import tomli
+import tomlkit
+
+from sotbus.config.syntax import lines
+from sotbus.config.syntax.brackets import Brackets, Member
+from sotbus.config.syntax.patch import Keys
+
+_TOKENS = re.compile(
+    r'(?P<comment>#[^\r\n]*)|"""(?:\\.|[^\\])*?"{3,5}|"(?:[^"\\\n]|\\.)*+"'
+    r"|'''.*?'{3,5}|'[^'\n]*'"
+    r"""|[\[\]{},=\n]|[^\s\[\]{},="'#]+""",
+    re.DOTALL,
+)
+
+
+@dataclass
+class _Statement:
+    """A ``[header]`` or a ``key = value``.
+
+    :param table: the keys of the header itself, or of the one above; an array of tables adds an index.
+    :param keys: the full keys of a value, or ``table`` for a header.
+    :param value: where the value starts; 0 for a header.
+    """
+
+    table: Keys
+    keys: Keys
+    start: int
+    value: int
+    end: int
+
+
+class TomlSyntax:
+    def loads(self, text: str) -> Any:
+        return tomli.loads(text)
+
+    def dumps(self, data: Any) -> str:
+        has_bare_keys = not all(isinstance(value, dict) for value in data.values())
+        return "# A key without a [table] goes above the file's first table.\n" * has_bare_keys + tomlkit.dumps(data)
+
+    def add(self, text: str, keys: Keys, value: Any) -> str:
+        statements, parent = list(_statements(text)), keys[:-1]
+        if inline := _inline(text, statements, keys):
+            brackets, rest = inline
+            return brackets.append(_render(value) if isinstance(rest[0], int) else _pair(rest, value))
+        if isinstance(keys[-1], int):
+            return _add_table(text, [f"[[{_dotted(parent)}]]", *(_pair((key,), item) for key, item in value.items())])
+        if isinstance(value, dict):
+            for key, item in value.items():
+                text = self.add(text, (*keys, key), item)
+            return text if value else _add_table(text, [f"[{_dotted(keys)}]"])
+        for one in reversed(statements):  # the table has a header, or consists of dotted keys
+            if _is_within(parent, one.table) and _is_within(one.keys, parent):
+                line = lines.indentation(text, one.start) + _pair(keys[len(one.table) :], value)
+                return lines.insert(text, one.end, [line])
+        if parent:
+            return _add_table(text, [f"[{_dotted(parent)}]", _pair(keys[-1:], value)])
+        return lines.prepend(text, [_pair(keys, value)])
+
+    def remove(self, text: str, keys: Keys) -> str:
+        statements = list(_statements(text))
+        if _inline(text, statements, keys):
+            return _remove_inline(text, keys)
+        deleted = [one for one in statements if _is_within(one.keys, keys)]
+        rest = [one for one in statements if _is_within(one.keys, keys[:-1]) and not _is_within(one.keys, keys)]
+        own = [one for one in rest if one.table == keys[:-1]]
+        if len(own) == 1 < len(rest) and not own[0].value and any(one.table == keys[:-1] for one in deleted):
+            deleted += own  # the header has lost its last key, and the subtables do not need it
+        for one in sorted(deleted, key=lambda one: -one.start):
+            line = lines.start(text, one.start)
+            above = lines.start(text, max(line - 1, 0))
+            has_gap = not one.value and text[above:line].isspace()
+            text = lines.delete(text, above if has_gap else line, one.end)
+        return text
+
+    def replace(self, text: str, keys: Keys, value: Any) -> str:
+        statements = list(_statements(text))
+        found: list[_Statement | Member] = [one for one in statements if one.value and one.keys == keys]
+        if inline := _inline(text, statements, keys):
+            found += [member for own, member in _members(inline[0]) if own == inline[1]]
+        if found:
+            return text[: found[0].value] + _render(value) + text[found[0].end :]
+        return self.add(self.remove(text, keys), keys, value)
+
+
+def _statements(text: str) -> Iterator[_Statement]:
+    table: Keys = ()
+    last_index: dict[Keys, int] = {}
+    for tokens in _logical_lines(text):
+        start, end = tokens[0].start(), tokens[-1].end()
+        if tokens[0][0] != "[":
+            equals = [token[0] for token in tokens].index("=")
+            keys = (*table, *_parse_keys(text[start : tokens[equals].start()]))
+            yield _Statement(table, keys, start, tokens[equals + 1].start(), end)
+            continue
+        names, table = _parse_keys(text[start:end].strip("[]")), ()
+        for number, name in enumerate(names, 1):
+            table += (name,)
+            if number == len(names) and tokens[1][0] == "[":
+                last_index[table] = last_index.get(table, -1) + 1
+            if table in last_index:
+                table += (last_index[table],)
+        yield _Statement(table, table, start, 0, end)
+
+
+def _logical_lines(text: str) -> Iterator[list[re.Match[str]]]:
+    """Yield the tokens of each statement, without comments."""
+    depth, tokens = 0, []
+    for token in _TOKENS.finditer(text + "\n"):
+        if token[0] != "\n" and not token["comment"]:
+            tokens.append(token)
+            depth += (token[0] in ("[", "{")) - (token[0] in ("]", "}"))
+        elif tokens and not depth:
+            yield tokens
+            tokens = []
+
+
+def _inline(text: str, statements: list[_Statement], keys: Keys) -> tuple[Brackets, Keys] | None:
+    """Find the innermost array or inline table on the way to ``keys``, and the keys that remain."""
+    found, rest = None, keys
+    values = [(one.keys, one.value) for one in statements if one.value]
+    while step := next(((own, value) for own, value in values if _is_within(rest[:-1], own)), None):
+        brackets, rest = Brackets(text, step[1], _TOKENS), rest[len(step[0]) :]
+        found, values = (brackets, rest), [(own, member.value) for own, member in _members(brackets)]
+    return found
+
+
+def _members(brackets: Brackets) -> list[tuple[Keys, Member]]:
+    text = brackets.text
+    if text[brackets.opening] == "[":
+        return [((index,), member) for index, member in enumerate(brackets.members)]
+    return [(_parse_keys(text[member.start : member.key_end]), member) for member in brackets.members]
+
+
+def _remove_inline(text: str, keys: Keys) -> str:
+    """Remove an array's item, or every member of an inline table whose dotted key begins with the remaining keys."""
+    while inline := _inline(text, list(_statements(text)), keys):
+        brackets, rest = inline
+        matches = [index for index, (own, _) in enumerate(_members(brackets)) if _is_within(own, rest)]
+        text = brackets.remove(matches.pop())
+        if not matches:
+            break
+    return text
+
+
+def _add_table(text: str, table: list[str]) -> str:
+    return lines.append(text, ["", *table] if text else table)
+
+
+def _is_within(keys: Keys, outer: Keys) -> bool:
+    return keys[: len(outer)] == outer
+
+
+def _parse_keys(dotted: str) -> Keys:
+    keys, table = [], tomli.loads(f"{dotted} = 0")
+    while table:
+        ((key, table),) = table.items()
+        keys.append(key)
+    return tuple(keys)
+
+
+def _dotted(keys: Keys) -> str:
+    return ".".join(tomlkit.key(key).as_string() for key in keys)
+
+
+def _pair(keys: Keys, value: Any) -> str:
+    return f"{_dotted(keys)} = {_render(value)}"
+
+
+def _render(value: Any) -> str:
+    if isinstance(value, dict):
+        return f"{{ {', '.join(_pair((key,), item) for key, item in value.items())} }}" if value else "{}"
+    if isinstance(value, list):
+        return f"[{', '.join(map(_render, value))}]"
+    return str(tomlkit.item(value).as_string())

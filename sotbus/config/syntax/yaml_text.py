@@ -1,0 +1,115 @@
+"""Edits to YAML text. An entry is deleted with the comment on its line; lines that hold only a comment stay."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any
+
+import yaml  # type: ignore[import-untyped, unused-ignore]
+
+from sotbus.config.syntax import lines
+from sotbus.config.syntax.brackets import Brackets
+from sotbus.config.syntax.patch import Keys
+
+_TOKENS = re.compile(r"""(?P<comment>#[^\r\n]*)|"(?:[^"\\]|\\.)*+"|'[^']*'|[\[\]{},:]|[^\s\[\]{},:]+""", re.DOTALL)
+
+
+@dataclass
+class _Node:
+    """A value's place in the text. PyYAML's own nodes put an alias at its anchor, and extend over later comments.
+
+    :param entry: where its key starts; in a list, the same as ``start``.
+    :param opening: the position of its bracket, in flow style.
+    """
+
+    entry: int
+    start: int
+    end: int
+    opening: int | None = None
+    children: dict[Any, _Node] = field(default_factory=dict)
+
+    @property
+    def is_block(self) -> bool:
+        return self.opening is None and bool(self.children)
+
+
+class YamlSyntax:
+    def loads(self, text: str) -> Any:
+        try:
+            data = yaml.safe_load(text)
+        except yaml.YAMLError as error:
+            raise ValueError(" ".join(str(error).split())) from error
+        return {} if data is None else data
+
+    def dumps(self, data: Any) -> str:
+        return str(yaml.safe_dump(data, sort_keys=False, allow_unicode=True, width=sys.maxsize))
+
+    def add(self, text: str, keys: Keys, value: Any) -> str:
+        parent = _find(text, keys[:-1])
+        entry = [value] if isinstance(keys[-1], int) else {keys[-1]: value}
+        if parent.opening is not None:
+            return Brackets(text, parent.opening, _TOKENS).append(_flow(entry)[1:-1])
+        first = next(iter(parent.children.values()), parent)
+        block = self._block(entry, lines.indentation(text, first.entry))
+        if len(keys) == 1 and not re.search(r"^\.\.\.", text, re.MULTILINE):
+            return lines.append(text, block)  # below the comments, which may be examples for the last key
+        return lines.insert(text, parent.end, block)
+
+    def remove(self, text: str, keys: Keys) -> str:
+        parent = _find(text, keys[:-1])
+        if parent.opening is not None:
+            return Brackets(text, parent.opening, _TOKENS).remove(list(parent.children).index(keys[-1]))
+        node = parent.children[keys[-1]]
+        first = lines.start(text, node.entry)
+        for line in reversed(list(re.finditer(r"^[ \t]*[^#\s]", text[first : node.end], re.MULTILINE))):
+            text = lines.delete(text, first + line.start(), first + line.start())
+        return text
+
+    def replace(self, text: str, keys: Keys, value: Any) -> str:
+        node = _find(text, keys)
+        if node.start == node.end and isinstance(value, dict | list) and value:
+            return lines.insert(text, node.end, self._block(value, lines.indentation(text, node.entry) + "  "))
+        for key in reversed(node.children) if node.is_block else ():
+            text = self.remove(text, (*keys, key))
+        if node.is_block:
+            return text if value is None else self.replace(text, keys, value)
+        return text[: node.start] + " " * (node.start == node.end) + _flow([value])[1:-1] + text[node.end :]
+
+    def _block(self, value: Any, margin: str) -> list[str]:
+        return [margin + line for line in self.dumps(value).splitlines()]
+
+
+def _flow(value: Any) -> str:
+    return str(yaml.safe_dump(value, default_flow_style=True, sort_keys=False, width=sys.maxsize)).strip()
+
+
+def _find(text: str, keys: Keys) -> _Node:
+    try:
+        events = iter(list(yaml.parse(text, yaml.SafeLoader)))
+    except yaml.YAMLError as error:
+        raise ValueError(error) from error
+    first = next((event for event in events if isinstance(event, yaml.NodeEvent)), None)
+    node = _read(text, first, events) if first else _Node(0, 0, 0)
+    for key in keys:
+        node = node.children[key]
+    return node
+
+
+def _read(text: str, event: Any, events: Iterator[Any]) -> _Node:
+    """Build the node that begins with ``event``."""
+    start, end = event.start_mark.index, event.end_mark.index
+    node = _Node(start, start, start + len(text[start:end].rstrip()))
+    if not isinstance(event, yaml.CollectionStartEvent):
+        return node
+    while not isinstance(inner := next(events), yaml.CollectionEndEvent):
+        key, child = len(node.children), _read(text, inner, events)
+        if isinstance(event, yaml.MappingStartEvent):
+            key, child = getattr(inner, "value", key), _read(text, next(events), events)
+            child.entry = inner.start_mark.index
+        node.children[key], node.end = child, child.end
+    if event.flow_style:
+        node.opening, node.end = end - 1, inner.end_mark.index
+    return node
