@@ -7,13 +7,17 @@ from argparse import Namespace
 from collections.abc import Iterable, Mapping
 
 from sotbus.cli import output
-from sotbus.cli.context import open_client
+from sotbus.cli.context import open_client, this_box
+from sotbus.cli.setup import AGAIN, apply
 from sotbus.cli.watchdog import watchdog
+from sotbus.config import loader
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.hook.tick import last_event
 from sotbus.plugin.harnesses import installers
 from sotbus.plugin.installer import Installer
-from sotbus.setup.agent_steps import changes
+from sotbus.setup import agent_steps
+from sotbus.setup.plan import Plan
+from sotbus.setup.record import Record
 from sotbus.text import quoted
 
 
@@ -65,38 +69,57 @@ def _install(installer: Installer, *, sure: bool) -> int:
         output.err(f"{title} {installer.version()} does not support plugins. Add this to {manual[0]}:")
         output.out(manual[1])
         return EX_FAILED
+    plan = Plan()
+    for profile in agent_steps.profiles(installer, _record()):
+        agent_steps.connect(plan, profile)
+    changes = [line for step in plan.steps for line in (step.description, *step.details)]
     output.out(f"For {title}:")
-    for line in (*changes(installer), *(f"  {command}" for command in installer.commands())):
+    for line in (*changes, *(f"  {command}" for command in installer.commands())):
         output.out(f"  {output.shown(line)}")
     output.flush()
     if not sure and output.prompt("Install it? [y/N] ", "hooks install") not in ("y", "yes"):
         output.out("Nothing was installed.")
         return EX_FAILED
-    changed = installer.install()
+    if apply(plan):
+        raise SotbusError(f"the hooks were not installed in every profile of {title}", hint=AGAIN)
     output.out(f"Installed. New {title} sessions will join automatically.")
     output.out("To have idle sessions woken, also run 'sotbus setup', which configures and starts the node.")
-    for note in installer.notes(changed=changed):
+    for note in dict.fromkeys(plan.notes):
         output.out(output.shown(note))
     return 0
 
 
 def _remove(installer: Installer) -> int:
     """*Errors*: SotbusError."""
-    if not installer.remove():
+    plan = Plan()
+    agent_steps.disconnect(plan, _record(), installer)
+    if not plan.steps and not installer.remove():  # a plugin may keep no folder
         output.out(f"The hooks are not installed in {installer.title}.")
         return 0
+    if apply(plan):
+        raise SotbusError(f"the hooks were not removed from every profile of {installer.title}", hint=AGAIN)
     output.out(f"Removed from {installer.title}. Running sessions keep their hooks until they exit.")
     return 0
+
+
+def _record() -> Record:
+    """*Errors*: ConfigError."""
+    return Record.load(loader.setup_record(os.environ, this_box().declared_host))
 
 
 def _status(several: Iterable[Installer]) -> int:
     """For each agent: its version, whether the hooks are installed and allowed, and the last event."""
     folder = open_client().folder
     watchdog.pause()
-    for installer in several:
-        output.out(f"{installer.title}:")
-        for what, found in {**_facts(installer), "last event": last_event(folder, installer.name) or "none"}.items():
-            output.out(f"  {what:<11} {output.shown(found)}")
+    record = _record()
+    for agent in several:
+        profiles = agent_steps.profiles(agent, record)
+        for installer in profiles:
+            output.out(
+                f"{agent.title} ({output.shown(installer.profile_folder)}):" if profiles[1:] else f"{agent.title}:"
+            )
+            for what, found in {**_facts(installer), "last event": last_event(folder, agent.name) or "none"}.items():
+                output.out(f"  {what:<11} {output.shown(found)}")
     return 0
 
 

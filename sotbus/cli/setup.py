@@ -10,6 +10,7 @@ from sotbus.cli.init import run_init
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.autostart import stop_marker
 from sotbus.comm.folder import remove_quietly
+from sotbus.config.documents import ManualEditError
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.setup import agent_steps, node_steps
 from sotbus.setup.control import NodeControl
@@ -45,36 +46,48 @@ def run_setup(given: Namespace) -> int:
     if not given.yes and not _confirm(record, has_rules=has_rules):
         output.out("Nothing was changed.")
         return EX_FAILED
-    failed = _apply(plan)
+    failed = apply(plan)
     if not failed and given.remove:
         remove_quietly(record.path)
         remove_quietly(stop_marker(record.path))
     if not failed:
         output.out("\nRemoved." if given.remove else "\nDone. Check it at any time with 'sotbus doctor'.")
-    for note in plan.notes:
+    for note in dict.fromkeys(plan.notes):
         output.out(f"- {output.shown(note)}")
     if failed:
         raise SotbusError(f"setup failed for {', '.join(failed)}", hint=AGAIN)
     return 0
 
 
-def _apply(plan: Plan) -> list[str]:
-    """Return the agents whose steps failed; one of them must not hold up the others. *Errors*: of any other step."""
+def apply(plan: Plan) -> list[str]:
+    """Run and report the steps; return the topics that failed. *Errors*: those of a step without a group.
+
+    After a change that is left to the user, its group continues, so that one run shows all such changes.
+    """
     failed: list[str] = []
+    skipped: set[str] = set()
     for step in plan.steps:
-        if step.topic in failed:
+        if step.group in skipped:
             continue
         try:
             _line(step.topic, step.apply())
+        except ManualEditError as error:
+            failed.append(step.topic)
+            output.err(f"{step.topic:<8} FAILED: {output.shown(str(error))}. Make this change by hand:")
+            for line in error.instructions:
+                output.err(f"    {output.shown(line)}" if line else "")
+            if not step.group:
+                raise SotbusError(f"setup stopped at the step '{step.topic}'", hint=AGAIN) from error
         except (SotbusError, OSError) as error:
-            if not step.is_isolated:
+            if not step.group:
                 if isinstance(error, SotbusError):
                     error.hint = error.hint or AGAIN
                 raise
             failed.append(step.topic)
+            skipped.add(step.group)
             why = f"{error} ({error.hint})" if isinstance(error, SotbusError) and error.hint else str(error)
             output.err(f"{step.topic:<8} FAILED: {output.shown(why)}")
-    return failed
+    return list(dict.fromkeys(failed))
 
 
 def _init() -> str:

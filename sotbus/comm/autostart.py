@@ -12,8 +12,8 @@ import os
 import time
 
 from sotbus.comm.folder import make_folders
-from sotbus.errors import NeedsNode, SotbusError
-from sotbus.files import open_regular
+from sotbus.errors import ConfigError, NeedsNode, SotbusError
+from sotbus.files import open_regular, read_to_end
 from sotbus.machine import HAS_NODE, NO_NODE, harnesses
 
 TYPE_CHECKING = False
@@ -23,6 +23,9 @@ if TYPE_CHECKING:
 
     from sotbus.client.node import NodeClient
     from sotbus.comm.client import Client
+
+RECORD_VERSION = 1
+"""The format of the setup record. Version 0.2.0 wrote none, which counts as 0."""
 
 START_S = 10.0
 """Clients stop waiting for a node that has been starting for this many seconds."""
@@ -84,18 +87,26 @@ def ensure_node(client: Client, wait_s: float) -> bool:
 
 
 def read_record(path: str) -> dict[str, Any]:
-    """What setup has recorded; empty if it has not run. *Errors*: OSError, ValueError."""
+    """What setup has recorded; empty if it has not run. *Errors*: OSError, ValueError; ConfigError if it is too new."""
     import json
 
     try:
         with open(path, "rb") as file:
             if os.geteuid() == 0 and os.fstat(file.fileno()).st_uid != 0:
                 raise ValueError("it belongs to another user")  # root with a user's HOME must not run that user's node
-            record = json.load(file)
+            record = json.loads(read_to_end(file.fileno(), path))
     except FileNotFoundError:
         return {}
     if not isinstance(record, dict):
         raise ValueError("not a JSON object")
+    version = record.get("version", 0)
+    if not isinstance(version, int):
+        raise ValueError("invalid 'version'")
+    if version > RECORD_VERSION:
+        raise ConfigError(
+            f"{path} was written by a newer sotbus: it has format {version}, and this one reads up to {RECORD_VERSION}",
+            hint="upgrade sotbus, or undo the setup with the newer version's 'sotbus setup --remove'",
+        )
     return record
 
 

@@ -316,6 +316,10 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
 class GuardedInstaller(_Guard["Installer"]):
     """A plugin's :class:`Installer`."""
 
+    def all_profiles(self) -> list[GuardedInstaller]:
+        with self._naming("all_profiles", OSError):
+            return [GuardedInstaller(self.plugin, profile) for profile in self.inner.all_profiles()]
+
     def __getattr__(self, name: str) -> Any:
         with self._naming(name):
             found = getattr(self.inner, name)

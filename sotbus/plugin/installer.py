@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import json
 import os
 import shlex
@@ -12,14 +13,14 @@ from dataclasses import dataclass
 from importlib import resources
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Self, TypeVar
 
-from sotbus.comm.folder import remove_quietly
 from sotbus.config import documents
 from sotbus.errors import SotbusError
 from sotbus.machine import IS_MACOS, installation
 from sotbus.package import __version__
 from sotbus.plugin.hook_events import BOUNDS_S
+from sotbus.plugin.ledger import Ledger
 
 T = TypeVar("T")
 
@@ -29,8 +30,8 @@ WAIT_S = 120.0
 SPARE_S = 5
 """How much longer than a hook's own deadline an agent should wait before it kills the hook."""
 
-MANIFEST = "files.json"
-"""Lists the files that were written outside of the installer's own folder."""
+NOTICE = "Written by 'sotbus setup', which overwrites any changes."
+"""Identifies a file as ours even if the installer's folder was deleted."""
 
 SETUP = "run 'sotbus setup'"
 
@@ -39,7 +40,7 @@ SETUP = "run 'sotbus setup'"
 class Rules:
     """The permission rules that let an agent read and send mail without a dialog.
 
-    :param path: the JSON or TOML settings file.
+    :param path: the JSON, TOML or YAML settings file.
     :param summary: the lines that setup shows before it asks.
     :param add: adds one of ``names`` to the parsed file; returns False if the file has a setting for it already.
     """
@@ -53,6 +54,9 @@ class Rules:
 
 class Installer:
     """Connects one agent to this installation of sotbus. By default it writes :meth:`files`, and deletes them again.
+
+    An agent may have several profiles, each a folder of settings. An instance acts on the one in ``profile_folder``,
+    except that :meth:`remove` cleans them all.
 
     *Errors* of all methods: SotbusError, OSError.
 
@@ -78,7 +82,15 @@ class Installer:
     )
     """The variables that locate the config, the mail and the node."""
 
+    PROFILE_FILE = ""
+    """The path, relative to a profile's folder, of a file that :meth:`install` writes or edits in every profile."""
+
+    profile_folder = ""
+    """The absolute path of the profile that the environment selects; ``""`` if the agent has only one."""
+
     sotbus_version = __version__
+
+    _possible_profiles: Sequence[str] = ()
 
     def __init__(self, name: str, title: str, environ: Mapping[str, str]) -> None:
         self.name, self.title, self.environ = name, title, environ
@@ -124,28 +136,67 @@ class Installer:
 
     def install(self) -> bool:
         """Install or update; return whether anything changed. A file of the user's is set aside until removal."""
-        files, written = self.files(), self._written()
-        outside = {path: written.get(path, "") for path in files if not Path(path).is_relative_to(self.folder)}
-        if self.is_installed() and self.has_files(files) and outside == written:
-            return False
-        os.makedirs(self.folder, 0o700, exist_ok=True)
+        files, ledger = self.files(), self._ledger
+        outside = dict.fromkeys(self._outside(files), "")
+        is_current = self.is_installed() and self.has_files(files) and outside.keys() == self._written_here()
         in_the_way = self.files_in_the_way()
-        for path, copy in in_the_way.items():
-            os.rename(path, copy)
-        self._note_written(written | outside | in_the_way)  # before writing, so that an interrupted run can be undone
+        os.makedirs(self.folder, 0o700, exist_ok=True)
+        if self.profile_folder:
+            ledger.note_profile(self.profile_folder, [*outside, self._profile_path])
+        if is_current:
+            return False
+        for path, backup in in_the_way.items():
+            os.rename(path, backup)
+        ledger.note_files(outside | ledger.files() | in_the_way)  # first, so that an interrupted run can be undone
         for path, text in files.items():
-            documents.write(path, text)
+            if not self.has_files({path: text}):
+                documents.write(path, text)
             if text.startswith("#!"):
                 os.chmod(path, 0o755)
-        self._withdraw_files(written.keys() - outside.keys())
+        ledger.withdraw(self._written_here() - outside.keys())
         return True
 
     def remove(self) -> bool:
-        """Undo :meth:`install`; return whether anything was installed. The agent's program may be gone."""
-        was_installed = self.is_installed()
-        self._withdraw_files(self._written())
+        """Undo :meth:`install` in every profile; return whether anything was installed.
+
+        The agent's program may be gone. If a profile cannot be cleaned, the others still are, and ``folder`` stays.
+        """
+        was_installed, errors = self.is_installed(), []
+        known = self._ledger.profiles()
+        for profile in map(self.for_profile, self._profile_folders()):
+            try:
+                if profile.profile_folder in known or profile._written_here() or profile.is_connected():
+                    was_installed = True
+                    profile.disconnect()
+            except (SotbusError, OSError) as error:
+                errors.append(error)
+        if errors:
+            raise errors[0]
+        self._ledger.withdraw(self._ledger.files())
+        self._ledger.remove_empty_folders()
         shutil.rmtree(self.folder, ignore_errors=True)
         return was_installed
+
+    def is_connected(self) -> bool:
+        """Whether this profile has sotbus, even a damaged or outdated copy."""
+        try:
+            return bool(self.PROFILE_FILE) and NOTICE in documents.read(self._profile_path)
+        except (OSError, ValueError):
+            return False
+
+    def disconnect(self) -> None:
+        """Undo :meth:`install` in this profile only. :meth:`remove` calls it for each."""
+        if self.is_connected() and not self._written_here():  # the installer's folder was deleted
+            self._ledger.note_files(dict.fromkeys(self._outside(self.files()), ""))
+        self._ledger.withdraw(sorted(self._written_here()))
+
+    def all_profiles(self) -> Sequence[Self]:
+        """An installer for each profile that setup updates and doctor checks: this one, and the connected ones."""
+        others = map(self.for_profile, self._profile_folders())
+        found: dict[str, Self] = {}
+        for profile in (self, *(other for other in others if other.is_connected())):
+            found.setdefault(os.path.realpath(profile.profile_folder), profile)
+        return list(found.values())
 
     def check(self) -> None:
         """For ``sotbus doctor``: raise SotbusError, with the remedy as hint, unless the installation works."""
@@ -175,26 +226,46 @@ class Installer:
     def is_installed(self) -> bool:
         return os.path.isdir(self.folder)
 
+    def for_profile(self, folder: str) -> Self:
+        """A copy of this installer that acts on another profile."""
+        other = copy.copy(self)
+        other.profile_folder = folder
+        return other
+
+    def consider_profiles(self, folders: Iterable[str]) -> None:
+        """Also look for sotbus in these profiles, which the installer's own records may lack."""
+        self._possible_profiles = [*self._possible_profiles, *folders]
+
     def files_in_the_way(self) -> dict[str, str]:
         """The user's files that :meth:`install` would replace, each with the name that it keeps them under."""
-        written = self._written()
+        if self.is_connected() and not self._written_here():  # ours, but the installer's folder was deleted
+            return {}
+        files = self.files()
         return {
             path: _unused_name(path)
-            for path, text in self.files().items()
-            if path not in written and not Path(path).is_relative_to(self.folder)
-            if os.path.exists(path) and not self.has_files({path: text})
+            for path in self._outside(files)
+            if os.path.exists(path) and not self.has_files({path: files[path]}) and not self._ledger.is_written(path)
         }
 
     def outdated(self) -> SotbusError:
-        text = f"the plugin of {self.title} is outdated, or belongs to another installation of sotbus"
+        where = f" in {self.profile_folder}" if self.profile_folder else ""
+        text = f"the plugin of {self.title}{where} is outdated, or belongs to another installation of sotbus"
         return SotbusError(text, hint=SETUP)
 
-    def run(self, *words: str, check: bool = True) -> subprocess.CompletedProcess[str]:
-        """Run the agent's program. :param check: raise SotbusError, with its last line of output, if it fails."""
+    def run(
+        self, *words: str, check: bool = True, variables: Mapping[str, str | None] | None = None
+    ) -> subprocess.CompletedProcess[str]:
+        """Run the agent's program.
+
+        :param check: raise SotbusError, with its last line of output, if it fails.
+        :param variables: changes to its environment; None unsets a variable.
+        """
         line = shlex.join([self.program, *words])
+        environ = {name: value for name, value in {**os.environ, **(variables or {})}.items() if value is not None}
         try:
             done = subprocess.run(
                 [self.program, *words],
+                env=environ,
                 stdin=subprocess.DEVNULL,
                 capture_output=True,
                 text=True,
@@ -241,17 +312,30 @@ class Installer:
         constants = {"HARNESS": self.name, "COMMAND": self.command, "MCP_COMMAND": self.mcp_command}
         lines = "".join(f"const {name} = {json.dumps(value)};\n" for name, value in constants.items())
         library = resources.files("sotbus.plugin").joinpath("conversation.js").read_text("utf-8")
-        return f"// Written by 'sotbus setup', which overwrites any changes.\n{lines}\n{library}\n{extension}"
+        return f"// {NOTICE}\n{lines}\n{library}\n{extension}"
 
     @staticmethod
     def has_files(files: Mapping[str, str]) -> bool:
         """Whether these files exist with these texts."""
-        return all(Path(path).is_file() and Path(path).read_bytes() == text.encode() for path, text in files.items())
+        return all(_has_content(Path(path), text.encode()) for path, text in files.items())
+
+    @staticmethod
+    def load(path: str, *, suffix: str = "") -> dict[str, Any]:
+        """Parse a JSON, JSONC, TOML or YAML file; a missing one is empty. ``suffix`` overrides the file's own."""
+        return documents.load(path, suffix=suffix)
 
     @staticmethod
     def edit(path: str, change: Callable[[Any], T], *, dry_run: bool = False) -> T:
-        """Call ``change`` with a parsed JSON or TOML file, save it atomically if it changed, and return the result."""
+        """Call ``change`` with a file as :meth:`load` parses it, write only what it changed, and return the result."""
         return documents.edit(path, change, dry_run=dry_run)
+
+    def edit_reversibly(self, path: str, change: Callable[[Any], T], *, suffix: str = "") -> T:
+        """Like :meth:`edit`, but deleting what was added leaves the file as it was, or deletes it if it was new.
+
+        A change may delete the tables and lists that it empties: those that the user had are put back.
+        """
+        with self._ledger.baseline(path) as baseline:
+            return documents.edit(path, change, suffix=suffix, baseline=baseline)
 
     @staticmethod
     def put(settings: Any, keys: Sequence[str], value: object) -> bool:
@@ -267,40 +351,44 @@ class Installer:
         if first in settings and settings[first] == ({} if rest else value):
             del settings[first]
 
-    def _written(self) -> dict[str, str]:
-        """Each file outside of ``folder``, with the place of the user's file that it displaced, or ``""``."""
-        try:
-            found = json.loads(documents.read(f"{self.folder}/{MANIFEST}"))
-            return {path: str(copy) for path, copy in found.items() if os.path.isabs(path)}
-        except (ValueError, AttributeError):
-            return {}
+    @staticmethod
+    def discard(settings: Any, keys: Sequence[str]) -> None:
+        """Delete a nested key whatever its value, and the tables that this leaves empty."""
+        documents.discard(settings, keys)
 
-    def _withdraw_files(self, paths: Iterable[str]) -> None:
-        """Each leaves the list at once: after a failure, a second run must not delete a file that was put back."""
-        written = self._written()
-        for path in paths:
-            _restore(path, written.pop(path))
-            self._note_written(written)
+    @property
+    def _ledger(self) -> Ledger:
+        return Ledger(self.folder)
 
-    def _note_written(self, files: Mapping[str, str]) -> None:
-        if files:
-            documents.write(f"{self.folder}/{MANIFEST}", json.dumps(files, indent=2) + "\n")
-        else:
-            remove_quietly(f"{self.folder}/{MANIFEST}")
+    @property
+    def _profile_path(self) -> str:
+        return f"{self.profile_folder}/{self.PROFILE_FILE}"
+
+    def _outside(self, paths: Iterable[str]) -> list[str]:
+        return [path for path in paths if not Path(path).is_relative_to(self.folder)]
+
+    def _profile_folders(self) -> list[str]:
+        """Every folder that may be a connected profile. Version 0.2.0 recorded only the files that it wrote."""
+        ending = f"/{self.PROFILE_FILE}"
+        of_files = [path.removesuffix(ending) for path in self._ledger.files() if path.endswith(ending)]
+        known = (self.profile_folder, *self._ledger.profiles(), *of_files)
+        return list(filter(None, dict.fromkeys((*known, *self._possible_profiles)))) if self.profile_folder else []
+
+    def _written_here(self) -> set[str]:
+        """The recorded files, except those in another profile. One profile's folder may be inside another's."""
+        folders = sorted(self._profile_folders(), key=len, reverse=True)
+
+        def profile_of(path: str) -> str:
+            return next((folder for folder in folders if Path(path).is_relative_to(folder)), self.profile_folder)
+
+        return {path for path in self._ledger.files() if profile_of(path) == self.profile_folder}
+
+
+def _has_content(path: Path, content: bytes) -> bool:
+    return path.is_file() and path.stat().st_size == len(content) and path.read_bytes() == content
 
 
 def _unused_name(path: str) -> str:
     while os.path.lexists(path):
         path += ".orig"
     return path
-
-
-def _restore(path: str, copy: str) -> None:
-    """Put the user's file back, or delete ours. A folder that is named after sotbus goes with its last file."""
-    if copy and os.path.lexists(copy):
-        os.replace(copy, path)
-        return
-    Path(path).unlink(missing_ok=True)
-    folder = Path(path).parent
-    if folder.name == "sotbus" and folder.is_dir() and not any(folder.iterdir()):
-        folder.rmdir()

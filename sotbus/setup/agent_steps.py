@@ -6,6 +6,7 @@ import os
 import shlex
 import shutil
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 
 from sotbus.config import documents
@@ -36,30 +37,42 @@ def find_agents(plan: Plan) -> list[Installer]:
     return usable
 
 
+def profiles(installer: Installer, record: Record) -> Sequence[Installer]:
+    """Return an installer for each profile to keep connected, including those that only the record remembers."""
+    recorded = installers(record.node["environ"]).get(installer.name) if record.node else None
+    ending = f"/{installer.PROFILE_FILE}"
+    of_rules = [path.removesuffix(ending) for path in record.rules.get(installer.name, ()) if path.endswith(ending)]
+    installer.consider_profiles([*of_rules, *([recorded.profile_folder] if recorded else [])])
+    return installer.all_profiles()
+
+
 def install(plan: Plan, record: Record, agents: Sequence[Installer]) -> None:
-    """*Errors*: ConfigError for a settings file that cannot be edited."""
     _link_command(plan, record)
     if agents and not agents[0].mcp_command:
         hint = installation.install_hint("mcp")
         plan.notes.append(f"The MCP tools are not installed. Install them, then run setup again: {hint}")
-    for installer in agents:
-        name, rules = installer.name, installer.rules()
-        try:
-            for_plan = changes(installer)
-        except (SotbusError, OSError):  # the step fails too, and reports why
-            for_plan = ["install the hooks"]
-        plan.add_isolated(name, for_plan[0], partial(_install, plan, installer), for_plan[1:])
-        if rules is None:
-            continue
-        apply = partial(_set_rules, record, name, rules)
-        if record.permissions:
-            _add_rules(rules, dry_run=True)
-            plan.add_isolated(name, f"allow without a permission prompt, in {rules.path}:", apply, rules.summary)
-        elif name in record.rules:
-            plan.add_isolated(name, "remove the permission rules that setup added", apply)
+    for agent in agents:
+        for installer in profiles(agent, record):
+            group = connect(plan, installer)
+            if record.permissions and (rules := installer.rules()):
+                what = f"allow without a permission prompt, in {rules.path}:"
+                plan.add(agent.name, what, partial(_set_rules, record, installer, rules), rules.summary, group=group)
+        if not record.permissions:
+            _plan_rule_removal(plan, record, agent)
 
 
-def changes(installer: Installer) -> list[str]:
+def connect(plan: Plan, installer: Installer) -> str:
+    """Add the step that installs the plugin in one profile; return its group."""
+    try:
+        first, *rest = _changes(installer)
+    except (SotbusError, OSError):  # the step fails too, and reports why
+        first, rest = "install the hooks", []
+    group = f"{installer.name} {installer.profile_folder}"
+    plan.add(installer.name, first, partial(_install, plan, installer), rest, group=group)
+    return group
+
+
+def _changes(installer: Installer) -> list[str]:
     """What an installation will do, as lines for the user to approve."""
     kept = [
         f"back up {path} as {copy}; it is restored on removal" for path, copy in installer.files_in_the_way().items()
@@ -68,16 +81,8 @@ def changes(installer: Installer) -> list[str]:
 
 
 def remove(plan: Plan, record: Record) -> None:
-    for name, installer in installers(os.environ).items():
-        if name in record.rules and (rules := installer.rules()):
-            plan.add_isolated(
-                name, "remove the permission rules that setup added", partial(_remove_rules, record, name, rules)
-            )
-        if installer.is_installed():
-            plan.add_isolated(
-                name, f"uninstall the plugin, and delete {installer.folder}", partial(_uninstall, installer)
-            )
-            plan.notes.append(f"Restart any running {installer.title} session to unload the plugin.")
+    for installer in installers(os.environ).values():
+        disconnect(plan, record, installer)
 
     def unlink() -> str:
         os.unlink(_link_path())
@@ -85,6 +90,25 @@ def remove(plan: Plan, record: Record) -> None:
 
     if _is_own_link(record):
         plan.add("command", f"delete the link {_link_path()}", unlink)
+
+
+def disconnect(plan: Plan, record: Record, installer: Installer) -> None:
+    """Add the steps that remove the rules and the plugin from every profile of one agent."""
+    connected = [profile.profile_folder for profile in profiles(installer, record) if profile.is_connected()]
+    _plan_rule_removal(plan, record, installer)
+    if connected or installer.is_installed():
+        what, details = (
+            f"uninstall the plugin, and delete {installer.folder}",
+            [f"from {one}" for one in connected if one],
+        )
+        plan.add(installer.name, what, partial(_uninstall, plan, installer), details, group=installer.name)
+
+
+def _plan_rule_removal(plan: Plan, record: Record, installer: Installer) -> None:
+    if rules := installer.rules():
+        for path in record.rules.get(installer.name, ()):
+            apply = partial(_remove_rules, record, installer, replace(rules, path=path))
+            plan.add(installer.name, f"remove the permission rules that setup added to {path}", apply, group=path)
 
 
 def _install(plan: Plan, installer: Installer) -> str:
@@ -95,34 +119,37 @@ def _install(plan: Plan, installer: Installer) -> str:
     return "plugin installed" if changed else "plugin up to date"
 
 
-def _uninstall(installer: Installer) -> str:
+def _uninstall(plan: Plan, installer: Installer) -> str:
     installer.remove()
+    plan.notes.append(f"Restart any running {installer.title} session to unload the plugin.")
     return "plugin removed"
 
 
-def _add_rules(rules: Rules, *, dry_run: bool = False) -> list[str]:
-    return documents.edit(
-        rules.path, lambda file: [one for one in rules.names if rules.add(file, one)], dry_run=dry_run
-    )
+def _set_rules(record: Record, installer: Installer, rules: Rules) -> str:
+    def add(settings: object) -> list[str]:
+        return [name for name in rules.names if rules.add(settings, name)]
 
-
-def _set_rules(record: Record, name: str, rules: Rules) -> str:
-    if not record.permissions:  # also where the user has declined them after seeing the plan
-        return _remove_rules(record, name, rules) if name in record.rules else "no permission rules added"
-    files = record.rules.setdefault(name, {})
-    files[rules.path] = sorted({*files.get(rules.path, ()), *_add_rules(rules, dry_run=True)})
+    if not record.permissions:  # the user has declined them after seeing the plan
+        has_rules = rules.path in record.rules.get(installer.name, ())
+        return _remove_rules(record, installer, rules) if has_rules else "no permission rules added"
+    missing = documents.edit(rules.path, add, dry_run=True)
+    files = record.rules.setdefault(installer.name, {})
+    files[rules.path] = sorted({*files.get(rules.path, ()), *missing})
     record.save()
-    return "permission rules added" if _add_rules(rules) else "permission rules up to date"
+    return "permission rules added" if installer.edit_reversibly(rules.path, add) else "permission rules up to date"
 
 
-def _remove_rules(record: Record, name: str, rules: Rules) -> str:
-    def change(added: Sequence[str], settings: object) -> None:
-        for rule in added:
-            rules.remove(settings, rule)
+def _remove_rules(record: Record, installer: Installer, rules: Rules) -> str:
+    files = record.rules[installer.name]
 
-    for path, added in record.rules[name].items():
-        documents.edit(path, partial(change, added))
-    del record.rules[name]
+    def change(settings: object) -> None:
+        for name in files[rules.path]:
+            rules.remove(settings, name)
+
+    installer.edit_reversibly(rules.path, change)
+    del files[rules.path]
+    if not files:
+        del record.rules[installer.name]
     record.save()
     return "permission rules removed"
 

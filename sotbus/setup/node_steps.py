@@ -88,8 +88,13 @@ def remove(plan: Plan, node: NodeControl) -> None:
         return "stopped"
 
     def restore(document: Any) -> str:
-        if "autostart" in document.get("node", {}):
-            del document["node"]["autostart"]
+        table = document.get("node", {})
+        for key in record.replaced.keys() & table.keys():
+            table[key] = record.replaced[key]
+            if table[key] is None:
+                del table[key]
+        if record.added_table and not table:
+            document.pop("node", None)
         for name in record.plugins:
             if name in document.get("plugins", ()) and name not in document.get("plugin", ()):
                 document["plugins"].remove(name)
@@ -97,7 +102,8 @@ def remove(plan: Plan, node: NodeControl) -> None:
 
     deletes = record.unit and not systemd.is_foreign(record.unit)
     plan.add("node", f"stop the node, and delete {record.unit}" if deletes else "stop the node", stop)
-    plan.add("config", f"remove autostart and added plugins from {config}", partial(documents.edit, config, restore))
+    undo = partial(documents.edit, config, restore, suffix=".toml")
+    plan.add("config", f"remove autostart and added plugins from {config}", undo)
     plan.notes.append(f"Your mail stays in {record.node['environ']['SOT_COMM_HOME']} and {record.node['state']}.")
 
 
@@ -178,9 +184,13 @@ def _configure(node: NodeControl, shared: bool, keys: Mapping[str, object], plug
     path = _config_path(node, shared)
     if node.config.path and not os.path.lexists(path):
         documents.write(path, documents.read(node.config.path))
-    node.record.plugins = sorted({*node.record.plugins, *plugins})
-    node.record.save()
-    documents.edit(path, change)
+    record, table = node.record, documents.load(path, suffix=".toml").get("node")
+    if "autostart" in keys:  # the state folder has mail, so its key stays
+        record.replaced.setdefault("autostart", (table or {}).get("autostart"))
+    record.added_table |= table is None
+    record.plugins = sorted({*record.plugins, *plugins})
+    record.save()
+    documents.edit(path, change, suffix=".toml")
     return "updated"
 
 

@@ -9,14 +9,14 @@ from dataclasses import dataclass, field
 @dataclass(frozen=True)
 class Step:
     """:param apply: makes the change, and returns a few words on the result.
-    :param is_isolated: if it fails, only the later steps of its topic are skipped.
+    :param group: if it fails, only the later steps of the same group are skipped. Without one, all of them are.
     """
 
     topic: str
     description: str
     apply: Callable[[], str]
     details: Sequence[str] = ()
-    is_isolated: bool = False
+    group: str = ""
 
 
 @dataclass
@@ -26,8 +26,7 @@ class Plan:
     steps: list[Step] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
 
-    def add(self, topic: str, description: str, apply: Callable[[], str], details: Sequence[str] = ()) -> None:
-        self.steps.append(Step(topic, description, apply, details))
-
-    def add_isolated(self, topic: str, description: str, apply: Callable[[], str], details: Sequence[str] = ()) -> None:
-        self.steps.append(Step(topic, description, apply, details, is_isolated=True))
+    def add(
+        self, topic: str, description: str, apply: Callable[[], str], details: Sequence[str] = (), *, group: str = ""
+    ) -> None:
+        self.steps.append(Step(topic, description, apply, details, group))

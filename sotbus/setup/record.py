@@ -6,7 +6,7 @@ import json
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from sotbus.comm.autostart import read_record
+from sotbus.comm.autostart import RECORD_VERSION, read_record
 from sotbus.config import documents
 from sotbus.errors import ConfigError
 
@@ -19,6 +19,8 @@ class Record:
     :param unit: the path of its systemd unit.
     :param link: the target of the link that it made in ``~/.local/bin``.
     :param plugins: the plugins added to the config.
+    :param replaced: the earlier value of each key that ``--remove`` restores in the config's ``node`` table, or None.
+    :param added_table: whether that table was added.
     :param rules: the permission rules added, by harness and settings file.
     :param permissions, systemd: False if the user declined the rules, or the unit.
     """
@@ -28,6 +30,8 @@ class Record:
     unit: str = ""
     link: str = ""
     plugins: list[str] = field(default_factory=list)
+    replaced: dict[str, Any] = field(default_factory=dict)
+    added_table: bool = False
     rules: dict[str, dict[str, list[str]]] = field(default_factory=dict)
     permissions: bool = True
     systemd: bool = True
@@ -43,18 +47,27 @@ class Record:
                 if not isinstance(value, type(default)):
                     raise ValueError(f"invalid '{name}'")
                 setattr(record, name, value)
+            if record.node and "version" not in saved:
+                record.replaced = {"autostart": None}  # not recorded then, and always deleted
+            if not all(map(_is_rule_table, record.rules.values())):
+                raise ValueError("invalid 'rules'")
             match record.node:
                 case {"command": [_, *_], "state": str(), "environ": {"SOTBUS_CONFIG": str(), "SOT_COMM_HOME": str()}}:
                     pass
                 case other if other:
                     raise ValueError("invalid 'node'")
         except (OSError, ValueError) as error:
-            raise ConfigError(f"{path} cannot be used: {error}", hint="delete it, then run 'sotbus setup'") from error
+            reason = error.strerror if isinstance(error, OSError) else error
+            raise ConfigError(f"{path} cannot be used: {reason}", hint="delete it, then run 'sotbus setup'") from error
         return record
 
     def save(self) -> None:
         """*Errors*: OSError."""
-        documents.write(self.path, json.dumps(self._values(), indent=2) + "\n")
+        documents.write(self.path, json.dumps({"version": RECORD_VERSION, **self._values()}, indent=2) + "\n")
 
     def _values(self) -> dict[str, Any]:
         return {name: value for name, value in asdict(self).items() if name != "path"}
+
+
+def _is_rule_table(value: object) -> bool:
+    return isinstance(value, dict) and all(isinstance(names, list) for names in value.values())

@@ -9,7 +9,6 @@ import shutil
 import sys
 from collections.abc import Mapping, Sequence
 from importlib import resources
-from pathlib import Path
 from typing import Any
 
 from sotbus.api import BaseHarness, Installer, Rules, SotbusError
@@ -31,6 +30,7 @@ class AntigravityInstaller(Installer):
         self.program = "agy"
         self._hooks, self._variable = list(harness.events), harness.variables[0]
         self._settings = f"{self.home}/.gemini"
+        self._config = f"{self._settings}/config/config.json"
         self._source = f"{self.folder}/{NAME}"
         self._relay = f"{self.folder}/relay.py"
 
@@ -92,13 +92,17 @@ class AntigravityInstaller(Installer):
             shutil.rmtree(copy, ignore_errors=True)
         return super().remove() or bool(copies)
 
+    def is_connected(self) -> bool:
+        return bool(self._copies())
+
     def check(self) -> None:
         if not self._copies():
             raise SotbusError(
                 f"the hooks are no longer installed in {self.title}", hint=f"run 'sotbus hooks install {self.name}'"
             )
         if self._is_disabled():
-            raise SotbusError(f"the hooks are disabled in {self.title}", hint=f"run 'agy plugin enable {NAME}'")
+            text = f"the hooks are disabled in {self.title}: plugins.{NAME}.enabled is false in {self._config}"
+            raise SotbusError(text, hint=f"run 'agy plugin enable {NAME}'")
         super().check()
         if not self._is_copied():
             raise self.outdated()
@@ -132,7 +136,7 @@ class AntigravityInstaller(Installer):
 
     def _is_disabled(self) -> bool:
         try:
-            return _load(f"{self._settings}/config/config.json")["plugins"][NAME]["enabled"] is False
+            return self.load(self._config, suffix=".jsonc")["plugins"][NAME]["enabled"] is False
         except (KeyError, TypeError):
             return False
 
@@ -143,8 +147,8 @@ def _json(value: object) -> str:
 
 def _load(path: str) -> Any:
     try:
-        return json.loads(Path(path).read_bytes())
-    except (OSError, ValueError):
+        return Installer.load(path)
+    except SotbusError:
         return None
 
 

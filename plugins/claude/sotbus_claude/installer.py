@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+import os
+import sys
+from collections.abc import Mapping, Sequence
+from glob import glob
 from typing import Any
 
-from sotbus.api import Installer, Rules
-from sotbus_claude.marketplace import NAME, PLUGIN, MarketplaceInstaller
+from sotbus.api import Installer, Rules, SotbusError
+from sotbus_claude.marketplace import NAME, PLUGIN, MarketplaceInstaller, setting
 
 IN_BACKGROUND = ("prompt", "blocked")
 """Events that print nothing, so that Claude Code can go on meanwhile."""
@@ -18,8 +21,47 @@ WATCHED = ("start", "prompt", "turn-end", "turn-abort")
 WAITS = {"asyncRewake": True, "timeout": 24 * 86_400}
 """Claude Code goes on meanwhile, and a status of 2 begins a turn. A JavaScript timer overflows after 24.8 days."""
 
+PLUGINS_VARIABLE = "CLAUDE_CODE_PLUGIN_CACHE_DIR"
+"""Moves the profile's whole ``plugins`` folder, not only the cache."""
+
+PROJECT_SETTINGS = (".claude/settings.local.json", ".claude/settings.json")
+"""Relative to the folder in which Claude Code, or doctor, is started."""
+
+MANAGED_FOLDER = "/Library/Application Support/ClaudeCode" if sys.platform == "darwin" else "/etc/claude-code"
+"""Holds the administrator's settings, which override the user's."""
+
 
 class ClaudeInstaller(MarketplaceInstaller):
+    PROFILE_FILE = "settings.json"
+    MARKETPLACE_KEYS = ("extraKnownMarketplaces", NAME)
+    ENABLED_KEYS = ("enabledPlugins", PLUGIN)
+
+    @property
+    def plugins_folder(self) -> str:
+        return os.path.expanduser(self.environ.get(PLUGINS_VARIABLE) or super().plugins_folder)
+
+    def share_plugins(self, temporary: str) -> Mapping[str, str]:
+        return {PLUGINS_VARIABLE: self.plugins_folder}
+
+    def check_settings(self, settings: Mapping[str, Any]) -> None:
+        for path in (
+            f"{MANAGED_FOLDER}/managed-settings.json",
+            *sorted(glob(f"{MANAGED_FOLDER}/managed-settings.d/*.json")),
+        ):
+            managed = self.load(path) if os.access(path, os.R_OK) else {}
+            is_approved = setting(managed, self.ENABLED_KEYS) is True  # exempt from allowManagedHooksOnly
+            for key in ("disableAllHooks",) if is_approved else ("disableAllHooks", "allowManagedHooksOnly"):
+                if managed.get(key) is True:
+                    raise self._hooks_off(key, path, "ask your administrator to allow the hooks of sotbus")
+        if settings.get("disableAllHooks") is True:
+            raise self._hooks_off("disableAllHooks", self.settings_file, "delete that setting")
+        for path in PROJECT_SETTINGS:
+            if os.access(path, os.R_OK) and self.load(path).get("disableAllHooks") is True:
+                raise self._hooks_off("disableAllHooks", os.path.abspath(path), "delete that setting")
+
+    def _hooks_off(self, key: str, path: str, hint: str) -> SotbusError:
+        return SotbusError(f'{self.title} does not run the hooks, because "{key}" is true in {path}', hint=hint)
+
     def hook(self, event: str) -> dict[str, Any]:
         hook = super().hook(event)
         if event == "tool":
@@ -36,9 +78,6 @@ class ClaudeInstaller(MarketplaceInstaller):
     def mcp_settings(self, command: Sequence[str]) -> str:
         return json.dumps({"mcpServers": {NAME: self.mcp_server(command)}}, indent=2)
 
-    def before_update(self) -> None:
-        self.run("plugin", self.REMOVE, PLUGIN)  # it would keep its cached copy
-
     def rules(self) -> Rules:
         names = (
             *(f"Bash(sotbus {command}:*)" for command in self.MAIL_COMMANDS),
@@ -51,7 +90,7 @@ class ClaudeInstaller(MarketplaceInstaller):
             "comm-poll.sh, and the sotbus skill",
             f"the MCP tools {', '.join(self.MAIL_TOOLS)}",
         )
-        return Rules(f"{self.settings}/settings.json", names, summary, _allow, _disallow)
+        return Rules(self.settings_file, names, summary, _allow, _disallow)
 
 
 def _allow(settings: Any, rule: str) -> bool:

@@ -1,16 +1,22 @@
 """Claude Code's plugin format, which Codex reads too: a marketplace with one plugin that has hooks, a skill and tools.
 
-The folder is sotbus's own. The agent's plugin commands install it, so none of the agent's files is edited.
+The folder is sotbus's own. The agent's plugin commands install it, but they would also reformat the settings file and
+fail on a read-only one. So they run in a temporary profile that shares only the real one's plugin folder, and the two
+entries that they write there are copied into the real settings.
 """
 
 from __future__ import annotations
 
+import copy
 import json
 import os
 import shlex
+import shutil
+import tempfile
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 from sotbus.api import BaseHarness, Installer, SotbusError
 
@@ -18,6 +24,8 @@ NAME = "sotbus"
 """Of the plugin, and of the marketplace that it is in."""
 
 PLUGIN = f"{NAME}@{NAME}"
+
+MARKETPLACE_FILE = ".claude-plugin/marketplace.json"
 
 MCP_FILE = f"{NAME}/.mcp.json"
 
@@ -31,16 +39,47 @@ OWN_TOOLS = "mcp__.*sotbus.*"
 
 
 class MarketplaceInstaller(Installer):
-    """:param hooks_file: in the settings folder; where the user puts the hooks of a version without plugins."""
+    """``PROFILE_FILE`` is the agent's settings file.
+
+    :param hooks_file: in the profile's folder; where the user puts the hooks of a version without plugins.
+    """
 
     ADD, REMOVE = "install", "uninstall"
     """The subcommands of its ``plugin`` command."""
 
+    MARKETPLACE_KEYS: Sequence[str]
+    ENABLED_KEYS: Sequence[str]
+    """The two settings that those commands write."""
+
     def __init__(self, harness: BaseHarness, title: str, environ: Mapping[str, str], hooks_file: str) -> None:
         super().__init__(harness.name, title, environ)
         self.harness = harness
-        self.settings = os.path.abspath(environ.get(harness.settings_variables[0]) or f"{self.home}/.{self.name}")
+        self._variable = harness.settings_variables[0]
+        self._default_folder = os.path.abspath(f"{self.home}/.{self.name}")
+        self.profile_folder = os.path.abspath(environ.get(self._variable) or self._default_folder)
         self._hooks_file = hooks_file
+
+    @property
+    def settings_file(self) -> str:
+        return f"{self.profile_folder}/{self.PROFILE_FILE}"
+
+    @property
+    def plugins_folder(self) -> str:
+        return f"{self.profile_folder}/plugins"
+
+    def share_plugins(self, temporary: str) -> Mapping[str, str]:
+        """Make a temporary profile keep its plugins in ``plugins_folder``; return any variables that this needs."""
+        raise NotImplementedError
+
+    def add_settings(self, settings: Any) -> None:
+        """Add what the plugin needs in the parsed settings file, besides the two entries."""
+
+    def remove_settings(self, settings: Any) -> None:
+        self.discard(settings, self.MARKETPLACE_KEYS)
+        self.discard(settings, self.ENABLED_KEYS)
+
+    def check_settings(self, settings: Mapping[str, Any]) -> None:
+        """Raise SotbusError, naming the setting, if one of the user's settings keeps the hooks from running."""
 
     def hook(self, event: str) -> dict[str, Any]:
         timeout = END_TIMEOUT_S if event in ("end", "turn-abort") else self.hook_timeout(event)
@@ -66,7 +105,7 @@ class MarketplaceInstaller(Installer):
         servers = self.mcp_command and {"mcpServers": {NAME: self.mcp_server(self.mcp_command)}}
         return {
             **({MCP_FILE: _json(servers)} if servers else {}),
-            ".claude-plugin/marketplace.json": _json(market),
+            MARKETPLACE_FILE: _json(market),
             f"{NAME}/.claude-plugin/plugin.json": _json({**about, "version": self.sotbus_version, "author": owner}),
             f"{NAME}/hooks/hooks.json": _json({"hooks": self.hooks()}),
             f"{NAME}/bin/sotbus": f'#!/bin/sh\nexec {command} "$@"\n',  # Claude Code puts this folder on the PATH
@@ -76,7 +115,7 @@ class MarketplaceInstaller(Installer):
 
     def describe(self) -> Sequence[str]:
         parts = "hooks, skill and MCP tools" if self.mcp_command else "hooks and skill"
-        return [f"install the {parts} as a plugin, from {self.folder}"]
+        return [f"install the {parts} as a plugin in {self.profile_folder}, from {self.folder}"]
 
     def commands(self) -> Sequence[str]:
         return [f"{own:<18}  {one['hooks'][0]['command']}" for own, groups in self.hooks().items() for one in groups]
@@ -86,38 +125,63 @@ class MarketplaceInstaller(Installer):
         return f"'{self.program} plugin' failed" if fails else ""
 
     def manual_settings(self) -> tuple[str, str]:
-        return f"{self.settings}/{self._hooks_file}", json.dumps({"hooks": self.hooks()}, indent=2)
+        return f"{self.profile_folder}/{self._hooks_file}", json.dumps({"hooks": self.hooks()}, indent=2)
 
     def install(self) -> bool:
-        listed = self._listed()
-        if listed and listed.get("enabled") and self._is_current(listed):
-            return False
+        self.load(self.settings_file)  # an invalid file stops the installation before any change
+        listed = self._listed() if self.has_files(self.files()) and not self._is_stale() else None
+        is_current = bool(listed and listed.get("enabled") and self._is_current(listed))
         super().install()
         if not self.mcp_command:
             Path(self.folder, MCP_FILE).unlink(missing_ok=True)
-        if listed is not None:
-            self.before_update()
-        self.run("plugin", "marketplace", "remove", NAME, check=False)  # it may point to another folder
-        self.run("plugin", "marketplace", "add", self.folder)
-        self.run("plugin", self.ADD, PLUGIN)
-        return True
+        written = (
+            {} if is_current else self._run_plugin_commands(("marketplace", "add", self.folder), (self.ADD, PLUGIN))
+        )
 
-    def before_update(self) -> None:
-        """Called if the agent has the plugin already, perhaps under the same version number."""
+        def change(settings: Any) -> bool:
+            before = copy.deepcopy(settings)
+            for keys in (self.MARKETPLACE_KEYS, self.ENABLED_KEYS):
+                if (value := setting(written, keys)) is not None:
+                    self.discard(settings, keys)
+                    self.put(settings, keys, value)
+            self.add_settings(settings)
+            return bool(settings != before)
 
-    def remove(self) -> bool:
-        is_listed = self.is_there() and not self.obstacle() and self._listed() is not None
-        if is_listed:
-            self.run("plugin", self.REMOVE, PLUGIN)
-            self.run("plugin", "marketplace", "remove", NAME)
-        return super().remove() or is_listed
+        return self.edit_reversibly(self.settings_file, change) or not is_current
+
+    def all_profiles(self) -> Sequence[Self]:
+        """Version 0.2.0 kept no list of profiles, so look at the default one. It may be another installation's."""
+        with suppress(SotbusError):
+            if self.for_profile(self._default_folder)._names_our_folder():
+                self.consider_profiles([self._default_folder])
+        return super().all_profiles()
+
+    def is_connected(self) -> bool:
+        try:
+            settings = self.load(self.settings_file)
+        except SotbusError:
+            return os.path.isdir(self._cache)
+        return any(setting(settings, keys) is not None for keys in (self.MARKETPLACE_KEYS, self.ENABLED_KEYS))
+
+    def disconnect(self) -> None:
+        self.edit_reversibly(self.settings_file, self.remove_settings)
+        if os.path.isdir(self.plugins_folder) and self.is_there():
+            self._run_plugin_commands()
+        shutil.rmtree(self._cache, ignore_errors=True)
 
     def check(self) -> None:
+        settings = self.load(self.settings_file)
+        self.check_settings(settings)
+        if setting(settings, self.ENABLED_KEYS) is False:
+            key = ".".join(self.ENABLED_KEYS)
+            text = f"the hooks are disabled in {self.title}: {key} is false in {self.settings_file}"
+            raise SotbusError(text, hint="set it to true, or run 'sotbus setup'")
+        if self._is_stale():
+            raise self.outdated()
         listed, path = self._listed(), self._installed_program()
         if listed is None:
-            raise SotbusError(
-                f"the hooks are no longer installed in {self.title}", hint=f"run 'sotbus hooks install {self.name}'"
-            )
+            text = f"the hooks are not installed in {self.title}'s profile {self.profile_folder}"
+            raise SotbusError(text, hint=f"run 'sotbus hooks install {self.name}'")
         if not listed.get("enabled"):
             hint = f"run '{self.program} plugin' and enable sotbus"
             raise SotbusError(f"the hooks are disabled in {self.title}", hint=hint)
@@ -128,14 +192,50 @@ class MarketplaceInstaller(Installer):
             raise self.outdated()
 
     def status(self) -> Mapping[str, str]:
+        if self._is_stale():
+            return {"hooks": "outdated or incomplete; run 'sotbus setup'"}
         listed = None if self.obstacle() else self._listed()
         if listed is None:
             return {"hooks": f"not installed; run 'sotbus hooks install {self.name}'"}
         return {"hooks": "installed" if listed.get("enabled") else "installed, but disabled by the user"}
 
+    @property
+    def _cache(self) -> str:
+        return f"{self.plugins_folder}/cache/{NAME}"
+
+    def _run_plugin_commands(self, *commands: Sequence[str]) -> Mapping[str, Any]:
+        """Uninstall any copy, then run ``plugin`` commands; return the settings that they wrote.
+
+        The agent would keep a cached copy of the same version number, and a marketplace in another folder.
+        """
+        os.makedirs(self.plugins_folder, 0o700, exist_ok=True)
+        with tempfile.TemporaryDirectory(prefix="sotbus-", ignore_cleanup_errors=True) as temporary:
+            variables = {self._variable: temporary, **self.share_plugins(temporary)}
+            self.run("plugin", self.REMOVE, PLUGIN, check=False, variables=variables)
+            self.run("plugin", "marketplace", "remove", NAME, check=False, variables=variables)
+            for words in commands:
+                self.run("plugin", *words, variables=variables)
+            return self.load(f"{temporary}/{self.PROFILE_FILE}")
+
+    def _is_stale(self) -> bool:
+        """Whether the settings name a marketplace that is missing or is not ours. Codex then cannot list plugins."""
+        if setting(self.load(self.settings_file), self.MARKETPLACE_KEYS) is None:
+            return False
+        return not (self._names_our_folder() and os.path.exists(f"{self.folder}/{MARKETPLACE_FILE}"))
+
+    def _names_our_folder(self) -> bool:
+        source = setting(self.load(self.settings_file), (*self.MARKETPLACE_KEYS, "source"))
+        path = source.get("path") if isinstance(source, dict) else source
+        return isinstance(path, str) and os.path.realpath(path) == os.path.realpath(self.folder)
+
     def _listed(self) -> Mapping[str, Any] | None:
         """What the agent says of the plugin; None if it has none of that name."""
-        done = self.run("plugin", "list", "--json")
+        if not os.path.isdir(self.profile_folder):
+            return None
+        selected: str | None = self.profile_folder
+        if selected == self._default_folder and selected != self.environ.get(self._variable):
+            selected = None  # with the variable, Claude Code would start a second .claude.json
+        done = self.run("plugin", "list", "--json", variables={self._variable: selected})
         try:
             found = json.loads(done.stdout)
             listed = found if isinstance(found, list) else found["installed"]
@@ -145,13 +245,13 @@ class MarketplaceInstaller(Installer):
 
     def _is_current(self, listed: Mapping[str, Any]) -> bool:
         """Whether the folder is up to date, and the copy that the agent loads, which is often a cached one."""
-        cached = f"{self.settings}/plugins/cache/{NAME}/{NAME}/{listed.get('version')}"
-        copy = listed.get("readFromFolder") or listed.get("installPath") or (cached if os.path.isdir(cached) else None)
+        cached = f"{self._cache}/{NAME}/{listed.get('version')}"
+        loaded = listed.get("readFromFolder") or listed.get("installPath") or (os.path.isdir(cached) and cached)
         own = {name.removeprefix(NAME): text for name, text in self._contents().items() if name.startswith(NAME)}
         return self.has_files(self.files()) and all(
             self.has_files({f"{folder}{name}": text for name, text in own.items()})
             and os.path.exists(f"{folder}{MCP_FILE.removeprefix(NAME)}") == bool(self.mcp_command)
-            for folder in filter(None, (f"{self.folder}/{NAME}", copy))
+            for folder in filter(None, (f"{self.folder}/{NAME}", loaded))
         )
 
     def _installed_program(self) -> str | None:
@@ -160,6 +260,13 @@ class MarketplaceInstaller(Installer):
             return shlex.split(Path(self.folder, NAME, "bin/comm-poll.sh").read_text("utf-8"))[2]
         except (OSError, ValueError, IndexError):
             return None
+
+
+def setting(settings: Any, keys: Sequence[str]) -> Any:
+    """Return the value of a nested key, or None."""
+    for key in keys:
+        settings = settings.get(key) if isinstance(settings, dict) else None
+    return settings
 
 
 def _json(value: object) -> str:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import hashlib
+import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-import tomli
 import tomlkit
-from sotbus_claude.marketplace import NAME, PLUGIN, MarketplaceInstaller
+from sotbus_claude.marketplace import NAME, PLUGIN, MarketplaceInstaller, setting
 
 from sotbus.api import Rules, SotbusError, install_hint
 
@@ -25,40 +26,57 @@ The setting applies to all servers. The one for a single server, ``required``, w
 STARTUP_S = 120
 """After this long Codex gives up on the server for the rest of the conversation."""
 
+REVIEWS = ("hooks", "state")
+"""Codex keeps a hash of each reviewed hook in this table, under a key that begins with the plugin's name."""
+
+FEATURES = ("hooks", "codex_hooks", "plugins")
+"""The feature flags without which the hooks do not run. The second is an older name of the first."""
+
 
 class CodexInstaller(MarketplaceInstaller):
     ADD, REMOVE = "add", "remove"
+    PROFILE_FILE = "config.toml"
+    MARKETPLACE_KEYS = ("marketplaces", NAME)
+    ENABLED_KEYS = ("plugins", PLUGIN, "enabled")
 
-    @property
-    def _config(self) -> str:
-        return f"{self.settings}/config.toml"
+    def share_plugins(self, temporary: str) -> Mapping[str, str]:
+        os.symlink(self.plugins_folder, f"{temporary}/plugins")
+        return {}
+
+    def describe(self) -> Sequence[str]:
+        wait = f"set {GRACE} in {self.settings_file}, so that the first turn waits for all MCP servers"
+        lacks_grace = self.mcp_command and GRACE not in self.load(self.settings_file)
+        return [*super().describe(), *([wait] if lacks_grace else [])]
+
+    def add_settings(self, settings: Any) -> None:
+        if self.mcp_command and self.put(settings, (GRACE,), GRACE_MS):
+            self._grace_mark.touch()
+
+    def remove_settings(self, settings: Any) -> None:
+        super().remove_settings(settings)
+        for name in _reviews(settings):
+            self.discard(settings, (*REVIEWS, name))
+        for tool in self.MAIL_TOOLS:  # also those that came with a synced config, or that Codex saved
+            self.rules().remove(settings, tool)
+        if self._grace_mark.exists() or Path(self.folder, "grace-added").exists():  # 0.2.0 had one mark for all
+            self.delete(settings, (GRACE,), GRACE_MS)
+
+    def check_settings(self, settings: Mapping[str, Any]) -> None:
+        off = [f"features.{name}" for name in FEATURES if setting(settings, ("features", name)) is False]
+        off += [
+            f'hooks.state."{name}".enabled'
+            for name, review in _reviews(settings).items()
+            if setting(review, ("enabled",)) is False
+        ]
+        if off:
+            text = f"Codex does not run the hooks, because {off[0]} is false in {self.settings_file}"
+            raise SotbusError(text, hint="delete that setting")
 
     @property
     def _grace_mark(self) -> Path:
-        """Exists if sotbus, not the user, set ``GRACE``."""
-        return Path(self.folder, "grace-added")
-
-    def describe(self) -> Sequence[str]:
-        wait = f"set {GRACE} in {self._config}, so that the first turn waits for all MCP servers"
-        return [*super().describe(), *([wait] if self._lacks_grace() else [])]
-
-    def install(self) -> bool:
-        changed = super().install()
-        if not self._lacks_grace():
-            return changed
-        self._grace_mark.touch()
-        return self.edit(self._config, self._add_grace)
-
-    def remove(self) -> bool:
-        if self._grace_mark.exists():
-            self.edit(self._config, lambda settings: self.delete(settings, (GRACE,), GRACE_MS))
-        return super().remove()
-
-    def _lacks_grace(self) -> bool:
-        return bool(self.mcp_command) and self.edit(self._config, self._add_grace, dry_run=True)
-
-    def _add_grace(self, settings: Any) -> bool:
-        return self.put(settings, (GRACE,), GRACE_MS)
+        """Exists if sotbus, not the user, set ``GRACE`` in this profile."""
+        digest = hashlib.sha256(os.fsencode(os.path.realpath(self.settings_file))).hexdigest()
+        return Path(self.folder, f"grace-added-{digest[:16]}")
 
     def mcp_server(self, command: Sequence[str]) -> dict[str, Any]:
         variables = self.MAIL_VARIABLES  # a server gets only these
@@ -74,7 +92,7 @@ class CodexInstaller(MarketplaceInstaller):
         super().check()
         if not self.reviewed():
             hint = "start codex, and review the hooks that it shows"
-            raise SotbusError("Codex does not run hooks until you have reviewed them", hint=hint)
+            raise SotbusError(f"Codex does not run the hooks in {self.profile_folder} until you review them", hint=hint)
 
     def status(self) -> Mapping[str, str]:
         found, number = super().status(), self.reviewed()
@@ -87,7 +105,7 @@ class CodexInstaller(MarketplaceInstaller):
 
     def rules(self) -> Rules:
         return Rules(
-            self._config,
+            self.settings_file,
             self.MAIL_TOOLS,
             [f"the MCP tools {', '.join(self.MAIL_TOOLS)}"],
             lambda settings, tool: self.put(settings, (*TOOLS, tool, "approval_mode"), "approve"),
@@ -95,10 +113,12 @@ class CodexInstaller(MarketplaceInstaller):
         )
 
     def reviewed(self) -> int:
-        """How many of the plugin's hooks the user has reviewed. Codex keeps a hash of each in its config."""
-        try:
-            with open(self._config, "rb") as file:
-                state = tomli.load(file)["hooks"]["state"]
-            return sum(NAME in name and "trusted_hash" in one for name, one in state.items())
-        except (OSError, ValueError, KeyError, TypeError, AttributeError):
-            return 0
+        """How many of the plugin's hooks the user has reviewed."""
+        reviews = _reviews(self.load(self.settings_file)).values()
+        return sum(setting(review, ("trusted_hash",)) is not None for review in reviews)
+
+
+def _reviews(settings: Mapping[str, Any]) -> dict[str, Any]:
+    table = setting(settings, REVIEWS)
+    reviews = table if isinstance(table, dict) else {}
+    return {name: review for name, review in reviews.items() if name.startswith(f"{PLUGIN}:")}

@@ -1,17 +1,16 @@
-"""Installs the extension and the skill into each profile of hermes, and enables it with hermes's own commands."""
+"""Installs the extension and the skill into each profile of hermes, and enables it in ``config.yaml``."""
 
 from __future__ import annotations
 
 import json
+import os
 import re
 import shutil
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
-from functools import cached_property
+from functools import cache
 from importlib import resources
 from pathlib import Path
-from subprocess import CompletedProcess
-from typing import Any
+from typing import Any, Self
 
 from sotbus.api import Installer, SotbusError
 from sotbus_hermes.extension.mcp_client import McpError, request
@@ -27,25 +26,34 @@ description: Messages between agent sessions. Written by 'sotbus setup', which o
 
 
 class HermesInstaller(Installer):
-    @cached_property
-    def profiles(self) -> list[Path]:
-        """The folder of each profile, the default one first. ``HERMES_HOME`` may name any of them."""
-        named = Path(self.environ.get("HERMES_HOME", "").strip() or f"{self.home}/.hermes").absolute()
-        root = named.parent.parent if _is_named_profile(named) else named
-        return [root, *sorted(path for path in root.glob("profiles/[a-z0-9]*") if path.is_dir())]
+    """Edits ``config.yaml`` itself, because ``hermes plugins enable`` rewrites that file without its comments."""
+
+    PROFILE_FILE = f"plugins/{NAME}/plugin.yaml"
+
+    def __init__(self, name: str, title: str, environ: Mapping[str, str]) -> None:
+        super().__init__(name, title, environ)
+        self.profile_folder = os.path.abspath(environ.get("HERMES_HOME", "").strip() or f"{self.home}/.hermes")
+
+    def all_profiles(self) -> Sequence[Self]:
+        """Include the unconnected profiles of this home too: ``hermes -p`` selects them without any variable."""
+        family = _family(self.profile_folder)
+        self.consider_profiles(family)
+        connected = [profile.profile_folder for profile in super().all_profiles()]
+        return [self.for_profile(folder) for folder in dict.fromkeys((*family, *connected))]
 
     def files(self) -> Mapping[str, str]:
         sources = resources.files("sotbus_hermes.extension").iterdir()
         plugin = {source.name: source.read_text("utf-8") for source in sources if source.name.endswith(".py")}
         plugin["plugin.yaml"] = MANIFEST.format(version=self.sotbus_version)
-        plugin["settings.json"] = json.dumps({"command": self.command, "tools": self._tools}, indent=2) + "\n"
+        settings = {"command": self.command, "tools": _tools(tuple(self.mcp_command)) if self.mcp_command else []}
+        plugin["settings.json"] = json.dumps(settings, indent=2) + "\n"
         texts = {f"plugins/{NAME}/{name}": text for name, text in plugin.items()}
         texts[f"skills/{NAME}/SKILL.md"] = self.skill
-        return {str(profile / path): text for profile in self.profiles for path, text in texts.items()}
+        return {f"{self.profile_folder}/{path}": text for path, text in texts.items()}
 
     def describe(self) -> Sequence[str]:
-        lines = [f"write plugins/{NAME} and skills/{NAME} in {profile}" for profile in self.profiles]
-        return [*lines, f"run 'hermes plugins enable {NAME}' (hermes rewrites config.yaml and drops its comments)"]
+        files = f"write plugins/{NAME} and skills/{NAME} in {self.profile_folder}"
+        return [files, f"add {NAME} to plugins.enabled in {self._config}"]
 
     def obstacle(self) -> str:
         found = re.search(r"Hermes Agent v(\d+)\.(\d+)", self.version())
@@ -54,25 +62,21 @@ class HermesInstaller(Installer):
         return "" if tuple(map(int, found.groups())) >= OLDEST else f"it is older than {OLDEST[0]}.{OLDEST[1]}"
 
     def install(self) -> bool:
-        for profile in set(self._installed_profiles()) - set(self.profiles):
-            self._withdraw(profile)
+        problem = self._why_not_enabled()  # an invalid file stops the installation before any change
         changed = super().install()
-        for profile in self.profiles:
-            if not self._is_enabled(profile):
-                self._hermes(profile, "plugins", "enable", NAME, "--no-allow-tool-override")
-                changed = True
-        return changed
+        if problem:
+            self.edit_reversibly(self._config, _enable)
+        return changed or bool(problem)
 
-    def remove(self) -> bool:
-        for profile in self._installed_profiles():
-            self._withdraw(profile)
-        return super().remove()
+    def disconnect(self) -> None:
+        self.edit_reversibly(self._config, _forget)
+        shutil.rmtree(f"{self.profile_folder}/plugins/{NAME}/__pycache__", ignore_errors=True)
+        super().disconnect()
 
     def check(self) -> None:
         super().check()
-        for profile in self.profiles:
-            if not self._is_enabled(profile):
-                raise SotbusError(f"the plugin is not enabled in {profile}/config.yaml", hint="run 'sotbus setup'")
+        if problem := self._why_not_enabled():
+            raise SotbusError(f"the plugin is not enabled: {problem} in {self._config}", hint="run 'sotbus setup'")
 
     def mcp_settings(self, command: Sequence[str]) -> str:
         """YAML for ``config.yaml``. hermes passes on only the variables that are named there."""
@@ -81,55 +85,54 @@ class HermesInstaller(Installer):
         lines = (f"    {key}: {json.dumps(value, ensure_ascii=False)}" for key, value in server.items())
         return "\n".join(("mcp_servers:", f"  {NAME}:", *lines))
 
-    @cached_property
-    def _tools(self) -> list[dict[str, Any]]:
-        """The MCP tools, listed now so that hermes need not wait for a server when it starts."""
-        if not self.mcp_command:
-            return []
-        try:
-            tools = request(self.mcp_command, "tools/list", {})["tools"]
-        except McpError as error:
-            raise SotbusError(f"cannot list the MCP tools: {error}") from error
-        return [{key: tool[key] for key in ("name", "description", "inputSchema")} for tool in tools]
+    @property
+    def _config(self) -> str:
+        return f"{self.profile_folder}/config.yaml"
 
-    def _installed_profiles(self) -> list[Path]:
-        """Where the last installation put the plugin, whatever ``HERMES_HOME`` is now."""
-        return [path.parents[2] for path in map(Path, self._written()) if path.name == "plugin.yaml"]
-
-    def _withdraw(self, profile: Path) -> None:
-        """Delete the plugin's bytecode and settings. ``hermes plugins disable`` would only move its name."""
-        shutil.rmtree(profile / "plugins" / NAME / "__pycache__", ignore_errors=True)
-        if not (self.is_there() and (profile / "config.yaml").exists()):
-            return
-        settings = self._plugin_settings(profile)
-        keys = [f"{key}.{settings[key].index(NAME)}" for key in ("enabled", "disabled") if _lists(settings, key)]
-        for key in [*keys, f"entries.{NAME}"] if _lists(settings, "entries") else keys:
-            self._hermes(profile, "config", "unset", f"plugins.{key}")
-
-    def _is_enabled(self, profile: Path) -> bool:
-        settings = self._plugin_settings(profile)
-        return _lists(settings, "enabled") and not _lists(settings, "disabled")
-
-    def _plugin_settings(self, profile: Path) -> dict[str, Any]:
-        done = self._hermes(profile, "config", "get", "plugins", "--json", check=False)
-        if "Failed to parse" in done.stderr:  # enabling the plugin would replace the file with defaults
-            raise SotbusError(f"hermes cannot parse {profile}/config.yaml", hint="fix the file, then try again")
-        with suppress(ValueError):
-            if isinstance(settings := json.loads(done.stdout), dict):
-                return settings
-        return {}
-
-    def _hermes(self, profile: Path, *words: str, check: bool = True) -> CompletedProcess[str]:
-        """Run hermes in a profile. Without ``-p``, ``hermes profile use`` would override ``HERMES_HOME``."""
-        name = profile.name if _is_named_profile(profile) else "default"
-        env = Installer("env", self.title, self.environ)
-        return env.run(f"HERMES_HOME={profile}", self.program, "-p", name, *words, check=check)
+    def _why_not_enabled(self) -> str:
+        settings = self.load(self._config)
+        if _lists(settings, "disabled"):
+            return f"{NAME} is listed under plugins.disabled"
+        return "" if _lists(settings, "enabled") else f"{NAME} is missing from plugins.enabled"
 
 
-def _is_named_profile(folder: Path) -> bool:
-    return folder.parent.name == "profiles"
+@cache
+def _tools(mcp_command: Sequence[str]) -> list[dict[str, Any]]:
+    """List the MCP tools now, so that hermes need not wait for a server when it starts."""
+    try:
+        tools = request(list(mcp_command), "tools/list", {})["tools"]
+    except McpError as error:
+        raise SotbusError(f"cannot list the MCP tools: {error}") from error
+    return [{key: tool[key] for key in ("name", "description", "inputSchema")} for tool in tools]
+
+
+def _family(folder: str) -> list[str]:
+    """Return the profiles of the hermes home that one of them belongs to, the default profile first."""
+    root = Path(folder).parent.parent if Path(folder).parent.name == "profiles" else Path(folder)
+    return [str(root), *sorted(str(path) for path in root.glob("profiles/[a-z0-9]*") if path.is_dir())]
 
 
 def _lists(settings: Mapping[str, Any], key: str) -> bool:
-    """Whether one of hermes's plugin settings names ours."""
-    return isinstance(settings.get(key), list | dict) and NAME in settings[key]
+    """Whether one of hermes's lists of plugins names ours."""
+    plugins = settings.get("plugins")
+    return isinstance(plugins, dict) and isinstance(plugins.get(key), list) and NAME in plugins[key]
+
+
+def _enable(settings: Any) -> None:
+    if not _lists(settings, "enabled"):
+        plugins = settings["plugins"] = settings.get("plugins") or {}
+        plugins["enabled"] = plugins.get("enabled") or []
+        plugins["enabled"].append(NAME)
+    _unlist(settings, "disabled")
+
+
+def _forget(settings: Any) -> None:
+    _unlist(settings, "enabled")
+    _unlist(settings, "disabled")
+    Installer.discard(settings, ("plugins", "entries", NAME))  # from 'hermes plugins enable'
+
+
+def _unlist(settings: Any, key: str) -> None:
+    if _lists(settings, key):
+        settings["plugins"][key] = [name for name in settings["plugins"][key] if name != NAME]
+        Installer.delete(settings, ("plugins", key), [])

@@ -6,9 +6,8 @@ import json
 import os
 import re
 import shutil
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from importlib import resources
-from pathlib import Path
 from typing import Any
 
 from sotbus.api import Installer, SotbusError
@@ -26,26 +25,31 @@ TERMINAL_SETTINGS = ("tui.jsonc", "tui.json")
 longer migrates old settings once the second exists.
 """
 
+JSONC = ".jsonc"
+"""opencode accepts comments and trailing commas in both."""
+
 
 class OpencodeInstaller(Installer):
+    PROFILE_FILE = "plugins/sotbus.js"
+
     def __init__(self, name: str, title: str, environ: Mapping[str, str]) -> None:
         super().__init__(name, title, environ)
         usual = os.path.join(environ.get("XDG_CONFIG_HOME") or f"{self.home}/.config", "opencode")
-        self.settings = os.path.abspath(environ.get("OPENCODE_CONFIG_DIR") or usual)
+        self.profile_folder = os.path.abspath(environ.get("OPENCODE_CONFIG_DIR") or usual)
         if not shutil.which(self.program) and shutil.which("opencode2"):
             self.program = "opencode2"
 
     def files(self) -> Mapping[str, str]:
         notice = "// Written by 'sotbus setup', which overwrites any changes.\n"
         return {
-            f"{self.settings}/plugins/sotbus.js": self.javascript(_source("protocol.js", *SERVER_PARTS)),
-            f"{self.settings}/plugins/sotbus/tui.js": notice + _source("protocol.js", "terminal.js"),
-            f"{self.settings}/skills/sotbus/SKILL.md": self.skill,
+            f"{self.profile_folder}/{self.PROFILE_FILE}": self.javascript(_source("protocol.js", *SERVER_PARTS)),
+            f"{self.profile_folder}/plugins/sotbus/tui.js": notice + _source("protocol.js", "terminal.js"),
+            f"{self.profile_folder}/skills/sotbus/SKILL.md": self.skill,
         }
 
     def describe(self) -> Sequence[str]:
-        path = self._terminal_settings()
-        return [*super().describe(), *([f"list {TERMINAL_PLUGIN} in {path}"] if path else [])]
+        entry = [] if self._is_listed() else [f"list {TERMINAL_PLUGIN} in {self._terminal_settings[0]}"]
+        return [*super().describe(), *entry]
 
     def obstacle(self) -> str:
         found = re.search(r"(\d+)\.(\d+)\.(\d+)", self.version())
@@ -56,95 +60,60 @@ class OpencodeInstaller(Installer):
         return ""
 
     def install(self) -> bool:
-        for folder in self._folders() - {self.settings}:
-            _unlist(folder)
+        is_listed = self._is_listed()
         changed = super().install()
-        path = None if self._is_listed() else self._terminal_settings()
-        if path:
-            self.edit(path, _add)
-        return changed or bool(path)
+        if not is_listed:
+            self.edit_reversibly(self._terminal_settings[0], _add)
+        return changed or not is_listed
 
-    def remove(self) -> bool:
-        for folder in self._folders():
-            _unlist(folder)
-        return super().remove()
+    def disconnect(self) -> None:
+        for path in self._terminal_settings:
+            if TERMINAL_PLUGIN in _text(path):
+                self.edit_reversibly(path, _drop, suffix=JSONC)
+        super().disconnect()
 
     def check(self) -> None:
         super().check()
-        if not self._is_listed() and self.version().startswith("1."):
-            hint = "run 'sotbus setup'" if self._terminal_settings() else self._manual_step()
-            raise SotbusError("opencode 1 does not load sotbus's terminal plugin, so mail cannot wake it", hint=hint)
-
-    def notes(self, *, changed: bool) -> Sequence[str]:
-        return [] if self._is_listed() else [f"To let mail wake opencode 1, {self._manual_step()}."]
+        if self._is_listed() or not self.version().startswith("1."):
+            return
+        problem = f'is missing from the list "plugin" in {self._terminal_settings[0]}'
+        for path in self._terminal_settings:
+            if TERMINAL_PLUGIN in _text(path):
+                problem = f'is commented out, or is outside the list "plugin", in {path}'
+        hint = "put it back into that list, or run 'sotbus setup'"
+        raise SotbusError(f'mail cannot wake opencode 1, because "{TERMINAL_PLUGIN}" {problem}', hint=hint)
 
     def mcp_settings(self, command: Sequence[str]) -> str:
         server = {"type": "local", "command": list(command), "environment": {"OPENCODE_SESSION_ID": ""}}
         return json.dumps({"mcp": {"sotbus": server}}, indent=2)
 
-    def _folders(self) -> set[str]:
-        """The config folders that hold an installation; the variables may have changed since."""
-        ending = "/plugins/sotbus.js"
-        return {path.removesuffix(ending) for path in self._written() if path.endswith(ending)}
-
-    def _terminal_settings(self) -> str | None:
-        """The file to list the plugin in. One with comments is left alone, since editing would drop them."""
-        return next((path for path in _settings_in(self.settings) if _accepts(path, _add)), None)
+    @property
+    def _terminal_settings(self) -> list[str]:
+        return [f"{self.profile_folder}/{name}" for name in TERMINAL_SETTINGS]
 
     def _is_listed(self) -> bool:
-        return any(f'"{TERMINAL_PLUGIN}"' in _text(path) for path in _settings_in(self.settings))
-
-    def _manual_step(self) -> str:
-        return f'add "{TERMINAL_PLUGIN}" to the list "plugin" in {_settings_in(self.settings)[0]}'
+        lists = (self.load(path, suffix=JSONC).get("plugin") for path in self._terminal_settings)
+        return any(isinstance(plugins, list) and TERMINAL_PLUGIN in plugins for plugins in lists)
 
 
 def _source(*names: str) -> str:
     return "\n".join(resources.files("sotbus_opencode").joinpath(name).read_text("utf-8") for name in names)
 
 
-def _settings_in(folder: str) -> list[str]:
-    return [f"{folder}/{name}" for name in TERMINAL_SETTINGS]
-
-
 def _text(path: str) -> str:
+    """The start of a file, comments included."""
     try:
         with open(path, encoding="utf-8", errors="replace") as file:
-            return file.read()
+            return file.read(1 << 20)
     except OSError:
         return ""
-
-
-def _accepts(path: str, change: Callable[[Any], object]) -> bool:
-    try:
-        Installer.edit(path, change, dry_run=True)
-    except SotbusError:
-        return False
-    return True
 
 
 def _add(settings: Any) -> None:
     settings.setdefault("plugin", []).append(TERMINAL_PLUGIN)
 
 
-def _drop(settings: Any) -> bool:
-    """Return whether the entry was all that the file held."""
-    if TERMINAL_PLUGIN not in settings.get("plugin", ()):
-        return False
-    settings["plugin"].remove(TERMINAL_PLUGIN)
-    Installer.delete(settings, ("plugin",), [])
-    return not settings
-
-
-def _unlist(folder: str) -> None:
-    for path in _settings_in(folder):
-        if not _accepts(path, _drop):
-            _cut(Path(path))
-        elif Installer.edit(path, _drop) and not os.path.islink(path):
-            os.unlink(path)
-
-
-def _cut(path: Path) -> None:
-    """Remove the entry from a file with comments. opencode accepts the trailing comma that this may leave."""
-    entry = re.escape(f'"{TERMINAL_PLUGIN}"'.encode())
-    if f'"{TERMINAL_PLUGIN}"' in _text(str(path)):
-        path.write_bytes(re.sub(entry + rb"(\s*,)?", b"", path.read_bytes()))
+def _drop(settings: Any) -> None:
+    if TERMINAL_PLUGIN in settings.get("plugin", ()):
+        settings["plugin"] = [entry for entry in settings["plugin"] if entry != TERMINAL_PLUGIN]
+        Installer.delete(settings, ("plugin",), [])

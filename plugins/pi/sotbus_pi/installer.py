@@ -17,22 +17,24 @@ VERSION = re.compile(r"(\d+)\.(\d+)\.\d+\S*")
 
 
 class PiInstaller(Installer):
-    @property
-    def settings(self) -> str:
-        """Pi's folder. Like Pi, expand a leading tilde in the variable."""
-        folder = self.environ.get("PI_CODING_AGENT_DIR") or "~/.pi/agent"
-        return os.path.abspath(self.home + folder[1:] if folder.partition("/")[0] == "~" else folder)
+    PROFILE_FILE = "extensions/sotbus.js"
+
+    def __init__(self, name: str, title: str, environ: Mapping[str, str]) -> None:
+        super().__init__(name, title, environ)
+        folder = environ.get("PI_CODING_AGENT_DIR") or "~/.pi/agent"
+        has_tilde = folder.partition("/")[0] == "~"  # Pi expands it
+        self.profile_folder = os.path.abspath(self.home + folder[1:] if has_tilde else folder)
 
     def files(self) -> Mapping[str, str]:
         extension = resources.files("sotbus_pi").joinpath("extension.js").read_text("utf-8")
         return {
-            f"{self.settings}/extensions/sotbus.js": self.javascript(extension),
-            f"{self.settings}/skills/sotbus/SKILL.md": self.skill,
+            f"{self.profile_folder}/{self.PROFILE_FILE}": self.javascript(extension),
+            f"{self.profile_folder}/skills/sotbus/SKILL.md": self.skill,
         }
 
     def is_there(self) -> bool:
         """Debian's ``pi`` computes digits of pi, so the name alone proves nothing."""
-        return super().is_there() and (os.path.isdir(self.settings) or bool(VERSION.fullmatch(self.version())))
+        return super().is_there() and (os.path.isdir(self.profile_folder) or bool(VERSION.fullmatch(self.version())))
 
     def obstacle(self) -> str:
         found = VERSION.fullmatch(self.version())

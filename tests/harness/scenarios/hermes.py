@@ -272,7 +272,7 @@ def invalid_settings(box, kind):
     """Setup does not make hermes replace a config.yaml that it cannot parse."""
     path, text = box.home.path / ".hermes/config.yaml", "model: [unclosed\n"
     path.write_text(text)
-    assert "cannot parse" in box.run("sotbus", "hooks", "install", "hermes", "--yes", status=1).stderr
+    assert "unexpected content" in box.run("sotbus", "hooks", "install", "hermes", "--yes", status=1).stderr
     assert path.read_text() == text
 
 

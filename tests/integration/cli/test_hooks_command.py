@@ -144,8 +144,8 @@ def test_doctor_finds_hooks_that_no_longer_run(home: Home) -> None:
     if home.harness == "codex":
         assert "review the hooks" in found()["remedy"]
         config = home.world.base / ".codex" / "config.toml"
-        config.parent.mkdir(exist_ok=True)
-        config.write_text('[hooks.state."sotbus@sotbus:hooks/hooks.json:stop:0:0"]\ntrusted_hash = "sha256:1"\n')
+        review = '[hooks.state."sotbus@sotbus:hooks/hooks.json:stop:0:0"]\ntrusted_hash = "sha256:1"\n'
+        config.write_text(config.read_text() + review)
     assert found()["status"] == "ok"
-    (home.world.base / f"plugin-{home.harness}").unlink()
+    (home.world.base / f".{home.harness}/plugins/installed").unlink()
     assert found() == {"status": "fault", "remedy": f"run 'sotbus hooks install {home.harness}'"}

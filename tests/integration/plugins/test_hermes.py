@@ -27,27 +27,7 @@ RECORDED = json.loads((Path(__file__).parents[2] / "vectors/extensions/hermes-0.
 SESSION = RECORDED["start"][0]["terminal"]["session_id"]
 ID = uuid_of("hermes", SESSION)
 
-PROGRAM = f"""\
-#!{sys.executable} -S
-import json, os, sys
-if sys.argv[1] == "--version":
-    print(os.environ["VERSION"])
-    sys.exit()
-path, words = os.environ["HERMES_HOME"] + "/config.yaml", sys.argv[3:]
-config = json.load(open(path)) if os.path.exists(path) else {{}}
-plugins = config.setdefault("plugins", {{}})
-if words[:2] == ["config", "get"]:
-    print(json.dumps(plugins))
-    sys.exit()
-if words[:2] == ["plugins", "enable"]:
-    plugins.setdefault("enabled", []).append(words[2])
-    plugins.setdefault("entries", {{}})[words[2]] = {{"allow_tool_override": False}}
-else:
-    _, table, key = words[2].split(".")
-    plugins[table].pop(int(key) if key.isdigit() else key)
-json.dump(config, open(path, "w"))
-"""
-"""hermes's commands for its settings, which are JSON here."""
+PROGRAM = '#!/bin/sh\necho "$VERSION"\n'
 
 
 @pytest.fixture
@@ -281,27 +261,26 @@ def test_kinds_of_process(line, is_server, is_batch):
 def test_install_update_and_remove_in_every_profile(tmp_path, installer_for):
     root = tmp_path / """it's a "home\""""
     profiles = (root, root / "profiles/work")
-    own = {"model": "mine", "plugins": {"enabled": ["other"], "entries": {}}}
+    own = "model: mine  # why\nplugins:\n  enabled:\n    - other\n  entries: {}\n"
     for profile in profiles:
         profile.mkdir(parents=True)
-        (profile / "config.yaml").write_text(json.dumps(own))
-    installer = installer_for(HERMES_HOME=str(profiles[1]))
-    assert installer.install()
-    assert not installer.install()
-    installer.check()
+        (profile / "config.yaml").write_text(own)
+    installers = installer_for(HERMES_HOME=str(profiles[1])).all_profiles()
+    assert [installer.install() for installer in installers * 2] == [True, True, False, False]
     moved = installer_for(["/an 'odd' \"path\"/sotbus"], HERMES_HOME=str(root))
-    with pytest.raises(SotbusError, match="outdated"):
-        moved.check()
-    assert moved.install()
-    for profile in profiles:
+    for profile, installer in zip(profiles, moved.all_profiles(), strict=True):
+        with pytest.raises(SotbusError, match="outdated"):
+            installer.check()
+        assert installer.install()
+        installer.check()
         assert json.loads((profile / "plugins/sotbus/settings.json").read_text())["command"] == moved.command
-        assert json.loads((profile / "config.yaml").read_text())["plugins"]["enabled"] == ["other", "sotbus"]
+        assert (profile / "config.yaml").read_text() == own.replace("other\n", "other\n    - sotbus\n")
         assert (profile / "skills/sotbus/SKILL.md").exists()
         (profile / "plugins/sotbus/__pycache__").mkdir()
     assert installer_for().remove()  # without HERMES_HOME
-    assert [json.loads((profile / "config.yaml").read_text()) for profile in profiles] == [own, own]
+    assert [(profile / "config.yaml").read_text() for profile in profiles] == [own, own]
     assert not list(root.rglob("sotbus"))
-    assert not installer.remove()
+    assert not moved.remove()
 
 
 def test_a_disabled_plugin_is_a_fault_and_removal_needs_no_hermes(tmp_path, installer_for):

@@ -290,7 +290,7 @@ def test_spawn_arguments(program, version, given, has_task, expected):
 @pytest.fixture
 def installer(tmp_path, program):
     made = opencode.make().installer({"HOME": str(tmp_path / """it's "my" home""")})
-    os.makedirs(made.settings)
+    os.makedirs(made.profile_folder)
     return made
 
 
@@ -306,29 +306,27 @@ COMMENTED = '// mine\n{"theme": "dark"}\n'
     [
         ({"opencode.jsonc": COMMENTED}, "tui.jsonc"),
         ({"tui.jsonc": '{\n  "plugin": [\n    "mine"\n  ]\n}\n'}, "tui.jsonc"),
-        ({"tui.jsonc": COMMENTED}, "tui.json"),
+        ({"tui.jsonc": COMMENTED, "tui.json": COMMENTED}, "tui.jsonc"),
     ],
 )
 def test_installing_is_idempotent_and_removal_restores_the_users_files(installer, existing, listed_in):
     for name, text in existing.items():
-        Path(installer.settings, name).write_text(text)
+        Path(installer.profile_folder, name).write_text(text)
     before = contents(installer)
     assert installer.install()
-    assert "./plugins/sotbus/tui.js" in json.loads(Path(installer.settings, listed_in).read_text())["plugin"]
+    assert "./plugins/sotbus/tui.js" in installer.load(f"{installer.profile_folder}/{listed_in}")["plugin"]
     installer.check()
     assert not installer.install()
     assert installer.remove()
     assert contents(installer) == before
-    assert not list(Path(installer.settings).rglob("sotbus*"))
+    assert not list(Path(installer.profile_folder).rglob("sotbus*"))
 
 
-def test_settings_with_comments_are_left_to_the_user(installer, program):
-    for name in ("tui.json", "tui.jsonc"):
-        Path(installer.settings, name).write_text(COMMENTED)
+def test_a_plugin_that_is_commented_out_is_a_fault_in_version_1(installer, program):
     installer.install()
-    assert Path(installer.settings, "tui.jsonc").read_text() == COMMENTED
-    assert "tui.jsonc" in installer.notes(changed=True)[0]
-    with pytest.raises(SotbusError, match="cannot wake"):
+    path = Path(installer.profile_folder, "tui.jsonc")
+    path.write_text(path.read_text().replace('"./plugins', '// "./plugins'))
+    with pytest.raises(SotbusError, match=r"commented out.*tui\.jsonc"):
         installer.check()
     program("opencode v2.2.5")
     installer.check()
@@ -336,11 +334,11 @@ def test_settings_with_comments_are_left_to_the_user(installer, program):
 
 def test_removal_keeps_comments_that_were_added_since(installer):
     installer.install()
-    path = Path(installer.settings, "tui.jsonc")
+    path = Path(installer.profile_folder, "tui.jsonc")
     path.write_text('// mine\n{"plugin": ["./plugins/sotbus/tui.js", "other"]}')
     assert not installer.install()
     installer.remove()
-    assert path.read_text() == '// mine\n{"plugin": [ "other"]}'
+    assert path.read_text() == '// mine\n{"plugin": ["other"]}'
 
 
 def test_another_installation_is_updated(installer):
@@ -349,16 +347,18 @@ def test_another_installation_is_updated(installer):
     with pytest.raises(SotbusError, match="outdated"):
         installer.check()
     assert installer.install()
-    assert json.dumps(installer.command) in Path(installer.settings, "plugins/sotbus.js").read_text()
+    assert json.dumps(installer.command) in Path(installer.profile_folder, "plugins/sotbus.js").read_text()
 
 
 @pytest.mark.parametrize(("variable", "below"), [("XDG_CONFIG_HOME", "opencode"), ("OPENCODE_CONFIG_DIR", "")])
-def test_the_installation_follows_the_config_folder(installer, variable, below):
+def test_a_second_config_folder_is_connected_too(installer, variable, below):
     installer.install()
     moved = opencode.make().installer({**installer.environ, variable: f"{installer.home}/moved"})
     assert moved.install()
     assert Path(installer.home, "moved", below, "plugins/sotbus.js").exists()
-    assert not [path for path in Path(installer.settings).rglob("*") if path.is_file()]
+    installer.check()
+    installer.remove()
+    assert not contents(installer)
 
 
 def test_an_old_version_or_another_program_is_an_obstacle(installer, program):

@@ -31,7 +31,7 @@ def test_setup_is_idempotent_and_remove_restores_the_settings_and_keeps_mail(hom
     ]
 
     def texts():
-        return [file.read_text().strip() for file in files]
+        return [file.read_text() for file in files]
 
     before = texts()
     assert "trust the sotbus hooks" in home.run("setup", "--yes")
@@ -66,7 +66,7 @@ def test_codex_waits_for_the_mcp_server_unless_the_user_has_chosen_a_wait(home, 
         assert (key in home.run("hooks", "install", "codex", "--yes")) == (own_ms is None)
         assert tomli.loads(config.read_text())[key] == (30_000 if own_ms is None else own_ms)
     home.run("hooks", "remove", "codex")
-    assert config.read_text().strip() == own.strip()
+    assert config.read_text() == own
 
 
 def test_an_agent_that_fails_does_not_hold_up_the_others(home):
@@ -129,13 +129,7 @@ def test_nothing_changes_without_consent(home):
 def test_declined_rules_stay_declined(home):
     answer(home, b"w\n", 0)
     home.run("setup", "--yes")
-    assert not (home.path / ".claude/settings.json").exists()
-
-
-def test_invalid_settings_stop_setup_before_any_change(home):
-    home.write(".claude/settings.json", "{,")
-    assert "settings.json has unexpected content" in home.run("setup", "--yes", status=1)
-    assert not home.config.exists()
+    assert "permissions" not in json.loads((home.path / ".claude/settings.json").read_text())
 
 
 def test_a_new_state_folder_does_not_leave_mail_behind(home):

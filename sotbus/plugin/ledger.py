@@ -1,0 +1,122 @@
+"""An installer's record of what it changed outside of its own folder."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+from sotbus.comm.folder import remove_quietly
+from sotbus.config import documents
+from sotbus.config.baseline import Baseline
+
+FILES = "files.json"
+"""Maps each file that was written to the backup of the user's file that it displaced, or to ``""``."""
+
+PROFILES = "profiles.json"
+"""Maps the folder of each profile that was connected to the folders that were created for it."""
+
+BASELINES = "baselines.json"
+"""Maps each settings file that was edited to its :class:`Baseline`."""
+
+
+class Ledger:
+    """The files above, in an installer's folder. A damaged one counts as empty. *Errors* of all methods: OSError."""
+
+    def __init__(self, folder: str) -> None:
+        self._folder = folder
+
+    def files(self) -> dict[str, str]:
+        return self._read(FILES, str)
+
+    def note_files(self, files: Mapping[str, str]) -> None:
+        self._write(FILES, self.files() | dict(files))
+
+    def profiles(self) -> list[str]:
+        return list(self._read(PROFILES, list))
+
+    def note_profile(self, profile: str, paths: Iterable[str]) -> None:
+        """Record a profile, and the folders that writing ``paths`` will create."""
+        profiles = self._read(PROFILES, list)
+        missing = {str(folder) for path in paths for folder in Path(path).parents if not os.path.lexists(folder)}
+        noted = sorted({*map(str, profiles.get(profile, ())), *missing})
+        if profiles.get(profile) != noted:
+            self._write(PROFILES, profiles | {profile: noted})
+
+    def remove_empty_folders(self) -> None:
+        created = [str(folder) for folders in self._read(PROFILES, list).values() for folder in folders]
+        for folder in sorted(created, reverse=True):
+            with suppress(OSError):
+                os.rmdir(folder)
+
+    @contextmanager
+    def baseline(self, path: str) -> Iterator[Baseline]:
+        """Lend out a settings file's baseline, and save it afterwards. Profiles that link to one file share it."""
+        baselines, path = self._read(BASELINES, dict), os.path.realpath(path)
+        baseline = Baseline.restore(baselines.get(path))
+        before = asdict(baseline)
+        yield baseline
+        if asdict(baseline) != before and os.path.isdir(self._folder):
+            self._write(BASELINES, baselines | {path: asdict(baseline)})
+
+    def is_written(self, path: str) -> bool:
+        """Return whether any installer wrote this file, under this name or through a linked folder."""
+        return any(_location(other) == _location(path) for _, other in self._all_files())
+
+    def withdraw(self, paths: Iterable[str]) -> None:
+        """Delete files, and put back those that they displaced. A file that another profile or agent uses stays.
+
+        Each leaves the list at once: after a failure, a second run must not delete a file that was put back.
+        """
+        for path in list(paths):
+            backup = self.files()[path]
+            heirs = [
+                (ledger, other)
+                for ledger, other in self._all_files()
+                if (ledger, other) != (self, path) and os.path.realpath(other) == _location(path)
+            ]
+            if not heirs:
+                _restore(path, backup)
+            for ledger, other in heirs:
+                if backup and _location(other) == _location(path):
+                    ledger.note_files({other: backup})
+            self._write(FILES, {other: kept for other, kept in self.files().items() if other != path})
+
+    def _all_files(self) -> Iterator[tuple[Ledger, str]]:
+        own = Path(self._folder)
+        others = [Ledger(str(path.parent)) for path in own.parent.glob(f"*/{FILES}") if path.parent != own]
+        return ((ledger, path) for ledger in (self, *others) for path in ledger.files())
+
+    def _read(self, name: str, kind: type) -> dict[str, Any]:
+        try:
+            found = json.loads(documents.read(f"{self._folder}/{name}"))
+            return {path: value for path, value in found.items() if os.path.isabs(path) and isinstance(value, kind)}
+        except (ValueError, AttributeError):
+            return {}
+
+    def _write(self, name: str, entries: Mapping[str, object]) -> None:
+        if entries:
+            documents.write(f"{self._folder}/{name}", json.dumps(entries, indent=2) + "\n")
+        else:
+            remove_quietly(f"{self._folder}/{name}")
+
+
+def _location(path: str) -> str:
+    """Resolve the links in a path's folders, but not in its last name."""
+    return os.path.join(os.path.realpath(os.path.dirname(path)), os.path.basename(path))
+
+
+def _restore(path: str, backup: str) -> None:
+    """Put the user's file back, or delete ours. A folder that is named after sotbus goes with its last file."""
+    if backup and os.path.lexists(backup):
+        os.replace(backup, path)
+        return
+    with suppress(FileNotFoundError, NotADirectoryError):
+        os.unlink(path)
+    if Path(path).parent.name == "sotbus":
+        with suppress(OSError):
+            Path(path).parent.rmdir()
