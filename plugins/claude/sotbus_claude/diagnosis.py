@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+import os
 import sys
 import time
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import Any
 
-from sotbus.api import SotbusError, read_whole
+from sotbus.api import SotbusError, ancestry, arguments_of, read_whole
 from sotbus_claude.marketplace import NAME
 from sotbus_claude.session_files import config_folder, live_sessions, state_of
 
@@ -25,6 +27,9 @@ FAILURES = "mcp-needs-auth-cache.json"
 SKIPPED_S = 15 * 60
 """How long new sessions skip a server that is listed there."""
 
+STARTING_S = 10
+"""A younger session may not have launched its servers yet."""
+
 
 def shell_limits(environ: Mapping[str, str]) -> list[str]:
     """Return the settings that block the commands: those of each running session's project, else the user's."""
@@ -33,15 +38,44 @@ def shell_limits(environ: Mapping[str, str]) -> list[str]:
 
 
 def tools_failure(environ: Mapping[str, str]) -> SotbusError | None:
-    """Return the error if Claude Code remembers that ``sotbus mcp`` failed to start."""
+    """Return the error if Claude Code remembers a failed start of ``sotbus mcp``, or a session that needs it has none.
+
+    A session that started without the server never tries again. One with a shell may lack it by the user's choice.
+    """
+    hint = f"type '/mcp reconnect {SERVER}' into each session that lacks the tools"
     failed_ms = _value(f"{config_folder(environ)}/{FAILURES}", SERVER, "timestamp")
-    if not isinstance(failed_ms, int | float) or not 0 <= time.time() * 1000 - failed_ms < SKIPPED_S * 1000:
-        return None
-    return SotbusError(
-        "'sotbus mcp' failed or took over 30 s to start, so Claude Code starts its sessions without the tools for "
-        f"{SKIPPED_S // 60} minutes",
-        hint=f"type '/mcp reconnect {SERVER}' into each session that lacks them, or into a new one",
-    )
+    if 0 <= _age_s(failed_ms) < SKIPPED_S:
+        return SotbusError(
+            "'sotbus mcp' failed or took over 30 s to start, so Claude Code starts its sessions without the tools for "
+            f"{SKIPPED_S // 60} minutes",
+            hint=f"{hint}, or into a new one",
+        )
+    states = (state_of(environ, session.pid) for session in live_sessions(environ))
+    started = (state for state in states if _age_s(state.get("startedAt")) > STARTING_S)
+    limited = {state["pid"] for state in started if any(_limits(environ, state.get("cwd")))}
+    if lacking := limited and _without_server(limited):
+        pids = ", ".join(map(str, sorted(lacking)))
+        return SotbusError(f"Claude Code (pid {pids}) has neither the commands nor the MCP tools for mail", hint=hint)
+    return None
+
+
+def _age_s(time_ms: object) -> float:
+    """Return the seconds since a JavaScript timestamp; -1 for any other value."""
+    return time.time() - time_ms / 1000 if type(time_ms) is int and 0 < time_ms < 1 << 53 else -1
+
+
+def _without_server(agents: set[int]) -> set[int]:
+    """Return the agents that have not started ``sotbus mcp``; none on a system without /proc."""
+    try:
+        pids = [int(name) for name in os.listdir("/proc") if name.isdigit()]
+    except OSError:
+        return set()
+    for pid in pids:
+        with suppress(OSError):
+            words = arguments_of(pid)
+            if words[-1:] == ["mcp"] and NAME in " ".join(words):
+                agents = agents - {agent.pid for agent in ancestry(pid).layers()[:1]}
+    return agents
 
 
 def _limits(environ: Mapping[str, str], folder: object) -> Iterator[str]:

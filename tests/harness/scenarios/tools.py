@@ -71,16 +71,23 @@ def setup_makes_codex_wait(box):
 @scenario(own_command=True)
 def missed_start_is_remembered(box):
     """Claude Code skips a server that failed once. The remedy that doctor prints brings the tools back."""
+
+    def follow_doctor(agent, problem):
+        diagnosis = box.diagnosis("agents")
+        assert problem in diagnosis["text"]
+        agent.terminal.enter(re.search("'(/mcp .*?)'", diagnosis["remedy"])[1])
+        agent.terminal.expect("Reconnected")
+        agent.check_reply(with_tools=True)
+
+    box.home.set_claude(sandbox={"enabled": True})
     box.replace_command(f'[ "$1" != mcp ] || exec sleep 100\nexec {REAL} "$@"')
     first = box.start(Claude)
-    wait_until(lambda: "/mcp" in box.diagnosis("agents")["remedy"], "doctor reports the failure", interval_s=3)
-    first.quit()
+    wait_until(lambda: "30 s" in box.diagnosis("agents")["text"], "doctor reports the failure", interval_s=3)
     box.replace_command(f'exec {REAL} "$@"')
-    agent = box.start(Claude)
-    agent.check_wake()
-    assert not agent.request.offers(agent.tools)
-    agent.terminal.enter(re.search("'(/mcp .*?)'", box.diagnosis("agents")["remedy"])[1])
-    agent.terminal.expect("Reconnected")
-    agent.check_reply(with_tools=True)
+    later = box.start(Claude)
+    later.take_turn()
+    assert not later.request.offers(later.tools)
+    follow_doctor(later, "30 s")
+    follow_doctor(first, f"(pid {first.pid()}) has neither")
     assert box.diagnosis("agents")["status"] == "ok"
     box.start(Claude).check_reply(with_tools=True)

@@ -4,6 +4,7 @@ import fcntl
 import json
 import os
 import subprocess
+import sys
 import termios
 import time
 from contextlib import ExitStack
@@ -89,6 +90,19 @@ def test_a_failed_start_of_the_mcp_server_is_a_fault_while_it_is_remembered(desk
     check = diagnosis(desk)
     assert check["status"] == status
     assert ("/mcp reconnect plugin:sotbus:sotbus" in check["remedy"]) == (status == "fault")
+
+
+def test_a_session_with_neither_commands_nor_tools_is_a_fault(desk):
+    session = desk.claude(U, lost=["wait"])
+    session.state = {"startedAt": int(time.time() - 3600) * 1000}
+    session.show(busy=False)
+    harness, environ = harness_named("claude"), desk.nodes.environ()
+    assert harness.tools_failure(environ) is None
+    write(desk.nodes.base / ".claude/settings.json", {"permissions": {"deny": ["Bash"]}})
+    assert f"(pid {session.agent.process.pid}) has neither" in diagnosis(desk)["text"]
+    server = (sys.executable, "-c", "import signal; signal.pause()", "sotbus", "mcp")
+    session.agent.leave_command(desk.nodes.base / "ended", desk.nodes.base / "errors", *server, TEST_COLD="1")
+    until(lambda: harness.tools_failure(environ) is None)
 
 
 @pytest.fixture
