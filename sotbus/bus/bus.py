@@ -116,6 +116,8 @@ async def open_bus_over(
     worker = Worker(limiter, entering_s + DISK_S, entering_s + queue_s + settings.mount_wait_s)
     handle = await worker.run(partial(_enter, sending, join, expertise))
     boxes = await worker.run(partial(mailboxes, reading, handle))
+    if boxes.missing and not (boxes and boxes[0].owner == handle):
+        raise boxes.missing
     bus = Bus(handle, limiter, sending, boxes, keeping)
     scope = trio.CancelScope()
     # Not a nursery: that would wrap every exception of the caller's block into a group.

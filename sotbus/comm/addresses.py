@@ -108,6 +108,7 @@ def _keep_id(client: Client, record: Record, instance: str, handle: str, convers
     if client.session.guarded:
         record.handles.clear()  # a pin has one handle
     record.handle = record.handles[client.project.root] = handle
+    record.left.pop(client.project.root, None)
 
     def change(document: dict[str, Any]) -> bool:
         entries = ((name, entry_of(document["agents"], name)) for name in record.handles.values())

@@ -11,6 +11,7 @@ import os
 from sotbus.comm import own_record, reading, service_claims
 from sotbus.comm.registry import text_of
 from sotbus.comm.session import record as records
+from sotbus.comm.session.mailboxes import HANDLE, INSTANCE, list_mailboxes
 from sotbus.comm.snapshot import Position, Snapshot
 from sotbus.comm.state_mail import StateMail, state_of
 from sotbus.errors import FolderError, GateRefused, NotJoined, RegistryUnreadable, SotbusError
@@ -130,7 +131,10 @@ def own_mailboxes(client: Client, *, adopt: bool = False, waits: bool = False) -
         if os.path.lexists(client.session.own_path) and not client.environ.get(service_claims.SERVICE_VARIABLE):
             found.missing = error  # it has not left: it has lost its handle
         return found
-    return mailboxes(client, handle, waits=waits)
+    found = mailboxes(client, handle, waits=waits)
+    if not found:
+        raise found.missing or client.not_joined(client)
+    return found
 
 
 def mailboxes(client: Client, handle: str, *, waits: bool = True) -> Mailboxes:
@@ -138,23 +142,30 @@ def mailboxes(client: Client, handle: str, *, waits: bool = True) -> Mailboxes:
 
     :param waits: as of :func:`own_mailboxes`.
     """
-    found = Mailboxes([Mailbox(client, handle)] if handle else [])
     state, is_announced = state_of(client)
     exists = os.path.isdir(f"{state}/mail")
     has_state = exists or is_announced or waits
     record = own_record.load(client) if has_state or client.session.harness else records.Record()
-    if record.activity:  # an agent is woken for each of its handles, whichever directory it is in
-        others = (other for other in dict.fromkeys(record.handles.values()) if other != handle)
-        found += [Mailbox(client, other) for other in others if client.session.has_joined_as(_entry(client, other))]
-    if not has_state:
-        return found  # no node has ever run here
-    for instance in (record.instance or _borrowed_id(client, handle), record.former):
-        if instance and "/" not in instance:
-            found.append(_id_mailbox(client, state, instance))
     running = client.environ.get(service_claims.SERVICE_VARIABLE)
-    for name, claim in sorted(({running.lower(): ""} if running else record.services).items()):
-        if "/" not in name and (box := _service_mailbox(client, state, name, claim)).is_ours():
-            found.append(box)
+    claims = {running.lower(): ""} if running else record.services
+    services = {name: _service_mailbox(client, state, name, claim) for name, claim in claims.items()}
+    held = (name for name, box in services.items() if has_state and "/" not in name and box.is_ours())
+    if has_state and not record.instance:
+        record = record.copy()
+        record.instance = _borrowed_id(client, handle)
+    # Without hooks, a session has a handle for each project, and reads the one that its self file names here.
+    found = Mailboxes([Mailbox(client, handle)] if handle and not record.activity else [])
+    find_entry = (lambda name: _entry(client, name)) if record.activity else None
+    for kind, key in list_mailboxes(record, [handle], held, find_entry):
+        if kind == HANDLE and record.activity:
+            found.append(Mailbox(client, key))
+        elif kind != HANDLE and has_state:  # else no node has ever run here
+            found.append(_id_mailbox(client, state, key) if kind == INSTANCE else services[key])
+    if handle and not (found and found[0].owner == handle):
+        found.missing = NotJoined(
+            f"@{handle} has been taken by another session, so this session cannot read its mail",
+            hint="run 'sotbus join' to take a handle",
+        )
     if is_announced and not exists and any(box.owner is None for box in found):
         found.missing = FolderError(
             f"the node's state folder {state} is missing or unreadable, so mail to this session's ID cannot be read",
@@ -196,11 +207,11 @@ def _borrowed_id(client: Client, handle: str) -> str:
     return "" if text_of(entry, "harness") else text_of(entry, "instance")
 
 
-def _entry(client: Client, handle: str) -> dict[str, Any]:
+def _entry(client: Client, handle: str) -> dict[str, Any] | None:
     try:
-        return (client.registry.entry(handle) if handle else None) or {}
+        return client.registry.entry(handle) if handle else None
     except RegistryUnreadable:
-        return {}
+        return None
 
 
 ULID_LENGTH = 26

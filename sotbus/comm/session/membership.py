@@ -327,7 +327,15 @@ def leave(client: Client, name: str | None = None) -> tuple[str, str]:
     _update(client, drop, NOT_REMOVED)
     if identity is not None:
         _drop_self_files(client, identity)
+        _record_leave(client, identity)
     return handle, found[0]
+
+
+def _record_leave(client: Client, identity: SelfFile) -> None:
+    """Note the released handle in the session's record, because the node does not read self files. Best effort."""
+    if os.path.exists(own_record.path_of(client)):
+        with suppress(OSError), own_record.Editing(client) as record:
+            record.left[identity.root] = identity.handle
 
 
 def _drop_self_files(client: Client, identity: SelfFile) -> None:

@@ -54,6 +54,8 @@ class Record:
         """The handle that it joined under most recently."""
         self.handles: dict[str, str] = {}
         """Its handle in each project root, in the order of joining."""
+        self.left: dict[str, str] = {}
+        """The part of ``handles`` that it has released since."""
         self.services: dict[str, str] = {}
         """Its claim to each service name (:mod:`sotbus.comm.service_claims`)."""
         self.since = 0.0
@@ -84,6 +86,12 @@ class Record:
 
     def __repr__(self) -> str:
         return f"<Record {self.instance or 'without ID'}, @{self.handle}, pid {self.pid}>"
+
+    def copy(self) -> Record:
+        """Return a shallow copy."""
+        copied = Record()
+        vars(copied).update(vars(self))
+        return copied
 
     @property
     def process(self) -> tuple[int, str]:

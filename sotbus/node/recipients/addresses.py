@@ -185,7 +185,7 @@ class Addresses:
             on_failed=(self.counters.failed, self.waiters.failed, show_failure),
             on_begun=receipts.first_replies.begun,
         )
-        auth = Authenticator(self._callers, router)
+        auth = Authenticator(self._callers, router, mail)
         return AgentService(
             auth,
             pipeline,

@@ -249,7 +249,8 @@ class AgentService:
         if request.re:
             re = await self._canonical(request.re, bound_s)
             request = request.replace(re=re)
-            got = partial(self.messages.got, self._auth.party(sender, caller), re)
+            party = await self._auth.party(sender, caller, bound_s, self._receipts.recent.get(re))
+            got = partial(self.messages.got, party, re)
             is_recent = re in self._receipts.recent  # so that it does no I/O
             replied_to = got() if is_recent else await in_thread(got, bound_s, self._searching)
         return Outgoing.of_send(request, sender, deadline, replied_to)
@@ -271,7 +272,7 @@ class AgentService:
 
     async def message(self, request: ops.MessageRequest, caller: Caller, bound_s: float) -> results.Receipt:
         """What became of a message: its state, and each fact that shows it."""
-        party = self._auth.party(await self._auth.sender(caller, bound_s), caller)
+        party = await self._auth.party(await self._auth.sender(caller, bound_s), caller, bound_s)
         request, deadline = (
             request.replace(id=await self._canonical(request.id, bound_s)),
             trio.current_time() + bound_s,
@@ -294,7 +295,7 @@ class AgentService:
         """The replies to a message that the caller has sent, oldest first. With ``wait_s``, wait for one."""
         if request.wait_s < 0:
             raise BadRequest("replies: 'wait_s' must not be negative")
-        party = self._auth.party(await self._auth.sender(caller, bound_s), caller)
+        party = self._auth.as_sender(await self._auth.sender(caller, bound_s))
         work = partial(self.messages.replies, party, await self._canonical(request.id, bound_s), request.after)
         look = partial(in_thread, work, bound_s, self._searching)
         found = await self._waiters.long_poll((REPLY, request.id), look, bool, request.wait_s, caller.disconnected)
@@ -302,7 +303,7 @@ class AgentService:
 
     async def first_reply(self, request: ops.FirstReplyRequest, caller: Caller, bound_s: float) -> results.FirstReply:
         """The stored line of the first reply to a message that the caller has sent. With ``wait_s``, wait for it."""
-        party = self._auth.party(await self._auth.sender(caller, bound_s), caller)
+        party = self._auth.as_sender(await self._auth.sender(caller, bound_s))
         message_id = await self._canonical(request.id, bound_s)
 
         async def look() -> str | None:
@@ -330,7 +331,7 @@ class AgentService:
         """The caller has seen to some messages. *Durability*: synced before the response."""
         deadline = trio.current_time() + bound_s
         sender = await self._auth.sender(caller, bound_s, request.child)
-        party = self._auth.party(sender, caller)
+        party = await self._auth.party(sender, caller, bound_s)
         ids = [await self._canonical(one, bound_s) for one in request.ids]
         found = await in_thread(partial(self.messages.ack, party, ids, request.note), bound_s, self._searching)
         with trio.move_on_at(min(deadline, trio.current_time() + FOLLOW_UP_S)):
@@ -341,7 +342,7 @@ class AgentService:
 
     async def thread(self, request: ops.ThreadRequest, caller: Caller, bound_s: float) -> results.Thread:
         """The lines of a thread, in pages."""
-        party = self._auth.party(await self._auth.sender(caller, bound_s), caller)
+        party = await self._auth.party(await self._auth.sender(caller, bound_s), caller, bound_s)
         work = partial(self.messages.thread, party, await self._canonical(request.id, bound_s), request.skip)
         return await in_thread(work, bound_s, self._searching)
 

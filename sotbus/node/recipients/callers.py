@@ -117,15 +117,33 @@ class Callers:
             service = None if sessions else self._services.held_by(process_id)
             if (sessions or service) and not self.processes.runs(process_id):
                 raise Unattested(f"the session's process {process.pid} has exited")
-            if any(one.shared and one.harness for one in sessions):
-                return self._conversation(family, process_id, sessions)
             if sessions:
-                return next((one for one in sessions if family.said == f"@{one.handle}"), sessions[-1])
+                return self._pick(family, process_id)
             if service is not None:
                 return service
             if process in family.harnesses:
                 raise Unattested(f"{process.harness} (process {process.pid}) is not registered")
         raise Unattested("none of its ancestor processes is registered")
+
+    def session(self, family: Family) -> Known | None:
+        """Return the session that a caller runs in, even if a service that the session started owns the call."""
+        try:
+            owner = self.owner(family)
+            if isinstance(owner, str):
+                at = next((at for at, process in enumerate(family.session) if self._instances.run_by(process)), None)
+                return None if at is None else self._pick(family, family.ids[at])
+        except Unattested:
+            return None
+        return owner
+
+    def _pick(self, family: Family, process: ProcessId) -> Known:
+        """Choose the caller's among the sessions that a process runs. *Errors*: Unattested."""
+        sessions = self._instances.run_by(process)
+        if not sessions:
+            raise Unattested(f"the session of process {process.pid} has ended")
+        if any(one.shared and one.harness for one in sessions):
+            return self._conversation(family, process, sessions)
+        return next((one for one in sessions if family.said == f"@{one.handle}"), sessions[-1])
 
     def conversation(self, family: Family, process: ProcessId, harness: str) -> str:
         """The conversation that a call belongs to; for a subagent with an ID of its own, its parent's."""

@@ -49,7 +49,12 @@ class Reconciler:
         self._mutex = threading.Lock()
         self._applied: dict[str, tuple[int, int, int]] = {}
         self._latest: dict[tuple[str, ProcessId | None], tuple[str, Record]] = {}
+        self._joined: dict[tuple[str, ProcessId | None], tuple[str, ...]] = {}
         self._listed_at = 0.0
+
+    def joined_handles(self, session: Known) -> tuple[str, ...]:
+        """Return the handles in all records of a session, lost ones too: a terminal has a record for each project."""
+        return self._joined.get((str(session.instance), session.process), ())
 
     def cached(self, session: Known) -> Record | None:
         """A session's record as of the last pass. No I/O."""
@@ -92,6 +97,7 @@ class Reconciler:
             by_age = sorted(before.items(), key=lambda item: item[1][1].since)
             wanted |= set({path: key for key, (path, _) in by_age}.values())
             self._latest = {key: one for key, one in before.items() if one[0] in self._applied and key in wanted}
+            self._joined = {key: handles for key, handles in self._joined.items() if key in self._latest}
             self.version += len(before) - len(self._latest)
         self._hand_over.retry()
         self._listed_at = changed_at if self._client.clock() - changed_at > QUIET_S else 0.0
@@ -145,7 +151,9 @@ class Reconciler:
         with self._mutex:
             version, record = _version(path), records.read(path)
             if record is not None:
-                self._latest[record.instance, _process(record)] = path, record
+                key = record.instance, _process(record)
+                self._latest[key] = path, record
+                self._joined[key] = tuple(dict.fromkeys((*self._joined.get(key, ()), *record.handles.values())))
                 self.version += 1
                 self._apply(record)
             self._applied[path] = version

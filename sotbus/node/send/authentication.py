@@ -8,20 +8,24 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from sotbus.comm.service_claims import SERVICE_VARIABLE
+from sotbus.comm.session.conversation import environ_at_start
 from sotbus.errors import BadRequest, Refused
 from sotbus.node.messages.messages import Party
 from sotbus.node.operation import in_thread
 from sotbus.node.recipients.callers import Family, Unattested, family_of
 from sotbus.node.send.sender import SAID, TOOL, Sender, sender_of
-from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE
+from sotbus.resolve.local import SERVICE, SUBAGENT
 from sotbus.text import quoted
 
 if TYPE_CHECKING:
     from sotbus.machine.process_id import ProcessId
+    from sotbus.node.messages.lines import Indexed
     from sotbus.node.operation import Caller
     from sotbus.node.recipients.callers import Callers
     from sotbus.node.recipients.instances import Known
     from sotbus.node.send.routing import Router
+    from sotbus.node.wake.mail import SessionMail
 
 THREADS = 8
 """Threads that may inspect processes at a time."""
@@ -30,24 +34,47 @@ THREADS = 8
 class Authenticator:
     """Identifies callers by their processes. HTTP does so by a token, and a link by its transport."""
 
-    def __init__(self, callers: Callers, router: Router) -> None:
+    def __init__(self, callers: Callers, router: Router, mail: SessionMail) -> None:
+        self._mail = mail
         self.callers = callers
         self._router = router
         self._recipients = router.recipients
         self._children = router.recipients.children
         self._threads = trio.CapacityLimiter(THREADS)
 
-    def party(self, sender: Sender, caller: Caller) -> Party:
-        """Whoever has a message, with its mailboxes: a session has those of its handle and its services too."""
-        mailboxes = {(sender.kind, str(sender.recipient))}
-        if sender.kind == SERVICE:
-            mailboxes = {(SERVICE, str(sender.recipient).lower())}
-        elif sender.kind == INSTANCE:
-            held = map(self._recipients.services.held_by, self.family(caller).session)
-            mailboxes |= {(SERVICE, name.lower()) for name in held if name}
-            if sender.handle:
-                mailboxes.add((HANDLE, sender.handle))
-        return Party(str(sender.recipient), self._recipients.node, frozenset(mailboxes))
+    def as_sender(self, sender: Sender) -> Party:
+        """Return the party for requests about the messages that it has sent. No I/O."""
+        return Party(str(sender.recipient), self._recipients.node, frozenset())
+
+    async def party(self, sender: Sender, caller: Caller, bound_s: float, likely: Indexed | None = None) -> Party:
+        """Return the party for requests about the messages that it has sent or received.
+
+        :param likely: the only message in question. No file is read if its mailbox is known to be the caller's.
+        """
+        name, node = str(sender.recipient), self._recipients.node
+        own = {(sender.kind, name.lower() if sender.kind == SERVICE else name)}
+        if caller.sender is not None or sender.kind == SUBAGENT or (likely and (likely.kind, likely.mailbox) in own):
+            return Party(name, node, frozenset(own))
+        family, deadline = self.family(caller), trio.current_time() + bound_s
+        session = self.callers.session(family)
+        if likely and session:
+            known = self._mail.keys(session, (await self._router.snapshot(deadline)).folder.agents)
+            if (likely.kind, likely.mailbox) in known:
+                return Party(name, node, frozenset(known))
+        agents = (await self._router.snapshot(deadline, since=trio.current_time())).folder.agents
+
+        def list_current() -> frozenset[tuple[str, str]]:
+            keys = self._mail.current_keys(session, agents) if session else []
+            return frozenset((*own, *keys, *((SERVICE, service) for service in self._services_around(family, session))))
+
+        return Party(name, node, await in_thread(list_current, bound_s, self._threads))
+
+    def _services_around(self, family: Family, session: Known | None) -> list[str]:
+        """List the services that a caller runs in, apart from those that its session has registered."""
+        held_by = self._recipients.services.all_held_by
+        near = [process for process in family.session if not session or process != session.process]
+        running = environ_at_start(family.caller.pid, self.callers.processes.proc).get(SERVICE_VARIABLE, "").lower()
+        return [name for process in family.ids for name in held_by(process) if process in near or name == running]
 
     async def sender(self, caller: Caller, bound_s: float, child: str = "", tool: str = "") -> Sender:
         """The session that calls, or its subagent.

@@ -4,22 +4,23 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from itertools import starmap
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from sotbus.comm.own_mail import Mailbox
 from sotbus.comm.registry import entry_of, text_of
+from sotbus.comm.session.mailboxes import is_entry_of, list_mailboxes
+from sotbus.comm.session.record import Record
 from sotbus.errors import SotbusError
 from sotbus.node.wake.backlog import Backlog, backlog_of
-from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE
+from sotbus.resolve.local import INSTANCE
 from sotbus.wire import message
 
 if TYPE_CHECKING:
     from sotbus.comm.client import Client
-    from sotbus.comm.session.record import Record
     from sotbus.node.recipients.instances import Known
     from sotbus.node.recipients.reconciler import Reconciler
     from sotbus.node.recipients.services import Services
@@ -58,13 +59,36 @@ class SessionMail:
         """As :meth:`record`, up to a few seconds old. No I/O."""
         return self._reconciler.cached(session)
 
-    def mailboxes(self, session: Known) -> list[Mailbox]:
-        """A session's mailboxes, also those of handles that it may have lost (:func:`holds`). No I/O."""
-        return list(starmap(Mailbox, self._keys(session)))
+    def mailboxes(self, session: Known, agents: Mapping[str, Any] | None = None) -> list[Mailbox]:
+        """Return a session's mailboxes. No I/O.
+
+        :param agents: the registry's entries. Without them, handles that the session has lost are included.
+        """
+        return [Mailbox(self.clients[kind], key) for kind, key in self.keys(session, agents)]
 
     def paths(self, session: Known) -> tuple[str, ...]:
-        """The paths of a session's mailboxes. No I/O."""
-        return tuple(client.folder.inbox(key) for client, key in self._keys(session))
+        """Return the paths of the mailboxes that a session has or had. No I/O."""
+        return tuple(self.clients[kind].folder.inbox(key) for kind, key in self.keys(session, None))
+
+    def keys(self, session: Known, agents: Mapping[str, Any] | None) -> list[tuple[str, str]]:
+        """Return the kind and key of each of :meth:`mailboxes`, by the record of the last pass. No I/O."""
+        return self._list(session, self.last_record(session), self._reconciler.joined_handles(session), agents)
+
+    def current_keys(self, session: Known, agents: Mapping[str, Any]) -> list[tuple[str, str]]:
+        """Like :meth:`keys`, but read the record again and search the registry, to find what has just been joined."""
+        name = str(session.instance)
+        listed = [handle for handle in agents if text_of(entry_of(agents, handle), "instance") == name]
+        return self._list(session, self.record(session), listed, agents)
+
+    def _list(
+        self, session: Known, record: Record | None, handles: Iterable[str], agents: Mapping[str, Any] | None
+    ) -> list[tuple[str, str]]:
+        if record is None or record.instance != str(session.instance):
+            record = _describe(session)
+        held = self._services.all_held_by(session.process)
+        services = [name for name in held if not session.shared or name in record.services]
+        find_entry = None if agents is None else partial(entry_of, agents)
+        return list_mailboxes(record, (session.handle, *handles), services, find_entry)
 
     def version(self) -> object:
         """Return a value that changes whenever :meth:`paths` may have another result for the same session."""
@@ -82,8 +106,7 @@ class SessionMail:
 
         *Errors*: SotbusError where a mailbox cannot be read.
         """
-        boxes = [box for box in self.mailboxes(session) if box.owner is None or holds(session, box.owner, agents)]
-        found = {box.name: self._backlog(box) for box in boxes}
+        found = {box.name: self._backlog(box) for box in self.mailboxes(session, agents)}
         now = message.stamp(self.clients[INSTANCE].clock())
         if not any(one.asks(now) for one in found.values()):
             return None
@@ -97,26 +120,22 @@ class SessionMail:
             raise SotbusError(f"cannot read the mailbox ({error.strerror}): {box.path}") from error
         return found
 
-    def _keys(self, session: Known) -> list[tuple[Client, str]]:
-        clients, record = self.clients, self._reconciler.cached(session)
-        keys = [(clients[HANDLE], session.handle)] if session.handle else []
-        keys.append((clients[INSTANCE], str(session.instance)))
-        if record is not None:
-            keys += [(clients[HANDLE], handle) for handle in record.handles.values() if handle != session.handle]
-            keys += [(clients[INSTANCE], record.former)] if record.former else []
-        for name in self._services.all_held_by(session.process):
-            if not session.shared or (record and name in record.services):
-                keys.append((clients[SERVICE], name))
-        return keys
+
+def _describe(session: Known) -> Record:
+    """Build a record from the node's own knowledge, for a session that has none."""
+    record = Record()
+    record.instance, record.harness = str(session.instance), session.harness
+    record.handles = record.left = {session.cwd: session.handle}  # it may have left, so only the registry counts
+    if session.process:
+        record.pid, record.start = session.process[:2]
+    record.native = session.conversation if session.shared else ""
+    return record
 
 
 def holds(session: Known, handle: str, agents: Mapping[str, Any]) -> bool:
-    """Whether a handle is listed, and not as another session's."""
+    """Check whether the registry lists a handle as a session's."""
     entry = entry_of(agents, handle)
-    if entry is None or text_of(entry, "instance") in ("", str(session.instance)):
-        return entry is not None
-    # After a /clear on a full disk, the entry still has the process's previous ID.
-    return bool(session.harness and session.process and session.process[:2] == (entry.get("pid"), entry.get("start")))
+    return entry is not None and is_entry_of(_describe(session), entry)
 
 
 def request_notice(record: Record, waiting: Waiting) -> None:

@@ -1,0 +1,58 @@
+"""The list of a session's mailboxes, which its reader, the wake loop and the authenticator all use. No I/O.
+
+A session reads, is woken for, and may answer the mail of the same mailboxes.
+"""
+
+from __future__ import annotations
+
+from sotbus.comm.registry import text_of
+from sotbus.comm.session.session import same_process
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+    from typing import Any
+
+    from sotbus.comm.session.record import Record
+
+HANDLE, INSTANCE, SERVICE = "handle", "instance", "service"
+"""The kinds of mailbox, which are named after their recipients."""
+
+
+def list_mailboxes(
+    record: Record,
+    handles: Iterable[str],
+    services: Iterable[str],
+    find_entry: Callable[[str], Mapping[str, Any] | None] | None,
+) -> list[tuple[str, str]]:
+    """Return the kind and key of each mailbox of a session: its handles first, then its IDs, then its services.
+
+    :param handles: handles that may be the session's although its record lacks them. They come first.
+    :param services: the names whose claim the session has now.
+    :param find_entry: looks a handle up in the registry. Without it, handles that the session has lost are included.
+    """
+    candidates = filter(None, dict.fromkeys((*handles, *record.handles.values())))
+    return [
+        *((HANDLE, name) for name in candidates if find_entry is None or _has_handle(record, name, find_entry(name))),
+        *((INSTANCE, name) for name in (record.instance, record.former) if name and "/" not in name),
+        *((SERVICE, name) for name in sorted({name.lower() for name in services}) if "/" not in name),
+    ]
+
+
+def _has_handle(record: Record, handle: str, entry: Mapping[str, Any] | None) -> bool:
+    if entry is not None:
+        return is_entry_of(record, entry)
+    # The entry was pruned or removed by another session. As in sot-comm, the self file still names the inbox.
+    return not record.ended and any(name == handle != record.left.get(root) for root, name in record.handles.items())
+
+
+def is_entry_of(record: Record, entry: Mapping[str, Any]) -> bool:
+    """Check whether a registry entry belongs to a session."""
+    instance = text_of(entry, "instance")
+    if not instance and "slot" not in entry:  # another sot-comm program wrote it, and named only the project
+        return text_of(entry, "root") in ("", *record.handles)
+    if instance and instance == record.instance:
+        return True
+    # After a /clear on a full disk, the entry still has the process's previous ID.
+    is_same_conversation = text_of(entry, "conversation") == record.native
+    return bool(record.harness) and is_same_conversation and same_process(entry, record.process)
