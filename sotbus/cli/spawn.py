@@ -6,7 +6,7 @@ import os
 from argparse import Namespace
 
 from sotbus.cli import output
-from sotbus.cli.context import open_client
+from sotbus.cli.context import open_client, sending_child
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm import own_daemon
 from sotbus.comm.client import Client
@@ -41,7 +41,7 @@ def run_spawn(given: Namespace) -> int:
     try:
         spawn.announce(given.name)
         if given.task is not None:
-            spawn.give_task(given.task)
+            spawn.give_task(given.task, sending_child(client, None) or "")
         _start(client, spawn, program, given.command, folder, has_task=given.task is not None)
     except BaseException:
         spawn.undo()

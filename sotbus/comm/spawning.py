@@ -10,18 +10,21 @@ import os
 from contextlib import suppress
 
 from sotbus.comm import cursor, reading
+from sotbus.comm.addresses import register_session
 from sotbus.comm.folder import make_folder, remove_quietly, replace_file
 from sotbus.comm.inbox import Inbox
+from sotbus.comm.own_daemon import node_of
 from sotbus.comm.registry import entry_of, text_of
 from sotbus.comm.sending import Outbox
 from sotbus.comm.session import handles, self_file
 from sotbus.comm.session.claim import check_spelling, forget_unborn, other_spelling
 from sotbus.comm.session.self_file import SelfFile
 from sotbus.comm.session.session import SPAWNING
-from sotbus.errors import GateRefused, NotHere, NotJoined, SlotTaken, SotbusError
+from sotbus.errors import GateRefused, NeedsNode, NotHere, NotJoined, SlotTaken, SotbusError
 from sotbus.machine.processes import is_alive
 from sotbus.wire import message
 from sotbus.wire.message import stamp
+from sotbus.wire.operations import SendRequest
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -35,7 +38,7 @@ IDENTITY_VARIABLES = ("SOT_WORKSPACE_ID", "SOT_COMM_NAME", "SOT_COMM_EXPERTISE",
 """Variables that identify the caller's session. A spawned session must not inherit them."""
 
 ANONYMOUS = "sotbus-spawn"
-"""The sender of a task whose caller has not joined."""
+"""The sender of a task without an ID whose caller has not joined."""
 
 
 class Spawn:
@@ -101,12 +104,38 @@ class Spawn:
         self_file.write(self.self_file, SelfFile(self.handle, project.repo, project.root))
         return self.handle
 
-    def give_task(self, text: str) -> None:
-        """File the session's first message. *Errors*: as of :meth:`Outbox.send`; GateRefused, OSError."""
+    def give_task(self, text: str, child: str = "") -> None:
+        """File the session's first message, with an ID if a node can attest the caller.
+
+        :param child: the subagent that sends it.
+
+        *Errors*: those of :meth:`Outbox.send`; GateRefused, OSError.
+        """
         outbox = TaskOutbox(self._client)
+        message.check_text(text, self._client.settings.max_text_bytes)
         self._task = digest(outbox.sender.handle, text)
         self.record(0, "")  # first, so that the task can be withdrawn even if this process is killed
-        outbox.send(self.handle, text)
+        try:
+            self._send_through_node(text, child)
+        except SotbusError as error:
+            if error.outcome_unknown:
+                raise
+            if not isinstance(error, NeedsNode):
+                self._client.notify(f"note: the task has no ID, so it cannot be answered with 'reply': {error}")
+            outbox.send(self.handle, text)
+
+    def _send_through_node(self, text: str, child: str) -> None:
+        """Send the task as the calling session. One without an address gets one, so that a reply can reach it."""
+        node, request = node_of(self._client), SendRequest(f"@{self.handle}", text, child=child)
+        try:
+            sent = node.call(request)
+        except SotbusError as error:
+            if not getattr(error, "unattested", False):
+                raise
+            register_session(self._client)
+            sent = node.call(request)
+        self._task = digest(None, sent.id)
+        self.record(0, "")
 
     def has_joined(self) -> bool:
         """Whether the session has replaced its provisional entry. *Errors*: RegistryUnreadable."""
@@ -215,8 +244,15 @@ class TaskOutbox(Outbox):
 
 
 def digest(sender: object, text: object) -> str:
-    """Identify a task without storing its text a second time."""
+    """Identify a task without storing its text a second time: by its sender and text, or by None and its ID."""
     return hashlib.sha256(ascii((sender, text)).encode()).hexdigest()
+
+
+def _is_task(line: bytes, task: str) -> bool:
+    value = message.parse(line) or {}
+    more = value.get("sotbus")
+    message_id = more.get("id") if isinstance(more, dict) else None
+    return task in (digest(value.get("from"), value.get("msg")), digest(None, message_id))
 
 
 def withdraw(client: Client, handle: str, task: str) -> None:
@@ -228,10 +264,9 @@ def withdraw(client: Client, handle: str, task: str) -> None:
     """
     seen = reading.look_at(client, handle, client.notify)
     lines = seen.lines
-    digests = [digest(one.get("from"), one.get("msg")) if one else "" for one in map(message.parse, lines)]
-    if task not in digests:
+    at = next((at for at, line in enumerate(lines) if _is_task(line, task)), None)
+    if at is None:
         return
-    at = digests.index(task)
     if at == 0:
         replace_file(client.folder.cursor(handle), cursor.written_form(seen.offset + 1, lines[0]))
         return

@@ -9,9 +9,13 @@ from harness.terminal import wait_until
 
 
 def spawn(box, *arguments):
-    """Return the exit status and output. The tmux server does not have the caller's variable ``CALLER``."""
+    """Return the exit status and output. The tmux server does not have the caller's variable ``CALLER``.
+
+    The pane then runs each line that is typed into it as a sotbus command.
+    """
     output, status = (box.home.path / unique(name) for name in ("output", "status"))
-    script = f"CALLER=inherited sotbus spawn {shlex.join(arguments)} > {output} 2>&1; echo $? > {status}; read line"
+    script = f"CALLER=inherited sotbus spawn {shlex.join(arguments)} > {output} 2>&1; echo $? > {status}; "
+    script += "while read command; do sotbus $command; done"
     box.terminal("sh", "-c", script, in_tmux=True)
     code = wait_until(lambda: status.exists() and status.read_text(), "spawn returns")
     print(output.read_text())
@@ -35,9 +39,15 @@ def spawn_task(box, kind):
     agent = spawn_worker(box, kind, task)
     if kind is Codex:
         assert agent.request.offers(agent.tools) or task in agent.request.text(), "the first turn cannot read its task"
-    assert task in agent.read_mail()
+    mail, answer = agent.read_mail(), unique("answer")
+    assert task in mail
+    agent.tool("reply", id=re.search(r"\b[0-9A-Z]{26}\b", mail)[0], text=answer)
     assert "inherited" in agent.call_approved({"run": "printenv CALLER"})
     agent.end_turn()
+    agent.terminal.next_window()
+    agent.terminal.enter("poll")
+    agent.terminal.expect(answer)
+    agent.terminal.next_window()
     agent.check_wake()
     box.sotbus("despawn", "worker")
     wait_until(lambda: box.live_handles() == {other.handle}, "the worker leaves")

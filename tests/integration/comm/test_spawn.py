@@ -61,6 +61,15 @@ def boss(world: World) -> Iterator[Spawner]:
     end_server(made.socket)
 
 
+@pytest.fixture
+def served_boss(nodes):
+    require_tool("tmux", "tmux")
+    nodes.serve()
+    made = Spawner(nodes)
+    yield made
+    end_server(made.socket)
+
+
 def test_a_session_has_its_handle_and_its_task_before_it_runs_and_is_ended_with_its_window(boss: Spawner) -> None:
     done = boss("spawn", str(boss.api), "--name", "helper", "--task", "review it", "--", *CHILD)
     assert (done.returncode, done.stdout) == (0, f"Started @helper in {boss.api}.\n"), done.stderr
@@ -170,6 +179,26 @@ def test_a_terminal_that_has_not_joined_can_give_a_task(boss):
     until((boss.api / "ready").exists)
     assert "[sotbus-spawn:boss] review it" in (boss.api / "polled").read_text()
     assert list(entries(boss.world)) == ["api-vm"]
+
+
+@pytest.mark.parametrize("has_joined", [True, False])
+def test_the_reply_to_a_task_reaches_the_spawner(served_boss, has_joined):
+    boss = served_boss
+    if not has_joined:
+        boss("leave")
+        boss("release")
+    answer = f"""{SOTBUS} reply $({SOTBUS} poll | sed -E 's/.*, id (\\w+)].*/\\1/') finished"""
+    child = ["sh", "-c", f"{SOTBUS} join; {answer} >replied 2>&1; echo >ready; exec sleep 600"]
+    assert boss("spawn", str(boss.api), "--task", "review it", "--", *child).stderr == ""
+    until((boss.api / "ready").exists)
+    assert (boss.api / "replied").read_text().startswith("delivered")
+    assert boss("poll").stdout.endswith("] finished\n")
+
+
+def test_a_task_with_an_id_is_withdrawn_if_the_program_fails(served_boss):
+    assert served_boss("spawn", str(served_boss.api), "--name", "helper", "--task", "x", "--", "false").returncode == 1
+    assert ", id " in served_boss("log", "helper").stdout
+    assert unread(served_boss.world, "helper") == []
 
 
 @pytest.mark.parametrize(("status", "expected"), [(0, (0, True)), (3, (1, False))])
