@@ -24,7 +24,7 @@ import trio
 from sotbus.bus.mail import Mail
 from sotbus.bus.program import client_maker
 from sotbus.bus.values import Agent, Message, MessageReceipt, Recipient, Replies, Sent, agent_of, message_of
-from sotbus.bus.workers import Reader, Sender, keep_live
+from sotbus.bus.workers import Reader, Sender, keep_live, mark_shown
 from sotbus.client.kept import KeptConnections, ReplyWaits
 from sotbus.comm import addresses, own_daemon
 from sotbus.comm.own_mail import Mailboxes, mailboxes, merged
@@ -273,7 +273,8 @@ class Bus(Replies):
     async def ask(self, address: str, text: str, wait_s: float = math.inf) -> Message | None:
         """Send a message and return the first reply; None if there is none within ``wait_s`` seconds.
 
-        It needs the node, even for ``@handle``. The reply is also ordinary mail, for :meth:`poll` or :meth:`messages`.
+        It needs the node, even for ``@handle``. :meth:`poll` and :meth:`messages` return the reply too, with
+        ``unread`` false. It no longer wakes the session or counts as unread.
 
         *Errors*: as :meth:`send`.
         *Cancellation*: a message that was sent stays sent, and its reply arrives in the mailbox.
@@ -284,7 +285,11 @@ class Bus(Replies):
         sent = await self._send(SendRequest(address, text))
         line = await self._replies.first(sent.id, wait_s)
         reply = message_of(line.encode(), "") if line else None
-        return reply and replace(reply, bus=self)
+        if reply is None:
+            return None
+        with suppress(SotbusError):  # it stays unread
+            await self._read_worker.run(partial(mark_shown, self._boxes, reply))
+        return replace(reply, bus=self)
 
     async def reply(self, message: Message, text: str) -> Sent:
         """Reply to the session that sent a message, or to the sender's handle if the message has no ID.

@@ -59,7 +59,8 @@ class Message:
 
     ``sender`` and ``to`` are handles without the ``@``; ``to`` is empty in a copy of a broadcast. ``ts`` is the
     sender's clock, UTC to the second. ``unread`` says whether it counts as unread mail: sent to this handle by
-    another one. ``raw`` is the whole stored object, including any extra fields.
+    another one, and not a reply that ``ask`` has already returned. ``raw`` is the whole stored object, including any
+    extra fields.
     """
 
     sender: str

@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import time
 from collections import deque
+from dataclasses import replace
+from itertools import takewhile
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.bus.values import Message, Sent, message_of
-from sotbus.comm import cursor, reading
+from sotbus.comm import cursor, reading, shown_replies
 from sotbus.comm.child_mail import child_mailboxes
 from sotbus.comm.cursor import Cursor
 from sotbus.comm.lock.manager_record import RECENT_S
@@ -25,7 +27,7 @@ from sotbus.files import is_there
 from sotbus.wire import message
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
     from sotbus.comm.client import Client
     from sotbus.comm.own_mail import Mailbox
@@ -134,7 +136,7 @@ class Reader:
         """What is new. *Errors*: NotJoined, InboxBusy, SotbusError; the cursor does not move."""
         self._check_owner()
         seen = self._mailbox.read(self.client.notify)
-        return seen, [shown for line in seen.lines if (shown := message_of(line, self.key)) is not None]
+        return seen, [shown for line in seen.lines if (shown := _message_in(seen, line, self.key)) is not None]
 
     def advance(self, seen: Snapshot) -> None:
         """Move the cursor past a snapshot. *Errors*: SotbusError: its messages will be shown again."""
@@ -160,7 +162,7 @@ class Reader:
         if (is_absent or (now is not None and now == self._read_whole)) and self._mailbox.is_ours():
             return
         seen = self._mailbox.read(self.client.notify)
-        self.queue = deque(parts(seen, self.key))
+        self.queue = deque(parts(seen, self.key, again=True))
         if not self.queue:
             self.advance(seen)  # lines that nobody is ever shown
         self._read_whole = now if now is not None and now.size == seen.end else None
@@ -186,8 +188,16 @@ def _is_absent(path: str) -> bool:
         return False
 
 
-def parts(seen: Snapshot, handle: str) -> Iterator[Part]:
-    """A snapshot's messages, one by one. Lines that are not shown go with the message before them, or the first."""
+def _message_in(seen: Snapshot, line: bytes, handle: str) -> Message | None:
+    found = message_of(line, handle)
+    return replace(found, unread=False) if found and seen.was_shown(line) else found
+
+
+def parts(seen: Snapshot, handle: str, *, again: bool = False) -> Iterator[Part]:
+    """A snapshot's messages, one by one. Lines that are not shown go with the message before them, or the first.
+
+    :param again: include the replies that ``ask`` has shown.
+    """
     shown: Message | None = None
     group: list[bytes] = []
     begin = Position(seen.offset, seen.start)
@@ -196,13 +206,13 @@ def parts(seen: Snapshot, handle: str) -> Iterator[Part]:
     def part(last: Message) -> Part:
         nonlocal begin, before
         piece = Snapshot(begin, b"".join(line + b"\n" for line in group))
-        piece.cursor, piece.inode = before, seen.inode
+        piece.cursor, piece.inode, piece.marks = before, seen.inode, seen.marks
         begin = Position(piece.total, piece.end, piece.last)
         before = Cursor(piece.total, cursor.cksum(piece.last), "")
         return Part(last, piece)
 
     for line in seen.each_line():
-        found = message_of(line, handle)
+        found = _message_in(seen, line, handle) if again or not seen.was_shown(line) else None
         if found is not None:
             if shown is not None:
                 yield part(shown)
@@ -213,15 +223,27 @@ def parts(seen: Snapshot, handle: str) -> Iterator[Part]:
         yield part(shown)
 
 
+def mark_shown(boxes: Iterable[Mailbox], reply: Message) -> Mailbox | None:
+    """Mark a reply that ``ask`` has shown, and return the mailbox that has it. *Errors*: SotbusError."""
+    box = next((box for box in boxes if box.owner is None and box.key == reply.to and reply.id), None)
+    if box is not None:
+        shown_replies.add(box.client.folder, box.key, reply.id, reply.ts)
+    return box
+
+
 def pass_over(client: Client, line: str, child: str = "") -> None:
-    """Move the cursor past a reply that was shown, if it is the next line of its mailbox. *Errors*: SotbusError."""
-    shown = message_of(line.encode(), "")
-    if shown is None or not shown.id:
+    """Keep a poll from showing a reply again. The cursor passes it unless unread mail precedes it.
+
+    *Errors*: SotbusError.
+    """
+    reply = message_of(line.encode(), "")
+    if reply is None:
         return
-    for box in child_mailboxes(client, child) if child else own_mailboxes(client):
-        part = next(parts(box.read(client.notify), box.key), None)
-        if part is not None and part.message.id == shown.id:
-            reading.advance(box.client, box.key, part.seen)
+    box = mark_shown(child_mailboxes(client, child) if child else own_mailboxes(client), reply)
+    if box is not None:
+        seen = box.read(client.notify)
+        if lines := list(takewhile(lambda line: not line or seen.was_shown(line), seen.each_line())):
+            reading.advance(box.client, box.key, seen.head(lines))
 
 
 class Follower:

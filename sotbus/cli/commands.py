@@ -482,7 +482,8 @@ def _reply(parser: Parser) -> None:
 @command(EVERYDAY, "poll", "read new messages")
 def _poll(parser: Parser) -> None:
     parser.describe(
-        "Show new messages, oldest first, and mark them as read.",
+        "Show new messages, oldest first, and mark them as read. In a coding agent's session, the text is limited to "
+        "16,000 bytes: further messages stay unread, and a longer message is shown in parts.",
         "  sotbus poll                show new mail\n"
         "  sotbus poll --wait 1m      wait up to a minute if there is none\n"
         "  sotbus poll --json | jq    print one JSON object per message\n\n"
@@ -490,6 +491,7 @@ def _poll(parser: Parser) -> None:
     )
     _add_wait(parser)
     parser.flag("--ack", "acknowledge the messages shown")
+    parser.add("--rest", "show this part of a long message; the previous part names it", metavar="PART")
     _add_form(parser)
 
 

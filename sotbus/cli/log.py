@@ -92,11 +92,11 @@ def _last(histories: Sequence[History], count: int, wanted: Wanted) -> list[Show
 
 
 def _all_of(history: History) -> Iterator[Shown]:
-    for new, start, end in ((False, 0, history.new_from), (True, history.new_from, history.end)):
+    for start, end in ((0, history.new_from), (history.new_from, history.end)):
         for line in history.forwards(start, end):
             value = message.parse(line)
             if value is not None:
-                yield history.handle, new, line, value
+                yield history.handle, history.is_new(start, line), line, value
 
 
 def _last_of(history: History, count: int, wanted: Wanted) -> list[Shown]:
@@ -104,7 +104,7 @@ def _last_of(history: History, count: int, wanted: Wanted) -> list[Shown]:
     for start, line in history.backwards():
         value = message.parse(line) if line else None
         if value is not None and wanted(value):
-            found.append((history.handle, start >= history.new_from, line, value))
+            found.append((history.handle, history.is_new(start, line), line, value))
             if len(found) == count:
                 break
     return found[::-1]

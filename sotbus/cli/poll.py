@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import gc
 
-from sotbus.cli import messages, output
+from sotbus.cli import messages, output, poll_page
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
-from sotbus.comm.own_mail import Mailboxes, in_order, own_mailboxes
+from sotbus.comm.own_mail import Mailboxes, in_order, note_unfinished_read, own_mailboxes
 from sotbus.comm.sending import touch
 from sotbus.config.nicknames import Nicknames
-from sotbus.errors import EX_TRY_AGAIN, InboxBusy, Refused, SotbusError
+from sotbus.errors import EX_TRY_AGAIN, InboxBusy, Refused, SotbusError, UsageError
 from sotbus.lean_json import dumps
 from sotbus.wire import message, plain_lines
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
+    from typing import Any
 
     from sotbus.comm.client import Client
 
@@ -24,11 +25,29 @@ if TYPE_CHECKING:
 def run_poll(given: Namespace) -> int:
     """Show what is new, then move the cursor: never the other way round."""
     client = open_client()
+    if given.rest is not None:
+        return _show_rest(client, given)
     if client.session.subagent:
         return _show_subagent(client, client.session.subagent, given)
     boxes = own_mailboxes(client, adopt=True, waits=given.wait is not None)
     client.folder.ensure()
     return show(client, boxes, given)
+
+
+def _show_rest(client: Client, given: Namespace) -> int:
+    """Print the next part of a long text. No cursor moves."""
+    from sotbus.bus.long_texts import find_rest
+
+    if given.json or given.ack or given.wait is not None:
+        raise UsageError("sotbus poll: --rest cannot be combined with --json, --ack or --wait")
+    render = _renderer(client, given, messages.Ages(client.clock()))
+    output.out(poll_page.render_part(*find_rest(client, given.rest), render))
+    return 0
+
+
+def _renderer(client: Client, given: Namespace, ages: messages.Ages) -> poll_page.Render:
+    nickname = Nicknames(client).of
+    return lambda value: messages.as_text(value, given.raw, ages, nickname)
 
 
 def run_inbox(given: Namespace) -> int:
@@ -74,12 +93,22 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
             f"note: the mailbox of @{boxes[0].key} has fewer lines than were read from it, so it was truncated or "
             "replaced; showing all of it. To free space, use 'sotbus prune' instead"
         )
-    number = passed_over = 0
-    ages, expired, nickname = messages.Ages(client.clock()), [], Nicknames(client).of
+    number = passed_over = remaining = 0
+    ages, expired = messages.Ages(client.clock()), []
+    render = _renderer(client, given, ages)
+    is_bounded = bool(client.session.harness) and not (given.json or given.script)
+    if is_bounded:
+        several, remaining = poll_page.first_page(several, render)
+
+    def text_of(line: bytes, value: dict[str, Any]) -> str:
+        if given.json:
+            return messages.as_json(line)
+        return poll_page.fit(line, value, render) if is_bounded else render(value)
+
     seen_to: list[str] = []
     mark = (lambda _ts: b"") if given.script or given.raw else ages.mark
     for block in in_order(several):
-        for run, is_plain in plain_lines.runs(block):
+        for run, is_plain in [(block, False)] if is_bounded else plain_lines.runs(block):
             if is_plain:
                 output.out_lines(run if given.json else plain_lines.as_text(run, mark))
                 number += run.count(b"\n")
@@ -90,7 +119,7 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
                     passed_over += message.is_strange(line)
                 else:
                     number += 1
-                    shown = messages.as_json(line) if given.json else messages.as_text(value, given.raw, ages, nickname)
+                    shown = text_of(line, value)
                     seen_to += messages.ids_of(value)
                     if message.is_expired(value, ages.now):
                         expired.append(shown)  # nobody is to take it for news
@@ -100,6 +129,9 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
         output.out(shown)
     if number == 0 and not given.json:
         output.out("No new messages.")
+    if remaining:
+        again = "'sotbus poll'" if given.subcommand == "poll" else "the same command"
+        output.out(f"note: {remaining} more message{'s are' if remaining > 1 else ' is'} waiting; run {again} again")
     if passed_over:
         output.err(
             f"note: skipped {passed_over} invalid line{'s' if passed_over > 1 else ''} (not a JSON object) in "
@@ -107,6 +139,8 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
         )
     output.flush()
     boxes.advance(several)
+    if remaining and given.subcommand == "poll" and not client.session.subagent:
+        note_unfinished_read(client)
     try:
         if seen_to and getattr(given, "ack", False):
             _acknowledge(client, seen_to)

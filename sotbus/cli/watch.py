@@ -15,7 +15,7 @@ import trio
 
 from sotbus.bus.bus import HEARTBEAT_S
 from sotbus.bus.mail import IDLE_S, follow, read_when_free, worker_of
-from sotbus.bus.workers import Reader, keep_live
+from sotbus.bus.workers import Reader, keep_live, parts
 from sotbus.cli import messages, output
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
@@ -125,7 +125,7 @@ async def wait_for_mail(boxes: Sequence[Mailbox], wait_s: float = math.inf) -> l
                     while True:
                         await watch.wait()
                         read = [await read_when_free(worker, client, one.key, one.read) for one in readers]
-                        if any(messages for _, messages in read):
+                        if any(next(parts(seen, ""), None) for seen, _ in read):
                             return [seen for seen, _ in read]
         finally:
             watch.close()

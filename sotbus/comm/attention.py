@@ -14,6 +14,9 @@ if TYPE_CHECKING:
 FOREVER = "~"
 """Sorts after every time stamp."""
 
+READS = "/reads"
+"""The key under which a batch's line counts keep the session's ``unfinished_reads``."""
+
 
 def has_news(boxes: Sequence[Mailbox], several: Sequence[Snapshot], before: Mapping[str, int]) -> bool:
     """Whether these snapshots hold a new batch of such mail. *Errors*: SotbusError.
@@ -41,7 +44,7 @@ def asks(seen: Snapshot, handle: str, now_s: float, after: int = 0) -> bool:
     if after >= seen.total:
         return False  # the usual case: without this, a long mailbox would be read twice
     skipped = after - seen.offset
-    for block in seen.blocks():
+    for block in seen.new_blocks():
         if skipped > 0:
             lines = block.count(b"\n")
             block, skipped = b"" if lines <= skipped else block.split(b"\n", skipped)[-1], skipped - lines

@@ -214,6 +214,16 @@ def _entry(client: Client, handle: str) -> dict[str, Any] | None:
         return None
 
 
+def note_unfinished_read(client: Client) -> None:
+    """Make the mail that a bounded read has left a new batch, so that it wakes the session again. Best effort."""
+    if os.path.exists(own_record.path_of(client)):
+        try:
+            with own_record.Editing(client) as record:
+                record.unfinished_reads += 1
+        except OSError:
+            return
+
+
 ULID_LENGTH = 26
 """A ULID begins with the time in milliseconds."""
 
@@ -246,12 +256,14 @@ def merged_lines(several: Iterable[Iterable[bytes]], *, few: bool = False) -> It
 def in_order(several: Sequence[Snapshot]) -> Iterator[bytes]:
     """The lines of several snapshots by the time at which they were filed, in blocks, each line with its newline.
 
+    A reply that ``ask`` has shown is a blank line.
+
     *Errors*: SotbusError where they can no longer be read.
     """
     new = [seen for seen in several if seen.has_lines]
     if len(new) == 1:
-        yield from new[0].blocks()
+        yield from new[0].new_blocks()
     elif new:
-        lines = [(line for block in seen.blocks() for line in block[:-1].split(b"\n")) for seen in new]
+        lines = [(line for block in seen.new_blocks() for line in block[:-1].split(b"\n")) for seen in new]
         few = sum(seen.end - seen.start for seen in new) < plain_lines.WORTH_BYTES
         yield from (line + b"\n" for line in merged_lines(lines, few=few))

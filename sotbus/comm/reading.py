@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from sotbus.comm import cursor, offset_hint
+from sotbus.comm import cursor, offset_hint, shown_replies
 from sotbus.comm.blocks import blocks_between, end_of_last_line, lines_between
 from sotbus.comm.folder import close_quietly, open_regular, refresh_folder, replace_file
 from sotbus.comm.inbox import Inbox
@@ -88,13 +88,14 @@ def look_at(
     folder = client.folder
     with locked_for_reading(client, handle, warn, waits=waits):
         refresh_folder(folder.cursors)
-        before = cursor.of(folder, handle)
+        marks, before = shown_replies.read(folder, handle), cursor.of(folder, handle)
         if after is not None and not before.stamp and (before.count or 0) < after.count:
             seen = snapshot_of(folder.inbox(handle), cursor.Cursor(after.count, after.hash, ""), after)
             if seen.offset == after.count and not seen.cut_back:
+                seen.marks = marks
                 return seen
         seen = snapshot_of(folder.inbox(handle), before, offset_hint.read(folder, handle))
-    seen.cursor = before
+    seen.cursor, seen.marks = before, marks
     if seen.cut_back:
         client.notify(f"note: the last line read from @{handle}'s inbox was cut back; reading from the line before it")
     return seen
@@ -123,11 +124,13 @@ def advance(client: Client, handle: str, seen: Snapshot) -> None:
         ) from error
     if seen.end >= offset_hint.WORTH_BYTES:
         offset_hint.write(client.folder, handle, seen.hint)
+    if seen.marks:
+        shown_replies.remove_passed(client.folder, handle, seen.end)
 
 
 def unread(seen: Snapshot, handle: str) -> int:
     """How many of a snapshot's lines are unread mail for the handle. *Errors*: SotbusError."""
-    return sum(plain_lines.count_unread(block, handle) for block in seen.blocks())
+    return sum(plain_lines.count_unread(block, handle) for block in seen.new_blocks())
 
 
 def waiting(client: Client, handle: str, *, pass_over: bool) -> list[str]:
@@ -165,7 +168,7 @@ class History:
     it does not count them, so the last lines of a large inbox are cheap.
     """
 
-    __slots__ = ("cursor", "end", "fd", "handle", "new_from")
+    __slots__ = ("cursor", "end", "fd", "handle", "marks", "new_from")
 
     def __init__(self, handle: str, fd: int, cursor: Cursor, new_from: int, end: int) -> None:
         self.handle = handle
@@ -173,6 +176,11 @@ class History:
         self.cursor = cursor
         self.new_from = new_from
         self.end = end
+        self.marks: frozenset[bytes] = frozenset()
+
+    def is_new(self, start: int, line: bytes) -> bool:
+        """Check whether the next poll will show the line that begins at a byte."""
+        return start >= self.new_from and not shown_replies.is_marked(line, self.marks)
 
     def __enter__(self) -> History:
         return self
@@ -228,7 +236,9 @@ def open_history(client: Client, handle: str, warn: Callable[[str], None] | None
         try:
             end = end_of_last_line(fd, os.fstat(fd).st_size)
             new_from = position_of(fd, before, offset_hint.read(folder, handle)).at
-            return History(handle, fd, before, new_from, end)
+            history = History(handle, fd, before, new_from, end)
+            history.marks = shown_replies.read(folder, handle)
+            return history
         except BaseException:
             os.close(fd)
             raise

@@ -9,6 +9,7 @@ from sotbus.comm.blocks import end_of_last_line, line_before, lines_between, who
 from sotbus.comm.cursor import cksum
 from sotbus.comm.folder import close_quietly, open_regular
 from sotbus.comm.offset_hint import Hint
+from sotbus.comm.shown_replies import is_marked
 from sotbus.errors import SotbusError
 from sotbus.wire import message
 
@@ -113,7 +114,7 @@ class Snapshot:
 
     ``total`` counts all lines and ``offset`` those before the position, at byte ``start``. ``last`` is the last line,
     from ``last_start`` to ``end`` in the file with this ``inode``. ``cut_back`` is as of :class:`Position`, and
-    ``before`` is the line before the position.
+    ``before`` is the line before the position. ``marks`` identify the lines that ``ask`` has already shown.
 
     At most one block of lines is in memory; the others are read again, since lines never change.
     """
@@ -125,6 +126,7 @@ class Snapshot:
         self.cut_back = place.cut_back
         self.before = place.last
         self.cursor: Cursor | None = None
+        self.marks: frozenset[bytes] = frozenset()
         self.inode = 0
         self._first = first
         self._file = file
@@ -148,6 +150,24 @@ class Snapshot:
         """As :attr:`lines`, with one block in memory at a time."""
         for block in self.blocks():
             yield from block[:-1].split(b"\n")
+
+    def was_shown(self, line: bytes) -> bool:
+        """Check whether one of the lines is a reply that ``ask`` has shown."""
+        return is_marked(line, self.marks)
+
+    def new_blocks(self) -> Iterator[bytes]:
+        """Like :meth:`blocks`, with a blank line in place of each reply that ``ask`` has shown."""
+        for block in self.blocks():
+            if self.marks:
+                yield b"\n".join(b"" if self.was_shown(line) else line for line in block.split(b"\n"))
+            else:
+                yield block
+
+    def head(self, lines: list[bytes]) -> Snapshot:
+        """Return a snapshot of only these first lines, which moves the cursor no further."""
+        first = Snapshot(Position(self.offset, self.start, self.before), b"".join(line + b"\n" for line in lines))
+        first.cursor, first.inode, first.marks = self.cursor, self.inode, self.marks
+        return first
 
     @property
     def hint(self) -> Hint:

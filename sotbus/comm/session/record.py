@@ -83,6 +83,8 @@ class Record:
         """The file whose modification time says when the tool hook next has work. The node resets it for mail."""
         self.told: dict[str, int] = {}
         """The line count of each mailbox when the agent was last told of mail."""
+        self.unfinished_reads = 0
+        """How many bounded reads have left mail unread. After each, that mail counts as a new batch."""
 
     def __repr__(self) -> str:
         return f"<Record {self.instance or 'without ID'}, @{self.handle}, pid {self.pid}>"

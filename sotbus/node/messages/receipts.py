@@ -6,7 +6,7 @@ import os
 from collections import OrderedDict
 from typing import TYPE_CHECKING
 
-from sotbus.comm import cursor
+from sotbus.comm import cursor, shown_replies
 from sotbus.comm.folder import open_regular
 from sotbus.comm.state_mail import FOLDERS
 from sotbus.errors import BadRequest
@@ -193,6 +193,8 @@ class Receipts:
         :param later: the times of what the recipient did after that.
         """
         folder = self._folder(one)
+        if one.re and shown_replies.mark_for(one.message_id, one.ts) in shown_replies.read(folder, one.mailbox):
+            return _fact(SHOWN, min([message.stamp(self._clock()), *later]), "as the result of ask")
         path = folder.cursor(one.mailbox)
         try:
             at = message.stamp(os.stat(path).st_mtime)

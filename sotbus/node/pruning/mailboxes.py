@@ -11,7 +11,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from sotbus.comm import cursor, offset_hint
+from sotbus.comm import cursor, offset_hint, shown_replies
 from sotbus.comm.folder import close_quietly, open_regular, sync_folder
 from sotbus.comm.lock import flock
 from sotbus.comm.snapshot import snapshot_of
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 PRUNED = ".pruned"
 """The suffix of a cursor whose mailbox is being removed."""
 
-SUFFIXES = (".jsonl", ".lock", ".cursor", f".cursor{PRUNED}")
+SUFFIXES = (".jsonl", ".lock", ".cursor", f".cursor{PRUNED}", shown_replies.SUFFIX)
 
 
 @dataclass
@@ -61,7 +61,8 @@ def examine(folder: Folder, key: str, lock: LockManager | None, held: ExitStack)
     :param lock: take the mailbox's lock without waiting, until ``held`` closes. None is for a dry run.
     """
     inbox, position = folder.inbox(key), folder.cursor(key)
-    paths = (inbox, position, position + PRUNED, offset_hint.path_of(folder, key), folder.inbox_lock(key))
+    beside = (offset_hint.path_of(folder, key), shown_replies.path_of(folder, key))
+    paths = (inbox, position, position + PRUNED, *beside, folder.inbox_lock(key))
     found = Found(key, [path for path in paths if os.path.lexists(path)])
     try:
         if lock is not None and found.files:

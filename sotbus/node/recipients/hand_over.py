@@ -77,7 +77,7 @@ class HandOver:
             self.waiting.add(mailbox)
             seen = reading.look_at(self._client, mailbox, _ignore)
             if seen.has_lines:
-                for block in seen.blocks():
+                for block in seen.new_blocks():
                     self._file(child, mailbox, block)
                 reading.advance(self._client, mailbox, seen)
             self.waiting.discard(mailbox)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.comm import cursor, offset_hint
+from sotbus.comm import cursor, offset_hint, shown_replies
 from sotbus.comm.attention import FOREVER, asks_until
 from sotbus.comm.cursor import Cursor
 from sotbus.comm.snapshot import snapshot_of
@@ -24,6 +24,8 @@ class Backlog(NamedTuple):
     :param asking: line number and :func:`asks_until` of each unread message that no later one outlasts, oldest first.
     :param last: the last line, after which the next summary can continue.
     :param oldest: the time stamp of the first unread message.
+    :param marks: of the replies that were left out because ``ask`` has shown them.
+    :param clear: the latest earlier summary without unread mail. More marks cannot change that one.
     """
 
     read_to: Cursor
@@ -32,6 +34,8 @@ class Backlog(NamedTuple):
     asking: tuple[tuple[int, str], ...] = ()
     last: Hint | None = None
     oldest: str = ""
+    marks: frozenset[bytes] = frozenset()
+    clear: Backlog | None = None
 
     def asks(self, now: str, after: int = 0) -> bool:
         """Whether an unread message after this many lines asks for attention at the time stamp ``now``."""
@@ -45,20 +49,23 @@ def backlog_of(box: Mailbox, before: Backlog | None) -> Backlog:
     *Errors*: OSError, SotbusError.
     """
     folder = box.client.folder
-    read_to = cursor.of(folder, box.key)
+    marks, read_to = shown_replies.read(folder, box.key), cursor.of(folder, box.key)
+    if before is not None and before.unread and before.marks != marks:
+        before = before.clear
     if before is not None and before.read_to == read_to and (last := before.last) is not None:
         seen = snapshot_of(box.path, Cursor(last.count, last.hash, ""), last)
         if (seen.inode, seen.start, seen.cut_back) == (last.inode, last.end, False):
-            return _extended(before, seen, box.key)
+            return _extended(before, seen, box.key, marks)
     seen = snapshot_of(box.path, read_to, offset_hint.read(folder, box.key))
-    found = _extended(Backlog(read_to, seen.offset), seen, box.key)
+    found = _extended(Backlog(read_to, seen.offset), seen, box.key, marks)
     is_exact = not read_to.stamp and seen.offset == (read_to.count or 0)  # else later lines can move the position
     return found if is_exact else found._replace(last=None)
 
 
-def _extended(before: Backlog, seen: Snapshot, key: str) -> Backlog:
+def _extended(before: Backlog, seen: Snapshot, key: str, marks: frozenset[bytes]) -> Backlog:
+    seen.marks = marks
     total, unread, asking, oldest = before.total, before.unread, before.asking, before.oldest
-    for block in seen.blocks():
+    for block in seen.new_blocks():
         total += block.count(b"\n")
         if count := plain_lines.count_unread(block, key):
             new, latest, lines = [], "", block[:-1].split(b"\n")
@@ -72,4 +79,5 @@ def _extended(before: Backlog, seen: Snapshot, key: str) -> Backlog:
                     if until == FOREVER:
                         break
             asking = (*(one for one in asking if one[1] > latest), *reversed(new))
-    return Backlog(before.read_to, total, unread, asking, seen.hint if seen.has_lines else before.last, oldest)
+    last, clear = seen.hint if seen.has_lines else before.last, before.clear if before.unread else before
+    return Backlog(before.read_to, total, unread, asking, last, oldest, marks, clear if unread else None)

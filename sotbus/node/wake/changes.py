@@ -33,6 +33,7 @@ class Changes:
         self._watches = {one.folder.inboxes: FolderWatch(one.folder.inboxes, one.box) for one in mail.clients.values()}
         self._version: object = None
         self._paths: dict[str, tuple[str, ...]] = {}
+        self._states: dict[str, tuple[Known, tuple[str, ...], int]] = {}
         self._readers: dict[str, list[str]] = {}
         self._sizes: dict[str, int] = {}
         self._links: set[str] = set()  # a write through a symbolic link makes no event in the link's folder
@@ -69,9 +70,9 @@ class Changes:
             return set()
         sessions = {key_of(one): one for one in self._instances.running()}
         paths = {key: self._mail.paths(one) for key, one in sessions.items()}
-        changed = {
-            key for key in paths if (sessions[key], paths[key]) != (self.sessions.get(key), self._paths.get(key))
-        }
+        states = {key: (one, paths[key], self._mail.unfinished_reads(one)) for key, one in sessions.items()}
+        changed = {key for key, state in states.items() if state != self._states.get(key)}
+        self._states = states
         readers: dict[str, list[str]] = {}
         for key, several in paths.items():
             for path in several:

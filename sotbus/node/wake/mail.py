@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from sotbus.comm.attention import READS
 from sotbus.comm.own_mail import Mailbox
 from sotbus.comm.registry import entry_of, text_of
 from sotbus.comm.session.mailboxes import is_entry_of, list_mailboxes
@@ -31,7 +32,7 @@ class Waiting:
     """Unread mail that asks for attention.
 
     :param count: of the messages, all mailboxes together.
-    :param totals: how many lines each mailbox has, by its key.
+    :param totals: how many lines each mailbox has, by its key; and under ``READS``, the unfinished reads.
     :param is_new: whether any of it was filed after the last wake.
     """
 
@@ -110,8 +111,16 @@ class SessionMail:
         now = message.stamp(self.clients[INSTANCE].clock())
         if not any(one.asks(now) for one in found.values()):
             return None
-        is_new = any(one.asks(now, woken.get(name, 0)) for name, one in found.items())
-        return Waiting(sum(one.unread for one in found.values()), {k: one.total for k, one in found.items()}, is_new)
+        totals = {name: backlog.total for name, backlog in found.items()}
+        if reads := self.unfinished_reads(session):
+            totals[READS] = reads
+        is_new = reads > woken.get(READS, 0) or any(one.asks(now, woken.get(name, 0)) for name, one in found.items())
+        return Waiting(sum(one.unread for one in found.values()), totals, is_new)
+
+    def unfinished_reads(self, session: Known) -> int:
+        """Return how many bounded reads of a session have left mail unread. No I/O."""
+        record = self.last_record(session)
+        return record.unfinished_reads if record else 0
 
     def _backlog(self, box: Mailbox) -> Backlog:
         try:
@@ -140,7 +149,9 @@ def holds(session: Known, handle: str, agents: Mapping[str, Any]) -> bool:
 
 def request_notice(record: Record, waiting: Waiting) -> None:
     """Make a working session's next tool hook check for mail, unless the agent has been told. Best effort."""
-    if record.gate and any(total > record.told.get(name, 0) for name, total in waiting.totals.items()):
+    if record.gate and any(
+        name != READS and total > record.told.get(name, 0) for name, total in waiting.totals.items()
+    ):
         past_s = time.time() - 60
         with suppress(OSError, ValueError):
             os.utime(record.gate, (past_s, past_s), follow_symlinks=False)

@@ -236,7 +236,7 @@ own.wait()
 """
     status, _, errors = two.command(sys.executable, "-c", script, CLAUDE_CODE_SESSION_ID=V)
     assert status == 0, errors
-    assert "語" * 29_000 in poll(two)
+    assert "語" * 29_000 in two.run("poll", "--json")[1]
 
 
 LISTENER = """\

@@ -7,8 +7,9 @@ from types import SimpleNamespace
 import pytest
 
 from sotbus.address import Instance
-from sotbus.comm import attention, blocks, reading
+from sotbus.comm import attention, blocks, reading, shown_replies
 from sotbus.comm.own_mail import Mailbox
+from sotbus.comm.state_mail import StateMail
 from sotbus.machine import file_systems
 from sotbus.machine.process_id import ProcessId
 from sotbus.node.recipients.instances import Known
@@ -30,7 +31,7 @@ def client(world):
 
 def append(path, text="x", sender="b", **more):
     with open(path, "ab") as file:
-        file.write(message.encode(sender, "a", "repo", text, message.stamp(NOW), more or None))
+        file.write(message.encode(sender, "a", "repo", text, message.stamp(NOW), more=more))
 
 
 @pytest.mark.parametrize("seed", range(8))
@@ -86,6 +87,7 @@ class Sessions(list):
         super().__init__(self.session(number) for number in range(count))
         paths = lambda one: (self.folder.inbox(one.handle),)  # noqa: E731
         mail = SimpleNamespace(clients={"": client}, version=int, paths=paths, forget=self.forgotten.append)
+        mail.unfinished_reads = lambda _: 0
         self.changes = Changes(self, mail)
 
     def session(self, number):
@@ -158,3 +160,24 @@ def test_a_write_without_an_event_is_found_by_the_sweep(client, monkeypatch):
     assert sessions.changed() == []
     clock.monotonic = lambda: 1.0 + changes_module.SWEEP_S
     assert sessions.changed() == ["h0"]
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_the_running_summary_leaves_out_the_replies_that_ask_has_shown(client, tmp_path, seed):
+    folder = StateMail(str(tmp_path), "instance")
+    folder.ensure()
+    chance, box, summary = random.Random(seed), Mailbox(client.with_folder(folder), "a"), None
+    unread = []
+    for step in range(60):
+        action = chance.choices(["reply", "mark", "poll"], [5, 6, 1])[0]
+        if action == "reply":
+            append(box.path, id=f"m{step}", re="question")
+            unread.append(f"m{step}")
+        elif action == "poll":
+            reading.advance(box.client, "a", box.read(print))
+            unread.clear()
+        elif unread:
+            shown_replies.add(folder, "a", unread.pop(chance.randrange(len(unread))), message.stamp(NOW))
+        summary = backlog_of(box, summary)
+        assert summary.unread == reading.unread(box.read(print), "a") == len(unread)
+        assert summary.asks(message.stamp(NOW)) == attention.asks(box.read(print), "a", NOW) == bool(unread)

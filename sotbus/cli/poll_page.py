@@ -1,0 +1,98 @@
+"""The bounded output of an agent's ``poll``.
+
+Agents' programs shorten long output: Claude Code shows the model only the first 2 KB of more than 30,000 characters.
+Mail beyond the bound therefore stays unread, and a longer text is printed in parts.
+"""
+
+from __future__ import annotations
+
+from sotbus.comm.own_mail import merged
+from sotbus.wire import message
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+    from typing import Any
+
+    from sotbus.bus.values import Message
+    from sotbus.comm.snapshot import Snapshot
+
+    Render = Callable[[dict[str, Any]], str]
+
+MAX_BYTES = 16_000
+"""The most that one poll prints."""
+
+MESSAGE_BYTES = MAX_BYTES - 500
+"""The part of that for messages. The rest is for notes."""
+
+
+def first_page(several: Sequence[Snapshot], render: Render) -> tuple[list[Snapshot], int]:
+    """Shorten snapshots to the oldest messages that fit, at least one. Also return how many lines with mail remain."""
+    taken: list[list[bytes]] = [[] for _ in several]
+    used = 0
+    for index, line, value in _in_order(several):
+        size = 0 if value is None else _size(render(value))
+        if size and used and used + size > MESSAGE_BYTES:
+            page = [seen.head(lines) for seen, lines in zip(several, taken, strict=True)]
+            return page, _count_lines(several) - _count_lines(page)
+        used += size
+        taken[index].append(line)
+    return list(several), 0
+
+
+def _in_order(several: Sequence[Snapshot]) -> Iterator[tuple[int, bytes, dict[str, Any] | None]]:
+    """Yield each line with its snapshot's index, and its value if it is to be shown."""
+    new = [_parsed(index, seen) for index, seen in enumerate(several) if seen.has_lines]
+    if len(new) > 1:
+        yield from merged(new, lambda item: item[2] or {})
+    elif new:  # the usual case, which need not import heapq
+        yield from new[0]
+
+
+def _parsed(index: int, seen: Snapshot) -> Iterator[tuple[int, bytes, dict[str, Any] | None]]:
+    return ((index, line, None if seen.was_shown(line) else message.parse(line)) for line in seen.each_line())
+
+
+def _count_lines(several: Sequence[Snapshot]) -> int:
+    return sum(sum(map(bool, block.split(b"\n"))) for seen in several for block in seen.new_blocks())
+
+
+def _size(text: str) -> int:
+    """Return an upper bound for the bytes that printing a line takes."""
+    return len(text.encode("utf-8", "backslashreplace")) + 1
+
+
+def fit(line: bytes, value: dict[str, Any], render: Render) -> str:
+    """Render a stored line, or the first part of its text if it is too long."""
+    text = render(value)
+    if _size(text) <= MESSAGE_BYTES:
+        return text
+    from sotbus.bus.values import message_of
+
+    whole = message_of(line, "")
+    assert whole is not None
+    return render_part(whole, 0, render)
+
+
+def render_part(whole: Message, start: int, render: Render) -> str:
+    """Render as much of a text as fits from the character ``start`` on, and the command that prints the next part."""
+    from bisect import bisect_right
+
+    from sotbus.bus.long_texts import MAX_FIELD, fingerprint
+
+    text = whole.text[start:]
+    head = {"ts": whole.ts[:MAX_FIELD], "from": whole.sender[:MAX_FIELD], "repo": whole.repo[:MAX_FIELD]}
+    if _size(render({**whole.raw, **head, "msg": ""})) < MESSAGE_BYTES // 2:  # else its origin leaves no room
+        head = {**whole.raw, **head}
+
+    def part(length: int) -> str:
+        return render({**head, "msg": text[:length]})
+
+    lengths = range(1, min(len(text), MESSAGE_BYTES) + 1)
+    length = bisect_right(lengths, MESSAGE_BYTES, key=lambda length: _size(part(length)))
+    if length == len(text):
+        return part(length)
+    return (
+        f"{part(length)}\nnote: this message has {len(text) - length} more characters; run "
+        f"'sotbus poll --rest {fingerprint(whole)}.{start + length}' to read them"
+    )

@@ -1,0 +1,135 @@
+"""An agent's poll prints a bounded text, and loses nothing."""
+
+import json
+import random
+import re
+from pathlib import Path
+
+import pytest
+from support.agent_world import conversation, desk
+from support.agents import OWN
+from support.mcp_client import use
+
+__all__ = ["desk"]
+
+LIMIT = 16_000
+REST = re.compile(r"\nnote: this message has \d+ more characters; run 'sotbus (poll --rest \S+)' to read them\n")
+
+
+@pytest.fixture
+def agent(desk):
+    return desk.claude(conversation(1))
+
+
+def send(desk, to, text, *options):
+    status, out, errors = desk.sender.command(*OWN, "send", "--json", *options, to, "-", stdin=text)
+    assert status == 0, out + errors
+    return json.loads(out)["id"]
+
+
+def poll(agent, *words):
+    status, out, errors = agent.run(*(words or ["poll"]))
+    assert status == 0, errors
+    assert len((out + errors).encode()) <= LIMIT
+    return out
+
+
+def unread(agent):
+    return json.loads(agent.run("unread", "--json")[1])["unread"]
+
+
+def inbox(desk, agent):
+    return Path(desk.nodes.folder.inbox(agent.whoami()["handle"]))
+
+
+def line(text, **fields):
+    return json.dumps(
+        {"from": "x", "to": "project-vm", "repo": "r", "msg": text, "ts": "2026-01-01T00:00:00Z"} | fields
+    )
+
+
+def test_urgent_mail_behind_long_quiet_mail_wakes_the_agent_until_it_is_read(desk, agent):
+    for letter in "abc":
+        send(desk, "@project-vm", letter * 12_000, "--quiet")
+    urgent = send(desk, agent.conversation, "urgent")
+    for letter, left in (("a", 3), ("b", 2), ("c", 0)):
+        agent.expect_wake()
+        agent.begin_turn()
+        shown = poll(agent)
+        assert letter * 12_000 in shown
+        assert (urgent in shown, unread(agent)) == (not left, left)
+        assert (f"{left} more messages" in shown) == bool(left)
+        agent.show(busy=False)
+    assert poll(agent) == "No new messages.\n"
+
+
+def test_mail_that_the_inbox_tool_has_left_wakes_the_agent_again(desk, agent):
+    for letter in "ab":
+        send(desk, agent.conversation, letter * 20_000)
+    agent.expect_wake()
+    agent.begin_turn()
+    agent.agent.conversation = agent.conversation
+    use(agent.agent, ("inbox", {}))
+    assert unread(agent) == 1
+    agent.show(busy=False)
+    agent.expect_wake()
+
+
+@pytest.mark.parametrize("form", [[], ["--raw"]])
+def test_the_longest_text_is_read_in_parts(desk, agent, form):
+    text = "".join(random.Random(1).choices("abc é€😀", k=140_000)).encode()[: 256 * 1024].decode(errors="ignore")
+    send(desk, agent.conversation, text if form else text[:20_000])
+    parts, shown = [], poll(agent, "poll", *form)
+    assert unread(agent) == 0
+    while rest := REST.search(shown):
+        parts.append(shown[: rest.start()])
+        shown = poll(agent, *rest[1].split(), *form)
+    assert "".join(part.split("] ", 2)[2] for part in (*parts, shown[:-1])) == (text if form else text[:20_000])
+
+
+@pytest.mark.parametrize(
+    "stored",
+    [line("x" * 40_000), line("\x1b\n" * 4000), line("x", repo="r" * 40_000), line({"a": list(range(9000))})],
+    ids=["plain", "escaped", "long field", "not a string"],
+)
+def test_no_line_exceeds_the_bound(desk, agent, stored):
+    inbox(desk, agent).write_text(f"{stored}\nnot json\n{line('next')}\n".replace(", ", ",").replace(": ", ":"))
+    assert "1 more message is" in poll(agent)
+    assert poll(agent).endswith("] next\n")
+
+
+def test_several_mailboxes_are_shown_once_each_in_order_with_expired_mail_last_on_its_page(desk, agent):
+    stored = [line(f"m{number} " + "x" * 700) for number in range(50)]
+    stored[1] = line("m1 ", sotbus={"exp": "2026-01-01T00:00:01Z"})
+    inbox(desk, agent).write_text("\n".join(stored) + "\n")
+    send(desk, agent.conversation, "m50 ")
+    pages = [re.findall(r"\] m(\d+) ", poll(agent, "poll", "--wait", "30s")) for _ in range(3)]
+    assert pages[0].pop() == "1"
+    assert [int(number) for page in pages for number in page] == [0, *range(2, 51)]
+    assert unread(agent) == 0
+
+
+def test_only_the_messages_shown_are_acknowledged(desk, agent):
+    ids = [send(desk, agent.conversation, "x" * 9000) for _ in range(2)]
+    poll(agent, "poll", "--ack")
+    assert [desk.sender.run("message", message_id)[1].split()[0] for message_id in ids] == ["acked", "filed"]
+
+
+@pytest.mark.parametrize(
+    ("program", "words"), [("claude", "poll --json"), ("claude", "comm poll"), ("terminal", "poll")]
+)
+def test_json_scripts_and_terminals_get_everything(desk, program, words):
+    reader = desk.agent(program)
+    reader.join("reader")
+    for letter in "ab":
+        send(desk, "@reader", letter * 20_000)
+    shown = reader.run(*words.split())[1]
+    assert "a" * 20_000 in shown
+    assert "b" * 20_000 in shown
+
+
+@pytest.mark.parametrize("words", [["nonsense"], ["0" * 16 + ".1"], ["0" * 16 + ".1", "--ack"]])
+def test_an_invalid_part_is_refused_and_reads_nothing(desk, agent, words):
+    send(desk, agent.conversation, "hello")
+    status, out, errors = agent.run("poll", "--rest", *words)
+    assert (bool(status), out, "Traceback" in errors, unread(agent)) == (True, "", False, 1)
