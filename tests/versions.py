@@ -43,6 +43,7 @@ TESTS = (
     "integration/bus/test_bus.py",
     "unit/plugin/test_guards.py",
     "unit/config/test_peers.py",
+    "unit/setup/test_settings_round_trip.py",
     "integration/runtime/test_threads.py",
     "unit/node/test_unix_stream.py",
     "unit/plugins/zmq/test_zmq_contract.py",

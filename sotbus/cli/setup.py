@@ -6,12 +6,16 @@ from argparse import Namespace
 
 from sotbus.cli import output
 from sotbus.cli.context import this_box
+from sotbus.cli.doctor import place_here
 from sotbus.cli.init import run_init
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.autostart import stop_marker
 from sotbus.comm.folder import remove_quietly
 from sotbus.config.documents import ManualEditError
+from sotbus.doctor.check import FAULT, OK
+from sotbus.doctor.prove import round_trip
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
+from sotbus.machine import HAS_NODE
 from sotbus.setup import agent_steps, node_steps
 from sotbus.setup.control import NodeControl
 from sotbus.setup.plan import Plan
@@ -38,6 +42,9 @@ def run_setup(given: Namespace) -> int:
         plan.add("init", what, _init)
         node_steps.install(plan, node, [agent.name for agent in agents], given.state)
         agent_steps.install(plan, record, agents)
+        if HAS_NODE:
+            what = "send a message and a reply through the node, between two temporary sessions"
+            plan.add("test", what, _test_node, group="test")  # in a group, so that a failure still shows the notes
     if not plan.steps:
         output.out("Nothing to remove.")
         return 0
@@ -94,6 +101,13 @@ def _init() -> str:
     if run_init(Namespace(rename=None)):
         raise SotbusError("setup stopped, because 'sotbus init' failed", hint="run 'sotbus doctor'")
     return "done"
+
+
+def _test_node() -> str:
+    check = round_trip.run(place_here())
+    if check.status == FAULT:
+        raise SotbusError(check.text, hint=check.remedy)
+    return check.text if check.status == OK else f"skipped: {check.text}"
 
 
 def _show(plan: Plan) -> None:

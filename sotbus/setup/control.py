@@ -106,9 +106,11 @@ class NodeControl:
                 raise SotbusError(f"{record.unit} does not start this node", hint="delete it, then run 'sotbus setup'")
             return
         log = Path(autostart.log_path(record.node))
-        before = log.read_text(errors="replace") if log.exists() else ""
+        before = log.stat().st_size if log.exists() else 0
         if not autostart.start(record.node, self.client, START_S, force=True):
-            lines = log.read_text(errors="replace").removeprefix(before).splitlines()
+            with log.open("rb") as file:
+                file.seek(before if before <= log.stat().st_size else 0)  # the start may have rotated it
+                lines = file.read().decode(errors="replace").splitlines()
             raise SotbusError(
                 f"the node did not start: {'; '.join(lines[-2:]) or 'it logged nothing'}",
                 hint=f"see {log} and 'sotbus serve --check', then run 'sotbus setup'",

@@ -10,6 +10,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
+from sotbus.files import read_whole
 from sotbus.machine import harnesses, installation
 from sotbus.plugin.entry_points import entry_points
 
@@ -36,7 +37,7 @@ def describe(environ: Mapping[str, str], config: str, comm_home: str, state: str
     launch = {"command": installation.command(), "environ": own, "state": state}
     digest = hashlib.sha256(json.dumps(launch).encode())
     for path in (Path(config), *_source_files()):
-        digest.update(path.read_bytes())
+        digest.update(read_whole(path))
     own[FINGERPRINT] = digest.hexdigest()[:16]
     return launch
 

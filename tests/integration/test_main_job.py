@@ -71,7 +71,7 @@ def mcp_request(server, method, params):
 
 
 def test_agents_ask_wake_and_reply_after_setup(home):
-    sotbus(home, "setup", "--yes")
+    assert "its reply went through the node" in sotbus(home, "setup", "--yes")
     api = home.path / "api"
     asker = "sotbus join >&2 && sotbus ask --wait 100s api-vm 'which port?' > answer; sotbus mcp"
     with agent(home, "api", 1, ANSWERER):

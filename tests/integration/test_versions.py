@@ -21,7 +21,7 @@ PROJECT = tomli.loads((versions.ROOT / "pyproject.toml").read_text())["project"]
 
 def test_every_dependency_says_its_oldest_version_and_the_code_the_same_of_trio() -> None:
     pins = dict(pin.split("==", 1) for pin in versions.oldest(PROJECT["dependencies"]))
-    assert pins.keys() == {"pluggy", "psutil", "pyzmq", "shtab", "tomli", "tomlkit", "trio"}
+    assert pins.keys() == {"pluggy", "psutil", "pyyaml", "pyzmq", "shtab", "tomli", "tomlkit", "trio"}
     assert pins["trio"] == ".".join(map(str, OLDEST_TRIO))
     with pytest.raises(ValueError, match="'trio' in pyproject"):
         versions.oldest(["trio"])
@@ -63,7 +63,7 @@ def test_every_imported_package_is_declared_with_a_lower_bound():
             elif isinstance(node, ast.ImportFrom) and not node.level:
                 imported.add(node.module.partition(".")[0])
     third_party = {name for name in imported - sys.stdlib_module_names if not name.startswith("sotbus")}
-    names = {"zmq": "pyzmq", "nats": "nats-py"}
+    names = {"zmq": "pyzmq", "nats": "nats-py", "yaml": "pyyaml"}
     needed = {names.get(name, name.replace("_", "-")) for name in third_party}
     assert needed - declared == {"pytest"}  # for the contract suites, which only tests import
 

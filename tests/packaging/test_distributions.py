@@ -35,7 +35,7 @@ IMPORT_ALL = """
 import importlib, pkgutil, sotbus
 for found in pkgutil.walk_packages(sotbus.__path__, "sotbus."):
     extra = found.name.startswith(("sotbus.testing", "sotbus.mcp.", "sotbus.node.http.", "sotbus.machine.macos"))
-    extra = extra or found.name in ("sotbus.top.app", "sotbus.top.pages", "sotbus.top.widgets")
+    extra = extra or found.name in ("sotbus.top.app", "sotbus.top.driver", "sotbus.top.pages", "sotbus.top.widgets")
     if not found.name.endswith(".__main__") and not extra:
         importlib.import_module(found.name)
 """

@@ -21,6 +21,13 @@ def home(tmp_path):
         yield home
 
 
+def test_setup_fails_if_mail_does_not_go_through_the_node(home):
+    home.write("site/sitecustomize.py", "from sotbus.wire import results\nresults.Registered.fields['new'] = str\n")
+    shown = home.run("setup", "--yes", status=1, PYTHONPATH=str(home.path / "site"), TEST_COLD="1")
+    assert "could not register a session: the daemon sent an invalid response" in shown
+    assert "Done." not in shown
+
+
 def test_setup_is_idempotent_and_remove_restores_the_settings_and_keeps_mail(home):
     install_program(home.bin, "codex")
     own = {"model": "é", "permissions": {"allow": ["Bash(sotbus poll:*)"]}}
