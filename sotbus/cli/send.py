@@ -285,8 +285,12 @@ class Results:
 
     def fail(self, error: SotbusError | OSError) -> int:
         """Report the next recipient as failed; returns the exit status. An OSError means nothing was sent."""
+        from sotbus.cli import sandbox
+
+        cause = error
         if not isinstance(error, SotbusError):
             error = SotbusError(f"{output.reason_of(error)}; {NOTHING_SENT}")
+        error = sandbox.explained(error, cause, is_script=self._given.script)
         with watchdog:
             status = EX_FAILED if _is_direct(self._given, self._open[0]) else error.exit_status
             self.status = max(self.status, status)

@@ -5,7 +5,10 @@ from harness.scenario import scenario
 
 ID = "01KD0000000000000000000000"
 
-COMMANDS = ("poll", "recipients", f"ack {ID}", "status working", "doctor")
+COMMANDS = (
+    *("poll", "recipients", f"ack {ID}", "status working", "doctor"),
+    *("send person hi", "send @person hi", "ask person hi", f"reply {ID} hi"),
+)
 
 MISLEADING = ("Not joined", "not running", "node restart", "remount")
 

@@ -18,7 +18,10 @@ U, V = map(conversation, (1, 2))
 ID = "01KD0000000000000000000000"
 ADVICE = "use the sotbus tools"
 
-COMMANDS = ("poll", "inbox --for child", f"ack {ID}", f"thread {ID}", "status working", "doctor")
+COMMANDS = (
+    *("poll", "inbox --for child", f"ack {ID}", f"thread {ID}", "status working", "doctor"),
+    *("send sender hi", "send @sender hi", "send --broadcast hi", "ask sender hi", f"reply {ID} hi"),
+)
 
 
 @pytest.fixture
