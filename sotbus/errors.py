@@ -154,6 +154,10 @@ class InboxBusy(SotbusError):
     code = "busy"
     exit_status = EX_TRY_AGAIN
 
+    def for_scripts(self) -> InboxBusy:
+        """Return the error with the text that sot-comm specifies for ``sotbus comm``."""
+        return InboxBusy(f"{self}; run comm-poll.sh again")
+
 
 class Busy(SotbusError):
     """Too many requests are in progress; nothing was done, and it is safe to retry."""

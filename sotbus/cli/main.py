@@ -90,8 +90,9 @@ def _failed(name: str, error: SotbusError | OSError, *, as_json: bool, is_script
     from sotbus.cli import output, sandbox
 
     shown = error if isinstance(error, SotbusError) else FolderError(f"sotbus {name}: {output.reason_of(error)}")
-    if isinstance(error, InboxBusy):  # the text, which sot-comm fixes, names another program to run again
-        error.hint = f"run 'sotbus {name}' again"
+    if isinstance(error, InboxBusy):
+        shown = error.for_scripts() if is_script else error
+        shown.hint = f"run 'sotbus {name}' again"
     if not isinstance(error, BrokenPipeError):
         output.report(sandbox.explained(shown, error, is_script=is_script))
         if as_json:

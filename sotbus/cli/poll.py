@@ -85,7 +85,7 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
         except InboxBusy as busy:
             if given.json:
                 raise
-            output.out(str(busy))  # on standard output, as sot-comm specifies
+            output.out(str(busy.for_scripts() if given.script else busy))  # on standard output, as sot-comm specifies
             output.err(f"hint: run 'sotbus {given.subcommand}' again")
             return busy.exit_status
     if several[0].shrank:

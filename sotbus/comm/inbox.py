@@ -228,9 +228,7 @@ class Inbox:
         try:
             return _Entered(self.manager.hold(self.lock_path, False, bound_s))
         except flock.LockTimeoutError:
-            raise InboxBusy(
-                f"the inbox for @{self.handle} is being written — nothing was read; run comm-poll.sh again"
-            ) from None
+            raise InboxBusy(f"the inbox for @{self.handle} is being written — nothing was read") from None
 
 
 class _Entered:

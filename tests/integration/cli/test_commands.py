@@ -260,16 +260,17 @@ def test_a_send_without_a_target_says_what_a_target_is(two: World) -> None:
         assert two.sotbus("a", "send", *words).stderr == f"no target; use @name or --broadcast\nhint: {hint}\n"
 
 
-@pytest.mark.parametrize("command", ["poll", "unread", "log"])
+@pytest.mark.parametrize("command", ["poll", "unread", "log", "comm poll"])
 def test_a_reader_of_an_inbox_that_is_being_written_is_told_to_run_it_again(two: World, command: str) -> None:
-    busy = "the inbox for @b-vm is being written — nothing was read; run comm-poll.sh again\n"
-    hint = f"hint: run 'sotbus {command}' again\n"
+    *comm, name = words = command.split()
+    busy = f"the inbox for @b-vm is being written — nothing was read{'; run comm-poll.sh again' if comm else ''}\n"
+    hint = f"hint: run 'sotbus {name}' again\n"
     with open(two.folder.inbox_lock("b-vm"), "w+") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        done = two.sotbus("b", command, env={"SOT_INBOX_READ_WAIT_SECS": "0"})
-    wanted = (75, busy, hint) if command == "poll" else (75, "", busy + hint)
+        done = two.sotbus("b", *words, env={"SOT_INBOX_READ_WAIT_SECS": "0"})
+    wanted = (75, busy, hint) if name == "poll" else (75, "", busy + hint)
     assert (done.returncode, done.stdout, done.stderr) == wanted
-    assert hint not in two.sotbus("b", command).stderr
+    assert hint not in two.sotbus("b", *words).stderr
 
 
 @pytest.mark.spec("S53")

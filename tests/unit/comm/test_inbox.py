@@ -373,7 +373,7 @@ def test_readers_share_the_lock_and_a_held_one_is_try_again(world: World, box: I
     with lock_file.acquire(world.folder.inbox_lock("b"), exclusive=True, bound_s=0, polling=False):
         with pytest.raises(InboxBusy) as caught:
             box.locked_for_reading(0.02)
-        assert str(caught.value) == ("the inbox for @b is being written — nothing was read; run comm-poll.sh again")
+        assert str(caught.value) == "the inbox for @b is being written — nothing was read"
         assert caught.value.exit_status == EX_TRY_AGAIN == 75
 
 
