@@ -523,7 +523,7 @@ def _doctor(parser: Parser) -> None:
         "exit status: 0 no faults, 1 at least one fault",
     )
     parser.flag("--json", "print one JSON array of {name, status, text, remedy}")
-    parser.flag("--probe", "test file locking with real processes; takes about 3 s")
+    parser.flag("--probe", "test file locking with real processes, and mail through the node; takes about 3 s")
     parser.flag("--peer", "test file locking against another box; implies --probe")
     parser.add("--wait", "how long --peer waits for the other box (default: 1m)", type=seconds, metavar="DURATION")
 

@@ -11,7 +11,7 @@ from contextlib import suppress
 
 from sotbus.comm import cursor, reading
 from sotbus.comm.addresses import register_session
-from sotbus.comm.folder import make_folder, remove_quietly, replace_file
+from sotbus.comm.folder import make_folder, read_file, remove_quietly, replace_file
 from sotbus.comm.inbox import Inbox
 from sotbus.comm.own_daemon import node_of
 from sotbus.comm.registry import entry_of, text_of
@@ -220,8 +220,8 @@ def _exited_before_joining(client: Client, handle: str, entry: Mapping[str, Any]
 
 
 def _read_record(client: Client, handle: str) -> dict[str, Any]:
-    with suppress(OSError, ValueError, TypeError), open(_record_of(client, handle), encoding="utf-8") as file:
-        return dict(json.load(file))
+    with suppress(OSError, ValueError, TypeError):
+        return dict(json.loads(read_file(_record_of(client, handle))))
     return {}
 
 

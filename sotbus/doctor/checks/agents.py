@@ -15,6 +15,7 @@ from sotbus.comm.state_mail import FOLDERS, state_of
 from sotbus.doctor.check import Check, NotChecked, fault, ok, some
 from sotbus.machine import HAS_NODE
 from sotbus.machine.installation import install_hint
+from sotbus.node.wake.activity import SUSPENDED
 from sotbus.plugin.harnesses import harness_named, is_configured
 
 if TYPE_CHECKING:
@@ -50,6 +51,8 @@ def state_folder(place: Place) -> Check:
 
 def agents(place: Place) -> Check:
     """Each running interactive agent has joined, is known to the node, has a waker, and has readable mailboxes."""
+    if place.node.problem:
+        raise NotChecked("the node gives no valid response (see node)")
     records = [one for one in Records(place.folder, place.box).live() if one.harness]
     hooked = [one for one in records if one.activity and one.interactive]
     if place.node.status is None and hooked:
@@ -148,6 +151,8 @@ def _not_joined(place: Place, recorded: set[int]) -> Iterator[Problem]:
 
 
 def _summary(row: WakeCheck) -> str:
+    if row.busy == SUSPENDED:
+        return f"{_name(row.handle, row.id)} is suspended"
     state = "is busy" if row.busy else f"would be woken by {row.waker}" if row.waker else "must poll"
     return f"{_name(row.handle, row.id)} {state}"
 
