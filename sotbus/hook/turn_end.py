@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from sotbus.comm import own_record
-from sotbus.comm.attention import has_news, line_counts
+from sotbus.comm.attention import READS, has_news, line_counts
 from sotbus.comm.offset_hint import Hint
 from sotbus.comm.own_mail import own_mailboxes
 from sotbus.errors import InboxBusy, NotJoined, RegistryUnreadable, SotbusError
@@ -98,7 +98,9 @@ class TurnEnd:
         faults: list[str] = []
         name = boxes[0].key
         tick = Tick(self._client.folder, f"mail-{self._key}")
-        told = _totals(tick.read(), boxes[0].name)
+        told, reads = _totals(tick.read(), boxes[0].name), own_record.load(self._client).unfinished_reads
+        if reads > told.get(READS, 0):
+            told = {}
         ends = Tick(self._client.folder, f"mail-{self._key}.ends")
         after = _ends(ends.read(), told) if told else {}
         try:
@@ -108,7 +110,7 @@ class TurnEnd:
             return ""
         boxes.check(faults.append, has_mail=True)
         waits = has_news(boxes, several, told)
-        counts = enumerate(line_counts(boxes, several).items())
+        counts = enumerate((line_counts(boxes, several) | ({READS: reads} if reads else {})).items())
         totals = [f"{total} {box}" if at else str(total) for at, (box, total) in counts]
         fault = self._new_fault(name, " ".join(faults))
         if waits and tick.write("\n".join(totals)):

@@ -14,7 +14,6 @@ from sotbus.errors import SotbusError
 from sotbus.node.overview.unread import UnreadCounts
 from sotbus.node.recipients.directory import outcome_of, own_entry
 from sotbus.node.wake.activity import declared_state
-from sotbus.node.wake.mail import holds
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.wire.listing import PARKED
 from sotbus.wire.message import stamp
@@ -135,8 +134,7 @@ class LocalSessions:
         if entry is not None:
             row.update(handle=one.handle, summary=text_of(entry, "summary")[:MAX_TEXT])
         services = self._mail.clients[SERVICE]  # they have rows of their own
-        boxes = (box for box in self._mail.mailboxes(one) if box.client is not services)
-        return self._with_mail(row, [box for box in boxes if box.owner is None or holds(one, box.owner, agents)])
+        return self._with_mail(row, [box for box in self._mail.mailboxes(one, agents) if box.client is not services])
 
     def _handle(self, name: str, entry: Mapping[str, Any], here: str) -> Local:
         row, host = self._row(HANDLE, f"@{name}", declared_state(entry)), text_of(entry, "host")[:MAX_TEXT]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING
 
+from sotbus.comm import shown_replies
 from sotbus.errors import SotbusError
 from sotbus.node.wake.backlog import Backlog, backlog_of
 
@@ -19,8 +20,8 @@ class UnreadCounts:
 
     def __init__(self) -> None:
         self.handle_lines = 0
-        self._before: dict[str, tuple[Version, Version, Backlog | None]] = {}
-        self._now: dict[str, tuple[Version, Version, Backlog | None]] = {}
+        self._before: dict[str, tuple[Version, Version, Version, Backlog | None]] = {}
+        self._now: dict[str, tuple[Version, Version, Version, Backlog | None]] = {}
 
     def begin(self) -> None:
         """Start a pass, and forget the mailboxes that the previous one did not ask for."""
@@ -30,11 +31,13 @@ class UnreadCounts:
         """None if the mailbox does not exist. Takes no lock and moves no cursor. *Errors*: SotbusError."""
         path = box.path
         known = self._now.get(path) or self._before.get(path)
-        before = known[2] if known else None
+        before = known[3] if known else None
         try:
             inbox = _version(path)
-            versions = inbox, inbox and _version(box.client.folder.cursor(box.key))
-            found = before if known and known[:2] == versions else inbox and backlog_of(box, before)
+            folder = box.client.folder
+            marks = _version(shown_replies.path_of(folder, box.key)) if inbox and box.owner is None else None
+            versions = inbox, inbox and _version(folder.cursor(box.key)), marks
+            found = before if known and known[:3] == versions else inbox and backlog_of(box, before)
         except OSError as error:
             raise SotbusError(f"cannot read the mailbox {path}: {error.strerror}") from error
         if known and found and box.owner is not None:

@@ -60,10 +60,10 @@ class SessionMail:
         """As :meth:`record`, up to a few seconds old. No I/O."""
         return self._reconciler.cached(session)
 
-    def mailboxes(self, session: Known, agents: Mapping[str, Any] | None = None) -> list[Mailbox]:
+    def mailboxes(self, session: Known, agents: Mapping[str, Any]) -> list[Mailbox]:
         """Return a session's mailboxes. No I/O.
 
-        :param agents: the registry's entries. Without them, handles that the session has lost are included.
+        :param agents: the registry's entries.
         """
         return [Mailbox(self.clients[kind], key) for kind, key in self.keys(session, agents)]
 

@@ -63,6 +63,19 @@ def test_urgent_mail_behind_long_quiet_mail_wakes_the_agent_until_it_is_read(des
     assert poll(agent) == "No new messages.\n"
 
 
+def test_each_unfinished_poll_holds_the_turn_once(desk, agent):
+    agent.begin_turn()
+    for letter in "abc":
+        send(desk, "@project-vm", letter * 12_000, "--quiet")
+    urgent = send(desk, agent.conversation, "urgent")
+    for _ in range(3):
+        assert "block" in agent.hook("turn-end")
+        assert agent.hook("turn-end") == ""
+        shown = poll(agent)
+    assert urgent in shown
+    assert agent.end_turn() == ""
+
+
 def test_mail_that_the_inbox_tool_has_left_wakes_the_agent_again(desk, agent):
     for letter in "ab":
         send(desk, agent.conversation, letter * 20_000)
