@@ -86,12 +86,14 @@ def render_part(whole: Message, start: int, render: Render) -> str:
         head = {**whole.raw, **head}
 
     def part(length: int) -> str:
-        return render({**head, "msg": text[:length]})
+        return ("note: the message continues here\n" if start else "") + render({**head, "msg": text[:length]})
 
     lengths = range(1, min(len(text), MESSAGE_BYTES) + 1)
     length = bisect_right(lengths, MESSAGE_BYTES, key=lambda length: _size(part(length)))
     if length == len(text):
         return part(length)
+    if (line_end := text.rfind("\n", length // 2, length + 1)) > 0:  # half a line could pass for a whole one
+        length = line_end
     return (
         f"{part(length)}\nnote: this message has {len(text) - length} more characters; run "
         f"'sotbus poll --rest {fingerprint(whole)}.{start + length}' to read them"

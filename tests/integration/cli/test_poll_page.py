@@ -100,6 +100,15 @@ def test_the_longest_text_is_read_in_parts(desk, agent, form):
     assert "".join(part.split("] ", 2)[2] for part in (*parts, shown[:-1])) == (text if form else text[:20_000])
 
 
+def test_a_long_text_is_cut_between_lines(desk, agent):
+    lines = [f"step {number} loss 0.123456789" for number in range(700)]
+    send(desk, agent.conversation, "\n".join(lines))
+    first = poll(agent)
+    second = poll(agent, *REST.search(first)[1].split())
+    assert second.startswith("note: the message continues")
+    assert re.findall(r"step .*", first + second) == lines
+
+
 @pytest.mark.parametrize(
     "stored",
     [line("x" * 40_000), line("\x1b\n" * 4000), line("x", repo="r" * 40_000), line({"a": list(range(9000))})],
