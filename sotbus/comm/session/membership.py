@@ -10,6 +10,7 @@ from sotbus.comm.folder import open_regular, sync_folder
 from sotbus.comm.registry import entry_of, text_of
 from sotbus.comm.registry_json import PROTOCOL_VERSION
 from sotbus.comm.session import claim, handles, self_file
+from sotbus.comm.session.record import Records
 from sotbus.comm.session.self_file import SelfFile
 from sotbus.errors import (
     FilingFailed,
@@ -163,6 +164,8 @@ def join(
                 )
             asked[handle] = bool(held)
         _update(client, put, NO_HANDLE if wanted is None else "", QUEUE_S)
+    if repin:  # only then can the previous holder be alive
+        Records(client.folder, client.box).note_takeover(taken["handle"], session.key, client.settings.lock_wait_s)
     if taken["qualified"]:
         client.notify(
             f"WARNING: @{taken['qualified']} is live in another project, so this session is @{taken['handle']}; mail "

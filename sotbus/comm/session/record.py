@@ -55,7 +55,7 @@ class Record:
         self.handles: dict[str, str] = {}
         """Its handle in each project root, in the order of joining."""
         self.left: dict[str, str] = {}
-        """The part of ``handles`` that it has released since."""
+        """The part of ``handles`` that it has released since, or that another session has taken."""
         self.services: dict[str, str] = {}
         """Its claim to each service name (:mod:`sotbus.comm.service_claims`)."""
         self.since = 0.0
@@ -133,6 +133,24 @@ class Records:
         """The records of the sessions that are running."""
         found = map(read, paths_in(self.current))
         return (record for record in found if record is not None and not record.ended and self._runs(record))
+
+    def note_takeover(self, handle: str, taker: str, wait_s: float) -> None:
+        """Note in the other sessions' records that they have lost a handle. Best effort.
+
+        The registry shows that only until the taker leaves, and the mail that it leaves unread is not theirs.
+
+        :param taker: the key of the session that has the handle now.
+        """
+        for path in paths_in(self.current):
+            if path == self.path(taker) or handle not in (read(path) or Record()).handles.values():
+                continue
+            try:
+                with lock(path, wait_s):
+                    if record := read(path):
+                        record.left |= {root: name for root, name in record.handles.items() if name == handle}
+                        write(path, record)
+            except OSError:
+                continue
 
     def remove_old(self, before_s: float = 0) -> None:
         """Remove the records that nobody can use any more. Best effort.

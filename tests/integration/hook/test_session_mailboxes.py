@@ -9,6 +9,7 @@ import random
 import signal
 from contextlib import contextmanager
 from itertools import count
+from pathlib import Path
 
 import pytest
 from support.agent_world import conversation, desk, kill
@@ -188,6 +189,22 @@ def test_an_agent_answers_mail_to_the_handle_of_its_first_project(desk):
         assert shown_ids(agent) == [asked]
         assert agent.run("ack", asked)[0] == agent.run("reply", asked, "answer")[0] == 0
     assert "answer" in desk.sender.run("poll")[1]
+
+
+@pytest.mark.parametrize("event", ["exit", "leave", "unreadable registry"])
+def test_a_lost_handle_stays_lost_when_its_entry_cannot_be_found(desk, event):
+    loser, taker = desk.claude(conversation(1), "api"), desk.claude(conversation(2), "other")
+    with inside(loser, "lib"), inside(taker, "lib"):
+        assert loser.run("join", "--name", "lib")[0] == taker.run("join", "--name", "lib", "--repin")[0] == 0
+        unread = send(desk, "@lib", "--quiet")
+        if event == "exit":
+            taker.exit()
+        elif event == "leave":
+            assert taker.run("leave")[0] == 0
+        else:
+            Path(desk.nodes.folder.registry).write_text("{")
+    assert unread not in loser.run("poll")[1]
+    assert loser.run("ack", unread)[0] == 1
 
 
 def test_a_terminal_answers_mail_in_each_of_its_projects(desk):
