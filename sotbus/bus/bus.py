@@ -287,7 +287,8 @@ class Bus(Replies):
         reply = message_of(line.encode(), "") if line else None
         if reply is None:
             return None
-        with suppress(SotbusError):  # it stays unread
+        # After an error it stays unread. The shield keeps a reply from being marked and then not returned.
+        with suppress(SotbusError), trio.CancelScope(shield=True):
             await self._read_worker.run(partial(mark_shown, self._boxes, reply))
         return replace(reply, bus=self)
 

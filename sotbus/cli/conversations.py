@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sotbus.cli import messages, output
+from sotbus.cli import messages, output, poll_page
 from sotbus.cli.context import open_client, sending_child
 from sotbus.cli.send import Results, read_text, send_request
 from sotbus.cli.watchdog import watchdog
@@ -17,6 +17,7 @@ from sotbus.wire.operations import AckRequest, MessageRequest
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
+    from typing import Any
 
     from sotbus.comm.client import Client
 
@@ -36,7 +37,7 @@ def run_ask(given: Namespace) -> int:
         if given.json:
             output.json_error(late, id=sent.id)
         return EX_TRY_AGAIN
-    _print([line], given, client)
+    _print([line], given, client, bounded=bool(client.session.harness))
     output.flush()
     from sotbus.bus.workers import pass_over
 
@@ -75,9 +76,16 @@ def run_thread(given: Namespace) -> int:
     return 0
 
 
-def _print(lines: list[str], given: Namespace, client: Client) -> None:
-    """Messages as a poll shows them. One that was pruned is only said to have been there."""
+def _print(lines: list[str], given: Namespace, client: Client, *, bounded: bool = False) -> None:
+    """Messages as a poll shows them. One that was pruned is only said to have been there.
+
+    :param bounded: print only the first part of a long text, as an agent's poll does.
+    """
     ages, nickname = messages.Ages(client.clock()), Nicknames(client).of
+
+    def render(value: dict[str, Any]) -> str:
+        return messages.as_text(value, getattr(given, "raw", False), ages, nickname)
+
     for line in lines:
         value = message.parse(line.encode())
         if value is None:
@@ -86,4 +94,4 @@ def _print(lines: list[str], given: Namespace, client: Client) -> None:
         elif given.json:
             output.out(messages.as_json(line.encode()))
         else:
-            output.out(messages.as_text(value, getattr(given, "raw", False), ages, nickname))
+            output.out(poll_page.fit(line.encode(), value, render) if bounded else render(value))

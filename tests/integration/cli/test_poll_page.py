@@ -9,6 +9,7 @@ import pytest
 from support.agent_world import conversation, desk
 from support.agents import OWN
 from support.mcp_client import use
+from support.world import until
 
 __all__ = ["desk"]
 
@@ -98,6 +99,16 @@ def test_the_longest_text_is_read_in_parts(desk, agent, form):
         parts.append(shown[: rest.start()])
         shown = poll(agent, *rest[1].split(), *form)
     assert "".join(part.split("] ", 2)[2] for part in (*parts, shown[:-1])) == (text if form else text[:20_000])
+
+
+def test_a_long_reply_to_ask_is_read_in_parts(desk, agent, tmp_path):
+    ended, printed = tmp_path / "ended", tmp_path / "printed"
+    agent.agent.leave(ended, printed, "ask", "sender", "question", **agent.hook_environ())
+    question = json.loads(until(lambda: desk.sender.run("poll", "--json")[1]))["sotbus"]["id"]
+    assert desk.sender.command(*OWN, "reply", question, "-", stdin="x" * 20_000 + " the end")[0] == 0
+    assert until(lambda: ended.exists() and ended.read_text()) == "0"
+    assert printed.stat().st_size <= LIMIT
+    assert poll(agent, *REST.search(printed.read_text())[1].split()).endswith(" the end\n")
 
 
 def test_a_long_text_is_cut_between_lines(desk, agent):
