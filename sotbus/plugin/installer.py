@@ -82,6 +82,9 @@ class Installer:
     )
     """The variables that locate the config, the mail and the node."""
 
+    NOTICE = NOTICE
+    """Put this into each of :meth:`files`, so that an outdated copy is never mistaken for the user's own."""
+
     PROFILE_FILE = ""
     """The path, relative to a profile's folder, of a file that :meth:`install` writes or edits in every profile."""
 
@@ -187,7 +190,8 @@ class Installer:
     def disconnect(self) -> None:
         """Undo :meth:`install` in this profile only. :meth:`remove` calls it for each."""
         if self.is_connected() and not self._written_here():  # the installer's folder was deleted
-            self._ledger.note_files(dict.fromkeys(self._outside(self.files()), ""))
+            files = self.files()
+            self._ledger.note_files({path: "" for path in self._outside(files) if _is_ours(path, files[path])})
         self._ledger.withdraw(sorted(self._written_here()))
 
     def all_profiles(self) -> Sequence[Self]:
@@ -238,13 +242,11 @@ class Installer:
 
     def files_in_the_way(self) -> dict[str, str]:
         """The user's files that :meth:`install` would replace, each with the name that it keeps them under."""
-        if self.is_connected() and not self._written_here():  # ours, but the installer's folder was deleted
-            return {}
         files = self.files()
         return {
             path: _unused_name(path)
             for path in self._outside(files)
-            if os.path.exists(path) and not self.has_files({path: files[path]}) and not self._ledger.is_written(path)
+            if os.path.exists(path) and not _is_ours(path, files[path]) and not self._ledger.is_written(path)
         }
 
     def outdated(self) -> SotbusError:
@@ -386,6 +388,14 @@ class Installer:
 
 def _has_content(path: Path, content: bytes) -> bool:
     return path.is_file() and path.stat().st_size == len(content) and path.read_bytes() == content
+
+
+def _is_ours(path: str, text: str) -> bool:
+    """Whether a file that no ledger lists has this text or our notice."""
+    try:
+        return _has_content(Path(path), text.encode()) or NOTICE in documents.read(path)
+    except (OSError, ValueError):
+        return False
 
 
 def _unused_name(path: str) -> str:

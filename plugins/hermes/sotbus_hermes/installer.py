@@ -43,10 +43,11 @@ class HermesInstaller(Installer):
 
     def files(self) -> Mapping[str, str]:
         sources = resources.files("sotbus_hermes.extension").iterdir()
-        plugin = {source.name: source.read_text("utf-8") for source in sources if source.name.endswith(".py")}
+        modules = (source for source in sources if source.name.endswith(".py"))
+        plugin = {module.name: f"# {self.NOTICE}\n{module.read_text('utf-8')}" for module in modules}
         plugin["plugin.yaml"] = MANIFEST.format(version=self.sotbus_version)
         settings = {"command": self.command, "tools": _tools(tuple(self.mcp_command)) if self.mcp_command else []}
-        plugin["settings.json"] = json.dumps(settings, indent=2) + "\n"
+        plugin["settings.json"] = json.dumps({"notice": self.NOTICE, **settings}, indent=2) + "\n"
         texts = {f"plugins/{NAME}/{name}": text for name, text in plugin.items()}
         texts[f"skills/{NAME}/SKILL.md"] = self.skill
         return {f"{self.profile_folder}/{path}": text for path, text in texts.items()}

@@ -70,6 +70,9 @@ def _differences(old: Any, new: Any, keys: Keys = ()) -> Iterator[tuple[Any, ...
                 kept += 1
             else:
                 dropped.append(index)
+        if new[kept:] and any(isinstance(old[index], dict) for index in dropped):  # a table was changed or moved
+            yield "replace", keys, new
+            return
         yield from (("add", (*keys, index), item) for index, item in enumerate(new[kept:], len(old)))
         yield from (("remove", (*keys, index)) for index in reversed(dropped))
     elif (old != new and repr(old) != repr(new)) or isinstance(old, bool) != isinstance(new, bool):  # NaN; True == 1

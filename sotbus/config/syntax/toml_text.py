@@ -5,6 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
+from difflib import SequenceMatcher
+from functools import reduce
+from operator import getitem
 from typing import Any
 
 import tomli
@@ -88,7 +91,36 @@ class TomlSyntax:
             found += [member for own, member in _members(inline[0]) if own == inline[1]]
         if found:
             return text[: found[0].value] + _render(value) + text[found[0].end :]
+        if isinstance(value, list) and any(one.table == (*keys, 0) for one in statements):  # an array of tables
+            document = tomlkit.parse(text)
+            _update(reduce(getitem, keys, document), value)
+            return tomlkit.dumps(document)
         return self.add(self.remove(text, keys), keys, value)
+
+
+def _update(node: Any, value: Any) -> None:
+    """Make tomlkit's table or array equal to ``value``, keeping the items that stay, with their comments."""
+    old = node.unwrap()
+    if isinstance(old, dict):
+        pairs = {key: item for key, item in value.items() if key in old}
+        for key in old.keys() - value.keys():
+            del node[key]
+        node.update({key: item for key, item in value.items() if key not in old})
+    elif len(old) == len(value):
+        pairs = dict(enumerate(value))
+    else:
+        pairs, matcher = {}, SequenceMatcher(None, [*map(repr, old)], [*map(repr, value)], autojunk=False)
+        for action, start, end, new_start, new_end in reversed(matcher.get_opcodes()):
+            if action != "equal":
+                for index in reversed(range(start, end)):
+                    del node[index]
+                for item in reversed(value[new_start:new_end]):
+                    node.insert(start, item)
+    for key, item in pairs.items():
+        if isinstance(item, dict | list) and type(old[key]) is type(item):
+            _update(node[key], item)
+        elif old[key] != item:
+            node[key] = item
 
 
 def _statements(text: str) -> Iterator[_Statement]:

@@ -41,7 +41,10 @@ class YamlSyntax:
         try:
             data = yaml.safe_load(text)
         except yaml.YAMLError as error:
-            raise ValueError(" ".join(str(error).split())) from error
+            # The error's own text quotes the line, which may hold an API key.
+            mark = getattr(error, "problem_mark", None)
+            where = f" (line {mark.line + 1}, column {mark.column + 1})" if mark else ""
+            raise ValueError(f"invalid YAML{where}") from None
         return {} if data is None else data
 
     def dumps(self, data: Any) -> str:

@@ -7,6 +7,7 @@ import sys
 
 import pytest
 import tomli
+from sotbus_pi.installer import PiInstaller
 
 from sotbus.api import Installer, harness_named
 from sotbus.cli.commands import whole_tree
@@ -139,3 +140,40 @@ def test_an_edit_never_moves_another_key(tmp_path):
     path.write_text('[plugins]\n"sotbus@sotbus".enabled = true\nother.enabled = true\n')
     documents.edit(str(path), lambda file: rules_of("codex").add(file, "send"))
     assert tomli.loads(path.read_text())["plugins"]["other"] == {"enabled": True}
+
+
+def test_the_users_skill_is_restored_although_the_extension_beside_it_is_ours(tmp_path):
+    installer = PiInstaller("pi", "Pi", {"HOME": str(tmp_path)})
+    extension, skill = (tmp_path / ".pi/agent" / name for name in ("extensions/sotbus.js", "skills/sotbus/SKILL.md"))
+    for path, text in ((extension, installer.javascript("// synced from another machine")), (skill, "mine")):
+        path.parent.mkdir(parents=True)
+        path.write_text(text)
+    installer.install()
+    installer.remove()
+    assert (extension.exists(), skill.read_text()) == (False, "mine")
+
+
+def test_a_yaml_error_gives_the_line_but_not_its_text(tmp_path):
+    path = tmp_path / "config.yaml"
+    path.write_text("model:\n  api_key: secret: x\n")
+    with pytest.raises(ConfigError, match="line 2") as caught:
+        Installer.load(str(path))
+    assert "secret" not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda hooks: hooks.insert(0, {"run": "ours"}),
+        lambda hooks: hooks[0]["steps"].append({"run": "ours"}),
+        lambda hooks: hooks[0].update(run="changed", timeout=3),
+    ],
+)
+def test_an_edit_inside_an_array_of_tables_keeps_its_comments(tmp_path, change):
+    path = tmp_path / "config.toml"
+    path.write_text('[[hooks]]\n# above\nname = "a" # beside\nrun = "x"\n[[hooks.steps]]\nrun = "b" # inner\n')
+    expected = Installer.load(str(path))
+    change(expected["hooks"])
+    Installer.edit(str(path), lambda settings: change(settings["hooks"]))
+    assert Installer.load(str(path)) == expected
+    assert all(comment in path.read_text() for comment in ("# above", "# beside", "# inner"))
