@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.address import UUID
 from sotbus.comm import own_record
-from sotbus.comm.folder import make_folders, remove_quietly, replace_file
+from sotbus.comm.folder import make_folders, read_file, remove_quietly, replace_file
 from sotbus.comm.own_mail import mailboxes
 from sotbus.comm.session.record import Records
 from sotbus.errors import SotbusError
@@ -40,7 +40,7 @@ def remembered(client: Client) -> dict[str, str]:
     for path in sorted(_folder(client).glob("*")):
         with suppress(OSError, ValueError):
             if UUID.fullmatch(path.name):
-                found[path.name] = path.read_text("utf-8")
+                found[path.name] = read_file(str(path)).decode()
     return found
 
 
