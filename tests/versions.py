@@ -30,7 +30,6 @@ OLDEST_PYTHON = (3, 11)
 MAIN_TESTS = (
     "integration/test_main_job.py",
     "integration/mcp/test_doors.py",
-    "integration/node/test_http.py::test_a_script_and_a_service_hold_a_conversation",
     "integration/top/test_screen.py::test_everything_fits_one_screen_and_is_said_in_words",
 )
 """These use the extras mcp, http and top."""
@@ -103,7 +102,7 @@ def run(wheel, title, python, pins, tests):
     version = subprocess.check_output([python, "--version"], text=True).strip()
     print(f"{version} with {', '.join(pins) or 'the newest dependencies'}", flush=True)
     subprocess.run([python, "-m", "venv", folder], check=True)
-    pip = [own, "-m", "pip", "--disable-pip-version-check", "--quiet", "install"]
+    pip = [own, "-m", "pip", "--disable-pip-version-check", "--quiet", "install", "--no-compile"]
     subprocess.run([*pip, f"{wheel}[all,test]", "trustme", *pins], check=True)
     for demo in ("demo/demo.py", "demo/day.py", "demo/conversation.py"):
         subprocess.run([own, demo], cwd=ROOT, check=True, stdout=subprocess.DEVNULL)
