@@ -151,7 +151,8 @@ class _Search:
         if not is_resumable(wanted, self._in):
             what = f"a {last.harness} session" if last.harness else "a terminal or program"
             self._note("seen before", f"{what} that has ended")
-            raise Gone(f"{wanted} was {what} that has ended and cannot be resumed")
+            hint = "" if last.harness else "to reach its next run, send to its name: sotbus send NAME TEXT"
+            raise Gone(f"{wanted} was {what} that has ended and cannot be resumed", hint=hint)
         self._note("seen before", f"a parked {last.harness} conversation")
         return Destination(INSTANCE, self._at(wanted), f"the conversation is parked; {last.harness} can resume it")
 
