@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from sotbus.errors import SotbusError
     from sotbus.plugin.base_harness import BaseHarness
     from sotbus.plugin.installer import Installer
+    from sotbus.plugin.protocols import HarnessSession
 
 
 def configure(plugins: Sequence[str], cache_folder: str, host: str, report: Callable[[SotbusError], object]) -> None:
@@ -142,6 +143,19 @@ def installers(environ: Mapping[str, str]) -> dict[str, Installer]:
     """The installer of each known harness that has one, by the harness's name."""
     found = {kind.name: kind.harness.installer(environ) for kind in table.known()}
     return {name: installer for name, installer in found.items() if installer is not None}
+
+
+def sessions_in_all_profiles(harness: BaseHarness, environ: Mapping[str, str]) -> list[HarnessSession]:
+    """Return the live sessions that a harness shows in the environment's profile and in the connected ones."""
+    from sotbus.plugin.ledger import Ledger, installer_folder
+
+    try:
+        profiles = Ledger(installer_folder(harness.name, environ)).profiles()
+    except OSError:
+        profiles = []
+    others = ({**environ, variable: profile} for variable in harness.settings_variables[:1] for profile in profiles)
+    shown = (session for selecting in (environ, *others) for session in harness.sessions(selecting))
+    return list({(session.pid, session.conversation): session for session in shown}.values())
 
 
 def is_configured(name: str, config: Config) -> bool:

@@ -20,7 +20,7 @@ from sotbus.errors import SotbusError
 from sotbus.machine import IS_MACOS, installation
 from sotbus.package import __version__
 from sotbus.plugin.hook_events import BOUNDS_S
-from sotbus.plugin.ledger import Ledger
+from sotbus.plugin.ledger import Ledger, installer_folder
 
 T = TypeVar("T")
 
@@ -99,7 +99,7 @@ class Installer:
         self.name, self.title, self.environ = name, title, environ
         self.program = name
         self.home = environ.get("HOME") or os.path.expanduser("~")
-        self.folder = os.path.join(environ.get("XDG_DATA_HOME") or f"{self.home}/.local/share", "sotbus/plugins", name)
+        self.folder = installer_folder(name, environ)
         """sotbus's own folder for this agent. It exists while the agent is connected."""
         self.command = installation.command()
         """The arguments that run this installation of sotbus."""

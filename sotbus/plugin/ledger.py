@@ -24,6 +24,12 @@ BASELINES = "baselines.json"
 """Maps each settings file that was edited to its :class:`Baseline`."""
 
 
+def installer_folder(name: str, environ: Mapping[str, str]) -> str:
+    """Return sotbus's own folder for an agent."""
+    home = environ.get("HOME") or os.path.expanduser("~")
+    return os.path.join(environ.get("XDG_DATA_HOME") or f"{home}/.local/share", "sotbus/plugins", name)
+
+
 class Ledger:
     """The files above, in an installer's folder. A damaged one counts as empty. *Errors* of all methods: OSError."""
 

@@ -183,8 +183,8 @@ class MarketplaceInstaller(Installer):
             text = f"the hooks are not installed in {self.title}'s profile {self.profile_folder}"
             raise SotbusError(text, hint=f"run 'sotbus hooks install {self.name}'")
         if not listed.get("enabled"):
-            hint = f"run '{self.program} plugin' and enable sotbus"
-            raise SotbusError(f"the hooks are disabled in {self.title}", hint=hint)
+            text = f"the hooks are disabled in {self.title}: {self.settings_file} does not enable the plugin"
+            raise SotbusError(text, hint=f"run 'sotbus setup', or enable sotbus with '{self.program} plugin'")
         if path is not None and not os.access(path, os.X_OK):
             text = f"the hooks of {self.title} run {path}, which is missing or not executable"
             raise SotbusError(text, hint="run 'sotbus setup'")

@@ -16,7 +16,7 @@ from sotbus.doctor.check import Check, NotChecked, fault, ok, some
 from sotbus.machine import HAS_NODE
 from sotbus.machine.installation import install_hint
 from sotbus.node.wake.activity import SUSPENDED
-from sotbus.plugin.harnesses import harness_named, is_configured
+from sotbus.plugin.harnesses import harness_named, is_configured, sessions_in_all_profiles
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -142,7 +142,7 @@ def _not_joined(place: Place, recorded: set[int]) -> Iterator[Problem]:
     """The sessions that a harness with installed hooks shows, and sotbus has never heard of."""
     listed = [(entry_of(place.agents, handle) or {}).get("pid") for handle in place.agents]
     for name, installer in place.installers.items():
-        for one in harness_named(name).sessions(place.environ) if installer.is_installed() else ():
+        for one in sessions_in_all_profiles(harness_named(name), place.environ) if installer.is_installed() else ():
             environ = environ_at_start(one.pid, place.box.proc)
             if one.pid in recorded or one.pid in listed or environ.get("SOT_COMM_HOOKS") == "off":
                 continue

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from sotbus.config import loader
 from sotbus.doctor.check import Check, NotChecked, fault, ok
 from sotbus.doctor.place import Place
@@ -26,21 +28,30 @@ def hooks(place: Place) -> Check:
     installed = programs_with_hooks(place)
     if not installed:
         raise NotChecked("no hooks are installed; run 'sotbus setup'")
-    told = []
-    for agent in installed:
-        name = agent.name
-        if not agent.is_there():
-            text = f"the hooks of {agent.title} are installed, but the command '{agent.program}' was not found"
-            return fault(text, f"run 'sotbus hooks remove {name}'")
+    problems = [problem for agent in installed for problem in _problems(place, agent, record)]
+    if problems:
+        texts, remedies = zip(*problems, strict=True)
+        return fault("; ".join(dict.fromkeys(texts)), "; ".join(dict.fromkeys(remedies)))
+    folder = place.named_folder
+    events = {agent.title: last_event(folder, agent.name) if folder else "" for agent in installed}
+    return ok("; ".join(f"{title}: {last or 'no event yet'}" for title, last in events.items()))
+
+
+def _problems(place: Place, agent: Installer, record: Record) -> Iterator[tuple[str, str]]:
+    """Yield the fault of each of an agent's profiles, with its remedy."""
+    if not agent.is_there():
+        text = f"the hooks of {agent.title} are installed, but the command '{agent.program}' was not found"
+        yield text, f"run 'sotbus hooks remove {agent.name}'"
+        return
+    is_sound = True
+    for installer in profiles(agent, record):
         try:
-            for installer in profiles(agent, record):
-                installer.check()
+            installer.check()
         except SotbusError as error:
-            return fault(str(error), error.hint or SETUP)
+            is_sound = False
+            yield str(error), error.hint or SETUP
         except OSError as error:
-            return fault(f"the plugin of {agent.title} cannot be read: {error}", "fix its permissions")
-        if not is_configured(name, place.config):
-            return fault(f'"{name}" is missing from plugins in {place.config_path}, and the node needs it', SETUP)
-        last = last_event(place.named_folder, name) if place.named_folder else ""
-        told.append(f"{agent.title}: {last or 'no event yet'}")
-    return ok("; ".join(told))
+            is_sound = False
+            yield f"the plugin of {agent.title} cannot be read: {error}", "fix its permissions"
+    if is_sound and not is_configured(agent.name, place.config):
+        yield f'"{agent.name}" is missing from plugins in {place.config_path}, and the node needs it', SETUP

@@ -51,6 +51,7 @@ from sotbus.node.wake.loop import LOOK_S, WakeLoop
 from sotbus.node.wake.mail import SessionMail
 from sotbus.node.wake.records import Wakes
 from sotbus.node.wake.watchers import Watchers
+from sotbus.plugin.harnesses import sessions_in_all_profiles
 from sotbus.resolve.local import HANDLE, INSTANCE, SUBAGENT
 from sotbus.runtime.threads import run_in_thread
 from sotbus.runtime.ticks import tick
@@ -101,7 +102,7 @@ class Addresses:
             self.instances,
             self.services,
             self.children,
-            lambda: [session for harness in harnesses for session in harness.sessions(setup.environ)],
+            lambda: [session for harness in harnesses for session in sessions_in_all_profiles(harness, setup.environ)],
             setup.box.declared_host,
         )
         self._callers = Callers(processes, self.instances, self.services, self.children)

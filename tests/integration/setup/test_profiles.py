@@ -5,8 +5,11 @@ import os
 import shutil
 
 import pytest
+from sotbus_claude.session_files import _pid_domain
 from support.agent_program import install_program
 from support.setup_home import setup_home
+
+from sotbus.machine.processes import start_ticks
 
 DATA = ".local/share/sotbus"
 
@@ -179,3 +182,18 @@ def test_a_newer_or_oversized_record_is_refused(home, size, reason, remedy):
         printed = home.run(*words, status=1)
         assert all(part in printed for part in (str(home.record), reason, remedy)), printed
     assert home.record.exists()
+
+
+def test_doctor_reports_the_hooks_of_each_agent_and_a_session_in_another_profile(home):
+    add_agents(home, "claude", "pi")
+    work = home.path / "work"
+    home.run("setup", "--yes", CLAUDE_CONFIG_DIR=str(work))
+    pid = os.getpid()
+    state = {"pid": pid, "procStart": start_ticks(pid), "pidDomain": _pid_domain(), "sessionId": "unjoined"}
+    home.write(f"work/sessions/{pid}.json", json.dumps(state))
+    assert f"claude (pid {pid}) has not joined" in home.check("agents")["text"]
+
+    (work / "settings.json").write_text('{"disableAllHooks": true, ' + (work / "settings.json").read_text()[1:])
+    (home.path / ".pi/agent/skills/sotbus/SKILL.md").unlink()
+    text = home.check("hooks")["text"]
+    assert ("disableAllHooks" in text, "the plugin of Pi" in text) == (True, True)
