@@ -89,10 +89,18 @@ def breakages(old, new):
     """Changed attribute values are left out: griffe compares their source text, also of assignments in methods."""
     found = griffe.find_breaking_changes(old, new)
     ignored = griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE
+    public = {alias.target_path for alias in old.members.values()}
+
+    def is_private_base(breakage):
+        """The members of such a base are compared as those of the class that inherits them."""
+        bases = breakage.old_value if breakage.kind is griffe.BreakageKind.CLASS_REMOVED_BASE else ()
+        paths = [base.canonical_path for base in bases]
+        return paths and all(path.startswith("sotbus.") and path not in public for path in paths)
+
     return sorted(
         f"{one.obj.path}: {one.kind.value}"
         for one in found
-        if one.kind is not ignored and not one.obj.path.endswith(PRIVATE)
+        if one.kind is not ignored and not one.obj.path.endswith(PRIVATE) and not is_private_base(one)
     )
 
 

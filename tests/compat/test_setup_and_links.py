@@ -42,7 +42,7 @@ def test_remove_undoes_the_setup_of_the_release(machine, again):
             session("setup", "--yes")
         session("setup", "--remove", "--yes")
     assert json.loads(settings.read_text()) == own
-    assert not (machine.base / "plugin-claude").exists()
+    assert not (machine.base / ".claude/plugins/installed").exists()
     assert not list(machine.config.parent.glob("*.setup.json"))
 
 

@@ -47,6 +47,7 @@ elif words[1:3] == ["marketplace", "add"]:
     market = {"sotbus": {"source": {"source": "directory", "path": words[3]}}}
     save({"extraKnownMarketplaces": market}, f"[marketplaces.sotbus]\\nsource = {json.dumps(words[3])}")
 elif words[1] in ("install", "add"):
+    os.makedirs(plugins, exist_ok=True)
     open(plugin, "w").close()
     save({"enabledPlugins": {"sotbus@sotbus": True}}, '[plugins."sotbus@sotbus"]\\nenabled = true')
 elif words[1] in ("uninstall", "remove"):
