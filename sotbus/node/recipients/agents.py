@@ -31,6 +31,8 @@ from sotbus.wire import results
 from sotbus.wire.listing import Filter
 
 if TYPE_CHECKING:
+    from sotbus.node.messages.lines import Indexed
+    from sotbus.node.messages.messages import Party
     from sotbus.node.messages.receipts import Receipts
     from sotbus.node.operation import Caller
     from sotbus.node.overview.service import OverviewService
@@ -249,10 +251,13 @@ class AgentService:
         if request.re:
             re = await self._canonical(request.re, bound_s)
             request = request.replace(re=re)
-            party = await self._auth.party(sender, caller, bound_s, self._receipts.recent.get(re))
-            got = partial(self.messages.got, party, re)
-            is_recent = re in self._receipts.recent  # so that it does no I/O
-            replied_to = got() if is_recent else await in_thread(got, bound_s, self._searching)
+
+            async def find(party: Party) -> Indexed:
+                got = partial(self.messages.got, party, re)
+                is_recent = re in self._receipts.recent  # so that it does no I/O
+                return got() if is_recent else await in_thread(got, bound_s, self._searching)
+
+            replied_to = await self._auth.as_recipient(sender, caller, bound_s, find)
         return Outgoing.of_send(request, sender, deadline, replied_to)
 
     async def resolve(self, request: ops.ResolveRequest, _: Caller, bound_s: float) -> results.Resolved:
@@ -331,11 +336,14 @@ class AgentService:
         """The caller has seen to some messages. *Durability*: synced before the response."""
         deadline = trio.current_time() + bound_s
         sender = await self._auth.sender(caller, bound_s, request.child)
-        party = await self._auth.party(sender, caller, bound_s)
         ids = [await self._canonical(one, bound_s) for one in request.ids]
-        found = await in_thread(partial(self.messages.ack, party, ids, request.note), bound_s, self._searching)
+
+        async def acknowledge(party: Party) -> list[Indexed]:
+            return await in_thread(partial(self.messages.ack, party, ids, request.note), bound_s, self._searching)
+
+        found = await self._auth.as_recipient(sender, caller, bound_s, acknowledge)
         with trio.move_on_at(min(deadline, trio.current_time() + FOLLOW_UP_S)):
-            for one in (one for one in found if one.node != party.node):
+            for one in (one for one in found if one.node != self._receipts.node):
                 with suppress(SotbusError):  # the sender's node also learns of it when it asks for the receipt
                     await self.pipeline.deliveries.remote.ack(one, sender.origin(), request.note, deadline)
         return results.Acknowledged(ids=ids)

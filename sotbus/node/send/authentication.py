@@ -4,28 +4,32 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
 from sotbus.comm.service_claims import SERVICE_VARIABLE
 from sotbus.comm.session.conversation import environ_at_start
-from sotbus.errors import BadRequest, Refused
+from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.node.messages.messages import Party
 from sotbus.node.operation import in_thread
 from sotbus.node.recipients.callers import Family, Unattested, family_of
 from sotbus.node.send.sender import SAID, TOOL, Sender, sender_of
-from sotbus.resolve.local import SERVICE, SUBAGENT
+from sotbus.resolve.errors import NotFound
+from sotbus.resolve.local import HANDLE, SERVICE, SUBAGENT
 from sotbus.text import quoted
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
     from sotbus.machine.process_id import ProcessId
-    from sotbus.node.messages.lines import Indexed
     from sotbus.node.operation import Caller
     from sotbus.node.recipients.callers import Callers
     from sotbus.node.recipients.instances import Known
     from sotbus.node.send.routing import Router
     from sotbus.node.wake.mail import SessionMail
+
+T = TypeVar("T")
 
 THREADS = 8
 """Threads that may inspect processes at a time."""
@@ -46,21 +50,37 @@ class Authenticator:
         """Return the party for requests about the messages that it has sent. No I/O."""
         return Party(str(sender.recipient), self._recipients.node, frozenset())
 
-    async def party(self, sender: Sender, caller: Caller, bound_s: float, likely: Indexed | None = None) -> Party:
-        """Return the party for requests about the messages that it has sent or received.
+    async def as_recipient(
+        self, sender: Sender, caller: Caller, bound_s: float, work: Callable[[Party], Awaitable[T]]
+    ) -> T:
+        """Run work that needs the caller to be a message's recipient, and that changes nothing if it is refused.
 
-        :param likely: the only message in question. No file is read if its mailbox is known to be the caller's.
+        It gets the mailboxes that the node already knows. Only after a refusal are the session's files read.
         """
-        name, node = str(sender.recipient), self._recipients.node
-        own = {(sender.kind, name.lower() if sender.kind == SERVICE else name)}
-        if caller.sender is not None or sender.kind == SUBAGENT or (likely and (likely.kind, likely.mailbox) in own):
+        keys = self._own(sender)
+        if caller.sender is None and sender.kind != SUBAGENT and (session := self.callers.session(self.family(caller))):
+            agents = (await self._router.snapshot(trio.current_time() + bound_s)).folder.agents
+            # Without an entry, only the current record says whether the session has left the handle.
+            keys |= {(kind, key) for kind, key in self._mail.keys(session, agents) if kind != HANDLE or key in agents}
+        try:
+            return await work(Party(str(sender.recipient), self._recipients.node, frozenset(keys)))
+        except SotbusError as error:
+            if error.code not in ("not_recipient", NotFound.code):
+                raise
+        return await work(await self.party(sender, caller, bound_s))
+
+    @staticmethod
+    def _own(sender: Sender) -> set[tuple[str, str]]:
+        name = str(sender.recipient)
+        return {(sender.kind, name.lower() if sender.kind == SERVICE else name)}
+
+    async def party(self, sender: Sender, caller: Caller, bound_s: float) -> Party:
+        """Return the party for requests about the messages that it has sent or received."""
+        name, node, own = str(sender.recipient), self._recipients.node, self._own(sender)
+        if caller.sender is not None or sender.kind == SUBAGENT:
             return Party(name, node, frozenset(own))
         family, deadline = self.family(caller), trio.current_time() + bound_s
         session = self.callers.session(family)
-        if likely and session:
-            known = self._mail.keys(session, (await self._router.snapshot(deadline)).folder.agents)
-            if (likely.kind, likely.mailbox) in known:
-                return Party(name, node, frozenset(known))
         agents = (await self._router.snapshot(deadline, since=trio.current_time())).folder.agents
 
         def list_current() -> frozenset[tuple[str, str]]:
