@@ -87,7 +87,7 @@ def ensure_node(client: Client, wait_s: float) -> bool:
 
 
 def read_record(path: str) -> dict[str, Any]:
-    """What setup has recorded; empty if it has not run. *Errors*: OSError, ValueError; ConfigError if it is too new."""
+    """Read the setup record; empty if there is none. *Errors*: OSError, ValueError; ConfigError if it is too new."""
     import json
 
     try:

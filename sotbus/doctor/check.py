@@ -18,7 +18,7 @@ LISTED = 5
 
 @dataclass(frozen=True)
 class Check:
-    """What one check found: the remedy is one sentence, ``""`` where nothing is wrong. With ok, it is a warning's.
+    """The result of one check. The remedy is one sentence or ``""``; an ok result with a remedy is a warning.
 
     ``name`` and ``status`` (ok, fault or skipped) are for programs and do not change; the name is set by what runs the
     check. A fault that is not ``proved`` leaves the question open.

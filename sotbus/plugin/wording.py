@@ -1,4 +1,4 @@
-"""What agents are told about sotbus's commands and tools, unless their harness has words of its own.
+"""Default instructions to agents about sotbus's commands and tools. A harness may replace them.
 
 Each text names both, because a hook cannot tell whether its agent's shell is sandboxed or denied.
 """
@@ -13,4 +13,4 @@ USAGE = (
     "Read your mail with sotbus poll, and answer with: sotbus reply ID 'TEXT'. sotbus recipients lists addresses. "
     f"In a sandbox or without a shell, use the sotbus tools instead: {TOOLS}."
 )
-"""What the greeting teaches."""
+"""The greeting's instructions for reading and sending mail."""

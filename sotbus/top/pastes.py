@@ -34,7 +34,7 @@ _UNFINISHED = re.compile(r"\x1b(?:\[[0-?]*[ -/]*|O)?\Z")
 _COLOUR = re.compile(r"\x1b\[[\d;:]*m")
 _EDITING_KEY = re.compile("[\x01\x03\x05\x11\x15\x17\x7f]")
 _REPORT = re.compile(r"\x1b\[(?:[IO]|\?[\d;]*\$y|48;[\d;:]*t)")
-"""What the terminal itself sends at any time: its focus, its modes and its size."""
+"""Reports of focus, modes and size, which the terminal may send at any time."""
 
 
 class Piece(NamedTuple):
