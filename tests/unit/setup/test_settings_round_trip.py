@@ -48,11 +48,13 @@ def json_text(rng, data, *, comments):
         commas = [","] * (len(items) - 1) + [comment(",")]
         if rng.random() < 0.4:
             space = rng.choice(("", " "))
-            body = "".join(f"{space}{item}{comment('/* a, ] */')}{comma}" for item, comma in zip(items, commas))  # noqa: B905
+            body = "".join(
+                f"{space}{item}{comment('/* a, ] */')}{comma}" for item, comma in zip(items, commas, strict=False)
+            )
             return f"{opening}{body}{space}{closing}"
         body = "".join(
             comment(f'\n{inner}// "x",', "\n") + f"\n{inner}{item}{comma}" + comment(" // beside", " /* } */")
-            for item, comma in zip(items, commas)  # noqa: B905
+            for item, comma in zip(items, commas, strict=False)
         )
         return f"{opening}{body}" + comment(f"\n{inner}// last") + f"\n{margin}{closing}"
 
