@@ -13,9 +13,9 @@ from pathlib import Path
 from benchmarks.harness import at_most, ms, running, sized, timed, until
 from benchmarks.place import add_copies, client
 from sotbus.comm.lock.registry_lock import RegistryLock
+from sotbus.comm.registry_entry import is_live
 from sotbus.comm.sending import Outbox, touch
 from sotbus.comm.session import membership
-from sotbus.comm.session.liveness import is_live
 
 HANDLES = sized(10_000, 10)
 JOINS = sized(400, 4)

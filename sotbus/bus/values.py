@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
 from sotbus.comm.registry import entry_of, text_of
-from sotbus.comm.session.liveness import age_s, is_live
+from sotbus.comm.registry_entry import age_s, is_live
 from sotbus.errors import BadRequest
 from sotbus.wire import message
 

@@ -7,7 +7,7 @@ from sotbus.cli.context import open_client
 from sotbus.comm import own_record
 from sotbus.comm.own_mail import own_mailboxes
 from sotbus.comm.registry import entry_of, text_of
-from sotbus.comm.session.liveness import age_s, is_live
+from sotbus.comm.registry_entry import age_s, is_live
 from sotbus.comm.session.selection import select
 from sotbus.errors import NotJoined, RegistryUnreadable, SotbusError
 from sotbus.lean_json import dumps

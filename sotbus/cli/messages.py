@@ -8,8 +8,8 @@ from sotbus import files
 from sotbus.cli import context
 from sotbus.comm.folder import refresh_folder
 from sotbus.comm.own_mail import Mailbox, Mailboxes, own_mailboxes
+from sotbus.comm.registry_entry import age_s
 from sotbus.comm.session import handles
-from sotbus.comm.session.liveness import age_s
 from sotbus.config.key import NAME_CHARACTERS
 from sotbus.errors import FolderError, NotHere
 from sotbus.lean_json import dumps

@@ -31,7 +31,7 @@ from sotbus.comm.lock import manager_record
 from sotbus.comm.lock.flock import LockTimeoutError, fence, unfence
 from sotbus.comm.lock.managers import NONE
 from sotbus.comm.reading import History, open_history
-from sotbus.comm.session.liveness import is_time
+from sotbus.comm.registry_entry import is_time
 from sotbus.comm.snapshot import Position, Snapshot
 from sotbus.errors import FolderError, InboxBusy, SotbusError
 from sotbus.files import reason_of, sync_file

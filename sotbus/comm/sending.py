@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from sotbus.comm.inbox import Inbox
 from sotbus.comm.registry import entry_of, text_of
+from sotbus.comm.registry_entry import is_live
 from sotbus.comm.session import handles
-from sotbus.comm.session.liveness import is_live
 from sotbus.errors import (
     CannotAppend,
     NeedsNode,

@@ -8,8 +8,8 @@ import select
 import signal
 import threading
 from contextlib import suppress
-from typing import NamedTuple
 
+from sotbus.machine.processes import ProcessId as ProcessId
 from sotbus.machine.processes import is_alive, pid_namespace, start_ticks
 
 TYPE_CHECKING = False
@@ -28,15 +28,6 @@ PIDFD_SHARE = 8
 SOL_SOCKET = 1
 SO_PEERPIDFD = 77
 """Since Linux 6.5; not in Python's :mod:`socket` yet (include/uapi/asm-generic/socket.h)."""
-
-
-class ProcessId(NamedTuple):
-    """A process by its pid, its start in clock ticks since the boot, its pid namespace's inode, and the boot's id."""
-
-    pid: int
-    start: int
-    pidns: str
-    boot: str
 
 
 def has_ended(pidfd: int) -> bool:
@@ -84,6 +75,7 @@ class Processes:
     """The processes that can be seen from this one. Any thread may ask."""
 
     def __init__(self, box: Box) -> None:
+        self.host = box.declared_host
         self.proc = box.proc
         self.pidns = pid_namespace(os.getpid(), box.proc) or ""
         self.boot = box.boot_id or ""

@@ -24,6 +24,40 @@ INITIAL_PID_NAMESPACE = "darwin" if IS_MACOS else "4026531836"
 """Inode of the machine's first pid namespace (Linux ``PROC_PID_INIT_INO``); sot-comm's fixed word on macOS."""
 
 
+class ProcessId(tuple[int, int, str, str]):
+    """The identity of a process. A PID alone is not one, because it is reused after its process has exited.
+
+    Written by hand because ``NamedTuple`` is slow to import (docs/adr/0002-cold-start.md).
+    """
+
+    __slots__ = ()
+
+    def __new__(cls, pid: int, start: int, pidns: str, boot: str) -> ProcessId:
+        return tuple.__new__(cls, (pid, start, pidns, boot))
+
+    def __getnewargs__(self) -> tuple[int, int, str, str]:
+        return self.pid, self.start, self.pidns, self.boot
+
+    @property
+    def pid(self) -> int:
+        return self[0]
+
+    @property
+    def start(self) -> int:
+        """The start time, in clock ticks since boot."""
+        return self[1]
+
+    @property
+    def pidns(self) -> str:
+        """The inode of the PID namespace; ``""`` if it is unknown."""
+        return self[2]
+
+    @property
+    def boot(self) -> str:
+        """The kernel's boot ID; ``""`` if it is unknown."""
+        return self[3]
+
+
 class Process:
     """A process: pid, parent's pid, start in clock ticks since boot (proc_pid_stat(5) field 22), harness or "".
 

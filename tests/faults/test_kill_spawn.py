@@ -14,8 +14,8 @@ from faults.survival import survive
 from support.world import World, entries
 
 from sotbus.comm import reading
+from sotbus.comm.registry_entry import LIVE_S
 from sotbus.comm.session import membership
-from sotbus.comm.session.liveness import LIVE_S
 from sotbus.comm.session.project import project_of
 from sotbus.comm.spawning import Spawn
 from sotbus.errors import SlotTaken

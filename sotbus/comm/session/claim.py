@@ -6,8 +6,8 @@ import os
 
 from sotbus.comm.own_record import harness_instance
 from sotbus.comm.registry import entry_of, text_of
+from sotbus.comm.registry_entry import LIVE_S, is_live
 from sotbus.comm.session import handles, self_file
-from sotbus.comm.session.liveness import LIVE_S, is_live
 from sotbus.comm.session.session import PROCESS_FIELDS, SPAWNING, process_text
 from sotbus.errors import SlotTaken
 from sotbus.machine import IS_MACOS

@@ -11,7 +11,7 @@ from functools import partial
 from sotbus.comm.folder import read_file
 from sotbus.comm.lock.boots import PREFIX, Boots
 from sotbus.comm.registry import entry_of, text_of
-from sotbus.comm.session.liveness import is_live
+from sotbus.comm.registry_entry import is_live
 from sotbus.comm.session.session import PROCESS_FIELDS
 from sotbus.files import is_there
 from sotbus.machine import file_systems

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from sotbus.comm.registry import entry_of
-from sotbus.comm.session.liveness import age_s, is_live
+from sotbus.comm.registry_entry import age_s, is_live
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

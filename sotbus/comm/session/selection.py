@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from sotbus.comm.registry import entry_of, text_of
-from sotbus.comm.session.liveness import is_live
+from sotbus.comm.registry_entry import is_live
 from sotbus.errors import BadRequest
 from sotbus.text import quoted
 

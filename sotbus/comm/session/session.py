@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 
-from sotbus.comm.session.liveness import is_live
+from sotbus.comm.registry_entry import is_live
 from sotbus.comm.session.self_file import NOPANE, TEMP_BYTES
 from sotbus.errors import FolderError, GateRefused
 from sotbus.machine.box import MAX_LEAF_BYTES

@@ -9,8 +9,8 @@ import stat
 from sotbus.comm import registry_json
 from sotbus.comm.folder import read_file
 from sotbus.comm.registry import entry_of, text_of
+from sotbus.comm.registry_entry import age_s, is_live
 from sotbus.comm.session.handles import is_handle
-from sotbus.comm.session.liveness import age_s, is_live
 from sotbus.doctor.check import Check, NotChecked, counted, fault, ok, some
 from sotbus.doctor.checks.access import unreadable
 from sotbus.doctor.place import Place

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.comm.own_mail import Mailbox
 from sotbus.comm.registry import entry_of, text_of
+from sotbus.comm.registry_entry import age_s
 from sotbus.comm.session.handles import is_handle
-from sotbus.comm.session.liveness import age_s
 from sotbus.comm.session.record import IDLE, WORKING
 from sotbus.errors import SotbusError
 from sotbus.node.overview.unread import UnreadCounts

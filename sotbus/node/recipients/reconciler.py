@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 from sotbus.address import UUID
 from sotbus.comm.registry import entry_of, text_of
+from sotbus.comm.registry_entry import age_s
 from sotbus.comm.session import record as records
-from sotbus.comm.session.liveness import age_s
 from sotbus.comm.session.record import Record, Records
 from sotbus.comm.session.session import process_of
 from sotbus.errors import BadRequest, Busy, SotbusError

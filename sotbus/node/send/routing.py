@@ -14,8 +14,8 @@ import trio
 
 from sotbus.address import Address, AtHandle, Name, Subagent, parse, parse_target
 from sotbus.comm.registry import entry_of, text_of
+from sotbus.comm.registry_entry import is_live
 from sotbus.comm.session.handles import is_handle
-from sotbus.comm.session.liveness import is_live
 from sotbus.config.peers import FORWARD, SEND
 from sotbus.errors import BadHandle, FilingFailed, NoLiveSession, NotHere, NoThread, Refused, SotbusError
 from sotbus.label import ANONYMOUS as ANON

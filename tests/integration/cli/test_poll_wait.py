@@ -18,8 +18,8 @@ from support.world import ENTRY, World, until
 from sotbus.bus.bus import HEARTBEAT_S
 from sotbus.cli.watch import wait_for_mail
 from sotbus.comm.own_mail import Mailbox
+from sotbus.comm.registry_entry import is_live
 from sotbus.comm.sending import Outbox
-from sotbus.comm.session.liveness import is_live
 from sotbus.comm.session.membership import join
 from sotbus.errors import NotJoined
 from sotbus.runtime.watch import MailWatch

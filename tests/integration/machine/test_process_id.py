@@ -15,8 +15,8 @@ from support.system import pidfd_open
 from support.world import WAIT_S
 
 from sotbus.machine.box import Box
-from sotbus.machine.process_id import PIDFD_SHARE, Processes, ProcessId
-from sotbus.machine.processes import start_ticks
+from sotbus.machine.process_id import PIDFD_SHARE, Processes
+from sotbus.machine.processes import ProcessId, start_ticks
 
 
 @pytest.fixture
@@ -38,8 +38,8 @@ def test_a_process_runs_until_it_ends_also_where_nobody_waits_for_it(
     with patch.object(os, "pidfd_open", pidfd_open if has_pidfds else refuse, create=True):
         assert processes.runs(one)
         assert processes.runs(one)
-        assert not processes.runs(one._replace(start=one.start + 1)), "another one had this pid"
-        assert not processes.runs(one._replace(boot="another"))
+        assert not processes.runs(processes.named(one.pid, one.start + 1)), "another one had this pid"
+        assert not processes.runs(ProcessId(one.pid, one.start, one.pidns, "another"))
         child.kill()
         os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
         assert not processes.runs(one), "it is a zombie"

@@ -9,6 +9,7 @@ import pytest
 from support.instances import Node, U, node
 
 from sotbus.address import Instance
+from sotbus.machine.processes import ProcessId
 from sotbus.node.recipients.children import Children
 from sotbus.node.recipients.directory import Recipients, label_of
 from sotbus.node.recipients.services import Services
@@ -182,7 +183,7 @@ def test_ten_thousand_are_forgotten_in_one_change_of_the_store(node: Node, monke
             one,
             instance=Instance(f"{number:08x}{U[8:]}"),
             label=f"label-{number}",
-            process=one.process._replace(pid=2**22 + number),  # no process has it (PID_MAX_LIMIT)
+            process=ProcessId(2**22 + number, *one.process[1:]),  # no process has it (PID_MAX_LIMIT)
         )
         for number in range(10_000)
     ]
@@ -221,7 +222,7 @@ def test_a_store_that_fails_changes_nothing(node: Node, monkeypatch: pytest.Monk
 
 def test_a_pid_that_another_process_has_by_now_is_nobodys(node: Node) -> None:
     now = node.process()
-    joined = node.join(process=now._replace(start=now.start - 1))
+    joined = node.join(process=ProcessId(now.pid, now.start - 1, now.pidns, now.boot))
     assert not node.instances.is_live(joined)
     assert node.instances.run_by(now) == ()
     assert node.join(process=now).instance == joined.instance, "the plain ID is free"

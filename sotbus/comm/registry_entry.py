@@ -1,0 +1,270 @@
+"""One entry of registry.json: its fields, whether its session is alive, and which session owns it.
+
+Other sot-comm programs write the same file, so a field may be missing or have any type, and unknown fields must survive
+a rewrite (sot-comm v1, registry.json).
+"""
+
+from __future__ import annotations
+
+import time
+
+from sotbus.machine.processes import ProcessId
+from sotbus.wire.message import is_stamp, shown, stamp
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+    from typing import Any, Protocol
+
+    class Observer(Protocol):
+        """The place from which processes are checked: a ``Session`` in a command, ``Processes`` in the node."""
+
+        @property
+        def host(self) -> str:
+            """The host name that this box writes into the registry."""
+
+        @property
+        def pidns(self) -> str:
+            """The observer's PID namespace; ``""`` if it is unknown."""
+
+        def is_alive(self, pid: int, start: int, /) -> bool:
+            """Check whether a process with this PID and start tick runs in that namespace."""
+
+
+LIVE_S = 600
+"""A handle is live while its ``last_seen`` is younger than this, in seconds."""
+
+SPAWNING = "spawning"
+"""The status of an entry whose session was started by ``sotbus spawn`` and has not joined yet."""
+
+PROCESS_FIELDS = ("conversation", "pid", "pidns", "shared_pid", "shared_start", "start")
+"""The fields that describe the session's process."""
+
+MAX_TICK_DIGITS = 20
+"""A start tick is a 64-bit number. ``int()`` raises on a text of thousands of digits."""
+
+_stale_at = (-1, "")
+"""A cache of one second and the newest timestamp that is stale then, because a listing checks every handle."""
+
+
+class _TextField:
+    """A string field of an :class:`Entry`, which reads as ``""`` if it is missing or has another type."""
+
+    def __set_name__(self, _owner: type, name: str) -> None:
+        self._name = name
+
+    def __get__(self, entry: Entry, _owner: type) -> str:
+        value = entry.fields.get(self._name)
+        return value if isinstance(value, str) else ""
+
+    def __set__(self, entry: Entry, value: str) -> None:
+        entry.fields[self._name] = value
+
+
+class Entry:
+    """A typed view of one registry entry. Assigning to a field changes the underlying JSON object.
+
+    :param fields: the JSON object, including the fields that sotbus does not know. It is not copied.
+    """
+
+    __slots__ = ("fields",)
+
+    # Fields of sot-comm v1. Times are UTC timestamps.
+    host = _TextField()
+    workspace_id = _TextField()
+    repo = _TextField()
+    root = _TextField()
+    status = _TextField()
+    joined = _TextField()
+    last_seen = _TextField()
+    state = _TextField()
+    summary = _TextField()
+    status_at = _TextField()
+    stop_at = _TextField()
+    nonce = _TextField()
+
+    # Fields that only sotbus writes.
+    harness = _TextField()
+    instance = _TextField()
+    """The session's ID."""
+    slot = _TextField()
+    """The name of the session's self file."""
+    conversation = _TextField()
+    """The harness's ID of the conversation, if its process runs several."""
+
+    def __init__(self, fields: dict[str, Any]) -> None:
+        self.fields = fields
+
+    def __repr__(self) -> str:
+        return f"Entry({self.fields!r})"
+
+    @classmethod
+    def find(cls, agents: Mapping[str, Any], handle: str) -> Entry | None:
+        """Return a handle's entry, or None if it is missing or not a JSON object.
+
+        :param agents: the registry's ``agents`` object.
+        """
+        fields = agents.get(handle)
+        return cls(fields) if isinstance(fields, dict) else None
+
+    @classmethod
+    def find_or_empty(cls, agents: Mapping[str, Any], handle: str) -> Entry:
+        """Return a handle's entry, or one without fields if :meth:`find` finds none."""
+        return cls.find(agents, handle) or cls({})
+
+    @classmethod
+    def items(cls, agents: Mapping[str, Any]) -> Iterator[tuple[str, Entry]]:
+        """Yield each handle with its entry, skipping values that are not JSON objects."""
+        return ((handle, cls(fields)) for handle, fields in agents.items() if isinstance(fields, dict))
+
+    @property
+    def has_slot(self) -> bool:
+        """Whether the entry names a self file. The entries of other sot-comm programs do not."""
+        return "slot" in self.fields
+
+    @property
+    def is_spawning(self) -> bool:
+        """Whether ``sotbus spawn`` has reserved the handle for a session that has not joined yet."""
+        return self.status == SPAWNING and self.has_slot
+
+    @property
+    def is_conversation(self) -> bool:
+        """Whether the session has no process of its own, but shares one with other conversations."""
+        fields = self.fields
+        return "pid" not in fields and ("conversation" in fields or "shared_pid" in fields)
+
+    @property
+    def pidns(self) -> str:
+        """The PID namespace in which the session ran; ``""`` if it is not recorded."""
+        value = self.fields.get("pidns")
+        return value if isinstance(value, str) else ""
+
+    @property
+    def process(self) -> ProcessId | None:
+        """The session's own or shared process; None if no valid one is recorded. Its ``boot`` is always empty."""
+        fields = self.fields
+        if "pid" in fields:
+            pid, start = fields["pid"], fields.get("start")
+        else:
+            pid, start = fields.get("shared_pid"), fields.get("shared_start")
+        if isinstance(start, str) and start.isascii() and start.isdigit() and len(start) <= MAX_TICK_DIGITS:
+            start = int(start)
+        if type(pid) is not int or type(start) is not int or pid <= 0:
+            return None
+        return ProcessId(pid, start, self.pidns, "")
+
+    def has_process(self, pid: int, start: int | str) -> bool:
+        """Check whether the session's own or shared process has this PID and start tick."""
+        process = self.process
+        return process is not None and process.pid == pid and str(process.start) == str(start)
+
+    def describe_process(self) -> str:
+        """Format the session's process or conversation for an error message."""
+        fields = self.fields
+        if self.is_conversation:
+            return f"conversation {shown(str(fields.get('conversation', '?')))[:64]} of pid {fields.get('shared_pid')}"
+        return f"pid {fields.get('pid')}"
+
+    def remove(self, *names: str) -> None:
+        """Remove these fields, if they are present."""
+        for name in names:
+            self.fields.pop(name, None)
+
+    def is_on(self, host: str) -> bool:
+        """Check whether the entry was written on a host. Case is ignored, as in DNS and in the sot-comm daemon."""
+        return self.host.lower() == host.lower()
+
+    def is_live(self, now_s: float | None = None) -> bool:
+        """Check whether ``last_seen`` is recent. This is sot-comm's rule, and the only one that works on every box."""
+        return is_live(self.fields.get("last_seen"), now_s)
+
+    def is_alive(self, observer: Observer) -> bool | None:
+        """Check whether the session's process runs on the observer's box.
+
+        Return True if it runs, False if it has exited, and None if that cannot be known: the entry is of another host
+        or PID namespace, or records no process.
+        """
+        process = self.process if self.is_on(observer.host) else None
+        if process is None:
+            return None
+        if process.pidns == observer.pidns:
+            return observer.is_alive(process.pid, process.start)
+        if process.pidns and observer.pidns:
+            return None
+        # One namespace is unknown. A match of both PID and start tick is no accident, but a miss proves nothing.
+        return observer.is_alive(process.pid, process.start) or None
+
+    def may_be_alive(self, observer: Observer) -> bool:
+        """Check whether a session on the observer's box may still use the entry, so that no other may take it.
+
+        If :meth:`is_alive` cannot tell, ``last_seen`` decides. An entry that identifies no session, such as one that
+        the sot-comm scripts wrote, is free.
+        """
+        if not self.is_on(observer.host):
+            return False
+        if self.is_spawning:
+            return self.is_live()
+        is_alive = self.is_alive(observer)
+        if is_alive is not None:
+            return is_alive
+        return (self.process is not None or self.is_conversation) and self.is_live()
+
+    def belongs_to(
+        self,
+        *,
+        slot: str = "",
+        instance: str = "",
+        process: ProcessId | None = None,
+        conversation: str | None = None,
+    ) -> bool | None:
+        """Check whether the entry is a session's, given what the caller knows about that session.
+
+        Return None if the entry has nothing to compare with. Otherwise the slot decides, because it names one session
+        in one project. Without a slot, a match of either the ID or the process is enough: after a ``/clear`` on a full
+        disk, the entry still has the process's previous ID.
+
+        :param process: compared by PID and start tick.
+        :param conversation: the session's conversation in that process; ``""`` if the process runs only one. Without
+            this argument, a process that several conversations share is not compared, because it identifies none.
+        """
+        if slot and self.slot:
+            return slot == self.slot
+        if instance and instance == self.instance:
+            return True
+        if process is not None and self.process is not None and (conversation is not None or not self.is_conversation):
+            return self.has_process(process.pid, process.start) and conversation in (None, self.conversation)
+        return False if instance and self.instance else None
+
+
+def is_live(last_seen: object, now_s: float | None = None) -> bool:
+    """Check whether a timestamp is under ``LIVE_S`` old. One in the future is live; a malformed one is not.
+
+    :param now_s: seconds since the epoch; by default this machine's clock.
+    """
+    global _stale_at
+    now, stale_at = int(time.time() if now_s is None else now_s), _stale_at
+    if stale_at[0] != now:
+        stale_at = _stale_at = now, stamp(now - LIVE_S)
+    return isinstance(last_seen, str) and last_seen > stale_at[1] and is_stamp(last_seen)
+
+
+def is_time(text: str) -> bool:
+    """Check whether a text is a timestamp with a valid date and time."""
+    return age_s(text) is not None
+
+
+def age_s(text: object, now_s: float | None = None) -> int | None:
+    """Return a timestamp's age in whole seconds, negative if it is in the future; None if it is not a valid time."""
+    if not isinstance(text, str) or not is_stamp(text):
+        return None
+    from datetime import UTC, datetime
+
+    try:
+        then = datetime(
+            int(text[:4]), int(text[5:7]), int(text[8:10]), int(text[11:13]), int(text[14:16]), int(text[17:19]),
+            tzinfo=UTC,
+        )  # fmt: skip
+    except ValueError:
+        return None
+    now = time.time() if now_s is None else now_s
+    return int(now) - int(then.timestamp())
