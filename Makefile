@@ -12,13 +12,16 @@ KILL_TESTS := tests/faults/test_kill.py $(wildcard tests/faults/test_kill_*.py)
 
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo test compat faults lab soak harness bench bench-tiny spec-map versions docs pictures lint types clean
+.PHONY: demo test slow compat faults lab soak harness bench bench-tiny spec-map versions docs pictures lint types clean
 
 demo: $(VENV)/.run        ## sessions ask, wake and reply, on one node and across two
 	@$(BIN)/python demo/demo.py
 
 test: $(VENV)/.compiled   ## all tests except those marked lab or slow
 	$(PYTEST) -m "not lab and not slow" -n $(WORKERS) --dist worksteal --durations 15
+
+slow: $(VENV)/.compiled   ## the slow tests, except those that faults, lab, soak and versions run
+	$(PYTEST) -m "slow and not faults and not lab" --ignore=tests/packaging -n $(WORKERS) --dist worksteal --durations 15
 
 compat: $(VENV)/.dev      ## check the working tree against each release, installed from git history
 	$(PYTEST) -q -n 3 --dist loadfile tests/compat

@@ -29,10 +29,9 @@ OLDEST_PYTHON = (3, 11)
 
 MAIN_TESTS = (
     "integration/test_main_job.py",
-    "integration/mcp/test_doors.py",
     "integration/top/test_screen.py::test_everything_fits_one_screen_and_is_said_in_words",
 )
-"""These use the extras mcp, http and top."""
+"""The main job, and a test of the extra top."""
 
 TESTS = (
     *MAIN_TESTS,
@@ -107,7 +106,7 @@ def run(wheel, title, python, pins, tests):
     for demo in ("demo/demo.py", "demo/day.py", "demo/conversation.py"):
         subprocess.run([own, demo], cwd=ROOT, check=True, stdout=subprocess.DEVNULL)
     workers = str(2 * (os.cpu_count() or 1))
-    options = ["-q", "-n", workers, "--dist", "worksteal", "-m", "not lab and not slow"]
+    options = ["-q", "-n", workers, "--dist", "worksteal", "-m", "not lab and not faults"]
     # Without -P, the tests would import the source tree instead of the wheel.
     subprocess.run([own, "-P", "-m", "pytest", *options, *(f"tests/{name}" for name in tests)], cwd=ROOT, check=True)
 

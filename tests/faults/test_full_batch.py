@@ -16,7 +16,7 @@ from sotbus.comm.lock.managers import FlockManager
 from sotbus.comm.snapshot import snapshot_of
 from sotbus.errors import FilingFailed
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.faults, pytest.mark.slow]
 
 LINE_BYTES = 3500
 LINES = [b"%d%s\n" % (at, b"x" * (LINE_BYTES - 2)) for at in range(5)]

@@ -68,6 +68,7 @@ def test_every_imported_package_is_declared_with_a_lower_bound():
     assert needed - declared == {"pytest"}  # for the contract suites, which only tests import
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", [("serve",), ("serve", "--check"), ("watch",)], ids=" ".join)
 def test_an_old_trio_in_the_path_is_named_in_a_sentence(world: World, tmp_path: Path, words: tuple[str, ...]) -> None:
     old = tmp_path / "old" / "trio"

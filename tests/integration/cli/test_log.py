@@ -163,6 +163,7 @@ CURSORS = st.one_of(
 )
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=400)
 @given(data=INBOXES, text=CURSORS, block=st.sampled_from([1, 3, 64]), hinted=st.integers(0, 12))
 def test_the_history_is_what_a_poll_would_see(

@@ -49,6 +49,7 @@ def line(text, **fields):
     )
 
 
+@pytest.mark.slow
 def test_urgent_mail_behind_long_quiet_mail_wakes_the_agent_until_it_is_read(desk, agent):
     for letter in "abc":
         send(desk, "@project-vm", letter * 12_000, "--quiet")
@@ -77,6 +78,7 @@ def test_each_unfinished_poll_holds_the_turn_once(desk, agent):
     assert agent.end_turn() == ""
 
 
+@pytest.mark.slow
 def test_mail_that_the_inbox_tool_has_left_wakes_the_agent_again(desk, agent):
     for letter in "ab":
         send(desk, agent.conversation, letter * 20_000)
@@ -120,6 +122,7 @@ def test_a_long_text_is_cut_between_lines(desk, agent):
     assert re.findall(r"step .*", first + second) == lines
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "stored",
     [line("x" * 40_000), line("\x1b\n" * 4000), line("x", repo="r" * 40_000), line({"a": list(range(9000))})],

@@ -39,6 +39,7 @@ def sandboxed(desk):
     return run
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("harness", ["claude", "codex"])
 def test_each_mail_command_names_the_tools_and_the_mail_stays_unread(desk, sandboxed, harness):
     session = getattr(desk, harness)(U, lost=["wait"])

@@ -56,6 +56,7 @@ def test_twenty_simultaneous_starts_give_one_detached_node(home):
     assert not environ.keys() & {"XDG_STATE_HOME", "SOT_COMM_SELF_FILE"}
 
 
+@pytest.mark.slow
 def test_a_crashed_node_is_started_again_and_a_stopped_one_is_not(home):
     home.run("join")
     [pid] = home.nodes()

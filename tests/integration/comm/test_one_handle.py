@@ -83,6 +83,7 @@ def test_the_handle_of_a_row_that_another_program_moved_on_is_free_and_its_next_
     assert set(entries(world)) == {"one", "three"}
 
 
+@pytest.mark.slow
 def test_a_node_keeps_only_the_latest_handle_of_a_session_live(nodes: NodeWorld) -> None:
     nodes.serve()
     pin = {"SOT_COMM_SELF_FILE": str(nodes.home / "self" / "mine.txt")}

@@ -18,6 +18,7 @@ def prune(agent, message_id, *words):
     return agent.run("prune", "--message", message_id, "--yes", *words)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("with_node", [True, False])
 def test_a_handed_over_message_goes_from_both_mailboxes(bench, one, two, with_node):
     two.ask("turn", action="begin", agent_id="a1")

@@ -236,6 +236,7 @@ def test_whoever_meets_a_lock_that_may_be_held_leaves_it_and_waits_for_nothing(
     assert clock.sleeps == []
 
 
+@pytest.mark.slow
 @pytest.mark.spec("S38", "S47")
 @pytest.mark.parametrize("command", ["list", "whoami", "unread"])
 def test_any_command_on_the_dead_holders_box_frees_its_lock(command: str, folder: Folder) -> None:
@@ -465,6 +466,7 @@ def test_a_process_that_reclaimed_its_own_lock_and_died_later_is_reclaimed(folde
 # ---- the race
 
 
+@pytest.mark.slow
 @pytest.mark.spec("S36", "S40", "S41")
 def test_in_20_rounds_of_3_waiters_on_a_killed_holder_one_at_a_time_is_inside(folder: Folder) -> None:
     inside, log = folder.world.base / "inside", folder.world.base / "log"

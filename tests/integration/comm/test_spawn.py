@@ -92,6 +92,7 @@ def test_a_session_has_its_handle_and_its_task_before_it_runs_and_is_ended_with_
     assert boss("despawn", "helper").returncode == 1
 
 
+@pytest.mark.slow
 def test_a_second_session_in_a_folder_gets_another_handle_and_a_taken_name_is_refused(boss: Spawner) -> None:
     assert boss("spawn", str(boss.api), "--", "sleep", "600").stdout.startswith("Started @api-vm in")
     assert boss("spawn", str(boss.api), "--", "sleep", "600").stdout.startswith("Started @api-vm-2 in")

@@ -32,6 +32,7 @@ def limited(nodes, *words):
     return done
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("leaf", "config", "words"),
     [

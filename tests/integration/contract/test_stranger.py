@@ -131,6 +131,7 @@ def test_it_is_not_imported_where_the_config_does_not_name_it(target: Path, tmp_
     assert run(target, "-c", BYSTANDER, cwd=tmp_path).stdout == "False\n"
 
 
+@pytest.mark.slow
 def test_it_passes_its_own_tests_and_the_contracts(target: Path, source: Path) -> None:
     done = run(target, "-m", "pytest", "-q", cwd=source)
     assert done.returncode == 0, done.stdout

@@ -7,12 +7,14 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from integration.contract.broken import BROKEN, NODES
 from support.paths import ROOT
 
 HERE = Path(__file__).parent
 
 
+@pytest.mark.slow
 def test_every_broken_implementation_is_found_by_the_test_for_it(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "pytest", "-q", "-rA", "--tb=no", f"--basetemp={tmp_path / 'base'}"]
     nodes = [f"{HERE / 'broken.py'}::{node}" for node in NODES]

@@ -101,6 +101,7 @@ def machine(tmp_path):
             agent.end()
 
 
+@pytest.mark.slow
 def test_the_strangers_harness_is_installed_recognised_woken_and_parked(machine, tmp_path):
     shutil.copytree(TESTS / "stranger", tmp_path / "source", ignore=shutil.ignore_patterns("__pycache__"))
     install(tmp_path / "source", tmp_path / "packages")
@@ -154,6 +155,7 @@ def test_the_documented_example_works_and_commands_do_not_import_it(machine, tmp
     assert box.send(U, "for later").lstrip().startswith("queued")
 
 
+@pytest.mark.slow
 def test_a_harness_with_only_the_released_members_is_asked_and_an_edit_takes_effect(machine, tmp_path):
     packages = distribution(tmp_path / "packages", MINIMAL)
     box = machine(packages, "tide", "tide")

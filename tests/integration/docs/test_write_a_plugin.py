@@ -70,6 +70,7 @@ def test_the_plugin_is_loaded_by_the_name_that_the_page_gives_it(target: Path, t
     assert json.loads(done.stdout) == ["plugin 'flag' (sotbus-flag 0.1)", ["sotbus_wake"], ["flag"], 0]
 
 
+@pytest.mark.slow
 def test_the_contract_suite_and_its_own_tests_pass(target: Path, source: Path) -> None:
     done = run(target, "-m", "pytest", "-p", "no:cacheprovider", "-W", "error", cwd=source)
     assert done.returncode == 0, done.stdout

@@ -37,6 +37,7 @@ def write(path, content):
     path.write_text(content if isinstance(content, str) else json.dumps(content))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "said"),
     [
@@ -154,6 +155,7 @@ def test_each_conversation_accounts_for_one_terminal(desk, open_codex):
     until(lambda: NEEDS_PROMPT in hint(desk, "project-vm-2"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("environ", [{"SOT_COMM_HOOKS": "off"}, {"SOT_COMM_HOME": "/elsewhere"}, {"HOME": "/other"}])
 def test_a_codex_that_will_not_join_here_is_not_mentioned(desk, open_codex, environ):
     open_codex(**environ)

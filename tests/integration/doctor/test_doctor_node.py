@@ -457,6 +457,7 @@ def test_a_box_alone_is_sound_with_its_node_and_without(joined: NodeWorld) -> No
     assert (status, checks["node"]["text"]) == (0, "no node is running; none is needed")
 
 
+@pytest.mark.slow
 def test_a_node_that_stands_still_is_a_fault(joined: NodeWorld) -> None:
     node = joined.serve()
     node.tell(signal.SIGSTOP)

@@ -225,6 +225,7 @@ def test_a_clones_run_is_a_partner_and_told_to_change_its_machine_id(
         assert "one is a clone of the other" in checks[1].text
 
 
+@pytest.mark.slow
 def test_of_five_runs_that_come_at_once_four_are_in_two_pairs(shared: World) -> None:
     found: dict[str, str] = {}
 
@@ -525,6 +526,7 @@ def test_the_command_on_two_boxes_says_the_same_and_ends_with_the_verdict(joined
     assert left_in(joined) == []
 
 
+@pytest.mark.slow
 def test_the_command_alone_is_exit_1_and_says_what_to_do(joined: World) -> None:
     with started(joined, "box-a", "--peer", "--wait", "0.2") as process:
         shown, told = process.communicate(timeout=120)
@@ -538,6 +540,7 @@ def test_the_command_alone_is_exit_1_and_says_what_to_do(joined: World) -> None:
     ]
 
 
+@pytest.mark.slow
 def test_a_signal_while_it_waits_leaves_no_file(joined: World) -> None:
     with started(joined, "box-a", "--peer") as process:
         until(lambda: left_in(joined))
@@ -547,6 +550,7 @@ def test_a_signal_while_it_waits_leaves_no_file(joined: World) -> None:
     assert left_in(joined) == []
 
 
+@pytest.mark.slow
 def test_ctrl_c_in_the_middle_ends_both_runs_and_leaves_no_file(joined: World) -> None:
     with started(joined, "box-a", "--peer") as a, started(joined, "box-b", "--peer") as b:
         for process in (a, b):
@@ -563,6 +567,7 @@ def test_ctrl_c_in_the_middle_ends_both_runs_and_leaves_no_file(joined: World) -
     assert left_in(joined) == []
 
 
+@pytest.mark.slow
 def test_a_run_whose_other_side_is_killed_ends_with_no_verdict(joined: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pair, "MEET_S", 1.0)
     with started(joined, "box-b", "--peer") as process, closing(peer.run(place_of(joined, "box-a", A), (), 60)) as run:

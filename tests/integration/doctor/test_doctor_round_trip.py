@@ -146,6 +146,7 @@ def test_an_older_node_gets_no_sessions(box, older):
     assert traces(box) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("step", "bug"),
     [

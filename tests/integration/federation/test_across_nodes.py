@@ -36,6 +36,7 @@ def test_a_conversation_crosses_a_link_by_every_form_of_address(pair):
     assert asker.send("guard@bobs")["to"] == {"kind": "service", "address": guard.address, "live": True}
 
 
+@pytest.mark.slow
 @pytest.mark.spec("X39")
 @pytest.mark.parametrize("to", ["@worker", "worker@right", "worker@ann.right"])
 def test_two_spokes_converse_through_their_hub(star, to):
@@ -67,6 +68,7 @@ def test_a_refusal_by_another_node_does_not_use_up_the_id(pair):
     assert sender.send("worker@beta", "text", "--id", "m1")["outcome"] == "delivered"
 
 
+@pytest.mark.slow
 def test_boxes_on_one_comm_folder_converse_with_each_other_and_with_a_linked_box(federation):
     hub, one, two, far = (federation.site(f"ann.{host}") for host in ("hub", "one", "two", "far"))
     federation.star(hub, one, two, role="guest")
@@ -188,6 +190,7 @@ def test_forwarding_needs_both_grants_and_replies_need_neither(star):
     converse(asker, "worker@right", worker)
 
 
+@pytest.mark.slow
 def test_targets_hide_everybody_else_and_do_not_limit_replies(pair):
     a, b = pair
     sender, hidden, shown = a.agent("sender"), b.agent("hidden"), b.agent("shown")
@@ -207,6 +210,7 @@ def test_targets_hide_everybody_else_and_do_not_limit_replies(pair):
     converse(hidden, sender.address, sender)
 
 
+@pytest.mark.slow
 def test_namesakes_on_different_nodes_share_no_mute_rate_key_or_id(federation):
     a, b, c = (federation.site(name) for name in ("ann.alpha", "bob.beta", "cy.gamma"))
     federation.link(a, c)

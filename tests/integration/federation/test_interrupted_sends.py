@@ -235,7 +235,8 @@ def interrupt_many(federation, hub, proxies, seed, rounds):
             star.check_reply(message)
 
 
-@pytest.mark.parametrize(("seed", "rounds"), [(1, 2), pytest.param(2, 8, marks=[pytest.mark.faults, pytest.mark.slow])])
+@pytest.mark.slow
+@pytest.mark.parametrize(("seed", "rounds"), [(1, 2), pytest.param(2, 8, marks=pytest.mark.faults)])
 async def test_an_interrupted_send_is_filed_at_most_once_as_its_response_says_and_can_be_replied_to(
     federation, seed, rounds
 ):

@@ -166,6 +166,7 @@ def resident_mib(pid):
     return int(Path(f"/proc/{pid}/status").read_text().split("VmRSS:")[1].split()[0]) / 1024
 
 
+@pytest.mark.slow
 def test_endless_lists_leave_the_nodes_memory_flat(scene):
     numbers = count()
 
@@ -192,6 +193,7 @@ def test_endless_lists_leave_the_nodes_memory_flat(scene):
     scene.run(work)
 
 
+@pytest.mark.slow
 def test_a_late_list_is_a_timeout_and_changes_nothing_when_it_comes(scene):
     late = trio.Event()
     row = {"kind": "service", "address": f"reader@{EVE}", "label": "", "live": True, "parked": False}

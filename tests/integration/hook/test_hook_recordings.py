@@ -55,6 +55,7 @@ def recipients(agent: Agent) -> dict[str, dict[str, Any]]:
     return {one["address"].partition("@")[0]: one for one in map(json.loads, out.splitlines())}
 
 
+@pytest.mark.slow
 def test_a_whole_day_of_a_harness(bench: Bench, replay: Replay) -> None:
     """A session joins, is held once for its mail, has subagents, and goes on as another one."""
     other = bench.agent(folder="other")

@@ -140,6 +140,7 @@ def test_a_clear_that_the_node_could_not_store_is_right_after_the_next_hook(desk
     assert session.poll() == ["new"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("harness", ["claude", "codex"])
 def test_a_working_agent_is_told_of_mail_once_per_batch(desk, harness):
     session = getattr(desk, harness)(U, lost=["wait"])

@@ -145,6 +145,7 @@ class Machine:
                 session.lost = set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(int(os.environ.get("SOTBUS_SEEDS", 3))))
 def test_mail_reaches_only_its_recipient_and_wakes_it(desk, seed):
     machine = Machine(desk, seed)

@@ -173,6 +173,7 @@ class History:
             self.check_mail(session, send(self.desk, targets[0]), targets[1:])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(int(os.environ.get("SOTBUS_SEEDS", 2))))
 def test_what_a_session_is_shown_wakes_it_and_only_it_can_answer(desk, seed):
     history = History(desk, seed)

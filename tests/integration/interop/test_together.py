@@ -447,6 +447,7 @@ def test_a_poll_waits_for_the_line_that_the_other_is_writing_and_shows_it_whole(
     assert both.cursor("box").read_text() == hashed(both.world.inbox("box").read_bytes())
 
 
+@pytest.mark.slow
 @each_kind
 @pytest.mark.spec("S55", "S72", "S73")
 def test_a_reader_gives_up_at_its_bound_while_the_other_writes_and_leaves_the_cursor(both: Both, kind: str) -> None:
@@ -469,6 +470,7 @@ def test_a_reader_gives_up_at_its_bound_while_the_other_writes_and_leaves_the_cu
     assert both.ok(kind, "poll", "box") == as_shown(both.lines("box")[1:])
 
 
+@pytest.mark.slow
 @each_kind
 @pytest.mark.spec("S58", "S59")
 def test_a_send_gives_up_at_its_bound_while_the_other_writes_and_appends_nothing(both: Both, kind: str) -> None:

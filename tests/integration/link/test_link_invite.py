@@ -59,6 +59,7 @@ def test_two_invitations_make_a_link_and_unlink_closes_the_port(homes):
     assert json.loads(vm.run("node", "--json"))["links"] == []
 
 
+@pytest.mark.slow
 def test_a_systemd_unit_gets_the_new_config_file_and_keeps_its_path(homes):
     vm, lab = homes
     unit = vm.path / ".config/systemd/user/sotbus.service"

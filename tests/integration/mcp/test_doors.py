@@ -18,7 +18,7 @@ from support.mcp_client import use
 from support.node_world import NodeWorld
 from support.subagents import Parent, parent
 
-pytestmark = pytest.mark.slow  # make versions runs it
+pytestmark = pytest.mark.slow
 
 W = "7c9e6679-7425-40de-944b-e07fc1f90ae7"
 GONE = "11111111-2222-4333-8444-555555555555"

@@ -14,7 +14,7 @@ from support.mcp_client import CLIENT, use
 from support.subagents import Parent
 from support.world import ENTRY, until
 
-pytestmark = pytest.mark.slow  # make versions runs them: each starts servers, whose SDK takes a second to import
+pytestmark = pytest.mark.slow  # each starts servers, whose SDK takes a second to import
 
 
 def test_two_agents_write_to_each_other(one: Parent, two: Parent) -> None:

@@ -66,6 +66,7 @@ def client(tmp_path_factory):
         world.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("falls_back", [True, False])
 def test_a_probe_is_answered_unless_the_client_has_given_up_on_it(world, falls_back):
     """A client that tires of waiting for a slow start has sent ``initialize`` too before the server reads anything."""
@@ -85,6 +86,7 @@ def test_a_probe_is_answered_unless_the_client_has_given_up_on_it(world, falls_b
     assert "inbox" in [tool["name"] for tool in results["tools/list"]["tools"]]
 
 
+@pytest.mark.slow
 def test_long_texts_come_whole_in_bounded_results(client):
     texts = ["<" * 29_000, " ".join(map(str, range(15_000))), '😀\u202e"\n\U000e0041' * 3000, *["<" * 2000] * 4]
     for text in texts:

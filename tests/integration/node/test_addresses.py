@@ -573,6 +573,7 @@ def test_two_mailboxes_are_shown_in_the_order_of_filing(bench: Bench) -> None:
     assert logged == polled == shown == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", [("watch", "--unread"), ("poll", "--wait")])
 def test_a_wait_for_two_mailboxes_shows_both_and_ends_by_an_interrupt(bench: Bench, words: tuple[str, ...]) -> None:
     agent, other = bench.agent(), bench.agent(folder="other")
@@ -620,6 +621,7 @@ trio.run(main)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "words", [(*OWN, "poll", "--wait"), (*OWN, "watch", "--unread"), (sys.executable, "-c", MESSAGES)]
 )

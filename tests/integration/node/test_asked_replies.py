@@ -44,6 +44,7 @@ def ask(desk, agent, interface):
     return reply["id"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("interface", ASK)
 def test_the_reply_is_not_shown_again_and_other_mail_is(desk, agent, interface):
     reply = ask(desk, agent, interface)
@@ -60,6 +61,7 @@ def test_the_reply_is_not_shown_again_and_other_mail_is(desk, agent, interface):
     assert not list(desk.nodes.base.rglob("*.shown"))
 
 
+@pytest.mark.slow
 def test_the_inbox_tool_omits_the_reply(desk, agent):
     ask(desk, agent, "command")
     shown = str(use(agent.agent, ("inbox", {})))

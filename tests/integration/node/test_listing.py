@@ -46,6 +46,7 @@ def with_history(node: Node) -> dict[str, dict[str, object]]:
     return {"web": parked, "api": {"host": "vm", "instance": U}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["", "OLD-2", "@web", U[:8], "nobody"])
 def test_the_short_way_selects_and_counts_like_the_whole_list(node: Node, name: str) -> None:
     agents, recipients = with_history(node), recipients_of(node)
@@ -81,6 +82,7 @@ def test_handles_are_selected_live_first() -> None:
         select(agents, now, "parked", "")
 
 
+@pytest.mark.slow
 def test_text_is_short_and_json_is_whole(bench: Bench) -> None:
     agent = bench.agent()
 

@@ -117,6 +117,7 @@ def test_stopping_is_told_before_what_is_under_way_is_done(nodes: NodeWorld) -> 
     assert [line["msg"] for line in nodes.lines("far")] == ["/slash msg"]
 
 
+@pytest.mark.slow
 def test_a_drain_is_bounded(nodes: NodeWorld) -> None:
     nodes.join("far")
     node = nodes.serve(env=PATIENT)
@@ -297,6 +298,7 @@ def test_a_node_whose_runtime_folder_is_removed_listens_in_the_next_place(nodes:
     assert not os.listdir(os.path.dirname(moved))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fstype", ["ext4", "overlay", "tmpfs"])
 def test_a_second_node_of_a_folder_is_refused_wherever_it_would_keep_its_files(nodes: NodeWorld, fstype: str) -> None:
     """Both filed into one folder, each without the other's message IDs and rows."""
@@ -638,6 +640,7 @@ def test_what_a_session_may_not_append_is_handed_to_the_node(nodes: NodeWorld) -
     assert nodes.state()["filings"] == {"filed": 1, "not_here": 1}
 
 
+@pytest.mark.slow
 @pytest.mark.spec("S97", "S98")
 def test_a_daemon_that_never_answers_is_failed_after_five_seconds(nodes: NodeWorld) -> None:
     nodes.join("a", "far")

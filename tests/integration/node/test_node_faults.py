@@ -225,6 +225,7 @@ def test_the_page_and_the_faults_here_are_the_same() -> None:
     assert list(rows()) == list(FAULTS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("row", FAULTS)
 def test_a_fault_shows_as_the_page_says(nodes: NodeWorld, row: str) -> None:
     in_node, in_log, in_doctor = rows()[row]

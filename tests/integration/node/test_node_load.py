@@ -87,6 +87,7 @@ def together(work: Callable[[int], None]) -> None:
         thread.join(60)
 
 
+@pytest.mark.slow
 def test_a_mailbox_that_stands_still_holds_up_no_other_and_no_question(nodes: NodeWorld) -> None:
     """Another process holds one inbox's lock; what waits for it is answered at its bound, and nobody else waits."""
     nodes.join("a", "b")

@@ -97,6 +97,7 @@ def spied(world):
     return (world.base / "spied").read_text().splitlines()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["Subclass", "Wrapper"])
 def test_the_selected_plugin_sees_every_message_and_keeps_batching(nodes, stack, kind):
     nodes.join("b")
@@ -288,6 +289,7 @@ def linked(tmp_path, stack):
     return hub, box
 
 
+@pytest.mark.slow
 def test_mcp_and_http_reach_a_handle_on_a_linked_box(linked, stack):
     hub, box = linked
     sent, resolved = use(joined(stack, hub), ("send", {"to": "@far", "text": "mcp"}), ("resolve", {"to": "@far"}))
@@ -306,6 +308,7 @@ def test_mcp_and_http_reach_a_handle_on_a_linked_box(linked, stack):
     assert hub.state()["filings"]["filed elsewhere"] == 2
 
 
+@pytest.mark.slow
 def test_a_key_is_filed_once_across_boxes(linked):
     hub, box = linked
 

@@ -240,6 +240,7 @@ def test_a_node_waits_for_a_prune_that_has_its_store(tmp_path: Path, monkeypatch
     Store(path).close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("node_runs", [True, False])
 def test_the_command_clears_up_after_real_sessions(bench: Bench, node_runs: bool) -> None:
     def start(folder: str, conversation: str) -> Agent:

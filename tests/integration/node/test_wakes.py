@@ -105,6 +105,7 @@ def test_a_session_that_works_is_woken_once_it_rests(bench: Bench, one: Parent, 
     assert watcher.end() == (2, LINE)
 
 
+@pytest.mark.slow
 def test_one_watcher_a_session_which_outlives_the_node_and_not_the_session(
     bench: Bench, one: Parent, two: Parent, tmp_path: Path
 ) -> None:

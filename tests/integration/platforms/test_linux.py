@@ -52,6 +52,7 @@ def test_conda_runs_codex_hooks_sends_to_addresses_and_wakes(home, job):
     assert "watcher: 2" in job(script, "claude")
 
 
+@pytest.mark.slow
 def test_a_job_without_a_session_leader_holds_a_service_until_it_exits(home, job):
     home.run("setup", "--yes")
     script = "sotbus join --name job; sotbus service register ci; sotbus send ci hello; sotbus poll; sotbus service; :"
@@ -80,6 +81,7 @@ def hidepid(request):
     return words
 
 
+@pytest.mark.slow
 def test_hidepid_leaves_callers_attested_and_pins_usable(job, hidepid):
     script = """
         sotbus setup --yes

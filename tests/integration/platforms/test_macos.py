@@ -89,6 +89,7 @@ def test_a_python_program_waits_for_mail(mac):
         assert program.communicate()[0] == "ann hello\n"
 
 
+@pytest.mark.slow
 def test_the_mcp_tools_send_and_read_by_handle(mac):
     require_module("mcp", "sotbus[mcp]")
     bob = {"SOT_COMM_SELF_FILE": str(mac.path / "bob")}

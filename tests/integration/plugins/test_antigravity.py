@@ -182,6 +182,7 @@ def test_a_conversation_joins_is_told_of_mail_is_held_and_parks(nodes, start_agy
     assert "second" in resumed.sotbus(U, "poll")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sign", ["presence lock", "parentConversationId"])
 def test_a_subagent_gets_an_address_under_its_parent(nodes, start_agy, send, sign):
     agy, fields = start_agy(), {} if sign == "presence lock" else {sign: U}
@@ -206,6 +207,7 @@ def test_a_subagent_that_cannot_be_recognised_is_a_session_of_its_own(nodes, sta
     assert "does not identify its conversation" in agy.sotbus("", "poll")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_pinned", [False, True], ids=["plain", "pinned as by spawn"])
 def test_a_new_conversation_parks_the_one_whose_lock_was_released(nodes, start_agy, send, is_pinned):
     agy, environ = start_agy(), {"SOT_COMM_SELF_FILE": str(nodes.base / "pin")} if is_pinned else {}

@@ -160,6 +160,7 @@ def test_mail_waits_for_the_end_of_the_turn(nodes, person, start):
     assert prompt.startswith("New sot-comm mail")
 
 
+@pytest.mark.slow
 def test_a_delegate_has_an_address_and_a_stranger_is_refused(nodes, person, start, monkeypatch):
     require_module("mcp", "sotbus[mcp]")
     for name, value in nodes.environ().items():  # for the server that lists the tools

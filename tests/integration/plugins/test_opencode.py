@@ -175,6 +175,7 @@ def test_a_shown_conversation_is_held_woken_and_ended(agent):
     agent.host.exit()
 
 
+@pytest.mark.slow
 def test_a_conversation_that_no_terminal_shows_has_its_own_id_and_leaves_after_its_turn(agent):
     agent.begin()
     agent.replay("prompt", "ses_batch")
@@ -189,6 +190,7 @@ def test_a_conversation_that_no_terminal_shows_has_its_own_id_and_leaves_after_i
     assert "does not identify its conversation" in agent.host.sotbus("poll", status=1, OPENCODE_SESSION_ID="")
 
 
+@pytest.mark.slow
 def test_wake_closed_is_read_when_it_matters(agent):
     agent.begin()
     agent.replay("end")
@@ -206,6 +208,7 @@ def test_wake_closed_is_read_when_it_matters(agent):
     until(lambda: agent.live() == {agent.id})
 
 
+@pytest.mark.slow
 def test_a_subagent_sends_and_reads_under_its_own_address(agent):
     agent.begin()
     agent.replay("subagent")

@@ -143,6 +143,7 @@ def test_an_unfinished_turn_is_not_held(launch, action):
     assert pi.expect_wake(FIRST).startswith("[sot-comm] you have mail")
 
 
+@pytest.mark.slow
 def test_a_reload_keeps_the_id_and_a_new_session_only_the_handle(launch):
     pi = launch()
     pi.start()

@@ -43,6 +43,7 @@ def files_in(*folders):
     return [path for folder in folders for path in folder.rglob("*") if path.is_file()]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PROFILES)
 def test_a_second_profile_leaves_the_first_connected_and_removal_cleans_both(home, name):
     add_agents(home, name)
@@ -56,6 +57,7 @@ def test_a_second_profile_leaves_the_first_connected_and_removal_cleans_both(hom
     assert not files_in(first, home.path / DATA)
 
 
+@pytest.mark.slow
 def test_doctor_checks_and_setup_repairs_a_profile_that_the_environment_does_not_name(home):
     add_agents(home, "pi")
     home.run("setup", "--yes", PI_CODING_AGENT_DIR="~/work")
@@ -85,6 +87,7 @@ def test_a_shared_skill_stays_until_its_last_agent_is_removed(home, order):
     assert (files_in(home.path / "skills"), skill.read_text()) == ([skill], "mine")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["codex", "pi"])
 @pytest.mark.parametrize("reinstall", [True, False])
 def test_a_deleted_data_folder_prevents_neither_repair_nor_removal(home, name, reinstall):
@@ -102,6 +105,7 @@ def test_a_deleted_data_folder_prevents_neither_repair_nor_removal(home, name, r
     assert [path.read_text() for path in files_in(home.path / profile)] == ["mcp_optional_startup_grace_ms = 5\n"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "reason"), [(None, "has unexpected content"), (2 << 30, "limit of 64 MiB")])
 def test_unusable_settings_fail_only_their_agent(home, size, reason):
     add_agents(home, "claude", "codex")
@@ -118,6 +122,7 @@ def test_unusable_settings_fail_only_their_agent(home, size, reason):
     assert settings.stat().st_size == (size or 9)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "old", "new", "named"),
     [
@@ -149,6 +154,7 @@ def test_removal_restores_the_users_own_autostart(home):
     assert home.config.read_bytes() == text.encode()
 
 
+@pytest.mark.slow
 def test_the_records_of_version_0_2_0_are_fully_undone(home):
     """That version wrote no format version, and no list of profiles."""
     add_agents(home, "claude", "codex", "pi")

@@ -62,6 +62,7 @@ def test_setup_is_idempotent_and_remove_restores_the_settings_and_keeps_mail(hom
     assert home.run("setup", "--remove") == "Nothing to remove.\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("own_ms", [None, 0, 30_000])
 def test_codex_waits_for_the_mcp_server_unless_the_user_has_chosen_a_wait(home, own_ms):
     install_program(home.bin, "codex")
@@ -76,6 +77,7 @@ def test_codex_waits_for_the_mcp_server_unless_the_user_has_chosen_a_wait(home, 
     assert config.read_text() == own
 
 
+@pytest.mark.slow
 def test_an_agent_that_fails_does_not_hold_up_the_others(home):
     for name in ("pi", "opencode"):
         home.write(f"bin/{name}", "#!/bin/sh\necho 2.0.0\n").chmod(0o755)
@@ -92,6 +94,7 @@ def test_an_agent_that_fails_does_not_hold_up_the_others(home):
     assert own.read_text() == "mine"
 
 
+@pytest.mark.slow
 def test_doctor_names_what_setup_repairs(home):
     home.run("setup", "--yes")
     nodes, plugin = home.nodes(), home.path / ".local/share/sotbus/plugins/claude/sotbus"
@@ -133,6 +136,7 @@ def test_nothing_changes_without_consent(home):
     assert sorted(os.listdir(home.path)) == ["bin", "calls"]
 
 
+@pytest.mark.slow
 def test_declined_rules_stay_declined(home):
     answer(home, b"w\n", 0)
     home.run("setup", "--yes")

@@ -105,6 +105,7 @@ COLOURED = "some \x1b[31mred\x1b[0m words\nsecond line, long enough to end a sea
 LARGE = "".join(f"\x1b[1mline\x1b[0m {number} 日本語\n" for number in range(2000))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [("-p",), ()], ids=["bracketed", "plain"])
 def test_a_paste_is_one_text_that_is_sent_at_enter(terminal, options):
     api = terminal.site.agent("api")
@@ -126,6 +127,7 @@ def test_a_paste_is_one_text_that_is_sent_at_enter(terminal, options):
         assert [line["msg"] for line in api.mail()] == [sent]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["close", "close while SIGHUP is ignored", "SIGHUP"])
 def test_a_hangup_releases_the_handle_and_the_next_run_has_the_reply(terminal, ending):
     site, api = terminal.site, terminal.site.agent("api")

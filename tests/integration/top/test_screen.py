@@ -116,6 +116,7 @@ async def test_the_filter_narrows_the_list_and_escape_clears_it(boxes):
         await screen.shows("@api", "@squirrel", without=["filter:"])
 
 
+@pytest.mark.slow
 @with_asyncio
 async def test_the_selection_stays_on_its_session_when_the_order_changes(boxes):
     here, _ = boxes
@@ -206,6 +207,7 @@ async def test_send_then_reply_to_the_answer_in_its_thread(boxes):
         await screen.shows("0 with unread mail")
 
 
+@pytest.mark.slow
 @with_asyncio
 async def test_answering_another_sessions_mail_is_a_new_message_in_the_users_own_name(boxes):
     here, _ = boxes
@@ -262,6 +264,7 @@ async def test_escapes_and_markup_are_plain_text_on_every_page(boxes):
     assert len(api.mail()) == 1
 
 
+@pytest.mark.slow
 @with_asyncio
 async def test_any_terminal_size_can_be_drawn(boxes):
     here, _ = boxes
@@ -275,6 +278,7 @@ async def test_any_terminal_size_can_be_drawn(boxes):
         await screen.shows("> @api", KEYS[SESSIONS])
 
 
+@pytest.mark.slow
 @with_asyncio
 async def test_own_mail_is_read_only_once_all_of_it_has_been_on_the_screen(boxes):
     here, _ = boxes

@@ -36,6 +36,7 @@ def random_line(choose, start):
     return line
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("start", STARTS)
 def test_the_shortcut_agrees_with_argparse(start, capsys, monkeypatch):
     monkeypatch.setattr("time.time", lambda: 1.8e9)

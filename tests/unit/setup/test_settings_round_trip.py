@@ -169,6 +169,7 @@ def apply(plan):
         step.apply()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", FORMATS)
 def test_removal_leaves_the_users_text(tmp_path, monkeypatch, name):
     monkeypatch.setattr(agent_steps, "_link_command", lambda *_: None)

@@ -41,6 +41,7 @@ def test_a_conversation_reaches_a_pod_by_every_form_of_address(federation, sites
     assert worker.send("@worker", "to itself").get("outcome") == "delivered"
 
 
+@pytest.mark.slow
 def test_mail_for_a_handle_crosses_a_hub(federation, sites, start):
     hub, left, right = (sites(f"ann.{host}") for host in ("hub", "left", "right"))
     federation.star(hub, left, right)
@@ -51,6 +52,7 @@ def test_mail_for_a_handle_crosses_a_hub(federation, sites, start):
     assert hub.texts() == []
 
 
+@pytest.mark.slow
 def test_one_node_has_zeromq_and_nats_peers(federation, sites, start):
     both, by_nats, by_zmq = sites("ann.both"), sites("bob.far"), federation.site("cy.near")
     both.plugins += ', "zmq"'
@@ -78,6 +80,7 @@ def test_an_agent_is_greeted_with_its_certificates_name_and_woken(federation, si
     until(lambda: ended.exists() and ended.read_text() == "2")
 
 
+@pytest.mark.slow
 @pytest.mark.spec("X47")
 def test_a_nodes_user_is_its_certificates_and_a_pod_is_a_user_of_its_own(federation, sites, start):
     desk, gpu, pod = sites("ann.desk"), sites("ann.gpu"), sites("ann.ci", pod=True)
@@ -141,6 +144,7 @@ def test_doctor_and_node_say_why_a_node_without_peers_is_not_connected(sites, th
 SENDS, SENDERS = 2000, 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "frozen"])
 def test_each_accepted_message_is_filed_once_while_servers_fail(federation, sites, start, three, fault):
     """First the sender's server fails, then the recipient's; each comes back once sending has resumed."""

@@ -185,6 +185,7 @@ def without_permissions(text):
     return re.sub(r", permissions: \{.*?\}", "", text, flags=re.DOTALL)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("edit", "why"),
     [
@@ -340,6 +341,7 @@ async def test_a_node_ends_while_its_server_is_frozen_and_leaves_no_socket_open(
     assert len(set(Path("/proc/self/fd").iterdir())) <= len(files)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "greeting", [b"", b"HTTP/1.1 400 Bad Request\r\n\r\n", b"INFO\r\n", b"INFO []\r\n", b"\xff" * 9]
 )

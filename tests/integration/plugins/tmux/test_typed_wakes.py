@@ -122,6 +122,7 @@ def test_of_five_panes_only_the_one_with_a_free_prompt_is_typed_into_and_once(pa
     assert {handle: keys for handle in hows if (keys := panes.keys(handle))} == {"free": WOKEN, "copying": WOKEN}
 
 
+@pytest.mark.slow
 def test_two_sessions_write_to_each_other_and_wake_each_other(panes: Panes) -> None:
     sotbus = shlex.join([sys.executable, str(ENTRY)])
     for one, other in (("left", "right"), ("right", "left")):

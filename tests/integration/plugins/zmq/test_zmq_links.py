@@ -78,6 +78,7 @@ async def unknown(transport: ZmqTransport, node: str, seconds: float = PATIENT_S
     return str(caught.value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dials", ["near", "far"])
 async def test_a_stopped_process_is_noticed_within_the_bound_and_taken_back(dials: str) -> None:
     """SIGSTOP: its TCP connection stands and says nothing."""
