@@ -19,7 +19,7 @@ from sotbus.machine.process_id import Processes
 from sotbus.machine.processes import start_ticks
 from sotbus.node.recipients.children import Children
 from sotbus.node.recipients.directory import Recipients
-from sotbus.node.recipients.instances import Instances, Registration
+from sotbus.node.recipients.instances import Instances
 from sotbus.node.recipients.services import Services
 from sotbus.node.store.store import Store
 from sotbus.resolve.local import resolve
@@ -42,7 +42,7 @@ def resolution(base: Path) -> bool:
     before = memory_mib(os.getpid())
 
     def register(number: int) -> None:
-        instances.register(Registration("claude", str(UUID(int=number)), own, label=f"label-{number}", shared=True))
+        instances.register("claude", str(UUID(int=number)), own, label=f"label-{number}", shared=True)
 
     registrations = [timed(lambda number=number: register(number)) for number in range(KNOWN)]  # type: ignore[misc]
     print(f"{REGISTERED} registrations: {sum(registrations[:REGISTERED]):.2f} s; one: {ms(registrations)}")

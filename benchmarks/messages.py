@@ -17,9 +17,10 @@ from benchmarks.harness import at_most, in_blocks, ms, ratio, sized, timed, unti
 from benchmarks.node_place import NodePlace
 from sotbus.comm.state_mail import FOLDERS, StateMail
 from sotbus.node.messages.index import MessageIndex
-from sotbus.node.messages.messages import Messages, Party
+from sotbus.node.messages.messages import Messages
 from sotbus.node.messages.mutes import Mutes
 from sotbus.node.messages.receipts import Receipts
+from sotbus.node.send.sender import claimed
 from sotbus.node.store.store import Store
 
 ROUNDS = sized(300, 3)
@@ -72,9 +73,9 @@ def receipts(base: Path) -> bool:
     with index._transaction() as database:
         database.executemany(f"INSERT INTO messages VALUES ({', '.join('?' * 13)})", rows)
     messages = Messages(Receipts(index, store, Mutes(store, time.time), time.time, "n"))
-    party = Party("v", "n", frozenset())
-    times = [timed(partial(messages.facts, party, _id(1 + number * 997 % RECORDS))) for number in range(ROUNDS)]
-    receipt = messages.facts(party, _id(1))
+    sender = claimed("v", "n")
+    times = [timed(partial(messages.facts, sender, _id(1 + number * 997 % RECORDS))) for number in range(ROUNDS)]
+    receipt = messages.facts(sender, _id(1))
     if receipt is None or receipt.state != "replied":
         raise RuntimeError(f"wrong receipt: {receipt}")
     index.close()

@@ -8,22 +8,50 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 from sotbus.address import Instance
 
+if TYPE_CHECKING:
+    from sotbus.machine.process_id import ProcessId
+
 
 @dataclass(frozen=True)
-class Session:
-    """An instance that was seen here.
+class RegisteredSession:
+    """A session that has registered with this node, whether or not it is still running.
 
-    :param label: as :func:`sotbus.label.clean` returned it.
-    :param ended: ``closed`` or ``released`` where its harness said so, else ``""``.
+    :param label: the label that the session chose, as returned by :func:`sotbus.label.clean`.
+    :param ended: ``closed`` or ``released`` if the session has ended for good, otherwise ``""``.
+    :param native: the harness's own conversation ID, if that is not a UUID.
+    :param handle: the handle that it joined as last. Without a label, the session is shown by this handle for as long
+        as the registry lists the handle as its own.
+    :param process: the process that runs it; None once the node has parked it.
+    :param shared: whether that process also runs other conversations.
+    :param since: when it first registered, in seconds since the epoch.
+    :param seen: when it last called the node, in seconds since the epoch.
     """
 
     instance: Instance
     harness: str
     label: str | None = None
     ended: str = ""
+    native: str = ""
+    handle: str = ""
+    cwd: str = ""
+    process: ProcessId | None = None
+    shared: bool = False
+    since: float = 0.0
+    seen: float = 0.0
+
+    @property
+    def key(self) -> tuple[Instance, str]:
+        """The session's unique key. It includes the harness, because two harnesses may run the same ID."""
+        return self.instance, self.harness
+
+    @property
+    def conversation(self) -> str:
+        """The harness's own ID for the conversation."""
+        return self.native or self.instance.uuid
 
 
 @dataclass(frozen=True)
@@ -77,9 +105,9 @@ class Directory:
     """
 
     node: str
-    is_live: Callable[[Session], bool]
-    sessions: Mapping[str, Sequence[Session]] = field(default_factory=dict)
-    labels: Mapping[str, Sequence[Session]] = field(default_factory=dict)
+    is_live: Callable[[RegisteredSession], bool]
+    sessions: Mapping[str, Sequence[RegisteredSession]] = field(default_factory=dict)
+    labels: Mapping[str, Sequence[RegisteredSession]] = field(default_factory=dict)
     services: Mapping[str, Service] = field(default_factory=dict)
     handles: Mapping[str, Handle] = field(default_factory=dict)
     children: Mapping[Instance, Sequence[Child]] = field(default_factory=dict)

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from sotbus.address import Address, AtHandle, Instance, Name, Recipient, Subagent, Target
 from sotbus.errors import NoLiveSession, SotbusError
 from sotbus.label import ANONYMOUS
-from sotbus.resolve.directory import Child, Directory, Session, children_named
+from sotbus.resolve.directory import Child, Directory, RegisteredSession, children_named
 from sotbus.resolve.errors import Ambiguous, Gone, NotFound, Unavailable
 from sotbus.resolve.ranking import BY_LABEL, BY_SERVICE, FORKS, LIVE, Claim, claims_on, is_resumable, rank
 from sotbus.resolve.ranking import HANDLE as HANDLE
@@ -117,7 +117,7 @@ class _Search:
     def _note(self, step: str, found: str) -> None:
         self.steps.append((step, found))
 
-    def _live(self, sessions: Iterable[Session]) -> list[Session]:
+    def _live(self, sessions: Iterable[RegisteredSession]) -> list[RegisteredSession]:
         return [session for session in sessions if self._in.is_live(session)]
 
     def _instance(self, wanted: Instance, subagent: Subagent | None = None) -> Destination:
@@ -137,7 +137,7 @@ class _Search:
         seen = self._in.sessions.get(wanted.uuid, ())
         return self._not_running(wanted, [session for session in seen if session.instance == wanted])
 
-    def _not_running(self, wanted: Instance, seen: list[Session]) -> Destination:
+    def _not_running(self, wanted: Instance, seen: list[RegisteredSession]) -> Destination:
         if not seen:
             self._note("seen before", "no")
             raise NotFound(

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from sotbus.address import Instance, Name
-from sotbus.resolve.directory import Directory, Session
+from sotbus.resolve.directory import Directory, RegisteredSession
 
 INSTANCE, SERVICE, HANDLE, SUBAGENT = "instance", "service", "handle", "subagent"
 
@@ -62,7 +62,7 @@ def claims_on(wanted: Instance | Name, directory: Directory) -> list[Claim]:
     """The recipients of one node that may answer to a name or an ID."""
     node = directory.node
 
-    def live(sessions: Iterable[Session], label: str = "") -> list[Claim]:
+    def live(sessions: Iterable[RegisteredSession], label: str = "") -> list[Claim]:
         running = filter(directory.is_live, sessions)
         return [Claim(INSTANCE, one.instance, node, True, False, label, one.harness) for one in running]
 

@@ -30,7 +30,7 @@ from sotbus.node.recipients.addresses import open_mailboxes
 from sotbus.node.recipients.children import Children
 from sotbus.node.recipients.directory import Recipients
 from sotbus.node.recipients.hand_over import HandOver
-from sotbus.node.recipients.instances import Instances, Known, Registration
+from sotbus.node.recipients.instances import Instances
 from sotbus.node.recipients.services import Services
 from sotbus.node.send.admission import Admission, Rates
 from sotbus.node.send.deliveries import Deliveries
@@ -40,6 +40,7 @@ from sotbus.node.send.repeats import Repeats
 from sotbus.node.send.routing import Router
 from sotbus.node.send.sender import Sender, anonymous
 from sotbus.node.store.store import Store
+from sotbus.resolve.directory import RegisteredSession
 from sotbus.wire.operations import SendRequest
 
 T = TypeVar("T")
@@ -89,10 +90,10 @@ class AddressNode:
         self.receipts.index.close()
         self.store.close()
 
-    def register(self, conversation: str, pid: int = 0, label: str | None = None) -> Known:
+    def register(self, conversation: str, pid: int = 0, label: str | None = None) -> RegisteredSession:
         """A session; of this process, unless another one is named."""
         process = self.processes.named(pid or os.getpid(), int(start_ticks(pid or os.getpid()) or 0))
-        return self.instances.register(Registration("claude", conversation, process, label, shared=True))
+        return self.instances.register("claude", conversation, process, label, shared=True)
 
     def run(self, work: Callable[[Pipeline], Awaitable[T]]) -> T:
         """Do some work while this node delivers. *Errors*: SotbusError of the work."""

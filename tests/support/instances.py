@@ -12,8 +12,9 @@ import pytest
 from sotbus.machine.box import Box
 from sotbus.machine.process_id import Processes, ProcessId
 from sotbus.machine.processes import start_ticks
-from sotbus.node.recipients.instances import Instances, Known, Registration
+from sotbus.node.recipients.instances import Instances
 from sotbus.node.store.store import Store
+from sotbus.resolve.directory import RegisteredSession
 from support.world import Clock
 
 U = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
@@ -46,9 +47,9 @@ class Node:
         child.kill()
         child.wait()
 
-    def join(self, conversation: str = U, harness: str = "claude", **more: object) -> Known:
+    def join(self, conversation: str = U, harness: str = "claude", **more: object) -> RegisteredSession:
         more.setdefault("process", self.process())
-        return self.instances.register(Registration(harness, conversation, **more))  # type: ignore[arg-type]
+        return self.instances.register(harness, conversation, **more)  # type: ignore[arg-type]
 
 
 @pytest.fixture

@@ -19,7 +19,8 @@ from sotbus.comm import reading
 from sotbus.comm.blocks import end_of_last_line, whole_lines_between
 from sotbus.comm.folder import open_regular
 from sotbus.errors import SotbusError
-from sotbus.node.messages.lines import Indexed, rows_of
+from sotbus.node.messages.lines import rows_of
+from sotbus.node.send.sender import Indexed
 from sotbus.node.store.database import StoreError
 from sotbus.node.store.schema import transaction
 from sotbus.resolve.local import HANDLE, INSTANCE, SUBAGENT

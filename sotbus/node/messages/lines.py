@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from sotbus.resolve.local import SUBAGENT
@@ -14,36 +13,6 @@ if TYPE_CHECKING:
 
 MARK = b'"origin":{'
 """Only lines with an origin, which a node has written, can be replied to."""
-
-
-@dataclass(frozen=True)
-class Indexed:
-    """A message that is in a mailbox.
-
-    :param kind: of the mailbox, as :mod:`sotbus.resolve.local` names them; ``mailbox`` is its key.
-    :param number: of its line, from 1 on, which never changes.
-    :param offset: where the line was last seen, in bytes.
-    :param thread: the ID of the thread's first message.
-    :param re: the ID of the message that it replies to, or ``""``.
-    :param sender: the sender's ID at ``node``.
-    :param exp: when it expires, or ``""``; ``ts`` when it was filed.
-    :param moved: the ID under which its session gets it where a subagent has not read it; ``""`` for any other.
-    :param via: the peer that brought it, or ``""``.
-    """
-
-    message_id: str
-    kind: str
-    mailbox: str
-    number: int
-    offset: int
-    thread: str
-    re: str
-    sender: str
-    node: str
-    exp: str
-    ts: str
-    moved: str
-    via: str = ""
 
 
 def rows_of(kind: str, stem: str, block: bytes, number: int, at: int) -> list[Sequence[object]]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import time
-from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from sotbus.bus.values import as_data, message_of
@@ -15,7 +14,7 @@ from sotbus.errors import Refused
 from sotbus.node.messages.ids import canonical_id
 from sotbus.node.messages.receipts import FILED, state_of
 from sotbus.resolve.errors import NotFound
-from sotbus.resolve.local import HANDLE, SUBAGENT
+from sotbus.resolve.local import HANDLE
 from sotbus.text import bounded
 from sotbus.wire import message
 from sotbus.wire.results import Fact, Message, Receipt, Thread
@@ -25,38 +24,14 @@ if TYPE_CHECKING:
 
     from sotbus.bus.values import Message as Reply
     from sotbus.node.messages.crossings import Crossing
-    from sotbus.node.messages.lines import Indexed
     from sotbus.node.messages.receipts import Receipts
+    from sotbus.node.send.sender import Indexed, Sender
 
 PAGE_BYTES = 1 << 19
 """Lines of a thread in one response, which has 1 MiB; a longer one is alone in its response."""
 
 MAX_LINE_BYTES = 1_000_000
 """A line that does not fit into a response comes without its text."""
-
-
-@dataclass(frozen=True)
-class Party:
-    """Whoever asks.
-
-    :param address: its ID at this ``node``, or a service's name.
-    :param mailboxes: its own ones, each by its kind and key.
-    """
-
-    address: str
-    node: str
-    mailboxes: frozenset[tuple[str, str]]
-
-    def has_sent(self, one: Indexed) -> bool:
-        """Whether the message is its own, or one of its subagents'."""
-        return one.node == self.node and self.address in (one.sender, one.sender.partition("/")[0])
-
-    def has_got(self, one: Indexed) -> bool:
-        return (one.kind, one.mailbox) in self.mailboxes
-
-    def may_see(self, one: Indexed) -> bool:
-        is_childs = one.kind == SUBAGENT and one.mailbox.partition("/")[0] == self.address
-        return self.has_sent(one) or self.has_got(one) or is_childs
 
 
 class Messages:
@@ -87,71 +62,71 @@ class Messages:
         one = self.receipts.recent.get(message_id) or self._index.known(message_id)
         return one if one is not None and (one.kind, one.mailbox) == (HANDLE, handle) else None
 
-    def sent_away(self, party: Party, message_id: str) -> Crossing | None:
-        """The record of a message that this party has sent to another node."""
+    def sent_away(self, sender: Sender, message_id: str) -> Crossing | None:
+        """The record of a message that this sender has sent to another node."""
         one = self._crossings.own(message_id)
-        return one if one is not None and party.has_sent(one.indexed()) else None
+        return one if one is not None and sender.has_sent(one.indexed()) else None
 
-    def got(self, party: Party, message_id: str) -> Indexed:
-        """A message that this party has got, as it was sent: what it replies to, or has seen to."""
+    def got(self, sender: Sender, message_id: str) -> Indexed:
+        """A message that this sender has got, as it was sent: what it replies to, or has seen to."""
         recent = self.receipts.recent.get(message_id)
-        one = recent or self._index.find(message_id, party.mailboxes)
+        one = recent or self._index.find(message_id, sender.mailboxes)
         if one is None and (sent := self._crossings.own(message_id)) is not None:
             one = sent.indexed()
         if one is None:
             raise unknown(message_id)
-        if not party.has_got(one):
+        if not sender.has_received(one):
             whose = (
                 "it was sent to your subagent"
-                if party.may_see(one) and not party.has_sent(one)
+                if sender.may_see(one) and not sender.has_sent(one)
                 else "you are not its recipient"
             )
             hint = f"respond as the subagent with --as {one.mailbox.partition('/')[2]}" if "subagent" in whose else ""
             raise Refused(f"cannot respond to {bounded(message_id)}: {whose}", "not_recipient", hint=hint)
         return recent or self._index.first_of(one)
 
-    def ack(self, party: Party, message_ids: Iterable[str], note: str) -> list[Indexed]:
+    def ack(self, sender: Sender, message_ids: Iterable[str], note: str) -> list[Indexed]:
         """Acknowledge all of some messages, or none; returns them. *Durability*: synced when this returns."""
-        found = [self.got(party, message_id) for message_id in message_ids]
+        found = [self.got(sender, message_id) for message_id in message_ids]
         self.receipts.ack([one.message_id for one in found], note)
         return found
 
-    def facts(self, party: Party, message_id: str) -> Receipt | None:
+    def facts(self, sender: Sender, message_id: str) -> Receipt | None:
         """What became of a message; None where no mailbox has it."""
         recent = self.receipts.recent.get(message_id)
-        one = self._index.find(message_id, [(recent.kind, recent.mailbox)] if recent else party.mailboxes)
-        if one is None and recent is not None and party.may_see(recent):  # its mailbox is locked, or on another box
+        one = self._index.find(message_id, [(recent.kind, recent.mailbox)] if recent else sender.mailboxes)
+        if one is None and recent is not None and sender.may_see(recent):  # its mailbox is locked, or on another box
             address = f"@{recent.mailbox}" if recent.kind == HANDLE else f"{recent.mailbox}@{self.receipts.node}"
             return Receipt(id=message_id, state=FILED, address=address, facts=[])
         if one is None:
-            return self._kept(party, message_id)
+            return self._kept(sender, message_id)
         self._index.update(*FOLDERS)  # replies are in no handle's mailbox
         if one.kind == HANDLE:
             self._index.update_mailbox(HANDLE, one.mailbox)
-        if not party.may_see(one):
+        if not sender.may_see(one):
             raise Refused(f"you are not the sender or recipient of {bounded(message_id)}", "not_recipient")
         one = self._index.first_of(one)
         facts = self.receipts.of(one)
         return Receipt(id=message_id, state=state_of(facts), address=f"{one.mailbox}@{self.receipts.node}", facts=facts)
 
-    def _kept(self, party: Party, message_id: str) -> Receipt | None:
+    def _kept(self, sender: Sender, message_id: str) -> Receipt | None:
         """The same of a reply that is in no mailbox."""
         kept = self.receipts.kept_reply(message_id)
         value = message.parse(kept[1]) if kept is not None else None
         if kept is None or value is None:
             return None
         origin = value["sotbus"]["origin"]
-        if (origin["node"], origin["id"]) != (party.node, party.address):
+        if (origin["node"], origin["id"]) != (sender.node, str(sender.recipient)):
             raise Refused(f"you are not the sender or recipient of {bounded(message_id)}", "not_recipient")
         fact = Fact(state=FILED, at=str(value["ts"]), by=f"kept with {kept[0]}")
         return Receipt(id=message_id, state=FILED, address=f"{value['to']}@{self.receipts.node}", facts=[fact])
 
-    def replies(self, party: Party, message_id: str, after: str) -> list[Message]:
-        """The replies to a message of this party as data, oldest first.
+    def replies(self, sender: Sender, message_id: str, after: str) -> list[Message]:
+        """The replies to a message of this sender as data, oldest first.
 
         :param after: the ID of the last one that it has, or ``""``.
         """
-        found = [reply for reply, _ in _parsed(self._reply_lines(party, message_id))]
+        found = [reply for reply, _ in _parsed(self._reply_lines(sender, message_id))]
         ids = [reply.id for reply in found]
         after = canonical_id(after, ids.__contains__)
         if after and after not in ids:
@@ -159,33 +134,33 @@ class Messages:
         now = message.stamp(time.time())
         return [Message(**as_data(reply, now)) for reply in found[ids.index(after) + 1 if after else 0 :]]
 
-    def first_reply(self, party: Party, message_id: str) -> str | None:
-        """The line of the first reply to a message of this party: None without one, ``""`` if all were pruned."""
+    def first_reply(self, sender: Sender, message_id: str) -> str | None:
+        """The line of the first reply to a message of this sender: None without one, ``""`` if all were pruned."""
         one = self.receipts.recent.get(message_id)
-        if one and party.has_sent(one) and (line := self._first_replies.line_of(message_id, self._index.clients)):
+        if one and sender.has_sent(one) and (line := self._first_replies.line_of(message_id, self._index.clients)):
             return _text_of(line)
-        lines = self._reply_lines(party, message_id)
+        lines = self._reply_lines(sender, message_id)
         return next((_text_of(line) for _, line in _parsed(lines)), "" if lines else None)
 
-    def is_unanswered(self, party: Party, message_id: str) -> bool:
-        """Whether this party has sent a message recently, and this node has filed no reply since. No I/O."""
+    def is_unanswered(self, sender: Sender, message_id: str) -> bool:
+        """Whether this sender has sent a message recently, and this node has filed no reply since. No I/O."""
         one = self.receipts.recent.get(message_id)  # None until the send has ended
-        return (one is None or party.has_sent(one)) and self._first_replies.is_unanswered(message_id)
+        return (one is None or sender.has_sent(one)) and self._first_replies.is_unanswered(message_id)
 
-    def _reply_lines(self, party: Party, message_id: str) -> list[bytes]:
+    def _reply_lines(self, sender: Sender, message_id: str) -> list[bytes]:
         """The line of each reply; empty for one that was pruned."""
         sent = self._crossings.own(message_id)
         one = sent.indexed() if sent else self.find(message_id)
         if one is None:
             raise unknown(message_id)
-        if not party.has_sent(one):
+        if not sender.has_sent(one):
             raise Refused(f"only the sender of {bounded(message_id)} can read its replies", "not_recipient")
         self._index.update(*FOLDERS)
         names = [name for name in (one.message_id, one.moved) if name]
         lines = [self._index.line_of(reply) or b"" for reply in self._index.replies_to(*names)]
         return lines + self.receipts.kept_for(one.thread, names)
 
-    def thread(self, party: Party, message_id: str, skip: int) -> Thread:
+    def thread(self, sender: Sender, message_id: str, skip: int) -> Thread:
         """The lines of a message's thread from the ``skip``-th on, oldest first; ``""`` for one that was pruned.
 
         ``copies`` has the location of each readable copy of the message itself, by the copy's ID.
@@ -203,7 +178,7 @@ class Messages:
             several = _in_order([one for one in several if one.message_id not in away], away.values())
         if not several:
             raise unknown(message_id)
-        if not any(map(party.may_see, several)):
+        if not any(map(sender.may_see, several)):
             raise Refused(f"you are not a participant in the thread of {bounded(message_id)}", "not_recipient")
         lines: list[str] = []
         kept = self.receipts.kept(thread)

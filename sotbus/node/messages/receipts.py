@@ -13,8 +13,7 @@ from sotbus.errors import BadRequest
 from sotbus.label import ANONYMOUS
 from sotbus.node.messages.crossings import Crossings
 from sotbus.node.messages.first_replies import FirstReplies
-from sotbus.node.messages.lines import Indexed
-from sotbus.node.send.sender import CLAIMED
+from sotbus.node.send.sender import CLAIMED, Indexed
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE
 from sotbus.wire import message
 from sotbus.wire.results import Fact

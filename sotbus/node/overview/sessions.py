@@ -23,11 +23,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from sotbus.node.recipients.directory import Recipients
-    from sotbus.node.recipients.instances import Known
     from sotbus.node.send.routing import Snapshot
     from sotbus.node.wake.activity import Activity
     from sotbus.node.wake.mail import SessionMail
-    from sotbus.resolve.directory import Directory
+    from sotbus.resolve.directory import Directory, RegisteredSession
     from sotbus.wire.results import Listed
 
 UP, DOWN = "up", "down"
@@ -46,7 +45,7 @@ class Local(NamedTuple):
 
     row: Session
     boxes: Sequence[Mailbox]
-    session: Known | None = None
+    session: RegisteredSession | None = None
 
 
 class LocalSessions:
@@ -58,7 +57,7 @@ class LocalSessions:
         self._instances = recipients.instances
         self._mail = mail
         self._activity = activity
-        self._parked: list[Known] = []
+        self._parked: list[RegisteredSession] = []
         self._parked_at: object = None
 
     def mail_queued(self) -> None:
@@ -101,22 +100,22 @@ class LocalSessions:
                 entry = entry_of(agents, name)
                 row.update(harness=text_of(entry, "harness")[:MAX_TEXT], state=declared_state(entry))
 
-    def _states(self, agents: Mapping[str, Any]) -> Callable[[Known], str]:
+    def _states(self, agents: Mapping[str, Any]) -> Callable[[RegisteredSession], str]:
         shown = {(one.pid, one.conversation.lower()): one for one in self._recipients.shown()}
 
-        def state_of(one: Known) -> str:
+        def state_of(one: RegisteredSession) -> str:
             seen = shown.get((one.process.pid if one.process else 0, one.instance.uuid))
             return self._activity.state(one, self._mail.last_record(one), own_entry(one, agents), seen)
 
         return state_of
 
     def _parked_with_mail(
-        self, dead: list[Known], agents: Mapping[str, Any], directory: Directory, live: set[str]
+        self, dead: list[RegisteredSession], agents: Mapping[str, Any], directory: Directory, live: set[str]
     ) -> list[Local]:
         version = self._instances.version, time.monotonic() // PARKED_S
         candidates = [*self._parked, *dead] if version == self._parked_at else self._instances
         self._parked_at = version
-        found: dict[str, tuple[Known, Local]] = {}
+        found: dict[str, tuple[RegisteredSession, Local]] = {}
         for one in candidates:
             if not one.ended and str(one.instance) not in live:
                 local = self._session(one, agents, PARKED)
@@ -127,7 +126,7 @@ class LocalSessions:
         self._parked = [one for one, _ in found.values()]
         return [local for _, local in found.values()]
 
-    def _session(self, one: Known, agents: Mapping[str, Any], state: str) -> Local:
+    def _session(self, one: RegisteredSession, agents: Mapping[str, Any], state: str) -> Local:
         name, entry = str(one.instance), own_entry(one, agents)
         row = self._row(INSTANCE, f"{name}@{self._recipients.node}", state)
         row.update(id=name, label=one.label or "", harness=one.harness[:MAX_TEXT])

@@ -31,10 +31,10 @@ from sotbus.wire.results import Fact, Receipt
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
-    from sotbus.node.messages.lines import Indexed
     from sotbus.node.messages.receipts import Receipts
     from sotbus.node.peers.links import Links
     from sotbus.node.send.outgoing import Dispatch, Outgoing
+    from sotbus.node.send.sender import Indexed
 
 THREADS = 32
 """Threads that may record messages at a time. Those that wait share one commit."""

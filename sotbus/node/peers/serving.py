@@ -7,16 +7,17 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.address import Subagent, parse
+from sotbus.address import Name, Subagent, parse
 from sotbus.comm.topology import GUEST, HUB
 from sotbus.config.peers import LIST, RELAYED, REPLY, SEND
 from sotbus.errors import BadRequest, Conflict, Refused
 from sotbus.node.messages.ids import is_made_by
-from sotbus.node.messages.messages import Party, unknown
+from sotbus.node.messages.messages import unknown
 from sotbus.node.messages.receipts import ACKED, EXPIRED, MUTED
 from sotbus.node.operation import GRACE_S, hung, in_thread
 from sotbus.node.peers import rights
 from sotbus.node.send.outgoing import Hop, Outgoing
+from sotbus.node.send.sender import Sender
 from sotbus.text import bounded
 from sotbus.wire import results
 from sotbus.wire.listing import Filter
@@ -24,12 +25,11 @@ from sotbus.wire.message import check_fields
 
 if TYPE_CHECKING:
     from sotbus.config.peers import Peer
-    from sotbus.node.messages.lines import Indexed
     from sotbus.node.messages.messages import Messages
     from sotbus.node.operation import Caller
     from sotbus.node.recipients.roster import Roster
     from sotbus.node.send.pipeline import Pipeline
-    from sotbus.node.send.sender import Sender
+    from sotbus.node.send.sender import Indexed
     from sotbus.wire.peer_operations import PeerAck, PeerMessage, PeerRecipients, PeerSend
 
 THREADS = 4
@@ -105,16 +105,19 @@ class PeerService:
         peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
         rights.require(peer, REPLY if peer.may(REPLY) else SEND)
         given = _fields(request.sotbus, "id")
-        party = Party(given["origin"]["id"], rights.origin_node(given["origin"], peer, self._node), frozenset())
+        origin = given["origin"]  # its ID is only compared with the message's, so it is not parsed
+        sender = Sender(
+            origin["kind"], Name(origin["id"]), rights.origin_node(origin, peer, self._node), is_remote=True
+        )
         passed_on = await in_thread(partial(self._receipts.crossings.on_link, given["id"]), bound_s, self._threads)
-        if passed_on is not None and passed_on.via == peer.name and party.has_sent(passed_on.indexed()):
+        if passed_on is not None and passed_on.via == peer.name and sender.has_sent(passed_on.indexed()):
             return await self._remote.receipt(passed_on, deadline - GRACE_S)
 
         def work() -> results.Receipt | None:
             one = self._messages.find(given["id"])
-            is_from_peer = party.node == peer.name or peer.may(RELAYED) or (one is not None and one.via == peer.name)
-            is_own = one is None or party.has_sent(one)  # whether another sender's message exists is not told
-            return self._messages.facts(party, given["id"]) if is_from_peer and is_own else None
+            is_from_peer = sender.node == peer.name or peer.may(RELAYED) or (one is not None and one.via == peer.name)
+            is_own = one is None or sender.has_sent(one)  # whether another sender's message exists is not told
+            return self._messages.facts(sender, given["id"]) if is_from_peer and is_own else None
 
         if (found := await in_thread(work, bound_s, self._threads)) is None:
             raise unknown(given["id"])

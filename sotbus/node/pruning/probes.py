@@ -18,8 +18,9 @@ from sotbus.wire.operations import PROBE
 if TYPE_CHECKING:
     from sotbus.machine.process_id import ProcessId
     from sotbus.node.messages.index import MessageIndex
-    from sotbus.node.recipients.instances import Instances, Known
+    from sotbus.node.recipients.instances import Instances
     from sotbus.node.store.store import Store
+    from sotbus.resolve.directory import RegisteredSession
 
 LOCK_WAIT_S = 2.0
 """A sender gets its response just before the writer releases the mailbox's lock."""
@@ -53,10 +54,10 @@ class Probes:
                 self._remove_mail(session)
             self._instances.drop(ended)
 
-    def _sessions(self) -> list[Known]:
+    def _sessions(self) -> list[RegisteredSession]:
         return [session for session in self._instances.labels.get(PROBE, ()) if is_probe(session.handle)]
 
-    def _remove_mail(self, session: Known) -> None:
+    def _remove_mail(self, session: RegisteredSession) -> None:
         folder, key = self._index.clients[INSTANCE].folder, str(session.instance)
         assert folder.own_manager is not None
         try:

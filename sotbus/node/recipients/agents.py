@@ -20,7 +20,6 @@ from sotbus.node.operation import GRACE_S, hung, in_thread
 from sotbus.node.peers.links import FOLLOW_UP_S
 from sotbus.node.pruning.probes import Probes, is_probe
 from sotbus.node.recipients.callers import Unattested
-from sotbus.node.recipients.instances import Registration
 from sotbus.node.send.events import REPLY
 from sotbus.node.send.outgoing import Outgoing
 from sotbus.node.store.store import FILED, NOT_FILED
@@ -31,21 +30,19 @@ from sotbus.wire import results
 from sotbus.wire.listing import Filter
 
 if TYPE_CHECKING:
-    from sotbus.node.messages.lines import Indexed
-    from sotbus.node.messages.messages import Party
     from sotbus.node.messages.receipts import Receipts
     from sotbus.node.operation import Caller
     from sotbus.node.overview.service import OverviewService
     from sotbus.node.pruning.pruner import Pruner
     from sotbus.node.recipients.hand_over import HandOver
-    from sotbus.node.recipients.instances import Known
     from sotbus.node.recipients.reconciler import Reconciler
     from sotbus.node.recipients.roster import Roster
     from sotbus.node.send.authentication import Authenticator
     from sotbus.node.send.events import Waiters
     from sotbus.node.send.pipeline import Pipeline
+    from sotbus.node.send.sender import Indexed, Sender
     from sotbus.node.wake.loop import WakeLoop
-    from sotbus.resolve.directory import Child
+    from sotbus.resolve.directory import Child, RegisteredSession
     from sotbus.wire import operations as ops
 
 THREADS = 8
@@ -104,7 +101,7 @@ class AgentService:
         *Durability*: synced before the response.
         """
 
-        def work() -> Known:
+        def work() -> RegisteredSession:
             family = self._auth.family(caller)
             process, harness = self._auth.subject(family, request.pid, request.start)
             must_name = is_shared(harness)  # unlike a program that only gives such a harness's name
@@ -114,10 +111,9 @@ class AgentService:
             if (must_name or named) and not (named and request.conversation in ("", named)):
                 raise Unattested(f"{harness} did not set the conversation ID in the caller's environment")
             shared = shared or (not harness and family.said == f"@{request.handle}")  # one of a program's buses
-            new = Registration(
+            return self._recipients.instances.register(
                 harness, conversation, process, request.label, request.handle, cwd=request.cwd, shared=shared
             )
-            return self._recipients.instances.register(new)
 
         self._router.view.changed()  # a join may have given up another handle
         known = await in_thread(work, bound_s, self._threads)
@@ -252,8 +248,8 @@ class AgentService:
             re = await self._canonical(request.re, bound_s)
             request = request.replace(re=re)
 
-            async def find(party: Party) -> Indexed:
-                got = partial(self.messages.got, party, re)
+            async def find(recipient: Sender) -> Indexed:
+                got = partial(self.messages.got, recipient, re)
                 is_recent = re in self._receipts.recent  # so that it does no I/O
                 return got() if is_recent else await in_thread(got, bound_s, self._searching)
 
@@ -277,14 +273,14 @@ class AgentService:
 
     async def message(self, request: ops.MessageRequest, caller: Caller, bound_s: float) -> results.Receipt:
         """What became of a message: its state, and each fact that shows it."""
-        party = await self._auth.party(await self._auth.sender(caller, bound_s), caller, bound_s)
+        sender = await self._auth.with_mailboxes(await self._auth.sender(caller, bound_s), caller, bound_s)
         request, deadline = (
             request.replace(id=await self._canonical(request.id, bound_s)),
             trio.current_time() + bound_s,
         )
 
         def work() -> Crossing | results.Receipt | None:
-            return self.messages.sent_away(party, request.id) or self.messages.facts(party, request.id)
+            return self.messages.sent_away(sender, request.id) or self.messages.facts(sender, request.id)
 
         found = await in_thread(work, bound_s, self._searching)
         if isinstance(found, Crossing):
@@ -300,21 +296,21 @@ class AgentService:
         """The replies to a message that the caller has sent, oldest first. With ``wait_s``, wait for one."""
         if request.wait_s < 0:
             raise BadRequest("replies: 'wait_s' must not be negative")
-        party = self._auth.as_sender(await self._auth.sender(caller, bound_s))
-        work = partial(self.messages.replies, party, await self._canonical(request.id, bound_s), request.after)
+        sender = await self._auth.sender(caller, bound_s)
+        work = partial(self.messages.replies, sender, await self._canonical(request.id, bound_s), request.after)
         look = partial(in_thread, work, bound_s, self._searching)
         found = await self._waiters.long_poll((REPLY, request.id), look, bool, request.wait_s, caller.disconnected)
         return results.Replies(replies=found)
 
     async def first_reply(self, request: ops.FirstReplyRequest, caller: Caller, bound_s: float) -> results.FirstReply:
         """The stored line of the first reply to a message that the caller has sent. With ``wait_s``, wait for it."""
-        party = self._auth.as_sender(await self._auth.sender(caller, bound_s))
+        sender = await self._auth.sender(caller, bound_s)
         message_id = await self._canonical(request.id, bound_s)
 
         async def look() -> str | None:
-            if self.messages.is_unanswered(party, message_id) and not self._waiters.may_miss:
+            if self.messages.is_unanswered(sender, message_id) and not self._waiters.may_miss:
                 return None
-            return await in_thread(partial(self.messages.first_reply, party, message_id), bound_s, self._searching)
+            return await in_thread(partial(self.messages.first_reply, sender, message_id), bound_s, self._searching)
 
         topic, wait_s = (REPLY, request.id), request.wait_s
         line = await self._waiters.long_poll(topic, look, lambda found: found is not None, wait_s, caller.disconnected)
@@ -338,8 +334,8 @@ class AgentService:
         sender = await self._auth.sender(caller, bound_s, request.child)
         ids = [await self._canonical(one, bound_s) for one in request.ids]
 
-        async def acknowledge(party: Party) -> list[Indexed]:
-            return await in_thread(partial(self.messages.ack, party, ids, request.note), bound_s, self._searching)
+        async def acknowledge(recipient: Sender) -> list[Indexed]:
+            return await in_thread(partial(self.messages.ack, recipient, ids, request.note), bound_s, self._searching)
 
         found = await self._auth.as_recipient(sender, caller, bound_s, acknowledge)
         with trio.move_on_at(min(deadline, trio.current_time() + FOLLOW_UP_S)):
@@ -350,8 +346,8 @@ class AgentService:
 
     async def thread(self, request: ops.ThreadRequest, caller: Caller, bound_s: float) -> results.Thread:
         """The lines of a thread, in pages."""
-        party = await self._auth.party(await self._auth.sender(caller, bound_s), caller, bound_s)
-        work = partial(self.messages.thread, party, await self._canonical(request.id, bound_s), request.skip)
+        sender = await self._auth.with_mailboxes(await self._auth.sender(caller, bound_s), caller, bound_s)
+        work = partial(self.messages.thread, sender, await self._canonical(request.id, bound_s), request.skip)
         return await in_thread(work, bound_s, self._searching)
 
     async def history(self, request: ops.HistoryRequest, caller: Caller, bound_s: float) -> results.History:

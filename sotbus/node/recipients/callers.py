@@ -19,9 +19,9 @@ from sotbus.machine.processes import Ancestry, Process, ancestry, pid_namespace,
 if TYPE_CHECKING:
     from sotbus.machine.process_id import Processes, ProcessId
     from sotbus.node.recipients.children import Children
-    from sotbus.node.recipients.instances import Instances, Known
+    from sotbus.node.recipients.instances import Instances
     from sotbus.node.recipients.services import Services
-    from sotbus.resolve.directory import Child
+    from sotbus.resolve.directory import Child, RegisteredSession
 
 
 class Unattested(SotbusError):
@@ -105,7 +105,7 @@ class Callers:
         self._services = services
         self._children = children
 
-    def owner(self, family: Family) -> Known | str:
+    def owner(self, family: Family) -> RegisteredSession | str:
         """The session that owns a call, or the name of the service.
 
         A harness that nobody registered is a session of its own: what it calls is not the work of those above it.
@@ -125,7 +125,7 @@ class Callers:
                 raise Unattested(f"{process.harness} (process {process.pid}) is not registered")
         raise Unattested("none of its ancestor processes is registered")
 
-    def session(self, family: Family) -> Known | None:
+    def session(self, family: Family) -> RegisteredSession | None:
         """Return the session that a caller runs in, even if a service that the session started owns the call."""
         try:
             owner = self.owner(family)
@@ -136,7 +136,7 @@ class Callers:
             return None
         return owner
 
-    def _pick(self, family: Family, process: ProcessId) -> Known:
+    def _pick(self, family: Family, process: ProcessId) -> RegisteredSession:
         """Choose the caller's among the sessions that a process runs. *Errors*: Unattested."""
         sessions = self._instances.run_by(process)
         if not sessions:
@@ -151,7 +151,7 @@ class Callers:
         parents = (one for one in self._instances.run_by(process) if self._children.find(one.instance, named))
         return next((one.conversation for one in parents), named)
 
-    def subagent(self, family: Family, owner: Known) -> Child | None:
+    def subagent(self, family: Family, owner: RegisteredSession) -> Child | None:
         """The subagent of a call's owner that the harness has named in place of the conversation."""
         if not (owner.shared and owner.harness and owner.process and owner.instance in self._children):
             return None
@@ -168,7 +168,9 @@ class Callers:
             named = family.said
         return named.encode("utf-8", "surrogateescape").decode("utf-8", "backslashreplace")
 
-    def _conversation(self, family: Family, process: ProcessId, sessions: tuple[Known, ...]) -> Known:
+    def _conversation(
+        self, family: Family, process: ProcessId, sessions: tuple[RegisteredSession, ...]
+    ) -> RegisteredSession:
         """Which conversation of a process the call is of. *Errors*: Unattested."""
         harness = sessions[0].harness
         named = self.conversation(family, process, harness)

@@ -23,8 +23,9 @@ if TYPE_CHECKING:
     import sqlite3
     from collections.abc import Callable
 
-    from sotbus.node.recipients.instances import Instances, Known
+    from sotbus.node.recipients.instances import Instances
     from sotbus.node.store.store import Store
+    from sotbus.resolve.directory import RegisteredSession
 
 MAX_CHILDREN = 1000
 """Subagents that a session may have; past them the one without a turn is forgotten that was bound or active first."""
@@ -112,7 +113,7 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
         with self._mutex:
             return self._child(self._save(self._named(parent, agent_id, name)))
 
-    def begin(self, session: Known, agent_id: str, name: str = "") -> Child:
+    def begin(self, session: RegisteredSession, agent_id: str, name: str = "") -> Child:
         """A subagent's turn has begun; one that is not bound yet is bound. *Errors*: as of :meth:`bind`."""
         with self._mutex:
             there = self._named(session.instance, agent_id, name)
@@ -180,7 +181,7 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
         agent_id = self._tools.get(parent, OrderedDict()).get(tool)
         return self.find(parent, agent_id) if agent_id is not None else None
 
-    def _sessions(self, parent: Instance) -> list[Known]:
+    def _sessions(self, parent: Instance) -> list[RegisteredSession]:
         return [one for one in self._instances.sessions.get(parent.uuid, ()) if one.instance == parent]
 
     def _has_turn(self, one: Bound) -> bool:

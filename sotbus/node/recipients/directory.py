@@ -23,14 +23,14 @@ if TYPE_CHECKING:
 
     from sotbus.address import Recipient
     from sotbus.node.recipients.children import Children
-    from sotbus.node.recipients.instances import Instances, Known
+    from sotbus.node.recipients.instances import Instances
     from sotbus.node.recipients.services import Services
     from sotbus.plugin.protocols import HarnessSession
-    from sotbus.resolve.directory import Child
+    from sotbus.resolve.directory import Child, RegisteredSession
     from sotbus.resolve.local import Resolution
 
 
-def own_entry(session: Known, agents: Mapping[str, Any]) -> Mapping[str, Any] | None:
+def own_entry(session: RegisteredSession, agents: Mapping[str, Any]) -> Mapping[str, Any] | None:
     """The registry entry of the handle that a session joined as; None where it has left it, or another session has it.
 
     :param agents: the registry's entries.
@@ -39,7 +39,7 @@ def own_entry(session: Known, agents: Mapping[str, Any]) -> Mapping[str, Any] | 
     return entry if entry is not None and text_of(entry, "instance") == str(session.instance) else None
 
 
-def label_of(session: Known, agents: Mapping[str, Any]) -> str:
+def label_of(session: RegisteredSession, agents: Mapping[str, Any]) -> str:
     """What a session is shown as beside its ID: its label, else its handle, else ``""``."""
     return session.label or (session.handle if own_entry(session, agents) is not None else "")
 
@@ -202,7 +202,7 @@ class Recipients:
                 found.append(_listed(HANDLE, f"{name}@{self.node}", "", waits, 0.0, works))
                 if holder := text_of(entry, "instance"):
                     found[-1]["instance"] = holder
-        sessions: dict[Instance, Known] = {}
+        sessions: dict[Instance, RegisteredSession] = {}
         for one in self.instances if parked else self.instances.running():  # one ID may be known in two harnesses
             before = sessions.get(one.instance)
             if before is None or not self.instances.is_live(before):

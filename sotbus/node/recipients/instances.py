@@ -9,7 +9,7 @@ from __future__ import annotations
 import threading
 import uuid
 from collections import Counter
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from sotbus.address import UUID, Instance
@@ -17,7 +17,7 @@ from sotbus.comm.session.conversation import uuid_of
 from sotbus.label import clean
 from sotbus.machine.process_id import ProcessId
 from sotbus.machine.processes import start_ticks
-from sotbus.resolve.directory import Session
+from sotbus.resolve.directory import RegisteredSession
 
 if TYPE_CHECKING:
     import sqlite3
@@ -30,55 +30,6 @@ REMEMBER_S = 90 * 86_400.0
 """How long a session is remembered after it was last seen, unless the config says otherwise."""
 
 _COLUMNS = "uuid, fork, harness, native, own_label, handle, cwd, pid, start, pidns, boot, shared, ended, since, seen"
-
-
-@dataclass(frozen=True)
-class Registration:
-    """What a session says of itself.
-
-    :param conversation: the harness's ID of it; ``""`` where it has none.
-    :param label: None keeps the one that it has, ``""`` removes it.
-    :param handle: the one that it has in the comm folder, which is shown as its label unless it has another; None
-        keeps it.
-    :param shared: whether the process runs other conversations too.
-    """
-
-    harness: str
-    conversation: str
-    process: ProcessId
-    label: str | None = None
-    handle: str | None = None
-    cwd: str = ""
-    shared: bool = False
-
-
-@dataclass(frozen=True)
-class Known(Session):
-    """An instance as this node knows it.
-
-    ``native`` is the harness's own ID of the conversation where that is no UUID, ``process`` the one that runs it, or
-    ran it last. ``since`` and ``seen`` are when it was registered first and when it called last, in seconds since the
-    epoch. ``label`` is the one that it gave itself. ``handle`` is the one that it joined as last, and is its label for
-    as long as the registry says that it is still its own (:func:`sotbus.node.recipients.directory.label_of`).
-    """
-
-    native: str = ""
-    handle: str = ""
-    cwd: str = ""
-    process: ProcessId | None = None
-    shared: bool = False
-    since: float = 0.0
-    seen: float = 0.0
-
-    @property
-    def key(self) -> tuple[Instance, str]:
-        """What tells it from all others: one ID may run in two harnesses."""
-        return self.instance, self.harness
-
-    @property
-    def conversation(self) -> str:
-        """The harness's own ID of the conversation."""
-        return self.native or self.instance.uuid
 
 
 class Instances:
@@ -95,15 +46,15 @@ class Instances:
     def __init__(
         self, processes: Processes, store: Store, clock: Callable[[], float], remember_s: float = REMEMBER_S
     ) -> None:
-        self.sessions: dict[str, tuple[Known, ...]] = {}
-        self.labels: dict[str, tuple[Known, ...]] = {}
+        self.sessions: dict[str, tuple[RegisteredSession, ...]] = {}
+        self.labels: dict[str, tuple[RegisteredSession, ...]] = {}
         self.processes = processes
         self.version = 0  # rises after each change
         self._store = store
         self._clock = clock
         self._remember_s = remember_s
         self._mutex = threading.Lock()
-        self._by_process: dict[tuple[int, int], tuple[Known, ...]] = {}
+        self._by_process: dict[tuple[int, int], tuple[RegisteredSession, ...]] = {}
         self._natives: dict[tuple[str, str], str] = {}
         self._last_in: Counter[str] = Counter()  # by harness, the conversations that it ran last and has not closed
         self._called: dict[tuple[Instance, str], float] = {}  # later than the store has it
@@ -112,7 +63,7 @@ class Instances:
     def __repr__(self) -> str:
         return f"<Instances, {sum(map(len, self.sessions.values()))} known>"
 
-    def __iter__(self) -> Iterator[Known]:
+    def __iter__(self) -> Iterator[RegisteredSession]:
         for several in list(self.sessions.values()):
             yield from several
 
@@ -122,7 +73,7 @@ class Instances:
             for row in self._store.read(f"SELECT {_COLUMNS} FROM instances ORDER BY seen"):
                 self._put(None, _known_of(row))
 
-    def running(self) -> list[Known]:
+    def running(self) -> list[RegisteredSession]:
         """The sessions that have a process. No I/O: it may have ended since :meth:`park_dead`."""
         return [one for several in list(self._by_process.values()) for one in several]
 
@@ -140,54 +91,64 @@ class Instances:
         """Whether a session with this ID, a fork of it included, was seen here."""
         return instance.partition("~")[0] in self.sessions
 
-    def is_live(self, session: Session) -> bool:
+    def is_live(self, session: RegisteredSession) -> bool:
         """Whether its process runs it now."""
-        if not isinstance(session, Known) or session.process is None or session.ended:
+        if session.process is None or session.ended:
             return False
         return self.processes.runs(session.process)
 
-    def seen(self, session: Known) -> float:
+    def seen(self, session: RegisteredSession) -> float:
         """When it called last, in seconds since the epoch."""
         return max(session.seen, self._called.get(session.key, 0.0))
 
-    def run_by(self, process: ProcessId) -> tuple[Known, ...]:
+    def run_by(self, process: ProcessId) -> tuple[RegisteredSession, ...]:
         """The instances that a process runs."""
         several = self._by_process.get(process[:2], ())
         return tuple(one for one in several if one.process == process and not one.ended)
 
-    def register(self, new: Registration) -> Known:
-        """Take up a session, or what it says of itself now; its ``instance`` is its address.
+    def register(
+        self,
+        harness: str,
+        conversation: str,
+        process: ProcessId,
+        label: str | None = None,
+        handle: str | None = None,
+        *,
+        cwd: str = "",
+        shared: bool = False,
+    ) -> RegisteredSession:
+        """Add a session, or update a known one. The ``instance`` of the result is its address.
 
-        Another conversation that the process ran before is parked, unless the process runs several at a time.
+        Any other conversation that the process ran before is parked, unless the process is ``shared``.
+
+        :param conversation: the harness's ID for the conversation, or ``""`` if it has none.
+        :param label: None keeps the current label, and ``""`` removes it.
+        :param handle: the session's handle in the comm folder; None keeps the current one.
+        :param shared: whether the process also runs other conversations.
         """
         with self._mutex:
-            conversation = self._conversation(new)
-            running = self.run_by(new.process)
-            own = next(
-                (one for one in running if (one.instance.uuid, one.harness) == (conversation, new.harness)), None
+            assigned = self._assign_uuid(harness, conversation, process, shared=shared)
+            own = (
+                known for known in self.run_by(process) if (known.instance.uuid, known.harness) == (assigned, harness)
             )
-            instance = own.instance if own is not None else self._free(conversation, new.process)
-            before = self._newest(instance, new.harness)
-            named = new.conversation and not UUID.fullmatch(new.conversation)
+            instance = next((known.instance for known in own), None) or self._free(assigned, process)
             now = self._clock()
-            label = (before.label if before else None) if new.label is None else clean(new.label)
-            handle = (before.handle if before else "") if new.handle is None else clean(new.handle) or ""
-            known = Known(
-                instance,
-                new.harness,
-                label,
-                native=new.conversation if named else before.native if before else "",
-                handle=handle,
-                cwd=new.cwd,
-                process=new.process,
-                shared=new.shared,
-                since=before.since if before else now,
+            before = self._newest(instance, harness) or RegisteredSession(instance, harness, since=now)
+            session = replace(
+                before,
+                label=before.label if label is None else clean(label),
+                handle=before.handle if handle is None else clean(handle) or "",
+                native=conversation if conversation and not UUID.fullmatch(conversation) else before.native,
+                ended="",
+                cwd=cwd,
+                process=process,
+                shared=shared,
                 seen=now,
             )
-            self._save([known, *(replace(one, process=None) for one in self._displaced_by(known))])
-            return known
+            self._save([session, *(replace(other, process=None) for other in self._displaced_by(session))])
+            return session
 
-    def restore(self, new: Known, *, is_open: bool) -> None:
+    def restore(self, new: RegisteredSession, *, is_open: bool) -> None:
         """Adopt a session under the ID in its record.
 
         What the node has learnt since ``new.seen`` wins, and a running session never loses its ID.
@@ -242,11 +203,11 @@ class Instances:
         except OSError:
             return False
 
-    def park(self, session: Known) -> None:
+    def park(self, session: RegisteredSession) -> None:
         """Its process no longer runs the conversation."""
         self._change(session, process=None)
 
-    def note_call(self, session: Known) -> None:
+    def note_call(self, session: RegisteredSession) -> None:
         """It has called now. No I/O: :meth:`save_calls` writes it."""
         self._called[session.key] = self._clock()
 
@@ -257,7 +218,7 @@ class Instances:
             newer = [one for one in called if one is not None and self.seen(one) > one.seen]
             self._save([replace(one, seen=self.seen(one)) for one in newer])
 
-    def release(self, session: Known, ended: str) -> None:
+    def release(self, session: RegisteredSession, ended: str) -> None:
         """Its harness has closed it, or it gives its ID back: nothing is queued for it from now on.
 
         :param ended: ``closed`` or ``released``.
@@ -271,8 +232,8 @@ class Instances:
         with self._mutex:
             now = self._clock()
             old = [one for one in self if self.seen(one) < now - self._remember_s]
-            live: list[Known] = []
-            gone: list[Known] = []
+            live: list[RegisteredSession] = []
+            gone: list[RegisteredSession] = []
             for one in old:
                 (live if self.is_live(one) else gone).append(one)
             self._save([replace(one, seen=now) for one in live])
@@ -283,12 +244,12 @@ class Instances:
         several = (one for one in self.sessions.get(instance.uuid, ()) if one.instance == instance)
         return all(self.seen(one) < before_s and (not one.process or self._has_exited(one.process)) for one in several)
 
-    def drop(self, several: Iterable[Known]) -> int:
+    def drop(self, several: Iterable[RegisteredSession]) -> int:
         """Forget these sessions, except those that have changed since they were looked up; returns how many."""
         with self._mutex:
             return self._drop([one for one in several if self._newest(*one.key) is one])
 
-    def _change(self, session: Known, **fields: Any) -> None:
+    def _change(self, session: RegisteredSession, **fields: Any) -> None:
         with self._mutex:
             newest = self._newest(session.instance, session.harness)
             if newest is not None:
@@ -296,7 +257,7 @@ class Instances:
 
     # ---- under the mutex
 
-    def _drop(self, gone: list[Known]) -> int:
+    def _drop(self, gone: list[RegisteredSession]) -> int:
         keys = [(one.instance.uuid, one.instance.fork, one.harness) for one in gone]
         sql = "DELETE FROM instances WHERE uuid = ? AND fork = ? AND harness = ?"
         if keys:
@@ -305,23 +266,23 @@ class Instances:
             self._put(one, None)
         return len(gone)
 
-    def _displaced_by(self, new: Known) -> list[Known]:
+    def _displaced_by(self, new: RegisteredSession) -> list[RegisteredSession]:
         """What the session's process stops running: everything else, or if it is shared, this conversation's old ID."""
         running = self.run_by(new.process) if new.process else ()
         return [
             one for one in running if one.key != new.key and (not new.shared or one.conversation == new.conversation)
         ]
 
-    def _conversation(self, new: Registration) -> str:
-        """The conversation's UUID: its own, or one that was made for it once and is found again."""
-        if UUID.fullmatch(new.conversation):
-            return new.conversation.lower()
-        if new.conversation:
-            found = self._natives.get((new.harness, new.conversation))
-            if new.shared and not found:  # the ID that its hooks use without a node
-                found = uuid_of(new.harness, new.conversation)
+    def _assign_uuid(self, harness: str, conversation: str, process: ProcessId, *, shared: bool) -> str:
+        """Return the conversation's UUID: its own ID, the UUID that it was given before, or a new one."""
+        if UUID.fullmatch(conversation):
+            return conversation.lower()
+        if conversation:
+            found = self._natives.get((harness, conversation))
+            if shared and not found:  # the ID that its hooks use without a node
+                found = uuid_of(harness, conversation)
         else:
-            same = (one for one in self.run_by(new.process) if (one.harness, one.shared) == (new.harness, False))
+            same = (one for one in self.run_by(process) if (one.harness, one.shared) == (harness, False))
             found = next((one.instance.uuid for one in same), None)
         return found or str(uuid.uuid4())
 
@@ -337,11 +298,11 @@ class Instances:
         last = self._store.read("SELECT last FROM forks WHERE uuid = ?", (conversation,))
         return Instance(conversation, (last[0][0] if last else 1) + 1)
 
-    def _newest(self, instance: Instance, harness: str) -> Known | None:
+    def _newest(self, instance: Instance, harness: str) -> RegisteredSession | None:
         several = self.sessions.get(instance.uuid, ())
         return next((one for one in several if one.key == (instance, harness)), None)
 
-    def _save(self, several: list[Known]) -> None:
+    def _save(self, several: list[RegisteredSession]) -> None:
         """Keep these: on disk first, with the number of a new fork."""
 
         def write(database: sqlite3.Connection) -> None:
@@ -356,7 +317,7 @@ class Instances:
         for one in several:
             self._put(self._newest(*one.key), one)
 
-    def _put(self, old: Known | None, new: Known | None) -> None:
+    def _put(self, old: RegisteredSession | None, new: RegisteredSession | None) -> None:
         """Put a session in another's place in each index."""
         session = new or old
         assert session is not None
@@ -382,7 +343,10 @@ def _note_forks(database: sqlite3.Connection, used: Iterable[Instance]) -> None:
 
 
 def _move(
-    index: dict[Any, tuple[Known, ...]], old: Known | None, new: Known | None, key_of: Callable[[Known], object]
+    index: dict[Any, tuple[RegisteredSession, ...]],
+    old: RegisteredSession | None,
+    new: RegisteredSession | None,
+    key_of: Callable[[RegisteredSession], object],
 ) -> None:
     """Each group is replaced whole, so that a reader in another thread never misses who is in it before and after."""
     old_key = key_of(old) if old is not None else None
@@ -397,15 +361,15 @@ def _move(
             index.pop(key, None)
 
 
-def _row_of(one: Known) -> tuple[object, ...]:
+def _row_of(one: RegisteredSession) -> tuple[object, ...]:
     process = one.process or ProcessId(0, 0, "", "")
     named = (one.instance.uuid, one.instance.fork, one.harness, one.native, one.label or "", one.handle, one.cwd)
     return (*named, *process, one.shared, one.ended, one.since, one.seen)
 
 
-def _known_of(row: tuple[Any, ...]) -> Known:
+def _known_of(row: tuple[Any, ...]) -> RegisteredSession:
     conversation, fork, harness, native, label, handle, cwd, *process, shared, ended, since, seen = row
-    return Known(
+    return RegisteredSession(
         Instance(conversation, fork),
         harness,
         label or None,

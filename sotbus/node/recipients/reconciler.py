@@ -17,7 +17,7 @@ from sotbus.errors import BadRequest, Busy, SotbusError
 from sotbus.label import clean
 from sotbus.machine.process_id import ProcessId
 from sotbus.node.recipients.directory import instance_of
-from sotbus.node.recipients.instances import Known
+from sotbus.resolve.directory import RegisteredSession
 from sotbus.resolve.errors import NotFound
 
 if TYPE_CHECKING:
@@ -52,16 +52,16 @@ class Reconciler:
         self._joined: dict[tuple[str, ProcessId | None], tuple[str, ...]] = {}
         self._listed_at = 0.0
 
-    def joined_handles(self, session: Known) -> tuple[str, ...]:
+    def joined_handles(self, session: RegisteredSession) -> tuple[str, ...]:
         """Return the handles in all records of a session, lost ones too: a terminal has a record for each project."""
         return self._joined.get((str(session.instance), session.process), ())
 
-    def cached(self, session: Known) -> Record | None:
+    def cached(self, session: RegisteredSession) -> Record | None:
         """A session's record as of the last pass. No I/O."""
         found = self._latest.get((str(session.instance), session.process))
         return found[1] if found else None
 
-    def current(self, session: Known) -> Record | None:
+    def current(self, session: RegisteredSession) -> Record | None:
         """A session's record as it is now."""
         if self.cached(session) is None:
             with suppress(SotbusError):  # the next pass tries again
@@ -164,7 +164,7 @@ class Reconciler:
             return
         is_other_name = record.shared or not UUID.fullmatch(record.conversation)
         native = record.native or record.conversation
-        described = Known(
+        described = RegisteredSession(
             instance,
             record.harness,
             clean(record.label),
@@ -181,7 +181,7 @@ class Reconciler:
             if session.instance == instance and self._instances.is_live(session):
                 self._apply_subagents(session, record)
 
-    def _apply_subagents(self, session: Known, record: Record) -> None:
+    def _apply_subagents(self, session: RegisteredSession, record: Record) -> None:
         children, parent = self._children, session.instance
         for agent_id, name in record.running.items():
             with suppress(BadRequest, Busy):  # one subagent without an address must not hold up the others

@@ -4,30 +4,32 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import trio
 
+from sotbus.address import Name
+from sotbus.comm.registry import text_of
 from sotbus.comm.service_claims import SERVICE_VARIABLE
 from sotbus.comm.session.conversation import environ_at_start
 from sotbus.errors import BadRequest, Refused, SotbusError
-from sotbus.node.messages.messages import Party
 from sotbus.node.operation import in_thread
 from sotbus.node.recipients.callers import Family, Unattested, family_of
-from sotbus.node.send.sender import SAID, TOOL, Sender, sender_of
+from sotbus.node.recipients.directory import label_of, own_entry
+from sotbus.node.send.sender import SAID, TOOL, Sender
 from sotbus.resolve.errors import NotFound
-from sotbus.resolve.local import HANDLE, SERVICE, SUBAGENT
+from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
 from sotbus.text import quoted
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Mapping
 
     from sotbus.machine.process_id import ProcessId
     from sotbus.node.operation import Caller
     from sotbus.node.recipients.callers import Callers
-    from sotbus.node.recipients.instances import Known
     from sotbus.node.send.routing import Router
     from sotbus.node.wake.mail import SessionMail
+    from sotbus.resolve.directory import RegisteredSession
 
 T = TypeVar("T")
 
@@ -46,12 +48,8 @@ class Authenticator:
         self._children = router.recipients.children
         self._threads = trio.CapacityLimiter(THREADS)
 
-    def as_sender(self, sender: Sender) -> Party:
-        """Return the party for requests about the messages that it has sent. No I/O."""
-        return Party(str(sender.recipient), self._recipients.node, frozenset())
-
     async def as_recipient(
-        self, sender: Sender, caller: Caller, bound_s: float, work: Callable[[Party], Awaitable[T]]
+        self, sender: Sender, caller: Caller, bound_s: float, work: Callable[[Sender], Awaitable[T]]
     ) -> T:
         """Run work that needs the caller to be a message's recipient, and that changes nothing if it is refused.
 
@@ -63,22 +61,22 @@ class Authenticator:
             # Without an entry, only the current record says whether the session has left the handle.
             keys |= {(kind, key) for kind, key in self._mail.keys(session, agents) if kind != HANDLE or key in agents}
         try:
-            return await work(Party(str(sender.recipient), self._recipients.node, frozenset(keys)))
+            return await work(sender._replace(mailboxes=frozenset(keys)))
         except SotbusError as error:
             if error.code not in ("not_recipient", NotFound.code):
                 raise
-        return await work(await self.party(sender, caller, bound_s))
+        return await work(await self.with_mailboxes(sender, caller, bound_s))
 
     @staticmethod
     def _own(sender: Sender) -> set[tuple[str, str]]:
         name = str(sender.recipient)
         return {(sender.kind, name.lower() if sender.kind == SERVICE else name)}
 
-    async def party(self, sender: Sender, caller: Caller, bound_s: float) -> Party:
-        """Return the party for requests about the messages that it has sent or received."""
-        name, node, own = str(sender.recipient), self._recipients.node, self._own(sender)
+    async def with_mailboxes(self, sender: Sender, caller: Caller, bound_s: float) -> Sender:
+        """Return the sender with all its current mailboxes, for requests about messages that it may have received."""
+        own = self._own(sender)
         if caller.sender is not None or sender.kind == SUBAGENT:
-            return Party(name, node, frozenset(own))
+            return sender._replace(mailboxes=frozenset(own))
         family, deadline = self.family(caller), trio.current_time() + bound_s
         session = self.callers.session(family)
         agents = (await self._router.snapshot(deadline, since=trio.current_time())).folder.agents
@@ -87,9 +85,9 @@ class Authenticator:
             keys = self._mail.current_keys(session, agents) if session else []
             return frozenset((*own, *keys, *((SERVICE, service) for service in self._services_around(family, session))))
 
-        return Party(name, node, await in_thread(list_current, bound_s, self._threads))
+        return sender._replace(mailboxes=await in_thread(list_current, bound_s, self._threads))
 
-    def _services_around(self, family: Family, session: Known | None) -> list[str]:
+    def _services_around(self, family: Family, session: RegisteredSession | None) -> list[str]:
         """List the services that a caller runs in, apart from those that its session has registered."""
         held_by = self._recipients.services.all_held_by
         near = [process for process in family.session if not session or process != session.process]
@@ -111,7 +109,7 @@ class Authenticator:
         else:  # reading a process's command line may block
             owner = await in_thread(partial(self._owner, caller), bound_s, self._threads)
         folder = self._router.view.recent() or (await self._router.snapshot(trio.current_time() + bound_s)).folder
-        sender = sender_of(owner, self._recipients.node, folder.agents)
+        sender = _make_sender(owner, self._recipients.node, folder.agents)
         parent = None if isinstance(owner, str) else owner.instance
         if child:
             named = self._children.named(parent, child) if parent is not None else []
@@ -125,14 +123,14 @@ class Authenticator:
             user = self.callers.subagent(self.family(caller), owner)
         return sender.child(user, TOOL) if user is not None else sender
 
-    def session(self, caller: Caller) -> Known:
+    def session(self, caller: Caller) -> RegisteredSession:
         """The session that a call is of, which alone speaks for its subagents. *Errors*: Unattested; BadRequest."""
         owner = self._owner(caller)
         if isinstance(owner, str):
             raise BadRequest(f"{owner} is a service, which has no subagents")
         return owner
 
-    def _owner(self, caller: Caller) -> Known | str:
+    def _owner(self, caller: Caller) -> RegisteredSession | str:
         owner = self.callers.owner(self.family(caller))
         if not isinstance(owner, str):
             self._recipients.instances.note_call(owner)
@@ -169,3 +167,17 @@ class Authenticator:
             f"process {pid} is not in the caller's session or a descendant of the caller; nothing was registered",
             "op_denied",
         )
+
+
+def _make_sender(owner: RegisteredSession | str, node: str, agents: Mapping[str, Any]) -> Sender:
+    """Build the sender for a session, or for a service given by name.
+
+    :param agents: the registry's entries. A session that holds a handle sends under it, so that programs that know no
+        addresses can reply.
+    """
+    if isinstance(owner, str):
+        return Sender(SERVICE, Name(owner), node)
+    entry = own_entry(owner, agents)
+    if entry is None:
+        return Sender(INSTANCE, owner.instance, node, owner.label or "")
+    return Sender(INSTANCE, owner.instance, node, label_of(owner, agents), owner.handle, text_of(entry, "repo"))

@@ -6,7 +6,7 @@ import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from sotbus.node.send.sender import Sender, claimed
+from sotbus.node.send.sender import Indexed, Sender, claimed
 from sotbus.plugin.protocols import Filing
 from sotbus.resolve.child_header import for_parent, header_of
 from sotbus.resolve.local import HERE, INSTANCE, SUBAGENT
@@ -17,7 +17,6 @@ from sotbus.wire.results import Addressed, SendResult
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from sotbus.node.messages.lines import Indexed
     from sotbus.resolve.local import Destination
     from sotbus.wire.operations import FileRequest, SendRequest
 

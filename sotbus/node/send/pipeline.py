@@ -29,12 +29,12 @@ from sotbus.wire.message import check_text
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
 
-    from sotbus.node.messages.lines import Indexed
     from sotbus.node.send.admission import Admission
     from sotbus.node.send.deliveries import Deliveries
     from sotbus.node.send.outgoing import Outgoing
     from sotbus.node.send.repeats import Repeats
     from sotbus.node.send.routing import Router
+    from sotbus.node.send.sender import Indexed
     from sotbus.resolve.local import Destination, Resolution
 
     Respond = Callable[[Dispatch], object]

@@ -37,11 +37,11 @@ if TYPE_CHECKING:
     from sotbus.address import Target
     from sotbus.config.peers import Peer
     from sotbus.node.folder_view import FolderView, Seen
-    from sotbus.node.messages.lines import Indexed
     from sotbus.node.peers.links import Links
     from sotbus.node.recipients.directory import Recipients
     from sotbus.node.send.first_prompts import FirstPrompts
     from sotbus.node.send.outgoing import Hop
+    from sotbus.node.send.sender import Indexed
 
 STEPS = {HERE: "live", ANY_BOX: "not registered here; a send would be offered to the linked boxes"}
 

@@ -1,22 +1,18 @@
-"""The sender of a message."""
+"""The sender of a message, and the index record by which its access to a message is checked."""
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.address import Address, Name, Subagent
-from sotbus.comm.registry import text_of
 from sotbus.label import ANONYMOUS as ANON
 from sotbus.label import clean, shown
-from sotbus.node.recipients.directory import label_of, own_entry
-from sotbus.resolve.local import INSTANCE, SERVICE, SUBAGENT
+from sotbus.resolve.local import SUBAGENT
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from sotbus.address import Recipient
-    from sotbus.node.recipients.instances import Known
     from sotbus.resolve.directory import Child
 
 SAID, TOOL = "session", "tool"
@@ -30,6 +26,36 @@ CLAIMED = "claimed"
 SENDERS_KEPT = 256
 
 
+@dataclass(frozen=True)
+class Indexed:
+    """A message that is in a mailbox.
+
+    :param kind: of the mailbox, as :mod:`sotbus.resolve.local` names them; ``mailbox`` is its key.
+    :param number: of its line, from 1 on, which never changes.
+    :param offset: where the line was last seen, in bytes.
+    :param thread: the ID of the thread's first message.
+    :param re: the ID of the message that it replies to, or ``""``.
+    :param sender: the sender's ID at ``node``.
+    :param exp: when it expires, or ``""``; ``ts`` when it was filed.
+    :param moved: the ID under which its session gets it where a subagent has not read it; ``""`` for any other.
+    :param via: the peer that brought it, or ``""``.
+    """
+
+    message_id: str
+    kind: str
+    mailbox: str
+    number: int
+    offset: int
+    thread: str
+    re: str
+    sender: str
+    node: str
+    exp: str
+    ts: str
+    moved: str
+    via: str = ""
+
+
 class Sender(NamedTuple):
     """Who sends, as far as the node has found out.
 
@@ -38,6 +64,8 @@ class Sender(NamedTuple):
     :param handle: its handle in the comm folder, and ``repo`` its project there; ``""`` without one.
     :param proof: how the node knows which subagent it is: by ``SAID``, its session's word, or by a ``TOOL`` use.
     :param is_remote: it is an attested sender of another node.
+    :param mailboxes: the kind and key of each mailbox that it owns. Looking them up may need I/O, so they are only
+        filled in for requests about received messages.
     """
 
     kind: str
@@ -48,6 +76,7 @@ class Sender(NamedTuple):
     repo: str = "daemon"
     proof: str = ""
     is_remote: bool = False
+    mailboxes: frozenset[tuple[str, str]] = frozenset()
 
     def origin(self) -> dict[str, Any]:
         """What the line says of the sender, so that a reader can show it in the one canonical form."""
@@ -81,6 +110,19 @@ class Sender(NamedTuple):
             return self.handle
         return shown(self.label if self.kind == ANONYMOUS else None, str(Address(self.recipient, self.node)))
 
+    def has_sent(self, message: Indexed) -> bool:
+        """Check whether this sender, or one of its subagents, sent a message."""
+        return message.node == self.node and str(self.recipient) in (message.sender, message.sender.partition("/")[0])
+
+    def has_received(self, message: Indexed) -> bool:
+        """Check whether a message is in one of this sender's ``mailboxes``."""
+        return (message.kind, message.mailbox) in self.mailboxes
+
+    def may_see(self, message: Indexed) -> bool:
+        """Check whether this sender, or one of its subagents, sent or received a message."""
+        is_for_subagent = message.kind == SUBAGENT and message.mailbox.partition("/")[0] == str(self.recipient)
+        return self.has_sent(message) or self.has_received(message) or is_for_subagent
+
     def child(self, child: Child, proof: str) -> Sender:
         """The sender that its subagent is. It is answered to by its ID, which no other one takes."""
         recipient = Subagent(child.parent, child.agent_id)
@@ -96,17 +138,3 @@ def claimed(handle: str, node: str) -> Sender:
 def anonymous(label: str, node: str) -> Sender:
     """A sender that nobody attests. :param label: as :func:`sotbus.label.clean_from` returned it, or ``""``."""
     return Sender(ANONYMOUS, Name(ANON), node, label)
-
-
-def sender_of(owner: Known | str, node: str, agents: Mapping[str, Any]) -> Sender:
-    """The sender that a call's owner is.
-
-    :param agents: the registry's entries: a session that has a handle there is answered to by it, also by programs that
-        know no addresses.
-    """
-    if isinstance(owner, str):
-        return Sender(SERVICE, Name(owner), node)
-    entry = own_entry(owner, agents)
-    if entry is None:
-        return Sender(INSTANCE, owner.instance, node, owner.label or "")
-    return Sender(INSTANCE, owner.instance, node, label_of(owner, agents), owner.handle, text_of(entry, "repo"))

@@ -15,9 +15,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from sotbus.comm.session.record import Record
-    from sotbus.node.recipients.instances import Known
     from sotbus.plugin.base_harness import BaseHarness
     from sotbus.plugin.protocols import HarnessSession
+    from sotbus.resolve.directory import RegisteredSession
 
 STOP_S = 60.0
 """How long the registry's ``stop_at`` mark keeps wakes away."""
@@ -56,7 +56,7 @@ class Activity:
         self._proc = proc
         self._clock = clock
 
-    def why_busy(self, session: Known, record: Record | None, entry: Mapping[str, Any] | None) -> str:
+    def why_busy(self, session: RegisteredSession, record: Record | None, entry: Mapping[str, Any] | None) -> str:
         """Why a session must not be woken now; empty if it may be. :param entry: its registry entry."""
         if record is not None and (record.ended or record.instance != str(session.instance)):
             return "conversation ended"
@@ -78,7 +78,11 @@ class Activity:
         return "finishing its turn" if is_ending else ""
 
     def state(
-        self, session: Known, record: Record | None, entry: Mapping[str, Any] | None, shown: HarnessSession | None
+        self,
+        session: RegisteredSession,
+        record: Record | None,
+        entry: Mapping[str, Any] | None,
+        shown: HarnessSession | None,
     ) -> str:
         """A live session's work state, for people. :param shown: as its harness's files show it, if they do.
 
@@ -99,10 +103,10 @@ class Activity:
             return BLOCKED if BLOCKED in (reported, declared) else WORKING
         return IDLE if declared == WORKING else declared
 
-    def _is_suspended(self, session: Known) -> bool:
+    def _is_suspended(self, session: RegisteredSession) -> bool:
         return session.process is not None and is_stopped(session.process.pid, self._proc)
 
-    def _harness_status(self, session: Known, record: Record | None) -> bool | None:
+    def _harness_status(self, session: RegisteredSession, record: Record | None) -> bool | None:
         """Whether the session is busy according to its harness's files; None if they do not say."""
         pid = session.process.pid if session.process else 0
         for harness in self._harnesses:

@@ -13,8 +13,9 @@ from sotbus.runtime.watch import FolderWatch
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from sotbus.node.recipients.instances import Instances, Known
+    from sotbus.node.recipients.instances import Instances
     from sotbus.node.wake.mail import SessionMail
+    from sotbus.resolve.directory import RegisteredSession
 
 SWEEP_S = 300.0
 """How often every mailbox is checked although inotify reports its changes, in case an event is lost."""
@@ -27,13 +28,13 @@ class Changes:
     """
 
     def __init__(self, instances: Instances, mail: SessionMail) -> None:
-        self.sessions: dict[str, Known] = {}
+        self.sessions: dict[str, RegisteredSession] = {}
         self._instances = instances
         self._mail = mail
         self._watches = {one.folder.inboxes: FolderWatch(one.folder.inboxes, one.box) for one in mail.clients.values()}
         self._version: object = None
         self._paths: dict[str, tuple[str, ...]] = {}
-        self._states: dict[str, tuple[Known, tuple[str, ...], int]] = {}
+        self._states: dict[str, tuple[RegisteredSession, tuple[str, ...], int]] = {}
         self._readers: dict[str, list[str]] = {}
         self._sizes: dict[str, int] = {}
         self._links: set[str] = set()  # a write through a symbolic link makes no event in the link's folder

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
 
     from sotbus.node.log.log import EventLog
-    from sotbus.node.recipients.instances import Instances, Known
+    from sotbus.node.recipients.instances import Instances
     from sotbus.node.send.outgoing import Dispatch, Outgoing
     from sotbus.node.wake.activity import Activity
     from sotbus.node.wake.changes import Changes
@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from sotbus.node.wake.records import Wakes
     from sotbus.node.wake.watchers import Watchers
     from sotbus.plugin.protocols import Waker
+    from sotbus.resolve.directory import RegisteredSession
 
 LOOK_S = 2.0
 """How often the loop looks for mail filed by other processes, and retries the sessions that it could not wake."""
@@ -150,7 +151,7 @@ class WakeLoop:
                 with trio.move_on_at(self._look_at):
                     await self._due.wait()
 
-    def _to_consider(self, filed: set[str], is_full: bool) -> list[Known]:
+    def _to_consider(self, filed: set[str], is_full: bool) -> list[RegisteredSession]:
         """In a thread: the live sessions that changed or got mail; in a full pass also those with mail left."""
         self._changed |= self._changes.since_last(filed, by_others=is_full)
         found = []
@@ -168,7 +169,7 @@ class WakeLoop:
             self._changed.discard(key)
         return found
 
-    async def _consider(self, session: Known) -> None:
+    async def _consider(self, session: RegisteredSession) -> None:
         """Wake one session if it is time. Its errors are logged."""
         key = key_of(session)
         self._pending[key] = 0.0
@@ -184,7 +185,7 @@ class WakeLoop:
         if key in self._changed:
             self._due.set()
 
-    async def _wake(self, session: Known, key: str) -> None:
+    async def _wake(self, session: RegisteredSession, key: str) -> None:
         last, pid = self._records.of(key), session.process.pid if session.process else 0
         if last is not None and last.totals.get(PID, pid) != pid:
             last = None  # the conversation was resumed
@@ -238,11 +239,13 @@ class WakeLoop:
     async def _put(self, key: str, wake: Wake) -> None:
         await run_in_thread(partial(self._records.put, key, wake), self._threads)
 
-    async def _waiting(self, session: Known, last: Wake | None, agents: Mapping[str, Any]) -> Waiting | None:
+    async def _waiting(
+        self, session: RegisteredSession, last: Wake | None, agents: Mapping[str, Any]
+    ) -> Waiting | None:
         woken = last.totals if last is not None else {}
         return await run_in_thread(partial(self._mail.waiting, session, woken, agents), self._threads)
 
-    def _hold_back(self, session: Known, waiting: Waiting, agents: Mapping[str, Any]) -> str:
+    def _hold_back(self, session: RegisteredSession, waiting: Waiting, agents: Mapping[str, Any]) -> str:
         """In a thread: why a session must not be woken now. Its tool hook tells it of the mail instead."""
         record = self._mail.record(session)
         why = self._activity.why_busy(session, record, entry_of(agents, session.handle))
@@ -256,14 +259,14 @@ class WakeLoop:
         is_old = self._clock() - last.at >= AGAIN_S
         return not last.is_repeat if is_old else bool(last.by)
 
-    async def _ask(self, waker: Waker, session: Known, unread: int, *, is_owed: bool) -> WakeOutcome:
+    async def _ask(self, waker: Waker, session: RegisteredSession, unread: int, *, is_owed: bool) -> WakeOutcome:
         """One waker's result; HELD where it takes too long. :param is_owed: whether its Enter is still to come."""
         recipient, _ = await self._recipient(waker, session)
         with trio.move_on_after(WAKE_S):
             return await waker.wake({**recipient, "owed": "1" if is_owed else ""}, unread)
         return WakeOutcome.HELD
 
-    async def _recipient(self, waker: Waker, session: Known) -> tuple[dict[str, str], bool]:
+    async def _recipient(self, waker: Waker, session: RegisteredSession) -> tuple[dict[str, str], bool]:
         """A session as a waker gets it, and whether the waker found facts of its own."""
         process = session.process
         environ: dict[str, str] = {}
@@ -303,7 +306,7 @@ class WakeLoop:
                 row.update(problem=str(error), hint=error.hint)
         return found
 
-    async def explain(self, session: Known, state: str, deadline: float) -> tuple[str, str]:
+    async def explain(self, session: RegisteredSession, state: str, deadline: float) -> tuple[str, str]:
         """Why a live session has not read the mail that should wake it, and the remedy if one is needed.
 
         :param state: its work state, which tells a dialog from work where its harness reports both as busy.
@@ -336,7 +339,7 @@ class WakeLoop:
                 self._obstacles[key] = trio.current_time(), problem, hint
         return f"not woken: {problem}", hint
 
-    async def _first_waker(self, session: Known, transcript: str) -> str:
+    async def _first_waker(self, session: RegisteredSession, transcript: str) -> str:
         """The name of the first waker that would reach a session, or ``""``. *Errors*: the waker's obstacle."""
         for name, waker in self._wakers:
             recipient, has_facts = await self._recipient(waker, session)
@@ -350,7 +353,7 @@ class WakeLoop:
         self._reported.discard(key)
         self._obstacles.pop(key, None)
 
-    def _refused(self, session: Known, key: str, why: str) -> None:
+    def _refused(self, session: RegisteredSession, key: str, why: str) -> None:
         """Remember why a session with mail was not woken; after a while a person reads it in the log, once."""
         now = self._clock()
         since, before = self.why_not.get(key, (now, ""))

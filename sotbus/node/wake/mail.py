@@ -22,9 +22,9 @@ from sotbus.wire import message
 
 if TYPE_CHECKING:
     from sotbus.comm.client import Client
-    from sotbus.node.recipients.instances import Known
     from sotbus.node.recipients.reconciler import Reconciler
     from sotbus.node.recipients.services import Services
+    from sotbus.resolve.directory import RegisteredSession
 
 
 @dataclass(frozen=True)
@@ -53,36 +53,40 @@ class SessionMail:
         self._reconciler = reconciler
         self._backlogs: dict[str, Backlog] = {}
 
-    def record(self, session: Known) -> Record | None:
+    def record(self, session: RegisteredSession) -> Record | None:
         return self._reconciler.current(session)
 
-    def last_record(self, session: Known) -> Record | None:
+    def last_record(self, session: RegisteredSession) -> Record | None:
         """As :meth:`record`, up to a few seconds old. No I/O."""
         return self._reconciler.cached(session)
 
-    def mailboxes(self, session: Known, agents: Mapping[str, Any]) -> list[Mailbox]:
+    def mailboxes(self, session: RegisteredSession, agents: Mapping[str, Any]) -> list[Mailbox]:
         """Return a session's mailboxes. No I/O.
 
         :param agents: the registry's entries.
         """
         return [Mailbox(self.clients[kind], key) for kind, key in self.keys(session, agents)]
 
-    def paths(self, session: Known) -> tuple[str, ...]:
+    def paths(self, session: RegisteredSession) -> tuple[str, ...]:
         """Return the paths of the mailboxes that a session has or had. No I/O."""
         return tuple(self.clients[kind].folder.inbox(key) for kind, key in self.keys(session, None))
 
-    def keys(self, session: Known, agents: Mapping[str, Any] | None) -> list[tuple[str, str]]:
+    def keys(self, session: RegisteredSession, agents: Mapping[str, Any] | None) -> list[tuple[str, str]]:
         """Return the kind and key of each of :meth:`mailboxes`, by the record of the last pass. No I/O."""
         return self._list(session, self.last_record(session), self._reconciler.joined_handles(session), agents)
 
-    def current_keys(self, session: Known, agents: Mapping[str, Any]) -> list[tuple[str, str]]:
+    def current_keys(self, session: RegisteredSession, agents: Mapping[str, Any]) -> list[tuple[str, str]]:
         """Like :meth:`keys`, but read the record again and search the registry, to find what has just been joined."""
         name = str(session.instance)
         listed = [handle for handle in agents if text_of(entry_of(agents, handle), "instance") == name]
         return self._list(session, self.record(session), listed, agents)
 
     def _list(
-        self, session: Known, record: Record | None, handles: Iterable[str], agents: Mapping[str, Any] | None
+        self,
+        session: RegisteredSession,
+        record: Record | None,
+        handles: Iterable[str],
+        agents: Mapping[str, Any] | None,
     ) -> list[tuple[str, str]]:
         if record is None or record.instance != str(session.instance):
             record = _describe(session)
@@ -99,7 +103,9 @@ class SessionMail:
         """No session reads this mailbox any more."""
         self._backlogs.pop(path, None)
 
-    def waiting(self, session: Known, woken: Mapping[str, int], agents: Mapping[str, Any]) -> Waiting | None:
+    def waiting(
+        self, session: RegisteredSession, woken: Mapping[str, int], agents: Mapping[str, Any]
+    ) -> Waiting | None:
         """What waits; None for nothing.
 
         :param woken: how many lines each mailbox had at the last wake.
@@ -117,7 +123,7 @@ class SessionMail:
         is_new = reads > woken.get(READS, 0) or any(one.asks(now, woken.get(name, 0)) for name, one in found.items())
         return Waiting(sum(one.unread for one in found.values()), totals, is_new)
 
-    def unfinished_reads(self, session: Known) -> int:
+    def unfinished_reads(self, session: RegisteredSession) -> int:
         """Return how many bounded reads of a session have left mail unread. No I/O."""
         record = self.last_record(session)
         return record.unfinished_reads if record else 0
@@ -130,7 +136,7 @@ class SessionMail:
         return found
 
 
-def _describe(session: Known) -> Record:
+def _describe(session: RegisteredSession) -> Record:
     """Build a record from the node's own knowledge, for a session that has none."""
     record = Record()
     record.instance, record.harness = str(session.instance), session.harness
@@ -141,7 +147,7 @@ def _describe(session: Known) -> Record:
     return record
 
 
-def holds(session: Known, handle: str, agents: Mapping[str, Any]) -> bool:
+def holds(session: RegisteredSession, handle: str, agents: Mapping[str, Any]) -> bool:
     """Check whether the registry lists a handle as a session's."""
     entry = entry_of(agents, handle)
     return entry is not None and is_entry_of(_describe(session), entry)

@@ -15,14 +15,14 @@ from sotbus.wire.results import Woken
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from sotbus.node.recipients.instances import Known
+    from sotbus.resolve.directory import RegisteredSession
 
 WOKEN, REPLACED, ENDED = "woken", "replaced", "ended"
 """Why a watcher's wait is over: mail waits; a newer watcher has its place; the session, or the node, ends."""
 
 
 class _Watcher:
-    def __init__(self, session: Known, runs: Callable[[], bool]) -> None:
+    def __init__(self, session: RegisteredSession, runs: Callable[[], bool]) -> None:
         self.session = session
         self.runs = runs
         self.over = trio.Event()
@@ -41,7 +41,7 @@ class Watchers:
     def __len__(self) -> int:
         return len(self._waiting)
 
-    async def wait(self, session: Known, runs: Callable[[], bool]) -> Woken:
+    async def wait(self, session: RegisteredSession, runs: Callable[[], bool]) -> Woken:
         """Wait until a session is to wake; an older watcher of it is over at once.
 
         :param runs: whether the watcher's process still runs. A wake given to a killed one would be lost.
@@ -73,7 +73,7 @@ class Watchers:
         watcher = self._waiting.get(recipient["watcher"])
         return watcher is not None and watcher.runs()
 
-    def end_without(self, is_live: Callable[[Known], bool]) -> None:
+    def end_without(self, is_live: Callable[[RegisteredSession], bool]) -> None:
         """Drop the watchers that have ended, or whose sessions have."""
         for key, watcher in tuple(self._waiting.items()):
             if not (watcher.runs() and is_live(watcher.session)):
@@ -92,12 +92,12 @@ class Watchers:
         return watcher is not None
 
 
-def watcher_key(session: Known) -> str:
+def watcher_key(session: RegisteredSession) -> str:
     """A watcher belongs to a process, and serves whichever conversation that process has open."""
     process = f"{session.process.pid}-{session.process.start}" if session.process else ""
     return f"{process}-{session.instance}" if session.shared else process
 
 
-def key_of(session: Known) -> str:
+def key_of(session: RegisteredSession) -> str:
     """What tells a session from all others, as text."""
     return f"{session.instance} {session.harness}"

@@ -15,9 +15,9 @@ from sotbus.address import Instance
 from sotbus.machine.box import Box
 from sotbus.node.filing import unread_limit
 from sotbus.node.filing.unread_limit import MailboxFull
-from sotbus.node.messages.lines import Indexed
 from sotbus.node.send.outgoing import Dispatch
 from sotbus.node.send.pipeline import Pipeline
+from sotbus.node.send.sender import Indexed
 from sotbus.wire.operations import SendRequest
 
 MAX_UNREAD = 4

@@ -17,10 +17,10 @@ from sotbus.comm import cursor
 from sotbus.errors import Refused
 from sotbus.machine.box import Box
 from sotbus.node.messages.index import FILE, MessageIndex
-from sotbus.node.messages.lines import Indexed
 from sotbus.node.messages.mutes import Mutes
 from sotbus.node.messages.receipts import Receipts, state_of
 from sotbus.node.send.admission import RateLimited, Rates
+from sotbus.node.send.sender import Indexed
 
 U = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 V = "018f6d2a-77c1-7b3e-9d40-5a1c2b3d4e5f"

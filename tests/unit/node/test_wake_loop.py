@@ -15,7 +15,6 @@ import trio.testing
 from sotbus.address import Instance
 from sotbus.errors import PluginError, SotbusError
 from sotbus.machine.process_id import ProcessId
-from sotbus.node.recipients.instances import Known
 from sotbus.node.store.store import Store
 from sotbus.node.wake import loop as wake_loop
 from sotbus.node.wake.activity import Activity
@@ -24,6 +23,7 @@ from sotbus.node.wake.mail import Waiting, holds
 from sotbus.node.wake.records import Wakes
 from sotbus.node.wake.watchers import Watchers, key_of
 from sotbus.plugin.protocols import HarnessSession, WakeOutcome
+from sotbus.resolve.directory import RegisteredSession
 from sotbus.wire import message
 
 T = TypeVar("T")
@@ -51,7 +51,7 @@ class Session:
     """One live session whose mailbox has ``total`` lines, ``read`` of which it has read."""
 
     def __init__(self, state: Path, wakers: Mapping[str, Waker]) -> None:
-        self.known = Known(Instance(X), "claude", handle="a", process=ProcessId(1, 1, "", ""))
+        self.known = RegisteredSession(Instance(X), "claude", handle="a", process=ProcessId(1, 1, "", ""))
         self.total = self.read = 0
         self.entry: dict[str, Any] = {}
         self.shown: list[HarnessSession] = []
@@ -76,7 +76,7 @@ class Session:
     def record(self, _):
         return None
 
-    def waiting(self, _: Known, woken: Mapping[str, int], agents) -> Waiting | None:
+    def waiting(self, _: RegisteredSession, woken: Mapping[str, int], agents) -> Waiting | None:
         self.looks += 1
         unread = self.total - self.read if holds(self.known, "a", agents) else 0
         return Waiting(unread, {"a": self.total}, self.total > woken.get("a", 0)) if unread else None

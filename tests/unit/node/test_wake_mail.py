@@ -12,11 +12,11 @@ from sotbus.comm.own_mail import Mailbox
 from sotbus.comm.state_mail import StateMail
 from sotbus.machine import file_systems
 from sotbus.machine.process_id import ProcessId
-from sotbus.node.recipients.instances import Known
 from sotbus.node.wake import changes as changes_module
 from sotbus.node.wake.backlog import backlog_of
 from sotbus.node.wake.changes import Changes
 from sotbus.node.wake.watchers import key_of
+from sotbus.resolve.directory import RegisteredSession
 from sotbus.wire import message
 
 NOW = 1_700_000_000
@@ -92,7 +92,7 @@ class Sessions(list):
 
     def session(self, number):
         instance = Instance(f"3f2b8c1e-9a4d-4e7f-8b21-{number:012}")
-        return Known(instance, "claude", handle=f"h{number}", process=ProcessId(1, 1, "", ""))
+        return RegisteredSession(instance, "claude", handle=f"h{number}", process=ProcessId(1, 1, "", ""))
 
     def running(self):
         return list(self)

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from sotbus.address import Instance, Name, Subagent, parse
 from sotbus.errors import SotbusError
 from sotbus.machine.harnesses import parkable
-from sotbus.resolve.directory import Child, Directory, Handle, Service, Session
+from sotbus.resolve.directory import Child, Directory, Handle, RegisteredSession, Service
 from sotbus.resolve.errors import Ambiguous
 from sotbus.resolve.local import Destination, resolve
 
@@ -23,7 +23,7 @@ NODE = "alice.ws"
 
 
 def directory(
-    *sessions: Session,
+    *sessions: RegisteredSession,
     live: Collection[Instance] = (),
     services: Iterable[Service] = (),
     handles: Iterable[Handle] = (),
@@ -60,12 +60,12 @@ def came_to(text: str, node: Directory) -> str:
     return " ".join([outcome.code, *getattr(outcome, "candidates", ())])
 
 
-def claude(instance: Instance, label: str | None = None) -> Session:
-    return Session(instance, "claude", label)
+def claude(instance: Instance, label: str | None = None) -> RegisteredSession:
+    return RegisteredSession(instance, "claude", label)
 
 
-PI = Session(X, "pi")
-CLOSED = Session(X, "opencode", ended="closed")
+PI = RegisteredSession(X, "pi")
+CLOSED = RegisteredSession(X, "opencode", ended="closed")
 BOUND = Child(X, "reviewer", "a1b2")
 GUARD = Service("Guard", up=True)
 
@@ -75,7 +75,7 @@ ROWS: list[tuple[str, str, Directory, str]] = [
     ("3, one fork", U, directory(claude(X), claude(X2), live=[X2]), f"ambiguous {U}~2@{NODE}"),
     ("3, two", U, directory(claude(X3), claude(X2), live=[X2, X3]), f"ambiguous {U}~2@{NODE} {U}~3@{NODE}"),
     ("4", U, directory(claude(X)), f"instance {U}@{NODE} (waits)"),
-    ("4, Codex", U, directory(Session(X, "codex")), f"instance {U}@{NODE} (waits)"),
+    ("4, Codex", U, directory(RegisteredSession(X, "codex")), f"instance {U}@{NODE} (waits)"),
     ("5", U, directory(PI), "gone"),
     ("6", U, directory(CLOSED), "gone"),
     ("7", f"{U}~2", directory(claude(X), claude(X2), live=[X]), "gone"),
@@ -109,7 +109,7 @@ ROWS: list[tuple[str, str, Directory, str]] = [
     ),
     ("19", "design", directory(claude(X, "design")), "not_found"),
     ("20", V, directory(claude(X, V), live=[X]), "not_found"),
-    ("21", U, directory(claude(X), Session(X, "codex"), live=[X]), f"ambiguous {U}@{NODE}"),
+    ("21", U, directory(claude(X), RegisteredSession(X, "codex"), live=[X]), f"ambiguous {U}@{NODE}"),
     ("25", "me", directory(claude(X, "me"), claude(X2, "me"), live=[X, X2]), f"ambiguous {U}@{NODE} {U}~2@{NODE}"),
     ("handle", "api", directory(claude(X, "api"), live=[X], handles=[Handle("api", live=True)]), f"handle api@{NODE}"),
     ("handle, parked", "api", directory(handles=[Handle("api", False, parked=True)]), f"handle api@{NODE} (waits)"),
@@ -162,7 +162,7 @@ def directories(draw: st.DrawFn) -> Directory:
     harnesses = st.sampled_from(["claude", "codex", "pi"])
     names = st.sampled_from(["guard", "api", "other"])
     return directory(
-        *(Session(one, draw(harnesses), draw(LABELS)) for one in instances),
+        *(RegisteredSession(one, draw(harnesses), draw(LABELS)) for one in instances),
         live=draw(st.sets(st.sampled_from(instances))) if instances else (),
         services=draw(st.lists(st.builds(Service, names, st.booleans()), unique_by=lambda one: one.name, max_size=2)),
         handles=draw(
@@ -187,7 +187,7 @@ def test_no_label_changes_where_a_service_or_a_handle_or_an_id_goes(
     node: Directory, name: str, newcomer: Instance
 ) -> None:
     """A newcomer takes the name of a service or a handle for its label."""
-    session = Session(replace(newcomer, fork=9), "claude", name)
+    session = RegisteredSession(replace(newcomer, fork=9), "claude", name)
     more = replace(node, labels={**node.labels, name: [*node.labels.get(name, ()), session]}, is_live=lambda _: True)
     before = replace(node, is_live=lambda _: True)
     for text in [U, V, f"{U}~2", *([name] if name in node.services or name in node.handles else [])]:

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from sotbus.address import Instance, Name, Subagent, parse
 from sotbus.errors import SotbusError
 from sotbus.machine.harnesses import parkable
-from sotbus.resolve.directory import Directory, Handle, Service, Session
+from sotbus.resolve.directory import Directory, Handle, RegisteredSession, Service
 from sotbus.resolve.local import Destination, resolve
 from sotbus.resolve.nodes import KnownNode, select
 from sotbus.resolve.ranking import Claim, claims_on
@@ -137,7 +137,7 @@ def test_every_candidate_is_an_address_that_its_node_alone_resolves_to_itself(to
 
 
 sessions = st.builds(
-    Session,
+    RegisteredSession,
     st.sampled_from([Instance(U), Instance(U, 2), Instance(V)]),
     st.sampled_from(["claude", "pi"]),
     st.sampled_from([None, "guard"]),
