@@ -14,7 +14,7 @@ import pytest
 import trio
 import zmq
 from sotbus_zmq import frames
-from sotbus_zmq.frames import Kind
+from sotbus_zmq.frames import FrameKind
 from support.hostile import dealer, garbage, random_message, random_request
 from support.node_hub import ask_to_file, make_hub
 from support.node_world import NodeWorld, Wire
@@ -47,7 +47,7 @@ def on_a_link(hub: Node, near: Node, over: threading.Event, seed: int) -> None:
     with dealer(hub, near) as hostile:
         while not over.wait(0.002):
             with suppress(zmq.Again):
-                hostile.send_multipart([frames.encode(Kind.HELLO)], zmq.NOBLOCK)
+                hostile.send_multipart([frames.encode(FrameKind.HELLO)], zmq.NOBLOCK)
                 for _ in range(rng.randrange(20)):
                     message = random_message(rng) if rng.random() < 0.2 else [random_request(rng)]
                     hostile.send_multipart(message, zmq.NOBLOCK)

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 import zmq
 from sotbus_zmq import frames
-from sotbus_zmq.frames import Kind
+from sotbus_zmq.frames import FrameKind
 
 from support.node_world import HELLO, request
 from support.zmq_ends import Node
@@ -55,12 +55,12 @@ def random_message(rng: random.Random) -> list[bytes]:
     """Frames that are right, nearly right, and not at all."""
     shape = rng.random()
     if shape < 0.3:
-        return [frames.encode(Kind.HELLO)]
+        return [frames.encode(FrameKind.HELLO)]
     if shape < 0.4:
         return [rng.randbytes(rng.choice([0, 1, 5, 30])) for _ in range(rng.randrange(2, 5))]
     if shape < 0.5:
         return [rng.randbytes(rng.choice([0, 1, 9, 10, 11, 300, 70000]))]
-    data = bytearray(frames.encode(rng.choice(list(Kind)), rng.choice([0, 1, 2, 5, 2**64 - 1]), b""))
+    data = bytearray(frames.encode(rng.choice(list(FrameKind)), rng.choice([0, 1, 2, 5, 2**64 - 1]), b""))
     if shape < 0.7:
         data += rng.randbytes(rng.randrange(300))
     if shape < 0.8:
@@ -76,4 +76,4 @@ def random_request(rng: random.Random) -> bytes:
     body = bytearray(json.dumps({**envelope, "payload": rng.choice([payload, payload, odd])}).encode())
     if rng.random() < 0.4:
         body[rng.randrange(len(body))] = rng.randrange(256)
-    return frames.encode(Kind.REQUEST, rng.randrange(1, 100), bytes(body))
+    return frames.encode(FrameKind.REQUEST, rng.randrange(1, 100), bytes(body))

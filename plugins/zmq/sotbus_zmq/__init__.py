@@ -1,5 +1,4 @@
-"""The ``zmq`` plugin: links between boxes over ZeroMQ, encrypted and authenticated. Its hooks are in :mod:`.hooks`.
+"""The ``zmq`` plugin: encrypted, authenticated links between boxes over ZeroMQ. Its hooks are in :mod:`.hooks`.
 
-This module imports nothing, and the hooks load ZeroMQ only where a link is to be made: commands that start fast read
-them too.
+Short-lived commands load the hooks too, so this module imports nothing, and ZeroMQ is imported only to make a link.
 """

@@ -10,14 +10,17 @@ from collections.abc import Callable, Sequence
 
 import trio
 
-from sotbus_zmq.link import Link
+from sotbus_zmq.link import ZmqLink
 
 EARLY = 7 / 8
-"""The time between a listener's pings, as a part of ``heartbeat_s``."""
+"""The interval between a listener's pings, as a fraction of ``heartbeat_s``."""
 
 
-async def beat_together(links: Callable[[], Sequence[Link]], heartbeat_s: float, dead_after_s: float) -> None:
-    """As :meth:`Link.beat` for each link, until none is left. :param links: returns those that are up."""
+async def beat_together(links: Callable[[], Sequence[ZmqLink]], heartbeat_s: float, dead_after_s: float) -> None:
+    """Run the heartbeat of :meth:`ZmqLink.beat` for all links on one timer, until no link is left.
+
+    :param links: returns the links that are up.
+    """
     ping_at = trio.current_time() + EARLY * heartbeat_s
     while links():
         due = min(ping_at, min(link.heard for link in links()) + dead_after_s)

@@ -1,4 +1,4 @@
-"""Keeps one peer dialled, with a new socket for each attempt, and serves the link."""
+"""Outgoing connections: dialling a peer, serving the link and reconnecting, with a new socket for each attempt."""
 
 from __future__ import annotations
 
@@ -13,32 +13,33 @@ import zmq
 from sotbus.api import SotbusError, run_in_thread
 from sotbus_zmq import frames, monitor
 from sotbus_zmq.endpoint import Endpoint
-from sotbus_zmq.frames import Kind, MalformedError, OtherVersionError, Reason
-from sotbus_zmq.link import Link
+from sotbus_zmq.frames import FrameKind, MalformedError, OtherVersionError, Reason
+from sotbus_zmq.link import ZmqLink
 from sotbus_zmq.monitor import Failure
-from sotbus_zmq.peer_state import CONNECTING, DIALLED, PeerState
-from sotbus_zmq.pump import Parts, Pump, monitor_of
+from sotbus_zmq.peer_state import CONNECTING, DIALLED, ZmqPeer
+from sotbus_zmq.pump import Parts, Pump, open_monitor
 from sotbus_zmq.serving import GREETING_S, Serving
 
 MAX_ADDRESSES = 4
-"""Addresses of one name that are tried in one dial."""
+"""Maximum number of a host name's IP addresses to try in one dial."""
 
 
-async def keep_dialled(serving: Serving, state: PeerState) -> None:
-    """Keep a link to a peer, until cancelled. A request that needs one ends the wait between two dials."""
+async def keep_dialled(serving: Serving, state: ZmqPeer) -> None:
+    """Keep a peer connected until cancelled, redialling with backoff. A request for the peer cuts the backoff short."""
     settings = serving.settings
     wait_s = settings.reconnect_min_s
     while True:
         state.set_dialling(CONNECTING)
         link = await _dial(serving, state)
         if link is not None and (link.peer_stopped or trio.current_time() - link.since >= settings.good_after_s):
-            wait_s = settings.reconnect_min_s  # a node that restarts cannot dial back, and its lookups fail meanwhile
+            # Redial soon: a restarted peer may be unable to dial back, and its lookups fail meanwhile.
+            wait_s = settings.reconnect_min_s
         await state.wait_to_dial(wait_s)
         wait_s = min(settings.reconnect_max_s, 2 * wait_s)
 
 
-async def _dial(serving: Serving, state: PeerState) -> Link | None:
-    """Try the peer's addresses in order; returns the link once it has ended, None where there was none."""
+async def _dial(serving: Serving, state: ZmqPeer) -> ZmqLink | None:
+    """Try the peer's addresses in order. Return the link after it has ended, or None if no attempt succeeded."""
     assert state.peer.address is not None
     endpoint = Endpoint.to_dial(state.peer.address)
     failure: Failure | None = None
@@ -48,8 +49,8 @@ async def _dial(serving: Serving, state: PeerState) -> Link | None:
         why = getattr(error, "strerror", None) or error
         state.note_dial(Failure("no address", f"cannot resolve {endpoint.host}: {why}"))
         return None
-    for one in addresses:
-        connection = Connection(serving, state, one)
+    for address in addresses:
+        connection = DialAttempt(serving, state, address)
         if (link := await connection.run()) is not None:
             return link
         if failure is None or connection.reached:
@@ -60,14 +61,14 @@ async def _dial(serving: Serving, state: PeerState) -> Link | None:
 
 
 async def _addresses(endpoint: Endpoint, names: trio.CapacityLimiter) -> list[Endpoint]:
-    """The addresses of a name. libzmq would resolve it in its I/O thread, and delay all links (zeromq/libzmq#3243).
+    """Resolve a host name. libzmq would do so in its I/O thread and delay all links (zeromq/libzmq#3243).
 
     :param names: limits the threads that resolve names.
 
     *Errors*: OSError, UnicodeError: the name is unknown, or no name server answers in time; NoThread.
     """
     try:
-        answers = _look_up(endpoint, sockets.AI_NUMERICHOST)  # which asks nobody (getaddrinfo(3))
+        answers = _look_up(endpoint, sockets.AI_NUMERICHOST)  # never queries DNS (getaddrinfo(3))
     except sockets.gaierror:
         with trio.move_on_after(GREETING_S) as bound:
             answers = await run_in_thread(lambda: _look_up(endpoint), names)
@@ -81,25 +82,25 @@ def _look_up(endpoint: Endpoint, flags: int = 0) -> list[Any]:
     return sockets.getaddrinfo(endpoint.host, endpoint.port, type=sockets.SOCK_STREAM, flags=flags)
 
 
-class Connection:
-    """One attempt: a DEALER that connects once, sends its hello, and carries the link.
+class DialAttempt:
+    """One connection attempt: a DEALER socket that connects once, sends HELLO and then carries the link.
 
-    ``reached`` says whether a TCP connection was made, ``failure`` why there is no link.
+    ``reached`` is true once a TCP connection was made; ``failure`` says why no link was established.
     """
 
-    def __init__(self, serving: Serving, state: PeerState, where: Endpoint) -> None:
+    def __init__(self, serving: Serving, state: ZmqPeer, where: Endpoint) -> None:
         self.reached = False
         self.failure: Failure | None = None
         self._serving = serving
         self._state = state
         self._where = where
         self._settled = trio.Event()
-        self._link: Link | None = None
+        self._link: ZmqLink | None = None
         self._pump: Pump
         self._events: Pump
 
-    async def run(self) -> Link | None:
-        """Connect, and keep the link until it ends; returns it, or None if there was none.
+    async def run(self) -> ZmqLink | None:
+        """Connect and serve the link until it ends. Return the link, or None if the attempt failed.
 
         *Cancellation*: the peer gets a BYE, and the socket is closed.
         """
@@ -110,7 +111,7 @@ class Connection:
             return None
         try:
             self._set_up(socket)
-            events = monitor_of(socket, monitor.OF_DIALLER)
+            events = open_monitor(socket, monitor.OF_DIALLER)
         except zmq.ZMQError as error:
             socket.close(linger=0)
             self._fail(_no_socket(error))
@@ -119,15 +120,15 @@ class Connection:
         try:
             socket.connect(str(self._where))
             await self._run()
-        except zmq.ZMQError as error:  # of connect: an address of a kind that this machine does not have
+        except zmq.ZMQError as error:  # from connect(): this machine does not support the address family
             self._fail(Failure("no address", f"cannot connect to {self._where}: {error.strerror}"))
         finally:
             if self._link is not None:
                 self._link.close("stopped", "this node closed the connection", Reason.STOPPING)
             bye = self._link.bye if self._link is not None else None
             if bye is not None:
-                with suppress(zmq.ZMQError):  # it has gone
-                    self._pump.send(frames.encode(Kind.BYE, bye))
+                with suppress(zmq.ZMQError):  # the connection has already closed
+                    self._pump.send(frames.encode(FrameKind.BYE, bye))
             socket.disable_monitor()
             events.close()
             socket.close(linger=None if bye is not None else 0)
@@ -152,7 +153,7 @@ class Connection:
             nursery.cancel_scope.cancel()
 
     def _fail(self, failure: Failure) -> None:
-        """Note why there is no link; the first reason counts."""
+        """Record why the attempt failed. Only the first reason is kept."""
         if self.failure is None and self._link is None:
             self.failure = failure
             self._settled.set()
@@ -162,19 +163,19 @@ class Connection:
         if event.event == zmq.EVENT_CONNECTED:
             self.reached = True
         elif event.event == zmq.EVENT_HANDSHAKE_SUCCEEDED:
-            with suppress(zmq.ZMQError):  # it has ended again, and its event is on the way
-                self._pump.send(frames.encode(Kind.HELLO))
+            with suppress(zmq.ZMQError):  # already disconnected; that event follows
+                self._pump.send(frames.encode(FrameKind.HELLO))
         failure = monitor.dial_failure(event, connected=self.reached)
         if failure is not None:
-            self._pump.drain()  # what it said before its end
+            self._pump.drain()  # read the frames that arrived before the disconnect
             if self._link is not None:
                 self._link.close(failure.kind, failure.words)
             self._fail(failure)
 
     def _send(self, data: bytes) -> None:
-        """Send a frame. A DEALER accepts it also after its connection has ended, so the socket's events are read first.
+        """Send a frame. Read the socket's events first, because a DEALER accepts frames even after a disconnect.
 
-        *Errors*: ``zmq.ZMQError`` where it has ended, ``zmq.Again`` where its queue is full.
+        *Errors*: ``zmq.ZMQError`` if the connection has ended, ``zmq.Again`` if its queue is full.
         """
         self._events.drain()
         if self._link is None or not self._link.up:
@@ -183,23 +184,23 @@ class Connection:
 
     def _message(self, parts: Parts) -> None:
         if self._link is None:
-            if self.failure is None:  # else the connection is being ended
-                self._greeted(parts)
+            if self.failure is None:  # otherwise the connection is being closed
+                self._handle_greeting(parts)
         elif len(parts) != 1:
             self._link.malformed(f"a message of {len(parts)} parts")
         elif self._link.up:
             self._link.receive(parts[0].bytes)
 
-    def _greeted(self, parts: Parts) -> None:
-        """Handle the answer to the hello."""
+    def _handle_greeting(self, parts: Parts) -> None:
+        """Handle the listener's response to HELLO."""
         try:
             if len(parts) != 1:
                 raise MalformedError(f"a message of {len(parts)} parts")
             frame = frames.decode(parts[0].bytes)
-            if frame.kind is Kind.BYE:
+            if frame.kind is FrameKind.BYE:
                 self._fail(Failure("bye", f"it disconnected: {frames.reason_words(frame.number)}"))
                 return
-            if frame.kind is not Kind.WELCOME:
+            if frame.kind is not FrameKind.WELCOME:
                 raise MalformedError(f"a {frame.kind.name} frame before WELCOME")
         except OtherVersionError:
             self._fail(Failure("other version", Reason.VERSION.words))
@@ -214,5 +215,5 @@ class Connection:
 
 
 def _no_socket(error: zmq.ZMQError) -> Failure:
-    """The failure where no descriptor is left, which must not end the other links."""
+    """Report running out of file descriptors as a failed dial, so that the other links stay up."""
     return Failure("no socket", f"cannot open another socket: {error.strerror}")

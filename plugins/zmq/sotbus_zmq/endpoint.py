@@ -1,4 +1,4 @@
-"""A TCP address as the config and the peers file write it: ``tcp://HOST:PORT``, an IPv6 address in brackets."""
+"""TCP addresses in the config and the peers file: ``tcp://HOST:PORT``, with an IPv6 address in brackets."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ MAX_PORT = 65535
 
 
 class Endpoint:
-    """Where to listen or to dial.
+    """A TCP address to listen on or to dial.
 
-    ``host`` is a name, or an address without brackets; ``port`` is 0 where a listener takes any free one.
+    ``host`` is a name, or an IP address without brackets. A ``port`` of 0 lets a listener choose any free port.
     """
 
     __slots__ = ("host", "port")
@@ -29,7 +29,7 @@ class Endpoint:
 
     @classmethod
     def to_dial(cls, text: str) -> Self:
-        """A peer's address. *Errors*: ValueError with what was expected."""
+        """Parse a peer's address. *Errors*: ValueError, whose text is the expected form."""
         host, port = _split(text)
         if host in ("*", "") or port == 0:
             raise ValueError("tcp://HOST:PORT, with a host name or IP address and a port from 1 to 65535")
@@ -37,25 +37,25 @@ class Endpoint:
 
     @classmethod
     def to_listen(cls, text: str) -> Self:
-        """This box's own address, never a name, whose address may change. *Errors*: ValueError."""
+        """Parse an address to listen on. Host names are rejected, as their address may change. *Errors*: ValueError."""
         host, port = _split(text)
-        if host != "*" and _version(host) is None:
+        if host != "*" and _ip_version(host) is None:
             raise ValueError("tcp://ADDRESS:PORT, with an IP address of this box (0.0.0.0 or * for all)")
         return cls(host, port)
 
     @property
-    def is_every(self) -> bool:
-        """Whether it means all addresses of this box."""
+    def is_wildcard(self) -> bool:
+        """Whether the host is a wildcard for all of this box's addresses."""
         return self.host in ("*", "0.0.0.0", "::")
 
     @property
     def is_v6(self) -> bool:
         """Whether the host is an IPv6 address."""
-        return _version(self.host) == 6
+        return _ip_version(self.host) == 6
 
 
 def _split(text: str) -> tuple[str, int]:
-    """Host and port. *Errors*: ValueError with what was expected."""
+    """Split ``tcp://HOST:PORT`` into host and port. *Errors*: ValueError, whose text is the expected form."""
     scheme, _, rest = text.partition("://")
     host, colon, port = rest.rpartition(":")
     bracketed = host.startswith("[") and host.endswith("]")
@@ -63,13 +63,13 @@ def _split(text: str) -> tuple[str, int]:
         host = host[1:-1]
     good_port = port.isascii() and port.isdigit() and len(port) <= 5 and int(port) <= MAX_PORT
     good_host = 0 < len(host) <= 253 and bracketed == (":" in host) and not set(host) & set("/[]@,; \t\r\n\0")
-    if scheme != "tcp" or not colon or not good_port or not good_host or (bracketed and _version(host) != 6):
+    if scheme != "tcp" or not colon or not good_port or not good_host or (bracketed and _ip_version(host) != 6):
         raise ValueError("tcp://HOST:PORT (write an IPv6 address in brackets)")
     return host, int(port)
 
 
-def _version(host: str) -> int | None:
-    """4 or 6 for an address, None for a name."""
+def _ip_version(host: str) -> int | None:
+    """Return the IP version of an address (4 or 6), or None for a host name."""
     try:
         return ipaddress.ip_address(host.partition("%")[0]).version
     except ValueError:

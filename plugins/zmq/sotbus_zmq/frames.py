@@ -1,14 +1,14 @@
-"""What goes over a connection: one message part a frame, a header of ten bytes before the body.
+"""The link protocol. Each frame is one ZeroMQ message part: a header of ten bytes, then the body.
 
-    byte 0      version of this protocol, 1
+    byte 0      protocol version, 1
     byte 1      kind
-    bytes 2-9   number, big-endian: of a request and its answer; of a ping and its pong; of a BYE its reason; else 0
-    then        the body: of a request or an answer; else none
+    bytes 2-9   number, big-endian: pairs a request with its answer and a ping with its pong; a BYE's reason; else 0
+    then        the body, which only requests and answers have
 
-The dialler's first frame is HELLO and the listener's is WELCOME; until then nothing else is sent. After that either
-side may ask: a REQUEST is answered by one ANSWER, by REFUSED (too much is under way; nobody has seen it) or by LOST
-(there will be no answer). PING is answered by PONG. BYE, the last frame, says why its sender ends the connection.
-Version, HELLO and BYE keep their places in every version, so that two versions can say that they do not fit.
+The dialler's first frame is HELLO and the listener's is WELCOME; nothing else is sent before them. After that either
+side may send a REQUEST, which gets one ANSWER, REFUSED (too many requests in progress; this one was not read) or LOST
+(there will be no answer). PING is answered by PONG. BYE, the last frame, says why its sender closes the connection. The
+version byte, HELLO and BYE are the same in every version, so that two versions can report a mismatch.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ from typing import NamedTuple
 VERSION = 1
 
 MAX_BODY_BYTES = (1 << 20) + (64 << 10)
-"""Longest body: sot-comm's longest frame, and room for what an op's envelope adds to it."""
+"""Maximum size of a body: the largest sot-comm frame, plus room for an operation's envelope."""
 
 _HEADER = struct.Struct("!BBQ")
 
 MAX_FRAME_BYTES = _HEADER.size + MAX_BODY_BYTES
 
 
-class Kind(IntEnum):
-    """What a frame is."""
+class FrameKind(IntEnum):
+    """The type of a frame: byte 1 of its header."""
 
     HELLO = 1
     WELCOME = 2
@@ -41,14 +41,14 @@ class Kind(IntEnum):
     BYE = 9
 
 
-_KINDS = frozenset(Kind)
+_KINDS = frozenset(FrameKind)
 
-BODIES = frozenset([Kind.REQUEST, Kind.ANSWER])
-"""The kinds that have a body; a BYE of another version may have one too."""
+BODIES = frozenset([FrameKind.REQUEST, FrameKind.ANSWER])
+"""The frame kinds that have a body. A BYE from another protocol version may have one too."""
 
 
 class Reason(IntEnum):
-    """Why a connection is ended, the number of a BYE."""
+    """The reason for closing a connection, sent as the number of a BYE frame."""
 
     STOPPING = 1
     REPLACED = 2
@@ -59,7 +59,7 @@ class Reason(IntEnum):
 
     @property
     def words(self) -> str:
-        """The reason in words, for the peer."""
+        """The reason as text, worded for the node that receives the BYE."""
         return _WORDS[self]
 
 
@@ -73,48 +73,48 @@ _WORDS = {
 }
 
 
-class Frame(NamedTuple):
-    """One frame, read."""
+class LinkFrame(NamedTuple):
+    """A decoded frame."""
 
-    kind: Kind
+    kind: FrameKind
     number: int
     body: bytes
 
 
 class MalformedError(Exception):
-    """Bytes are not a valid frame; the text does not repeat them."""
+    """The bytes are not a valid frame. The error's text never quotes them."""
 
 
 class OtherVersionError(MalformedError):
     """A frame of another version of the protocol."""
 
 
-def encode(kind: Kind, number: int = 0, body: bytes = b"") -> bytes:
-    """A frame's bytes."""
+def encode(kind: FrameKind, number: int = 0, body: bytes = b"") -> bytes:
+    """Encode a frame."""
     return _HEADER.pack(VERSION, kind, number) + body
 
 
-def decode(data: bytes) -> Frame:
-    """Read a frame. *Errors*: MalformedError, OtherVersionError."""
+def decode(data: bytes) -> LinkFrame:
+    """Decode a frame. *Errors*: MalformedError, OtherVersionError."""
     if len(data) < _HEADER.size:
         raise MalformedError(f"a truncated frame of {len(data)} bytes")
     if len(data) > MAX_FRAME_BYTES:
         raise MalformedError(f"an oversized frame of {len(data)} bytes (limit: {MAX_FRAME_BYTES})")
     version, kind, number = _HEADER.unpack_from(data)
     body = data[_HEADER.size :]
-    if kind == Kind.BYE:
-        return Frame(Kind.BYE, number, body)
+    if kind == FrameKind.BYE:
+        return LinkFrame(FrameKind.BYE, number, body)
     if version != VERSION:
         raise OtherVersionError(f"a frame of version {version}")
     if kind not in _KINDS:
         raise MalformedError(f"a frame of unknown kind {kind}")
     if body and kind not in BODIES:
-        raise MalformedError(f"a {Kind(kind).name} frame with a body")
-    return Frame(Kind(kind), number, body)
+        raise MalformedError(f"a {FrameKind(kind).name} frame with a body")
+    return LinkFrame(FrameKind(kind), number, body)
 
 
 def reason_words(number: int) -> str:
-    """Why the peer ended the connection, in words."""
+    """Describe the reason code of a received BYE."""
     try:
         return Reason(number).words
     except ValueError:

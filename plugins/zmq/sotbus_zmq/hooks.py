@@ -1,4 +1,4 @@
-"""The hooks of the ``zmq`` plugin. ZeroMQ itself is loaded where a link is made, not where a command asks for hooks."""
+"""The hooks of the ``zmq`` plugin. ZeroMQ is imported only to make a link, so loading the hooks stays fast."""
 
 from __future__ import annotations
 
@@ -14,20 +14,19 @@ def sotbus_settings() -> type:
 
 @hookimpl
 def sotbus_addresses(host: str, settings: object) -> Addresses:
-    """TCP. Others dial this node at the address that it listens on, or by its host name where it listens on all."""
+    """Declare ``tcp://`` addresses. This node's own is its listen address, with the host name for a wildcard."""
     own = None
     if isinstance(settings, Settings) and settings.listen is not None:
         listen = Endpoint.to_listen(settings.listen)
-        own = str(Endpoint(host, listen.port) if listen.is_every else listen)
+        own = str(Endpoint(host, listen.port) if listen.is_wildcard else listen)
     return Addresses("tcp", "tcp://HOST:PORT", Endpoint.to_dial, own)
 
 
 @hookimpl
 def sotbus_delivery(box: BoxFacts) -> Delivery:
-    """Delivery to the box's peers, over links.
+    """Return the delivery that reaches this box's peers over ZeroMQ links.
 
-    *Errors*: BadRequest for a key file that may not be used, for peers that contradict each other, and for a listener
-    without a key or without a peer.
+    *Errors*: BadRequest for an unusable key file, conflicting peers, or a listener without a key or without peers.
     """
     from sotbus.api import LinkDelivery
     from sotbus_zmq.transport import ZmqTransport

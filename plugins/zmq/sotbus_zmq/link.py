@@ -1,6 +1,6 @@
-"""One authenticated connection to a peer: requests both ways, their answers, and heartbeats.
+"""One authenticated connection to a peer: requests in both directions, their answers, and heartbeats.
 
-A link has no socket: it sends frames with a function, and its owner passes on what comes.
+A link has no socket. Its owner (the dialler or the listener) gives it a send function and passes it incoming frames.
 """
 
 from __future__ import annotations
@@ -14,27 +14,28 @@ import zmq
 
 from sotbus.api import Inbound, NotSentError, OutcomeUnknownError
 from sotbus_zmq import frames
-from sotbus_zmq.frames import Frame, Kind, MalformedError, Reason
+from sotbus_zmq.frames import FrameKind, LinkFrame, MalformedError, Reason
 from sotbus_zmq.statistics import Counts
 
 log = logging.getLogger("sotbus.zmq")
 
 ANSWERING_PER_REQUEST = 4
-"""Most requests of a peer that are answered at a time, as a multiple of those it may have in flight: some are still
-under way here after their deadline. More are refused."""
+"""Limit on a peer's requests that are handled at once, as a multiple of ``max_in_flight``. It is above 1 because a
+request may still be running here after the peer's deadline for it. Further requests are refused.
+"""
 
 MEASURE_EVERY = 5
-"""Heartbeats after which a round trip is measured again, also while the peer sends of its own accord."""
+"""Measure the round trip once in this many heartbeats, even if the peer's own traffic makes pings unnecessary."""
 
 
 class BusyError(NotSentError):
-    """Too much is under way with the peer; nothing was sent, or the peer has not read it."""
+    """Too many requests to the peer are in progress. This one was not sent, or the peer did not read it."""
 
     code = "busy"
 
 
-class Pending:
-    """A request that waits: ``done`` is set once it has an answer or an error."""
+class PendingRequest:
+    """A request that awaits its answer. ``done`` is set once ``answer`` or ``error`` is."""
 
     __slots__ = ("answer", "done", "error", "number")
 
@@ -46,7 +47,7 @@ class Pending:
 
 
 class Answering:
-    """How many requests of one peer are being answered, over all its connections, ended ones included."""
+    """The number of a peer's requests being handled now, and its limit. It spans all connections, even closed ones."""
 
     __slots__ = ("most", "now")
 
@@ -55,18 +56,19 @@ class Answering:
         self.most = most
 
 
-class Link:
-    """A connection on which both ends have sent their hello.
+class ZmqLink:
+    """A connection on which HELLO and WELCOME have been exchanged.
 
-    :param peer: the node's name, as its key proves it.
+    :param peer: the name of the node, authenticated by its key.
     :param way: ``dialled`` or ``accepted``.
-    :param send: sends a frame, or raises: ``zmq.Again`` where the queue is full, another ``zmq.ZMQError`` where the
-        connection has ended; the link's owner then closes the link, once the peer's last frames are read.
-    :param inbound: answers requests.
-    :param nursery: runs the answering, also after the link has ended.
-    :param counts: the peer's.
-    :param answering: the peer's.
-    :param closed: called once, when the link has ended; ``kind`` and ``why`` say why, ``bye`` what to send to the peer.
+    :param send: sends a frame. It raises ``zmq.Again`` if the queue is full, and another ``zmq.ZMQError`` if the
+        connection has ended; the link's owner then reads the peer's last frames and closes the link.
+    :param inbound: handles the peer's requests.
+    :param nursery: runs the request handlers, which may outlive the link.
+    :param counts: the peer's statistics, shared by all its links.
+    :param answering: the count of the peer's requests being handled, shared by all its links.
+    :param closed: called once when the link has ended. ``kind`` and ``why`` then give the cause, and ``bye`` the reason
+        to send to the peer.
     """
 
     def __init__(
@@ -78,7 +80,7 @@ class Link:
         nursery: trio.Nursery,
         counts: Counts,
         answering: Answering,
-        closed: Callable[[Link], None],
+        closed: Callable[[ZmqLink], None],
     ) -> None:
         self.peer = peer
         self.way = way
@@ -86,8 +88,9 @@ class Link:
         self.kind = ""
         self.why = ""
         self.bye: Reason | None = None
+        """The reason to send to the peer in a BYE; None to send no BYE."""
         self.peer_stopped = False
-        """The reason to send to the peer; None where it gets none."""
+        """Whether the peer's BYE said that its node is stopping."""
         self.since = self.heard = trio.current_time()
         self._send = send
         self._inbound = inbound
@@ -95,7 +98,7 @@ class Link:
         self._counts = counts
         self._answering = answering
         self._closed = closed
-        self._pending: dict[int, Pending] = {}
+        self._pending: dict[int, PendingRequest] = {}
         self._pings: dict[int, float] = {}
         self._pinged = self.since
         self._measure_after_s = math.inf
@@ -109,16 +112,16 @@ class Link:
     def up(self) -> bool:
         return not self.ended.is_set()
 
-    def ask(self, body: bytes) -> Pending:
-        """Send a request; its answer is put into what is returned, which the caller gives to :meth:`forget` at the end.
+    def ask(self, body: bytes) -> PendingRequest:
+        """Send a request and return the object that will receive its answer. Pass that to :meth:`forget` when done.
 
-        *Errors*: NotSentError, BusyError where the connection's queue is full.
+        *Errors*: NotSentError; BusyError if the connection's queue is full.
         """
         self._number += 1
-        pending = Pending(self._number)
+        pending = PendingRequest(self._number)
         self._pending[pending.number] = pending
         try:
-            self._put(Kind.REQUEST, pending.number, body)
+            self._put(FrameKind.REQUEST, pending.number, body)
         except zmq.Again:
             self.forget(pending)
             raise BusyError(f"the send buffer for {self.peer} is full; nothing was sent") from None
@@ -128,8 +131,8 @@ class Link:
         self._counts.asked += 1
         return pending
 
-    def forget(self, pending: Pending) -> None:
-        """Drop a request, whose answer then counts as late."""
+    def forget(self, pending: PendingRequest) -> None:
+        """Stop waiting for a request. If its answer still arrives, it is counted as late."""
         self._pending.pop(pending.number, None)
 
     def receive(self, data: bytes) -> None:
@@ -142,32 +145,32 @@ class Link:
             self.malformed(str(error))
 
     def malformed(self, what: str) -> None:
-        """End the link because of what the peer sent."""
+        """Close the link because the peer sent invalid data, which ``what`` describes."""
         self._counts.malformed += 1
         self.close("malformed", f"it sent {what}", Reason.MALFORMED)
 
-    def _take(self, frame: Frame) -> None:
-        if frame.kind is Kind.ANSWER:
+    def _take(self, frame: LinkFrame) -> None:
+        if frame.kind is FrameKind.ANSWER:
             self._settle(frame.number, answer=frame.body)
-        elif frame.kind is Kind.REQUEST:
+        elif frame.kind is FrameKind.REQUEST:
             self._answer_or_refuse(frame)
-        elif frame.kind is Kind.PING:
-            self._try_put(Kind.PONG, frame.number)
+        elif frame.kind is FrameKind.PING:
+            self._try_put(FrameKind.PONG, frame.number)
             if self.heard - self._pinged >= self._measure_after_s:
-                self.probe()  # a little early, while the peer is awake
-        elif frame.kind is Kind.PONG:
+                self.probe()  # measure a little early, while the peer's process is awake anyway
+        elif frame.kind is FrameKind.PONG:
             sent = self._pings.pop(frame.number, None)
             if sent is not None:
                 self._counts.note_round_trip(self.heard - sent)
-        elif frame.kind is Kind.REFUSED:
+        elif frame.kind is FrameKind.REFUSED:
             busy = BusyError(f"{self.peer} has too many requests in progress and did not read this one")
             self._settle(frame.number, error=busy)
-        elif frame.kind is Kind.LOST:
+        elif frame.kind is FrameKind.LOST:
             lost = OutcomeUnknownError(
                 f"{self.peer} received the request but failed to respond; the outcome is unknown"
             )
             self._settle(frame.number, error=lost)
-        elif frame.kind is Kind.BYE:
+        elif frame.kind is FrameKind.BYE:
             self.peer_stopped = frame.number == Reason.STOPPING
             self.close("bye", f"it disconnected: {frames.reason_words(frame.number)}")
         else:
@@ -187,40 +190,40 @@ class Link:
         pending.answer, pending.error = answer, error
         pending.done.set()
 
-    def _answer_or_refuse(self, frame: Frame) -> None:
+    def _answer_or_refuse(self, frame: LinkFrame) -> None:
         if self._answering.now >= self._answering.most:
             self._counts.refused += 1
-            self._try_put(Kind.REFUSED, frame.number)
+            self._try_put(FrameKind.REFUSED, frame.number)
             return
         self._counts.taken += 1
         self._answering.now += 1
         self._nursery.start_soon(self._answer, frame.number, frame.body)
 
     async def _answer(self, number: int, request: bytes) -> None:
-        """Have a request answered, and send the answer if the connection is still up."""
+        """Pass a request to the node, and send its answer if the connection is still up."""
         try:
             answer = await self._inbound.answer(self.peer, request)
         except Exception as error:
-            # One request that cannot be answered must not end the links to all peers; its text may quote the request.
+            # A failing request must not end all links. Log only the type: the error's text may quote the request.
             log.error("failed to handle a request from %s: %s", self.peer, type(error).__name__)
             log.debug("failed to handle a request from %s", self.peer, exc_info=error)
-            self._try_put(Kind.LOST, number)
+            self._try_put(FrameKind.LOST, number)
             return
         finally:
             self._answering.now -= 1
         if len(answer) > frames.MAX_BODY_BYTES:
             log.error("dropped an oversized response to %s (%d bytes)", self.peer, len(answer))
-            self._try_put(Kind.LOST, number)
+            self._try_put(FrameKind.LOST, number)
         else:
-            self._try_put(Kind.ANSWER, number, answer)
+            self._try_put(FrameKind.ANSWER, number, answer)
 
-    def _put(self, kind: Kind, number: int, body: bytes = b"") -> None:
+    def _put(self, kind: FrameKind, number: int, body: bytes = b"") -> None:
         data = frames.encode(kind, number, body)
         self._send(data)
         self._counts.bytes_out += len(data)
 
-    def _try_put(self, kind: Kind, number: int, body: bytes = b"") -> None:
-        """Send a frame, or end the link where the queue is full: the peer asks and does not read."""
+    def _try_put(self, kind: FrameKind, number: int, body: bytes = b"") -> None:
+        """Send a frame if the link is up. A full queue means that the peer is not reading, and closes the link."""
         if not self.up:
             return
         try:
@@ -231,15 +234,15 @@ class Link:
             pass  # the connection's owner ends the link
 
     def probe(self) -> None:
-        """Send a ping, which also shows whether the connection still is in the socket."""
+        """Send a ping. A failure to send it also reveals that libzmq has dropped the connection."""
         self._number += 1
         self._pings[self._number] = self._pinged = trio.current_time()
-        self._try_put(Kind.PING, self._number)
+        self._try_put(FrameKind.PING, self._number)
 
     def check(self, now: float, dead_after_s: float, *, stood_still: bool) -> bool:
-        """End the link if nothing came for ``dead_after_s`` seconds; returns whether it is up.
+        """Close the link if the peer has been silent for ``dead_after_s`` seconds. Return whether the link is up.
 
-        :param stood_still: this process did not run for a while, which does not count as the peer's silence.
+        :param stood_still: this process was suspended for a while, which must not count as the peer's silence.
         """
         if stood_still:
             self.heard = now
@@ -250,11 +253,10 @@ class Link:
         return self.up
 
     async def beat(self, heartbeat_s: float, dead_after_s: float) -> None:
-        """Ping the peer when nothing came for ``heartbeat_s`` seconds, and end the link when nothing came for
-        ``dead_after_s``.
+        """Ping the peer after ``heartbeat_s`` seconds of silence, and close the link after ``dead_after_s``.
 
-        A peer's ping counts too, so that one of two ends pings; each does now and then, to measure the round trip. Time
-        in which this process did not run (it was stopped, its machine slept) does not count.
+        The peer's pings count as traffic, so usually only one end pings; both do occasionally, to measure the round
+        trip. Time during which this process was stopped or its machine slept does not count as silence.
         """
         self._measure_after_s = (MEASURE_EVERY - 1) * heartbeat_s
 
@@ -272,10 +274,10 @@ class Link:
                 self.probe()
 
     def close(self, kind: str, why: str, bye: Reason | None = None) -> None:
-        """End the link: requests that wait have an unknown outcome. Does nothing the second time.
+        """Close the link, and fail its pending requests with an unknown outcome. A second call does nothing.
 
-        :param kind: as the statistics count it.
-        :param why: in words, about the peer as "it".
+        :param kind: the category under which the statistics count the cause.
+        :param why: the cause as text, in which "it" is the peer.
         :param bye: the reason to send to the peer.
         """
         if self.ended.is_set():

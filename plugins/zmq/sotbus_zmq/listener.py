@@ -1,4 +1,4 @@
-"""Listens for peers that dial this node: one ROUTER for all of them, a link for each."""
+"""Incoming connections: one ROUTER socket for all peers that dial this node, and a link for each."""
 
 from __future__ import annotations
 
@@ -15,25 +15,26 @@ from sotbus.api import SotbusError
 from sotbus_zmq import frames, monitor, zap
 from sotbus_zmq.beats import beat_together
 from sotbus_zmq.endpoint import Endpoint
-from sotbus_zmq.frames import Kind, MalformedError, OtherVersionError, Reason
-from sotbus_zmq.link import Link
-from sotbus_zmq.peer_state import ACCEPTED, PeerState
-from sotbus_zmq.pump import Parts, Pump, monitor_of
+from sotbus_zmq.frames import FrameKind, MalformedError, OtherVersionError, Reason
+from sotbus_zmq.link import ZmqLink
+from sotbus_zmq.peer_state import ACCEPTED, ZmqPeer
+from sotbus_zmq.pump import Parts, Pump, open_monitor
 from sotbus_zmq.serving import GREETING_S, Serving
 from sotbus_zmq.tcp import Newcomers, Tcp
 
 BYE_S = 0.05
-"""Seconds between the BYE to a refused peer and the end of its connection; what it sends meanwhile is dropped."""
+"""Seconds between sending BYE to a refused peer and closing its connection. Its frames are dropped meanwhile."""
 
 REMEMBERED = 1024
-"""How many refused connections are remembered, so that what they still send is not taken for a hello."""
+"""Number of refused connections to remember, so that their remaining frames are not mistaken for a HELLO."""
 
 KEEPALIVE_S = 30
-"""TCP asks a silent connection whether it is still there (tcp(7)). Links have their own heartbeats; this is for the
-connections that never become one."""
+"""Idle seconds before TCP sends keep-alive probes (tcp(7)). Links have their own heartbeats; this covers connections
+that never become a link.
+"""
 
 HELLO_S = 2 * GREETING_S
-"""How long an accepted connection may take to say hello, its handshake included, in seconds."""
+"""Seconds that an accepted connection has to complete its handshake and send HELLO."""
 
 
 BIND_AGAIN_S = 0.02
@@ -41,33 +42,33 @@ BIND_AGAIN_S = 0.02
 
 
 async def keep_listening(serving: Serving, listener: Listener) -> None:
-    """Listen until cancelled; with a new listener when its scope is cancelled, because this node has another key."""
+    """Listen until cancelled. A key change cancels ``serving.listener_scope``, and a new listener takes over."""
     while True:
         with trio.CancelScope() as serving.listener_scope:
             if listener.key is serving.key:
                 await listener.run()
             else:
-                listener.close()  # another key came before it began
-        listener = await listener.again()
+                listener.close()  # the key changed before this listener started
+        listener = await listener.reopen()
 
 
 class Accepted(NamedTuple):
-    """A link and its TCP socket."""
+    """An accepted connection: its link, its peer and its TCP socket, if known."""
 
-    link: Link
-    state: PeerState
+    link: ZmqLink
+    state: ZmqPeer
     tcp: Tcp | None
 
 
 class Listener:
-    """Bound by the constructor. ``key`` is this node's key at that time.
+    """The ROUTER socket that accepts peers. The constructor binds it; ``key`` is this node's key at that time.
 
-    :param peer_of: the peer that a public key belongs to now, or None.
+    :param peer_of: returns the peer that currently has a public key, or None.
 
-    *Errors*: :class:`SotbusError` where the address cannot be had.
+    *Errors*: :class:`SotbusError` if the address cannot be bound.
     """
 
-    def __init__(self, serving: Serving, where: Endpoint, peer_of: Callable[[str], PeerState | None]) -> None:
+    def __init__(self, serving: Serving, where: Endpoint, peer_of: Callable[[str], ZmqPeer | None]) -> None:
         self.key = serving.key
         self._serving = serving
         self._peer_of = peer_of
@@ -89,14 +90,14 @@ class Listener:
 
     def _set_up(self, where: Endpoint) -> None:
         socket = self._socket
-        socket.setsockopt(zmq.ROUTER_MANDATORY, 1)  # a send to a connection that has ended fails
+        socket.setsockopt(zmq.ROUTER_MANDATORY, 1)  # make a send to a closed connection fail
         socket.setsockopt(zmq.IPV6, int(where.is_v6))
         socket.setsockopt(zmq.TCP_KEEPALIVE, 1)
         socket.setsockopt(zmq.TCP_KEEPALIVE_IDLE, KEEPALIVE_S)
         socket.curve_server = True
         socket.setsockopt(zmq.ZAP_DOMAIN, zap.DOMAIN)
         socket.setsockopt(zmq.ZAP_ENFORCE_DOMAIN, 1)
-        self._events = monitor_of(socket, monitor.OF_LISTENER)
+        self._events = open_monitor(socket, monitor.OF_LISTENER)
         try:
             socket.bind(str(where))
         except zmq.ZMQError as error:
@@ -107,10 +108,8 @@ class Listener:
         bound = bytes(socket.getsockopt(zmq.LAST_ENDPOINT))
         self.where = self._serving.listening = Endpoint.to_listen(bound.rstrip(b"\0").decode("ascii"))
 
-    async def again(self) -> Listener:
-        """A new one, with this node's present key, on the address that this one has just released; it takes a moment
-        until that is free.
-        """
+    async def reopen(self) -> Listener:
+        """Return a new listener on the same address with the node's current key, retrying until the port is free."""
         wait_s = BIND_AGAIN_S
         while True:
             await trio.sleep(wait_s)
@@ -137,8 +136,8 @@ class Listener:
                 nursery.start_soon(self._newcomers.run)
         finally:
             self._stopping = True
-            for one in tuple(self._accepted.values()):
-                one.link.close("stopped", "this node is stopping", Reason.STOPPING)
+            for accepted in tuple(self._accepted.values()):
+                accepted.link.close("stopped", "this node is stopping", Reason.STOPPING)
             self.close()
 
     def _event(self, parts: Parts) -> None:
@@ -154,26 +153,26 @@ class Listener:
             self._serving.nursery.start_soon(self._probe_closed, event.value)
 
     def _has_link(self, tcp: Tcp) -> bool:
-        """Whether there is a link over a socket, or may be: the socket of some links is unknown."""
-        return any(one.tcp in (tcp, None) for one in self._accepted.values())
+        """Return whether a TCP socket may carry a link. A link whose socket is unknown matches any socket."""
+        return any(accepted.tcp in (tcp, None) for accepted in self._accepted.values())
 
     async def _probe_closed(self, fd: int) -> None:
-        """A descriptor was closed: ping the link that used it, which shows whether that has ended.
+        """Ping the link that used a descriptor which has just been closed, to find out whether that link has ended.
 
-        The event comes a moment before the connection leaves the socket, and the descriptor may be in use again.
+        The event arrives shortly before libzmq drops the connection, and the descriptor may already have been reused.
         """
         await trio.sleep(BYE_S)
-        for one in tuple(self._accepted.values()):
-            if one.tcp is not None and one.tcp.fd == fd and not self._stopping:
-                one.link.probe()
+        for accepted in tuple(self._accepted.values()):
+            if accepted.tcp is not None and accepted.tcp.fd == fd and not self._stopping:
+                accepted.link.probe()
 
     def _message(self, parts: Parts) -> None:
         route = parts[0].bytes
-        one = self._accepted.get(route)
-        if one is not None and len(parts) == 2:
-            one.link.receive(parts[1].bytes)
-        elif one is not None:
-            one.link.malformed(f"a message of {len(parts) - 1} parts")
+        accepted = self._accepted.get(route)
+        if accepted is not None and len(parts) == 2:
+            accepted.link.receive(parts[1].bytes)
+        elif accepted is not None:
+            accepted.link.malformed(f"a message of {len(parts) - 1} parts")
         elif route not in self._refused:
             self._greet(route, parts[1:])
 
@@ -182,15 +181,15 @@ class Listener:
         if not parts:
             return
         tcp = Tcp.under(parts[0])
-        state = self._peer_of(_property(parts[0], "User-Id", ""))  # the key that the handshake proved
-        if state is None:  # taken off the list between the handshake and now
+        state = self._peer_of(_property(parts[0], "User-Id", ""))  # the key authenticated by the handshake
+        if state is None:  # removed from the peers file since the handshake
             self._refuse(route, tcp, Reason.REMOVED)
             return
         try:
             if len(parts) != 1:
                 raise MalformedError(f"a message of {len(parts)} parts")
             frame = frames.decode(parts[0].bytes)
-            if frame.kind is not Kind.HELLO:
+            if frame.kind is not FrameKind.HELLO:
                 raise MalformedError(f"a {frame.kind.name} frame before HELLO")
         except OtherVersionError:
             state.note(monitor.Failure("other version", Reason.VERSION.words))
@@ -200,18 +199,18 @@ class Listener:
             state.note(monitor.Failure("malformed", f"it sent {error}"))
             self._refuse(route, tcp, Reason.MALFORMED)
         else:
-            self._take(route, tcp, state, _property(parts[0], "Peer-Address", "an unknown address"))
+            self._accept(route, tcp, state, _property(parts[0], "Peer-Address", "an unknown address"))
 
-    def _take(self, route: bytes, tcp: Tcp | None, state: PeerState, address: str) -> None:
-        """Make a link of a connection, in place of the peer's older one."""
+    def _accept(self, route: bytes, tcp: Tcp | None, state: ZmqPeer, address: str) -> None:
+        """Turn a connection into a link, replacing the peer's previous accepted link."""
         for older in state.links:
             if older.way == ACCEPTED:
                 older.close("replaced", "replaced by a newer connection", Reason.REPLACED)
                 state.note_replaced(address)
         try:
-            self._pump.send(route, frames.encode(Kind.WELCOME))
+            self._pump.send(route, frames.encode(FrameKind.WELCOME))
         except zmq.ZMQError:
-            return  # it has gone again
+            return  # the connection has already closed
         serving = self._serving
         link = serving.link(state, ACCEPTED, partial(self._send, route), partial(self._ended, route))
         self._accepted[route] = Accepted(link, state, tcp)
@@ -225,8 +224,8 @@ class Listener:
         await beat_together(self._links, settings.heartbeat_s, settings.dead_after_s)
         self._beating = False
 
-    def _links(self) -> list[Link]:
-        return [one.link for one in self._accepted.values()]
+    def _links(self) -> list[ZmqLink]:
+        return [accepted.link for accepted in self._accepted.values()]
 
     def _send(self, route: bytes, data: bytes) -> None:
         """Send a frame. Where that fails, the connection's last frames are read, and its link closed if it has ended.
@@ -236,14 +235,15 @@ class Listener:
         try:
             self._pump.send(route, data)
         except zmq.ZMQError as error:
-            if not isinstance(error, zmq.Again):  # which a connection with a full queue says also when it has ended
+            if not isinstance(error, zmq.Again):  # Again is inconclusive: a full queue raises it, closed or not
                 self._gone.add(route)
             self._drain()
             raise
 
     def _drain(self) -> None:
-        """Read what peers sent before their connections ended. The socket reads its connections in rotation, so that no
-        peer can delay this for long.
+        """Read the last frames of closed connections, then close their links.
+
+        The socket reads its connections in rotation, so no peer can delay this for long.
         """
         if self._draining:
             return
@@ -256,21 +256,21 @@ class Listener:
             for route in gone & self._accepted.keys():
                 self._accepted[route].link.close("closed", "the connection was closed")
 
-    def _ended(self, route: bytes, link: Link) -> None:
-        one = self._accepted.pop(route)
-        self._refuse(route, one.tcp, link.bye)
-        one.state.detach(link, self._serving.inbound)
+    def _ended(self, route: bytes, link: ZmqLink) -> None:
+        accepted = self._accepted.pop(route)
+        self._refuse(route, accepted.tcp, link.bye)
+        accepted.state.detach(link, self._serving.inbound)
 
     def _refuse(self, route: bytes, tcp: Tcp | None, why: Reason | None) -> None:
         """Ignore a connection from now on, send a BYE, and end it."""
         self._refused.append(route)
         if why is not None:
             try:
-                self._pump.send(route, frames.encode(Kind.BYE, why))
+                self._pump.send(route, frames.encode(FrameKind.BYE, why))
             except zmq.Again:
-                pass  # it does not read
+                pass  # the peer is not reading
             except zmq.ZMQError:
-                return  # it has ended already
+                return  # the connection has already closed
         if tcp is not None and not self._stopping:
             self._serving.nursery.start_soon(_hang_up_soon, tcp)
 
@@ -281,7 +281,7 @@ async def _hang_up_soon(tcp: Tcp) -> None:
 
 
 def _property(frame: zmq.Frame, name: str, missing: str) -> str:
-    """A property of the connection that a message came over (zmq_msg_gets(3))."""
+    """Return a property of the connection on which a message arrived (zmq_msg_gets(3)), or ``missing``."""
     try:
         return str(frame.get(name))
     except zmq.ZMQError:

@@ -1,4 +1,4 @@
-"""The meaning of a socket's events (zmq_socket_monitor(3))."""
+"""Interpretation of libzmq's socket monitor events (zmq_socket_monitor(3))."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ OF_DIALLER = (
 OF_LISTENER = zmq.EVENT_ACCEPTED | zmq.EVENT_ACCEPT_FAILED | zmq.EVENT_DISCONNECTED | HANDSHAKE_FAILURES
 
 
-class Event(NamedTuple):
-    """One event: which, and its number (a descriptor, an errno, a status, by event)."""
+class MonitorEvent(NamedTuple):
+    """A monitor event: its type, and a value that is a descriptor, an errno or a status, depending on the type."""
 
     event: int
     value: int
 
 
 class Failure(NamedTuple):
-    """A kind of failure, as the statistics count it, and its words."""
+    """A connection failure: its category in the statistics, and its description for the user."""
 
     kind: str
     words: str
@@ -44,21 +44,21 @@ NOT_CURVE = Failure("not a CURVE link", "the handshake failed: the listener is n
 CLOSED = Failure("closed", "it closed the connection")
 
 
-def read(parts: list[zmq.Frame]) -> Event:
-    """An event as the monitor's socket gives it."""
-    return Event(*_EVENT.unpack(parts[0].bytes))
+def read(parts: list[zmq.Frame]) -> MonitorEvent:
+    """Decode a message from a monitor socket."""
+    return MonitorEvent(*_EVENT.unpack(parts[0].bytes))
 
 
-def dial_failure(event: Event, *, connected: bool) -> Failure | None:
-    """Why a dial failed, or None for an event that is no failure.
+def dial_failure(event: MonitorEvent, *, connected: bool) -> Failure | None:
+    """Return the dial failure that an event indicates, or None if it indicates none.
 
-    :param connected: whether there was a TCP connection.
+    :param connected: whether a TCP connection had been made.
     """
     if event.event == zmq.EVENT_HANDSHAKE_FAILED_AUTH:
         return NOT_ON_LIST
     if event.event == zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL:
         return NOT_CURVE
-    if event.event == zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL:  # the value is the errno: EAGAIN when its time ran out
+    if event.event == zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL:  # the value is an errno; EAGAIN means a timeout
         return NO_ANSWER if event.value == errno.EAGAIN else WRONG_KEY
     if event.event == zmq.EVENT_CLOSED and not connected:
         return NOBODY
@@ -67,10 +67,10 @@ def dial_failure(event: Event, *, connected: bool) -> Failure | None:
     return None
 
 
-def refusal(event: Event) -> str | None:
-    """The kind of a refused connection, as a listener counts it; None for another event.
+def refusal(event: MonitorEvent) -> str | None:
+    """Return the category under which a listener counts a refused connection, or None for any other event.
 
-    A key that is not on the list is counted by the ZAP handler's owner.
+    Unknown keys are not counted here: the ZAP handler reports them to the transport.
     """
     if event.event == zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL:
         return "broken off"

@@ -11,7 +11,7 @@ import trio
 
 from sotbus.api import BadRequest, Inbound, KeyPair, NotSentError, is_public_key
 from sotbus_zmq.endpoint import Endpoint
-from sotbus_zmq.link import ANSWERING_PER_REQUEST, Answering, BusyError, Link
+from sotbus_zmq.link import ANSWERING_PER_REQUEST, Answering, BusyError, ZmqLink
 from sotbus_zmq.monitor import Failure
 from sotbus_zmq.statistics import Counts, PeerStatistics
 
@@ -28,23 +28,24 @@ DIALLED, ACCEPTED = "dialled", "accepted"
 UP, CONNECTING, WAITING, DOWN = "up", "connecting", "waiting", "down"
 
 OWN_ENDS = frozenset(["stopped", "removed", "new key"])
-"""Kinds of ends that this node made in order, which are no failures."""
+"""The causes for which this node closes a link on purpose. They are not counted as failures."""
 
 GRACE_S = 1.0
-"""How long a request waits at most for a connection that is being made, and never longer than half its own time. So the
-first sends of a new node do not fail, and a peer that cannot be reached delays nobody for a whole dial."""
+"""Maximum seconds that a request waits for a dial in progress; it also never waits more than half its timeout. This
+lets a new node's first sends succeed, while an unreachable peer does not delay a request for a whole dial.
+"""
 
 DIAL_EVERY_S = 1.0
-"""How long after the beginning of a dial a request may have the next one begin."""
+"""Minimum seconds between the start of a dial and another dial triggered by a request."""
 
 REPLACED_TIMES, REPLACED_S = 4, 120.0
-"""A peer whose connections replace each other so often, within so many seconds, is more than one box."""
+"""If a peer's connections replace each other this often within this many seconds, two boxes share its key."""
 
 
-class PeerState:
-    """One peer. It has at most one link that it dialled and one that this node dialled; requests use the older.
+class ZmqPeer:
+    """The state of one peer. It has at most one link in each direction; requests use the older link.
 
-    :param max_in_flight: requests that may wait, for a connection or for an answer, at a time.
+    :param max_in_flight: maximum number of requests that may wait at once for a connection or an answer.
     """
 
     def __init__(self, peer: Peer, max_in_flight: int) -> None:
@@ -54,10 +55,10 @@ class PeerState:
         self.in_flight = 0
         self.why = ""
         self.names = trio.CapacityLimiter(1)
-        """For the thread that resolves the name in its address: a slow name server delays this peer alone."""
+        """The limiter for this peer's DNS lookup thread, so that a slow name server delays no other peer."""
         self.next_dial: float | None = None
         self._max_in_flight = max_in_flight
-        self._links: dict[str, Link] = {}
+        self._links: dict[str, ZmqLink] = {}
         self._state = DOWN
         self._since: float | None = None
         self._changed = trio.Event()
@@ -70,14 +71,14 @@ class PeerState:
         return self.peer.name
 
     @property
-    def links(self) -> tuple[Link, ...]:
+    def links(self) -> tuple[ZmqLink, ...]:
         """The links that are up, the older first."""
         return tuple(self._links.values())
 
     def set_dialling(self, state: str, next_dial: float | None = None) -> None:
-        """Set the state of the dialling, which is the peer's state while it has no link.
+        """Set the dialler's state, which is reported as the peer's state while it has no link.
 
-        :param next_dial: when it is dialled next, by trio's clock.
+        :param next_dial: the time of the next dial, on trio's clock.
         """
         self.next_dial = next_dial
         if state == CONNECTING:
@@ -92,7 +93,7 @@ class PeerState:
             await self._wanted.wait()
 
     def note_replaced(self, address: str) -> None:
-        """A connection from this address has replaced another one."""
+        """Record that a connection from ``address`` replaced an older one, and warn if two boxes share the key."""
         before = self.shared_key(trio.current_time())
         self._replaced.append((trio.current_time(), address))
         shared = self.shared_key(trio.current_time())
@@ -100,9 +101,9 @@ class PeerState:
             log.warning("%s", shared, extra={"event": "key on two boxes", "peer": self.name})
 
     def shared_key(self, now: float) -> str:
-        """A warning where more than one box seems to use the peer's key; else ``""``.
+        """Return a warning if several boxes seem to use the peer's key, otherwise ``""``.
 
-        :param now: by trio's clock.
+        :param now: the current time on trio's clock.
         """
         times = [at for at, _ in self._replaced if at > now - REPLACED_S]
         if len(times) < REPLACED_TIMES:
@@ -113,8 +114,8 @@ class PeerState:
             "--replace' on one of them"
         )
 
-    def _hasten(self) -> None:
-        """A request needs a link: end the wait for the next dial, unless the last one began just now."""
+    def _dial_early(self) -> None:
+        """Dial now because a request needs a link, unless the last dial began less than ``DIAL_EVERY_S`` ago."""
         if self._state == WAITING and trio.current_time() >= self._dialled_at + DIAL_EVERY_S:
             self.set_dialling(CONNECTING)
             self._wanted.set()
@@ -125,16 +126,16 @@ class PeerState:
         self._changed.set()
         self._changed = trio.Event()
 
-    def attach(self, link: Link, inbound: Inbound) -> None:
-        """A link is up; an older one of the same way is ended by the caller before."""
+    def attach(self, link: ZmqLink, inbound: Inbound) -> None:
+        """Add a new link. The caller must first close any older link in the same direction."""
         self.counts.connects += 1
         self._links[link.way] = link
         self._set(UP)
         if len(self._links) == 1:
             inbound.up(self.name)
 
-    def detach(self, link: Link, inbound: Inbound) -> None:
-        """A link has ended."""
+    def detach(self, link: ZmqLink, inbound: Inbound) -> None:
+        """Remove a closed link, and report the peer as down if it was the last one."""
         if self._links.get(link.way) is not link:
             return
         del self._links[link.way]
@@ -147,26 +148,26 @@ class PeerState:
             inbound.down(self.name)
 
     def note_dial(self, failure: Failure) -> None:
-        """A dial failed; it is logged unless the last one failed for the same reason."""
+        """Record a failed dial, and log it unless the previous failure had the same reason."""
         if failure.words != self.why:
             fields = {"event": "dial failed", "peer": self.name, "address": self.peer.address}
             log.warning("%s", failure.words, extra=fields)
         self.note(failure)
 
     def note(self, failure: Failure) -> None:
-        """A dial failed, or a link was lost."""
+        """Record a failed dial or a lost link."""
         self.counts.failures[failure.kind] += 1
         self.why = failure.words
 
-    async def link(self, deadline: float) -> Link:
-        """A link that is up, chosen after the last checkpoint.
+    async def link(self, deadline: float) -> ZmqLink:
+        """Return a link that is up, waiting briefly for a dial in progress. No checkpoint follows the choice.
 
-        :param deadline: of the request, by trio's clock.
+        :param deadline: the request's deadline, on trio's clock.
 
-        *Errors*: NotSentError that says why none is up.
+        *Errors*: NotSentError, which says why no link is up.
         """
         if not self._links:
-            self._hasten()
+            self._dial_early()
         if not self._links and self._state == CONNECTING:
             now = trio.current_time()
             with trio.move_on_at(now + min(GRACE_S, (deadline - now) / 2)):
@@ -184,7 +185,7 @@ class PeerState:
         self.in_flight += 1
 
     def reason(self) -> str:
-        """Why the peer is not up: the last failure first, then what happens next."""
+        """Explain why the peer is not connected: the last failure, then what happens next."""
         address = self.peer.address
         if self._state == CONNECTING:
             text = f"connecting to {address}"
@@ -197,7 +198,7 @@ class PeerState:
         return f"{self.why}; {text}" if self.why else text
 
     def statistics(self, now: float) -> PeerStatistics:
-        """The peer as it is at a time of trio's clock."""
+        """Return the peer's statistics. ``now`` is the current time on trio's clock."""
         counts: dict[str, Any] = vars(self.counts) | {"failures": dict(self.counts.failures)}
         return PeerStatistics(
             name=self.name,
@@ -215,34 +216,34 @@ class PeerState:
 
 
 class PeerBook:
-    """The peers of one node.
+    """The allow-list: this node's peers, by name and by public key.
 
-    :param own_name: the node's own name.
-    :param max_in_flight: of each peer.
+    :param own_name: this node's name.
+    :param max_in_flight: the limit on pending requests to each peer.
     """
 
     def __init__(self, own_name: str, max_in_flight: int) -> None:
         self._own_name = own_name
         self._max_in_flight = max_in_flight
-        self._by_key: dict[str, PeerState] = {}
-        self._by_name: dict[str, list[PeerState]] = {}
+        self._by_key: dict[str, ZmqPeer] = {}
+        self._by_name: dict[str, list[ZmqPeer]] = {}
 
     def __len__(self) -> int:
         return len(self._by_key)
 
-    def __iter__(self) -> Iterator[PeerState]:
+    def __iter__(self) -> Iterator[ZmqPeer]:
         return iter(self._by_key.values())
 
-    def find(self, node: str) -> PeerState | None:
-        """The peer with this name; host parts compare without case, as in DNS. No I/O."""
+    def find(self, node: str) -> ZmqPeer | None:
+        """Return the peer with this name, or None. Host parts compare case-insensitively, as in DNS. No I/O."""
         return next((state for state in self._by_name.get(node.lower(), ()) if state.peer.is_called(node)), None)
 
-    def of_key(self, public_key: str) -> PeerState | None:
-        """The peer that a key proves, or None: it is not on the list."""
+    def of_key(self, public_key: str) -> ZmqPeer | None:
+        """Return the peer with this public key, or None if the key is not on the allow-list."""
         return self._by_key.get(public_key)
 
     def validate(self, peers: Iterable[Peer], own_key: KeyPair | None) -> tuple[Peer, ...]:
-        """The peers, if they are valid. *Errors*: BadRequest for the first thing that is wrong."""
+        """Check the peers' names, keys and addresses, and return the peers. *Errors*: BadRequest."""
         valid = tuple(peers)
         keys: dict[str, str] = {}
         for at, peer in enumerate(valid):
@@ -266,22 +267,22 @@ class PeerBook:
                     ) from None
         return valid
 
-    def swap(self, peers: tuple[Peer, ...]) -> tuple[list[PeerState], list[PeerState]]:
-        """Replace the list; returns the peers that were removed and those that are new.
+    def swap(self, peers: tuple[Peer, ...]) -> tuple[list[ZmqPeer], list[ZmqPeer]]:
+        """Replace the allow-list. Return the removed peers and the new peers.
 
-        A peer stays where name, key and address are the same; another key or address makes it a new one.
+        A peer keeps its state if its name, key and address are unchanged; otherwise it counts as removed and new.
 
-        :param peers: as :meth:`validate` returned them.
+        :param peers: the result of :meth:`validate`.
         """
         before = self._by_key
-        after: dict[str, PeerState] = {}
-        new: list[PeerState] = []
+        after: dict[str, ZmqPeer] = {}
+        new: list[ZmqPeer] = []
         for peer in peers:
             state = before.get(peer.public_key)
             if state is not None and (state.name, state.peer.address) == (peer.name, peer.address):
                 state.peer = peer
             else:
-                state = PeerState(peer, self._max_in_flight)
+                state = ZmqPeer(peer, self._max_in_flight)
                 new.append(state)
             after[peer.public_key] = state
         gone = [state for key, state in before.items() if after.get(key) is not state]

@@ -1,4 +1,4 @@
-"""What the parts of a transport share while it serves."""
+"""The state that the listener and the diallers share while a transport is running."""
 
 from __future__ import annotations
 
@@ -12,37 +12,38 @@ import zmq
 from sotbus.api import Inbound, KeyPair
 from sotbus_zmq import frames
 from sotbus_zmq.endpoint import Endpoint
-from sotbus_zmq.link import ANSWERING_PER_REQUEST, Link
-from sotbus_zmq.peer_state import PeerState
+from sotbus_zmq.link import ANSWERING_PER_REQUEST, ZmqLink
+from sotbus_zmq.peer_state import ZmqPeer
 from sotbus_zmq.pump import LINGER_MS
 from sotbus_zmq.settings import Settings
 
 CURVE_OVERHEAD_BYTES = 64
-"""More than an encrypted message is longer than its plain text: 33 bytes (ZeroMQ RFC 26, MESSAGE)."""
+"""An upper bound on what encryption adds to a message, which is 33 bytes (ZeroMQ RFC 26, MESSAGE)."""
 
 RECEIVE_QUEUE = 64
-"""Messages of one connection that libzmq reads ahead. Past that it leaves them to TCP, whose sender then waits."""
+"""Number of messages that libzmq reads ahead on a connection. Beyond that, TCP flow control slows the sender."""
 
 SPARE_QUEUE = 64
-"""Room in a connection's queue beside requests and answers: pings, pongs, refusals."""
+"""Extra room in a connection's send queue for pings, pongs and refusals."""
 
 NO_RECONNECT_MS = 24 * 3600 * 1000
-"""libzmq's own wait before it connects again (ZMQ_RECONNECT_IVL): never in the life of a socket, which is closed as
-soon as its connection has ended. -1 would say that too, and lose what was received and not read yet: the socket's end
-of the pipe is then terminated without delay (libzmq 4.3.5, session_base_t::reconnect and pipe_t::terminate)."""
+"""A reconnect interval (ZMQ_RECONNECT_IVL) so long that libzmq never reconnects: the socket is closed as soon as its
+connection ends. -1 would also disable reconnecting, but loses messages that were received and not yet read, because the
+pipe is then terminated at once (libzmq 4.3.5, session_base_t::reconnect and pipe_t::terminate).
+"""
 
 GREETING_S = 5.0
-"""How long a new connection may take for the handshake and the hello, and a dial to be taken, in seconds."""
+"""Timeout in seconds for establishing a connection, and for its handshake and HELLO."""
 
 
 @dataclass
 class Serving:
-    """One run of ``serve``.
+    """The shared state of one call of :meth:`ZmqTransport.serve`.
 
-    :param nursery: answers and what belongs to accepted connections run in it.
-    :param key: this node's own, None while there is nobody to talk to; another one is put here when it changes.
-    :param refused: connections that never became a link, by kind.
-    :param listening: where it listens, with the port that it got; None while it does not.
+    :param nursery: runs the request handlers and the tasks of accepted connections.
+    :param key: this node's key pair, replaced when it changes; None while the node has no peers.
+    :param refused: counts of the connections that never became a link, by cause.
+    :param listening: the bound address with its actual port; None while not listening.
     """
 
     context: zmq.Context[zmq.Socket[bytes]]
@@ -57,9 +58,9 @@ class Serving:
     dial_scopes: dict[str, trio.CancelScope] = field(default_factory=dict)
 
     def socket(self, kind: int) -> zmq.Socket[bytes]:
-        """A socket for links: bounded queues and messages, no reconnecting of its own, a short end.
+        """Create a socket for links, with bounded queues and messages, no automatic reconnect and a short linger.
 
-        zmq_setsockopt(3) has each option.
+        The options are described in zmq_setsockopt(3).
         """
         assert self.key is not None
         socket = self.context.socket(kind)
@@ -73,6 +74,8 @@ class Serving:
         socket.curve_secretkey = self.key.secret.encode("ascii")
         return socket
 
-    def link(self, state: PeerState, way: str, send: Callable[[bytes], None], closed: Callable[[Link], None]) -> Link:
-        """A new link to a peer, not attached yet. The arguments are those of :class:`Link`."""
-        return Link(state.name, way, send, self.inbound, self.nursery, state.counts, state.answering, closed)
+    def link(
+        self, state: ZmqPeer, way: str, send: Callable[[bytes], None], closed: Callable[[ZmqLink], None]
+    ) -> ZmqLink:
+        """Create a link to a peer without attaching it. See :class:`ZmqLink` for the arguments."""
+        return ZmqLink(state.name, way, send, self.inbound, self.nursery, state.counts, state.answering, closed)

@@ -9,15 +9,16 @@ from sotbus_zmq.endpoint import Endpoint
 
 @dataclass(frozen=True)
 class Settings:
-    """How this box's node listens and how it keeps its links.
+    """The settings for listening, heartbeats and reconnecting. Times are in seconds.
 
-    :param listen: ``tcp://ADDRESS:PORT`` of the listener, ADDRESS of this box, ``*`` for all; None: no listener at all.
+    :param listen: ``tcp://ADDRESS:PORT`` to listen on, with an address of this box or ``*`` for all; None for no
+        listener.
     :param key_file: the former name of ``[node] key_file``; sotbus passes either on as ``box.key_file``.
-    :param heartbeat_s: how long a peer may be silent before it is asked for a sign of life, in seconds.
-    :param dead_after_s: how long a peer may be silent before its connection is given up, in seconds.
-    :param reconnect_min_s: wait before the first dial after a connection was lost, in seconds; it doubles each time.
-    :param reconnect_max_s: the longest such wait.
-    :param good_after_s: a connection that lasted this long starts the waits over, in seconds.
+    :param heartbeat_s: ping a peer that has been silent for this long.
+    :param dead_after_s: disconnect a peer that has been silent for this long.
+    :param reconnect_min_s: the delay before redialling a lost connection; it doubles after each attempt.
+    :param reconnect_max_s: the maximum of that delay.
+    :param good_after_s: a connection that lasted this long resets the delay.
     """
 
     listen: str | None = None

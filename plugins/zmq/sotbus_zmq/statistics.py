@@ -12,14 +12,15 @@ SMOOTHING = 1 / 8
 
 @dataclass
 class Counts:
-    """One peer's counts since the transport was made.
+    """One peer's counters since the transport was created.
 
-    :param asked: requests that were sent to it; ``answered`` of them, ``unknown`` without an answer.
-    :param not_sent: requests that were never handed over, ``busy`` ones among them.
-    :param taken: requests of the peer that were handed on; ``refused`` of it because too much was under way.
-    :param late: answers that came after their deadline.
-    :param failures: lost connections and failed dials by kind.
-    :param round_trip_s: of the last ping, None before the first pong; ``smoothed_s`` is the running mean.
+    :param asked: requests sent to the peer. Of these, ``answered`` got an answer and ``unknown`` have an unknown
+        outcome.
+    :param not_sent: requests that were not sent, including the ``busy`` ones.
+    :param taken: the peer's requests that were handled; ``refused`` counts those rejected because of the limit.
+    :param late: answers that arrived after their deadline.
+    :param failures: lost connections and failed dials, by cause.
+    :param round_trip_s: the last ping's round trip, None before the first pong; ``smoothed_s`` is the running mean.
     """
 
     asked: int = 0
@@ -39,7 +40,7 @@ class Counts:
     smoothed_s: float | None = None
 
     def note_round_trip(self, seconds: float) -> None:
-        """A pong came, so long after its ping."""
+        """Record the time between a ping and its pong."""
         self.round_trip_s = seconds
         before = self.smoothed_s
         self.smoothed_s = seconds if before is None else before + SMOOTHING * (seconds - before)
@@ -47,14 +48,15 @@ class Counts:
 
 @dataclass(kw_only=True)
 class PeerStatistics(Counts):
-    """One peer as it is now, with its counts.
+    """A snapshot of one peer's state and counters.
 
-    :param state: ``up``; ``connecting``; ``waiting`` (for the next dial); ``down`` (it dials us, or nothing is served).
-    :param since_s: for how long it has been so.
-    :param why: why it is not up, or was lost last; ``""`` where nothing ever went wrong.
-    :param fault: what is wrong though the link may be up; ``""`` for nothing.
-    :param next_dial_s: seconds until the next dial, None where none is planned.
-    :param ways: ``dialled`` and ``accepted``: the connections that are up.
+    :param state: ``up``, ``connecting``, ``waiting`` (for the next dial) or ``down`` (the peer must dial this node, or
+        the transport is not running).
+    :param since_s: seconds spent in that state.
+    :param why: the reason for the last failure or disconnect; ``""`` if there was none.
+    :param fault: a problem that can exist while the link is up, or ``""``.
+    :param next_dial_s: seconds until the next dial; None if none is planned.
+    :param ways: the directions of the links that are up: ``dialled``, ``accepted`` or both.
     """
 
     name: str
@@ -71,11 +73,11 @@ class PeerStatistics(Counts):
 
 @dataclass(frozen=True)
 class TransportStatistics:
-    """A transport as it is now.
+    """A snapshot of a transport's state.
 
-    :param listening: where it listens, with the port that it got; None where it does not.
-    :param refused: connections that never became a link, by kind.
-    :param refused_keys: fingerprints of the last keys that are not on the list, and the IP address that each came from.
+    :param listening: the bound address with its actual port; None if not listening.
+    :param refused: counts of the connections that never became a link, by cause.
+    :param refused_keys: fingerprints of the most recent unknown keys, each with the IP address that it came from.
     """
 
     node: str

@@ -1,7 +1,7 @@
-"""The TCP sockets under a listener's connections, which libzmq keeps to itself: how one of them is ended.
+"""Closing one of a listener's TCP connections, which libzmq does not expose.
 
-A ROUTER has no call that ends one connection (zeromq/libzmq#2877), and its descriptors are not ours to close. Shutting
-a socket down from beside is what a peer could do too: libzmq sees the end and closes it.
+A ROUTER has no call that closes a single connection (zeromq/libzmq#2877), and its descriptors belong to libzmq. Calling
+shutdown() on a duplicate is safe: libzmq sees it as a disconnect by the peer, and closes the socket itself.
 """
 
 from __future__ import annotations
@@ -17,18 +17,18 @@ import trio
 import zmq
 
 MOST_NEWCOMERS = 4096
-"""New connections that are watched; in a flood the oldest are left to TCP's own keep-alive."""
+"""Maximum number of new connections to watch. In a flood, the oldest are left to TCP keep-alive."""
 
 
 class Tcp(NamedTuple):
-    """One socket: libzmq's descriptor, and the inode, which tells it from a later socket with that descriptor."""
+    """A TCP socket of libzmq: its descriptor, and its inode to detect that the descriptor has been reused."""
 
     fd: int
     inode: int
 
     @classmethod
     def under(cls, frame: zmq.Frame) -> Tcp | None:
-        """The socket that a message came over, or None where it has ended meanwhile."""
+        """Return the socket on which a message arrived, or None if it has closed meanwhile."""
         try:
             fd = int(frame.get(zmq.SRCFD))
             with _copy(fd) as copy:
@@ -40,7 +40,7 @@ class Tcp(NamedTuple):
 
     @classmethod
     def accepted(cls, fd: int, port: int) -> Tcp | None:
-        """The socket of a descriptor that a listener on a port accepted, or None where it has ended meanwhile."""
+        """Return the socket that the listener on ``port`` accepted as ``fd``, or None if it has closed meanwhile."""
         try:
             with _copy(fd) as copy:
                 return cls(fd, os.fstat(copy.fileno()).st_ino) if copy.getsockname()[1] == port else None
@@ -48,17 +48,17 @@ class Tcp(NamedTuple):
             return None
 
     def hang_up(self) -> None:
-        """Shut the socket down, if it is still open; the copied descriptor keeps it the same one meanwhile."""
+        """Shut the socket down if it is still open. Using a duplicate descriptor avoids a race with its reuse."""
         try:
             with _copy(self.fd) as copy:
                 if os.fstat(copy.fileno()).st_ino == self.inode:
                     copy.shutdown(sockets.SHUT_RDWR)
         except OSError:
-            pass  # it has ended
+            pass  # already closed
 
 
 def _copy(fd: int) -> sockets.socket:
-    """A socket object over a copy of a descriptor. *Errors*: OSError where it is not a TCP socket."""
+    """Return a socket object for a duplicate of ``fd``. *Errors*: OSError if it is not a TCP socket."""
     copy = os.dup(fd)
     try:
         if not stat.S_ISSOCK(os.fstat(copy).st_mode):
@@ -74,15 +74,15 @@ def _copy(fd: int) -> sockets.socket:
 
 
 def _without_zone(address: str) -> str:
-    """An address without the interface that a link-local one may name (RFC 4007)."""
+    """Strip the zone (``%eth0``) from a link-local address (RFC 4007)."""
     return address.partition("%")[0]
 
 
 class Newcomers:
-    """Accepted connections without a hello, which are ended after a time.
+    """A watchdog that closes accepted connections which do not send HELLO in time.
 
-    :param greeting_s: the time, in seconds.
-    :param greeted: whether a socket has a link.
+    :param greeting_s: the timeout, in seconds.
+    :param greeted: returns whether a socket has a link.
     """
 
     def __init__(self, greeting_s: float, greeted: Callable[[Tcp], bool]) -> None:
@@ -96,12 +96,12 @@ class Newcomers:
         return len(self._waiting)
 
     def note(self, tcp: Tcp) -> None:
-        """A connection was accepted."""
+        """Start the timeout of a newly accepted connection."""
         self._waiting.append((trio.current_time() + self._greeting_s, tcp))
         self._came.set()
 
     async def run(self) -> None:
-        """End those whose time is over, until cancelled."""
+        """Close the connections whose timeout expires, until cancelled."""
         while True:
             await self._came.wait()
             self._came = trio.Event()
@@ -109,7 +109,7 @@ class Newcomers:
                 deadline, tcp = self._waiting[0]
                 if deadline > trio.current_time():
                     await trio.sleep_until(deadline)
-                    continue  # in a flood another one is the oldest by now
+                    continue  # in a flood, this entry may have been evicted meanwhile
                 self._waiting.popleft()
                 if not self._greeted(tcp):
                     self.ended += 1

@@ -23,9 +23,9 @@ from sotbus_zmq import frames
 from sotbus_zmq.dialler import keep_dialled
 from sotbus_zmq.endpoint import Endpoint
 from sotbus_zmq.frames import Reason
-from sotbus_zmq.link import Link, Pending
+from sotbus_zmq.link import PendingRequest, ZmqLink
 from sotbus_zmq.listener import Listener, keep_listening
-from sotbus_zmq.peer_state import DOWN, PeerBook, PeerState
+from sotbus_zmq.peer_state import DOWN, PeerBook, ZmqPeer
 from sotbus_zmq.pump import end_context, new_context
 from sotbus_zmq.serving import Serving
 from sotbus_zmq.settings import Settings
@@ -45,24 +45,24 @@ REFUSED_KEPT = 8
 """How many of the last refused keys the statistics show."""
 
 MAX_IN_FLIGHT = 128
-"""Requests to one peer that may wait at a time."""
+"""Maximum number of pending requests to one peer."""
 
-NEW = "run 'sotbus keys new' to create one"
+NEW_KEY_HINT = "run 'sotbus keys new' to create one"
 
 
 class ZmqTransport:
-    """Links to a node's peers: it dials those with an address, and listens for the others if it is configured to.
+    """A node's links: it dials the peers that have an address and, if so configured, listens for the others.
 
-    Requests to a peer that dials this node use the peer's connection. Where both dial each other, both connections
-    stay, and requests use the older. Nothing is queued for a peer that is not connected.
+    Requests to a peer that dials this node use the peer's connection. If both dial each other, both connections stay,
+    and requests use the older. Nothing is queued for a peer that is not connected.
 
     :param own_name: this node, ``<user>.<host>``.
-    :param own_key: this node's key pair; None only where it has neither peers nor a listener.
-    :param peers: the allow-list: who may connect, who is dialled, and the name of each key.
-    :param max_in_flight: requests to one peer that may wait at a time; past that a request is busy.
+    :param own_key: this node's key pair; None only if it has neither peers nor a listener.
+    :param peers: the allow-list, which gives each peer's name, key and optional address.
+    :param max_in_flight: maximum number of pending requests to one peer; further ones raise :class:`BusyError`.
 
-    *Errors*: :class:`BadRequest` where the peers contradict each other or this node, and for a listener without a key
-    or without anybody on its list.
+    *Errors*: :class:`BadRequest` if peers conflict with each other or with this node, or for a listener without a key
+    or without peers.
     """
 
     def __init__(
@@ -93,21 +93,22 @@ class ZmqTransport:
 
     @classmethod
     def of(cls, box: BoxFacts) -> Self:
-        """The transport of a box, with its key file.
+        """Create the transport for a box, loading its key file.
 
-        *Errors*: :class:`BadRequest`, for the key file too.
+        *Errors*: :class:`BadRequest` for invalid peers or an unusable key file.
         """
         settings = box.settings if isinstance(box.settings, Settings) else Settings()
-        return cls(box.name, _key_of(box, settings), box.peers, settings)
+        return cls(box.name, _load_key(box, settings), box.peers, settings)
 
     def prepare(self, box: BoxFacts) -> Callable[[], None]:
-        """Validate the box's peers and its key file, read again; returns a function that applies them and cannot fail.
+        """Reload the key file and validate the box's peers. Return a function that applies both and cannot fail.
 
-        The other settings stay. It reads a file, so it may be called in a thread; the function is called in trio's.
+        Other settings are not reloaded. This method reads a file and may run in a worker thread; call the returned
+        function in trio's thread.
 
         *Errors*: :class:`BadRequest`.
         """
-        key = _key_of(box, self.settings)
+        key = _load_key(box, self.settings)
         valid = self._validate(box.peers, key or self._key)
         return lambda: self._adopt(valid, key)
 
@@ -120,20 +121,19 @@ class ZmqTransport:
         return tuple(state.peer for state in self._book)
 
     def reaches(self, node: str) -> bool:
-        """Whether that node is one of the peers. No I/O."""
+        """Return whether ``node`` is one of the peers. No I/O."""
         return self._book.find(node) is not None
 
     async def request(self, node: str, request: bytes, deadline_s: float) -> bytes:
-        """One request, one answer.
+        """Send a request to a peer and return its answer.
 
-        A request waits for a connection only where one is being made at this moment, for a second at most (see
-        ``GRACE_S``); otherwise there is one, or it fails at once.
+        Without a connection it fails at once, unless a dial is in progress: it then waits up to ``GRACE_S``.
 
         :param deadline_s: seconds from now.
 
-        *Errors*: :class:`NotSentError` where it was not handed to a link: unknown node, no connection and why, no time
-        left, too large; :class:`BusyError`, with the code ``busy``, past a bound, here or at the peer.
-        :class:`OutcomeUnknownError` once it was sent and no answer came in time, or the connection went down.
+        *Errors*: :class:`NotSentError` if it was not sent: unknown node, no connection, no time left, or too large.
+        :class:`BusyError` (code ``busy``) if too many requests are in progress, here or at the peer.
+        :class:`OutcomeUnknownError` if it was sent but no answer came in time, or the connection closed.
         *Cancellation*: the answer is dropped.
         """
         state = self._book.find(node)
@@ -149,14 +149,14 @@ class ZmqTransport:
                 state.in_flight -= 1
         except NotSentError:
             state.counts.not_sent += 1
-            await trio.lowlevel.cancel_shielded_checkpoint()  # one that tries again at once lets others run
+            await trio.lowlevel.cancel_shielded_checkpoint()  # let other tasks run if the caller retries in a loop
             raise
         except OutcomeUnknownError:
             state.counts.unknown += 1
             raise
 
-    async def _ask(self, state: PeerState, request: bytes, deadline: float, deadline_s: float) -> bytes:
-        """The answer. *Errors*: NotSentError, OutcomeUnknownError."""
+    async def _ask(self, state: ZmqPeer, request: bytes, deadline: float, deadline_s: float) -> bytes:
+        """Send a request and wait for its answer. *Errors*: NotSentError, OutcomeUnknownError."""
         if len(request) > frames.MAX_BODY_BYTES:
             raise NotSentError(
                 f"the request is too large for a link: {len(request)} bytes (limit: {frames.MAX_BODY_BYTES})"
@@ -179,8 +179,8 @@ class ZmqTransport:
             )
         return pending.answer
 
-    async def _send(self, state: PeerState, request: bytes, deadline: float) -> tuple[Link, Pending]:
-        """Hand a request to a link; to the other one, where the first has just ended. *Errors*: NotSentError."""
+    async def _send(self, state: ZmqPeer, request: bytes, deadline: float) -> tuple[ZmqLink, PendingRequest]:
+        """Send a request on the older link, or on the other if that has just closed. *Errors*: NotSentError."""
         while True:
             link = await state.link(deadline)
             try:
@@ -190,12 +190,12 @@ class ZmqTransport:
                     raise
 
     async def serve(self, inbound: Inbound) -> None:
-        """Keep the links, and hand what peers ask to ``inbound``, until cancelled. It may be called again after that.
+        """Maintain the links and pass the peers' requests to ``inbound``, until cancelled. It may then be called again.
 
-        *Errors*: :class:`SotbusError` where the listener's address cannot be had; :class:`BadRequest` for a listener
-        without a key or an allow-list.
-        *Cancellation*: peers get a BYE, requests that wait have an unknown outcome, answering is cancelled; it takes a
-        fraction of a second whatever the peers do.
+        *Errors*: :class:`SotbusError` if the listen address cannot be bound; :class:`BadRequest` for a listener without
+        a key or an allow-list.
+        *Cancellation*: peers get a BYE, pending requests have an unknown outcome, and request handlers are cancelled.
+        This takes a fraction of a second, whatever the peers do.
         """
         if self._serving is not None:
             raise RuntimeError(f"{self!r} is already serving")
@@ -208,7 +208,7 @@ class ZmqTransport:
             await end_context(context)
 
     async def _serve(self, context: zmq.Context[zmq.Socket[bytes]], inbound: Inbound) -> None:
-        """The sockets, and the tasks that own them."""
+        """Open the sockets and run the tasks that own them."""
         zap = Zap(context, lambda public: self._book.of_key(public) is not None, self._note_unknown_key)
         failure: SotbusError | None = None
         try:
@@ -220,7 +220,7 @@ class ZmqTransport:
                     where = self.settings.listen
                     listener = Listener(serving, Endpoint.to_listen(where), self._book.of_key) if where else None
                 except SotbusError as error:
-                    failure = error  # raised below, by itself and not as one of a group
+                    failure = error  # raised below, so that the nursery does not wrap it in a group
                 else:
                     self._begin(serving, zap, listener)
             if failure is not None:
@@ -238,8 +238,8 @@ class ZmqTransport:
         for state in self._book:
             self._start(state)
 
-    def _start(self, state: PeerState) -> None:
-        """Begin with a peer, if links are served at all."""
+    def _start(self, state: ZmqPeer) -> None:
+        """Start dialling a peer if it has an address and the transport is running."""
         serving = self._serving
         if serving is None:
             return
@@ -248,12 +248,12 @@ class ZmqTransport:
             scope = serving.dial_scopes[state.peer.public_key] = trio.CancelScope()
             serving.nursery.start_soon(self._dial, serving, state, scope)
 
-    async def _dial(self, serving: Serving, state: PeerState, scope: trio.CancelScope) -> None:
+    async def _dial(self, serving: Serving, state: ZmqPeer, scope: trio.CancelScope) -> None:
         with scope:
             await keep_dialled(serving, state)
 
-    def _end(self, state: PeerState, kind: str, why: str, bye: Reason) -> None:
-        """End a peer's links at once, and dial it no more."""
+    def _end(self, state: ZmqPeer, kind: str, why: str, bye: Reason) -> None:
+        """Close a peer's links at once and stop dialling it."""
         for link in state.links:
             link.close(kind, why, bye)
         if self._serving is not None:
@@ -263,22 +263,22 @@ class ZmqTransport:
             state.set_dialling(DOWN)
 
     def _adopt(self, valid: tuple[Peer, ...], key: KeyPair | None) -> None:
-        """Replace the list of peers, and the key where there is one.
+        """Replace the list of peers, and this node's key if one is given.
 
-        New peers are dialled, removed ones are disconnected at once, the others keep their connections. A new key ends
-        every connection, and all are made again. The list may be empty: a listener then refuses everybody.
+        New peers are dialled, removed ones are disconnected at once, and the others keep their connections. A new key
+        reconnects every peer. The list may be empty: a listener then refuses every connection.
         """
         gone, new = self._book.swap(valid)
         for state in gone:
             self._end(state, "removed", "it was removed from the peers file", Reason.REMOVED)
         if key is not None and (self._key is None or key.public != self._key.public or key.secret != self._key.secret):
             self._key = key
-            self._take_key(key, [state for state in self._book if state not in new])
+            self._switch_key(key, [state for state in self._book if state not in new])
         for state in new:
             self._start(state)
 
-    def _take_key(self, key: KeyPair, known: list[PeerState]) -> None:
-        """Begin again with everybody that was there before, under another key."""
+    def _switch_key(self, key: KeyPair, known: list[ZmqPeer]) -> None:
+        """Switch to a new key: restart the listener and reconnect the ``known`` peers."""
         serving = self._serving
         if serving is None:
             return
@@ -290,7 +290,7 @@ class ZmqTransport:
             self._start(state)
 
     def statistics(self) -> TransportStatistics:
-        """The links as they are now; called from trio."""
+        """Return a snapshot of the links. Call it in trio's thread."""
         now = trio.current_time()
         return TransportStatistics(
             node=self.name,
@@ -314,15 +314,15 @@ class ZmqTransport:
     def _validate(self, peers: Iterable[Peer], key: KeyPair | None) -> tuple[Peer, ...]:
         valid = self._book.validate(peers, key)
         if valid and key is None:
-            raise BadRequest("this node has peers but no key", hint=NEW)
+            raise BadRequest("this node has peers but no key", hint=NEW_KEY_HINT)
         return valid
 
     def _check_listener(self) -> None:
-        """Open a port only with a key and at least one trusted peer. *Errors*: BadRequest."""
+        """Check that a configured listener has a key and at least one trusted peer. *Errors*: BadRequest."""
         if self.settings.listen is None:
             return
         if self._key is None:
-            raise BadRequest(f"cannot listen on {self.settings.listen}: this node has no key", hint=NEW)
+            raise BadRequest(f"cannot listen on {self.settings.listen}: this node has no key", hint=NEW_KEY_HINT)
         if not len(self._book):
             raise BadRequest(
                 f"cannot listen on {self.settings.listen}: this node has no peers",
@@ -330,14 +330,14 @@ class ZmqTransport:
             )
 
 
-def _key_of(box: BoxFacts, settings: Settings) -> KeyPair | None:
-    """The key in the box's key file; None where it is missing and not needed. *Errors*: KeyFileError."""
+def _load_key(box: BoxFacts, settings: Settings) -> KeyPair | None:
+    """Load the box's key pair. Return None if the file is missing and no key is needed. *Errors*: KeyFileError."""
     needed = bool(box.peers or settings.listen)
     try:
         os.lstat(box.key_file)
     except FileNotFoundError:
         if not needed:
             return None
-    except OSError:  # not missing: loading it says what is wrong
+    except OSError:  # load_key_pair() reports the problem
         pass
     return load_key_pair(box.key_file)

@@ -1,7 +1,8 @@
-"""Who may connect: the handler that libzmq asks about each key (ZAP, ZeroMQ RFC 27), in the transport's own context.
+"""Authentication: the handler that libzmq asks whether a key may connect (ZAP, ZeroMQ RFC 27).
 
-A domain is set and enforced on the listener (zmq_setsockopt(3), ZMQ_ZAP_ENFORCE_DOMAIN), so that without this handler
-nobody gets in. The user id of a connection is its key, proved by the handshake; the peer's name is looked up by it.
+It runs in the transport's private context. The listener sets and enforces a domain (zmq_setsockopt(3),
+ZMQ_ZAP_ENFORCE_DOMAIN), so without this handler every connection is refused. A connection's user ID is set to its
+authenticated public key, by which the listener looks up the peer.
 """
 
 from __future__ import annotations
@@ -19,14 +20,14 @@ DOMAIN = b"sotbus"
 VERSION = b"1.0"
 
 _REQUEST_PARTS = 9
-"""Routing id, delimiter, version, request id, domain, address, identity, mechanism, and one credential: the key."""
+"""Parts of a ZAP request: routing ID, delimiter, version, request ID, domain, address, identity, mechanism, key."""
 
 
 class Zap:
-    """Answers libzmq's requests by the present list of keys.
+    """The ZAP handler, which checks each connecting key against the current allow-list.
 
-    :param allows: whether a public key, in Z85, is on the list now.
-    :param refused: called for each key that was not, ``""`` for what was no key, and the IP address that it came from.
+    :param allows: returns whether a public key, in Z85, is on the allow-list.
+    :param refused: called with each refused key (``""`` if the request had no valid key) and its IP address.
     """
 
     def __init__(
@@ -46,7 +47,7 @@ class Zap:
         self._socket.close()
 
     async def run(self) -> None:
-        """Answer until cancelled."""
+        """Answer libzmq's authentication requests until cancelled."""
         await self._pump.run()
 
     def _answer(self, parts: Parts) -> None:
@@ -63,11 +64,11 @@ class Zap:
         try:
             self._pump.send(asker, delimiter, VERSION, number, *status, b"")
         except zmq.ZMQError:
-            pass  # the connection that was asked about has ended
+            pass  # the connection in question has closed
 
 
 def _key(credentials: list[bytes]) -> str:
-    """The key of a CURVE client in Z85, or ``""``."""
+    """Return a CURVE client's key in Z85, or ``""`` if the credentials are not one key."""
     if len(credentials) != 1 or len(credentials[0]) != 32:
         return ""
     return z85.encode(credentials[0]).decode("ascii")

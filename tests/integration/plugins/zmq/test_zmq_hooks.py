@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from sotbus_zmq import hooks
 from sotbus_zmq.settings import Settings
-from sotbus_zmq.transport import ZmqTransport, _key_of
+from sotbus_zmq.transport import ZmqTransport, _load_key
 from support.zmq_ends import Node, reserved
 
 from sotbus.api import BoxFacts, Destination, LinkDelivery
@@ -102,7 +102,7 @@ def test_the_hooks_load_neither_zeromq_nor_trio() -> None:
 
 def test_a_key_file_that_cannot_be_looked_at_is_an_error_and_not_the_same_as_none(tmp_path: Path) -> None:
     box = BoxFacts("one", "bob", None, "/comm", key_file=str(tmp_path / "loop" / "one.key"))
-    assert _key_of(box, Settings()) is None
+    assert _load_key(box, Settings()) is None
     os.symlink("loop", tmp_path / "loop")
     with pytest.raises(SotbusError, match="key file"):
-        _key_of(box, Settings())
+        _load_key(box, Settings())

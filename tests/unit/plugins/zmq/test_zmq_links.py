@@ -19,9 +19,9 @@ import trio
 import zmq
 from sotbus_zmq import frames, peer_state
 from sotbus_zmq.endpoint import Endpoint
-from sotbus_zmq.frames import Kind, Reason
-from sotbus_zmq.link import Link
-from sotbus_zmq.peer_state import PeerState
+from sotbus_zmq.frames import FrameKind, Reason
+from sotbus_zmq.link import ZmqLink
+from sotbus_zmq.peer_state import ZmqPeer
 from sotbus_zmq.pump import Pump
 from sotbus_zmq.serving import Serving
 from sotbus_zmq.settings import Settings
@@ -69,7 +69,7 @@ async def dialled(transport: ZmqTransport) -> None:
     await eventually(lambda: transport.statistics().peers[0].failures)
 
 
-def has_come_to(number: int, link: Link, inbound: FakeInbound) -> bool:
+def has_come_to(number: int, link: ZmqLink, inbound: FakeInbound) -> bool:
     """Whether so many requests were heard, or the link has ended."""
     return len(inbound.requests) >= number or not link.up
 
@@ -286,8 +286,8 @@ async def test_a_plain_client_is_refused_and_others_are_served(near: Node, far: 
         with zmq.Context() as context, context.socket(zmq.DEALER) as plain:
             plain.linger = 0
             plain.connect(str(far.listens))
-            plain.send(frames.encode(Kind.HELLO))
-            plain.send(frames.encode(Kind.REQUEST, 1, b"let me in"))
+            plain.send(frames.encode(FrameKind.HELLO))
+            plain.send(frames.encode(FrameKind.REQUEST, 1, b"let me in"))
             # Both ends see that they do not fit; if the client is quicker, the listener sees only that it went.
             refusals = {"not a CURVE client", "broken off"}
             await eventually(lambda: refusals & server.statistics().refused.keys())
@@ -470,13 +470,13 @@ async def test_a_listener_that_comes_back_is_found_again(near: Node, far: Node) 
 
 
 async def test_a_clean_stop_of_the_peer_resets_the_delay_between_dials(near, far, monkeypatch):
-    waits, wait_to_dial = [], PeerState.wait_to_dial
+    waits, wait_to_dial = [], ZmqPeer.wait_to_dial
 
     async def noted(state, wait_s):
         waits.append(wait_s)
         await wait_to_dial(state, wait_s)
 
-    monkeypatch.setattr(PeerState, "wait_to_dial", noted)
+    monkeypatch.setattr(ZmqPeer, "wait_to_dial", noted)
     async with serving(near.to(far.peer())) as own:
         await eventually(lambda: PATIENT.reconnect_max_s in waits)
         async with serving(far.to(near.peer())):
@@ -569,7 +569,7 @@ async def test_a_request_that_the_first_of_two_links_does_not_take_goes_over_the
 
     async with trio.open_nursery() as nursery:
         for way, send in (("dialled", broken), ("accepted", sent.append)):
-            link = Link(
+            link = ZmqLink(
                 far.name,
                 way,
                 send,
@@ -581,13 +581,13 @@ async def test_a_request_that_the_first_of_two_links_does_not_take_goes_over_the
             )
             state.attach(link, inbound)
         link, pending = await transport._send(state, b"x", trio.current_time() + 5)
-        assert (link.way, sent) == ("accepted", [frames.encode(Kind.REQUEST, pending.number, b"x")])
+        assert (link.way, sent) == ("accepted", [frames.encode(FrameKind.REQUEST, pending.number, b"x")])
         link._send = broken
         with pytest.raises(NotSentError, match="is closed; nothing was sent"):
             await transport._send(state, b"x", trio.current_time() + 5)
 
 
-def ask_on_and_on(link: Link) -> None:
+def ask_on_and_on(link: ZmqLink) -> None:
     """Ask until it cannot be sent. Nothing of this process but libzmq's own thread runs meanwhile."""
     for _ in range(PATIENT_TRIES):
         link.ask(b"z")
@@ -616,9 +616,9 @@ async def test_what_a_peer_says_last_is_heard_though_its_end_is_seen_at_the_same
                 last.bind(str(far.listens))
                 await eventually(lambda socket=last: socket.poll(0))
                 route, _ = last.recv_multipart()
-                last.send_multipart([route, frames.encode(Kind.WELCOME)])
+                last.send_multipart([route, frames.encode(FrameKind.WELCOME)])
                 await until_up(own, far.name)
-                last.send_multipart([route, frames.encode(Kind.BYE, Reason.STOPPING)])
+                last.send_multipart([route, frames.encode(FrameKind.BYE, Reason.STOPPING)])
                 last.close(linger=1000)
                 time.sleep(0.2)  # keeps trio from running, so that it sees both at once
             await until_down(own, far.name)
@@ -631,15 +631,15 @@ async def test_what_a_dialler_says_last_is_heard_though_its_connection_takes_no_
     async with serving(listener) as own:
         with dealer(far, near) as last:
             last.linger = 1000
-            last.send(frames.encode(Kind.HELLO))
+            last.send(frames.encode(FrameKind.HELLO))
             await until_up(own, near.name)
             [link] = state.links
             pending = link.ask(b"x")
-            assert last.recv() == frames.encode(Kind.WELCOME)
-            assert last.recv() == frames.encode(Kind.REQUEST, pending.number, b"x")
-            last.send(frames.encode(Kind.PING, 1))  # whose answer is not taken any more, either
-            last.send(frames.encode(Kind.ANSWER, pending.number, b"y"))
-            last.send(frames.encode(Kind.BYE, Reason.STOPPING))
+            assert last.recv() == frames.encode(FrameKind.WELCOME)
+            assert last.recv() == frames.encode(FrameKind.REQUEST, pending.number, b"x")
+            last.send(frames.encode(FrameKind.PING, 1))  # whose answer is not taken any more, either
+            last.send(frames.encode(FrameKind.ANSWER, pending.number, b"y"))
+            last.send(frames.encode(FrameKind.BYE, Reason.STOPPING))
 
         with pytest.raises(NotSentError, match="is closed; nothing was sent"):
             ask_on_and_on(link)
@@ -662,14 +662,14 @@ async def test_a_connection_that_reads_nothing_is_hung_up(
     [state] = listener._book
     async with serving(listener) as own:
         with dealer(far, near, reads_ahead=1) as deaf:
-            deaf.send(frames.encode(Kind.HELLO))
+            deaf.send(frames.encode(FrameKind.HELLO))
             await until_up(own, near.name)
             [link] = state.links
             sent = 0
             with trio.fail_after(PATIENT_S):
                 while link.up:
                     sent += 1
-                    deaf.send(frames.encode(Kind.REQUEST, sent, bytes(1 << 16)), zmq.NOBLOCK)
+                    deaf.send(frames.encode(FrameKind.REQUEST, sent, bytes(1 << 16)), zmq.NOBLOCK)
                     await own.until(partial(has_come_to, sent, link))
                 assert link.kind == "not reading"
                 await hung_up.wait()
@@ -686,7 +686,7 @@ async def test_a_welcome_after_a_goodbye_makes_no_link(near: Node, far: Node) ->
             odd.bind(str(far.listens))
             await eventually(lambda: odd.poll(0))
             route, _ = odd.recv_multipart()
-            for frame in (frames.encode(Kind.BYE, Reason.STOPPING), frames.encode(Kind.WELCOME)):
+            for frame in (frames.encode(FrameKind.BYE, Reason.STOPPING), frames.encode(FrameKind.WELCOME)):
                 odd.send_multipart([route, frame])
             time.sleep(0.2)  # both are read in one go
             await eventually(lambda: client.statistics().peers[0].failures.get("bye"))
@@ -743,7 +743,7 @@ async def test_a_connection_that_ends_before_the_hello_fails_and_ends_nothing(
     made = Pump.send
 
     def send(pump: Pump, *parts: bytes) -> None:
-        if parts == (frames.encode(Kind.HELLO),) and broken:
+        if parts == (frames.encode(FrameKind.HELLO),) and broken:
             raise zmq.Again
         made(pump, *parts)
 

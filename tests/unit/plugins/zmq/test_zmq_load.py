@@ -15,7 +15,7 @@ import pytest
 import trio
 import zmq
 from sotbus_zmq import frames
-from sotbus_zmq.frames import Kind
+from sotbus_zmq.frames import FrameKind
 from sotbus_zmq.transport import ZmqTransport
 from support.hostile import dealer, random_message
 from support.zmq_ends import (
@@ -320,7 +320,7 @@ async def test_a_hostile_listener_harms_no_dialler(near: Node, far: Node) -> Non
                 while hostile.poll(0):
                     route = hostile.recv_multipart()[0]
                     if rng.random() < 0.7:
-                        hostile.send_multipart([route, frames.encode(Kind.WELCOME)])
+                        hostile.send_multipart([route, frames.encode(FrameKind.WELCOME)])
                     for _ in range(rng.randrange(6)):
                         hostile.send_multipart([route, *random_message(rng)])
                 assert await client.request(good.name, b"%d" % asked, PATIENT_S) == b"%d" % asked
@@ -334,9 +334,9 @@ async def test_a_frame_over_the_bound_is_not_taken_in(near: Node, far: Node) -> 
     server = far.to(near.peer())
     async with serving(server) as inbound:
         with dealer(far, near) as hostile:
-            hostile.send(frames.encode(Kind.HELLO))
+            hostile.send(frames.encode(FrameKind.HELLO))
             await until_up(inbound, near.name)
-            hostile.send(frames.encode(Kind.REQUEST, 1, bytes(frames.MAX_BODY_BYTES + 1000)))
+            hostile.send(frames.encode(FrameKind.REQUEST, 1, bytes(frames.MAX_BODY_BYTES + 1000)))
             await until_down(inbound, near.name)
         assert inbound.requests == []
         assert server.statistics().peers[0].malformed == 0  # libzmq has not let it through
@@ -348,10 +348,10 @@ async def test_what_a_peer_sent_before_it_heard_its_end_is_not_looked_at(near: N
         with dealer(far, near) as hostile:
             hostile.reconnect_ivl = 60000
             for _ in range(3):
-                hostile.send(frames.encode(Kind.HELLO))
+                hostile.send(frames.encode(FrameKind.HELLO))
                 for number in range(1, 30):
                     hostile.send(b"rubbish")
-                    hostile.send(frames.encode(Kind.REQUEST, number, b"x"))
+                    hostile.send(frames.encode(FrameKind.REQUEST, number, b"x"))
             with trio.fail_after(PATIENT_S):
                 await inbound.until(partial(changed_since, 1))
             await trio.sleep(0.2)

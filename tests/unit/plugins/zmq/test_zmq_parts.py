@@ -20,10 +20,10 @@ from hypothesis import strategies as st
 from sotbus_zmq import dialler, frames, monitor
 from sotbus_zmq.beats import EARLY, beat_together
 from sotbus_zmq.endpoint import Endpoint
-from sotbus_zmq.frames import Frame, Kind, MalformedError, OtherVersionError, Reason
-from sotbus_zmq.link import Answering, BusyError, Link
-from sotbus_zmq.monitor import Event
-from sotbus_zmq.peer_state import PeerBook, PeerState
+from sotbus_zmq.frames import FrameKind, LinkFrame, MalformedError, OtherVersionError, Reason
+from sotbus_zmq.link import Answering, BusyError, ZmqLink
+from sotbus_zmq.monitor import MonitorEvent
+from sotbus_zmq.peer_state import PeerBook, ZmqPeer
 from sotbus_zmq.pump import BATCH, Pump
 from sotbus_zmq.serving import Serving
 from sotbus_zmq.settings import Settings
@@ -42,19 +42,21 @@ from sotbus.testing import FakeInbound
 
 
 def test_a_frame_has_its_bytes_where_the_page_says() -> None:
-    assert frames.encode(Kind.REQUEST, 0x0102030405060708, b"body") == b"\x01\x03\x01\x02\x03\x04\x05\x06\x07\x08body"
-    assert [(kind.name, kind.value) for kind in Kind] == [
+    assert (
+        frames.encode(FrameKind.REQUEST, 0x0102030405060708, b"body") == b"\x01\x03\x01\x02\x03\x04\x05\x06\x07\x08body"
+    )
+    assert [(kind.name, kind.value) for kind in FrameKind] == [
         ("HELLO", 1), ("WELCOME", 2), ("REQUEST", 3), ("ANSWER", 4), ("REFUSED", 5), ("LOST", 6), ("PING", 7),
         ("PONG", 8), ("BYE", 9),
     ]  # fmt: skip
 
 
 @examples(deadline=None)
-@given(st.sampled_from(Kind), st.integers(0, 2**64 - 1), st.binary(max_size=100))
-def test_a_frame_is_read_as_it_was_written(kind: Kind, number: int, body: bytes) -> None:
+@given(st.sampled_from(FrameKind), st.integers(0, 2**64 - 1), st.binary(max_size=100))
+def test_a_frame_is_read_as_it_was_written(kind: FrameKind, number: int, body: bytes) -> None:
     if kind not in frames.BODIES:
         body = b""
-    assert frames.decode(frames.encode(kind, number, body)) == Frame(kind, number, body)
+    assert frames.decode(frames.encode(kind, number, body)) == LinkFrame(kind, number, body)
 
 
 @examples(deadline=None)
@@ -87,7 +89,9 @@ def test_what_is_no_frame_is_said(data: bytes, error: type[MalformedError]) -> N
 
 
 def test_a_goodbye_is_understood_in_any_version() -> None:
-    assert frames.decode(b"\x07\x09" + (4).to_bytes(8, "big") + b"more") == Frame(Kind.BYE, Reason.VERSION, b"more")
+    assert frames.decode(b"\x07\x09" + (4).to_bytes(8, "big") + b"more") == LinkFrame(
+        FrameKind.BYE, Reason.VERSION, b"more"
+    )
     assert "incompatible link protocol" in frames.reason_words(Reason.VERSION)
     assert frames.reason_words(99) == "unknown reason code 99"
     assert all(reason.words for reason in Reason)
@@ -103,7 +107,7 @@ class Dials:
         self.lasts = lasts
         self.at: list[float] = []
 
-    async def __call__(self, serving: Serving, state: PeerState):
+    async def __call__(self, serving: Serving, state: ZmqPeer):
         self.at.append(trio.current_time())
         if len(self.at) > len(self.lasts):
             await trio.sleep_forever()
@@ -118,7 +122,7 @@ async def test_a_peer_is_dialled_again_after_1_s_doubling_to_30_s_and_from_the_s
     dials = Dials([None, None, None, None, None, None, None, 59.0, 60.0, None])
     monkeypatch.setattr(dialler, "_dial", dials)
     serving = Serving(None, nursery, FakeInbound(), Settings(), KeyPair("", ""), 1, {})  # type: ignore[arg-type]
-    state = PeerState(Peer("bob", "far", "0" * 40, "peer", "tcp://far:1"), 1)
+    state = ZmqPeer(Peer("bob", "far", "0" * 40, "peer", "tcp://far:1"), 1)
     began = trio.current_time()
     with trio.move_on_after(1000):
         await dialler.keep_dialled(serving, state)
@@ -132,7 +136,7 @@ async def test_a_request_ends_the_wait_between_two_dials_once_a_second(
     dials = Dials([None] * 20)
     monkeypatch.setattr(dialler, "_dial", dials)
     serving = Serving(None, nursery, FakeInbound(), Settings(), KeyPair("", ""), 1, {})  # type: ignore[arg-type]
-    state = PeerState(Peer("bob", "far", "0" * 40, "peer", "tcp://far:1"), 1)
+    state = ZmqPeer(Peer("bob", "far", "0" * 40, "peer", "tcp://far:1"), 1)
     nursery.start_soon(dialler.keep_dialled, serving, state)
     await trio.sleep(40)  # the next dials are at 61, 91 and 121
     before = len(dials.at)
@@ -148,7 +152,7 @@ async def test_a_request_ends_the_wait_between_two_dials_once_a_second(
 
 async def test_what_a_peer_reports_after_a_failed_dial_can_be_sent_as_json() -> None:
     """``dataclasses.asdict`` breaks a Counter before Python 3.12."""
-    state = PeerState(Peer("bob", "far", "0" * 40, "peer", "tcp://far:1"), 1)
+    state = ZmqPeer(Peer("bob", "far", "0" * 40, "peer", "tcp://far:1"), 1)
     state.note(monitor.Failure("no address", "far has no address"))
     found = json.loads(json.dumps(asdict(state.statistics(trio.current_time()))))
     assert found["failures"] == {"no address": 1}
@@ -223,18 +227,18 @@ def test_a_setting_that_cannot_be_is_said(table: dict[str, object], said: str) -
 @pytest.mark.parametrize(
     ("event", "connected", "kind"),
     [
-        (Event(zmq.EVENT_CLOSED, 17), False, "nobody listens"),
-        (Event(zmq.EVENT_CLOSED, 17), True, None),
-        (Event(zmq.EVENT_CONNECTED, 17), False, None),
-        (Event(zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL, 11), True, "no answer"),
-        (Event(zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL, 32), True, "wrong server key"),
-        (Event(zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL, 104), True, "wrong server key"),
-        (Event(zmq.EVENT_HANDSHAKE_FAILED_AUTH, 400), True, "not on its list"),
-        (Event(zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL, 0x11000002), True, "not a CURVE link"),
-        (Event(zmq.EVENT_DISCONNECTED, 17), True, "closed"),
+        (MonitorEvent(zmq.EVENT_CLOSED, 17), False, "nobody listens"),
+        (MonitorEvent(zmq.EVENT_CLOSED, 17), True, None),
+        (MonitorEvent(zmq.EVENT_CONNECTED, 17), False, None),
+        (MonitorEvent(zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL, 11), True, "no answer"),
+        (MonitorEvent(zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL, 32), True, "wrong server key"),
+        (MonitorEvent(zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL, 104), True, "wrong server key"),
+        (MonitorEvent(zmq.EVENT_HANDSHAKE_FAILED_AUTH, 400), True, "not on its list"),
+        (MonitorEvent(zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL, 0x11000002), True, "not a CURVE link"),
+        (MonitorEvent(zmq.EVENT_DISCONNECTED, 17), True, "closed"),
     ],
 )
-def test_a_dials_failure_has_a_kind(event: Event, connected: bool, kind: str | None) -> None:
+def test_a_dials_failure_has_a_kind(event: MonitorEvent, connected: bool, kind: str | None) -> None:
     failure = monitor.dial_failure(event, connected=connected)
     assert (failure.kind if failure else None) == kind
 
@@ -368,7 +372,7 @@ class Wire:
     """What a link sends, and how the connection takes it."""
 
     def __init__(self) -> None:
-        self.sent: list[Frame] = []
+        self.sent: list[LinkFrame] = []
         self.error: zmq.ZMQError | None = None
 
     def __call__(self, data: bytes) -> None:
@@ -399,22 +403,22 @@ def inbound() -> FakeInbound:
 
 
 @pytest.fixture
-async def link(wire: Wire, ended: Ended, inbound: FakeInbound, nursery: trio.Nursery) -> Link:
-    def note(link: Link) -> None:
+async def link(wire: Wire, ended: Ended, inbound: FakeInbound, nursery: trio.Nursery) -> ZmqLink:
+    def note(link: ZmqLink) -> None:
         ended.append((link.kind, link.bye))
 
-    return Link("bob.far", "dialled", wire, inbound, nursery, Counts(), Answering(2), note)
+    return ZmqLink("bob.far", "dialled", wire, inbound, nursery, Counts(), Answering(2), note)
 
 
 async def test_a_link_asks_for_signs_of_life_and_hears_them(
-    autojump_clock: trio.testing.MockClock, link: Link, wire: Wire, nursery: trio.Nursery
+    autojump_clock: trio.testing.MockClock, link: ZmqLink, wire: Wire, nursery: trio.Nursery
 ) -> None:
     nursery.start_soon(link.beat, 2.0, 6.0)
     for _ in range(10):
         await trio.sleep(2.0)
         await trio.testing.wait_all_tasks_blocked()
         await trio.sleep(0.5)
-        link.receive(frames.encode(Kind.PONG, wire.sent[-1].number))
+        link.receive(frames.encode(FrameKind.PONG, wire.sent[-1].number))
     assert wire.kinds() == ["PING"] * 10
     assert link.up
     assert link._counts.round_trip_s == pytest.approx(0.5, abs=0.01)
@@ -423,12 +427,12 @@ async def test_a_link_asks_for_signs_of_life_and_hears_them(
 
 
 async def test_a_peer_that_is_heard_is_asked_only_now_and_then_for_the_round_trip(
-    autojump_clock: trio.testing.MockClock, link: Link, wire: Wire, nursery: trio.Nursery
+    autojump_clock: trio.testing.MockClock, link: ZmqLink, wire: Wire, nursery: trio.Nursery
 ) -> None:
     nursery.start_soon(link.beat, 2.0, 6.0)
     for _ in range(41):
         await trio.sleep(1.0)
-        link.receive(frames.encode(Kind.PONG, 999))
+        link.receive(frames.encode(FrameKind.PONG, 999))
     assert wire.kinds() == ["PING"] * 4
     assert link.up
 
@@ -436,19 +440,19 @@ async def test_a_peer_that_is_heard_is_asked_only_now_and_then_for_the_round_tri
 async def test_of_two_ends_one_asks_at_a_time(
     autojump_clock: trio.testing.MockClock, inbound: FakeInbound, nursery: trio.Nursery
 ) -> None:
-    ends: list[Link] = []
+    ends: list[ZmqLink] = []
     pings: list[int] = []
 
     def to(other: int) -> Callable[[bytes], None]:
         def send(data: bytes) -> None:
-            if frames.decode(data).kind is Kind.PING:
+            if frames.decode(data).kind is FrameKind.PING:
                 pings.append(other)
             ends[other].receive(data)
 
         return send
 
     ends.extend(
-        Link("p", "dialled", to(other), inbound, nursery, Counts(), Answering(2), lambda _: None) for other in (1, 0)
+        ZmqLink("p", "dialled", to(other), inbound, nursery, Counts(), Answering(2), lambda _: None) for other in (1, 0)
     )
     for end in ends:
         nursery.start_soon(end.beat, 2.0, 6.0)
@@ -460,15 +464,15 @@ async def test_of_two_ends_one_asks_at_a_time(
 async def test_a_listener_exchanges_the_heartbeats_of_all_its_links_at_the_same_moments(
     autojump_clock: trio.testing.MockClock, inbound: FakeInbound, nursery: trio.Nursery
 ) -> None:
-    ends: list[Link] = []
+    ends: list[ZmqLink] = []
     moments: set[float] = set()
 
-    def end_to(other: int) -> Link:
+    def end_to(other: int) -> ZmqLink:
         def send(data: bytes) -> None:
             moments.add(trio.current_time())
             ends[other].receive(data)
 
-        return Link("p", "", send, inbound, nursery, Counts(), Answering(2), lambda _: None)
+        return ZmqLink("p", "", send, inbound, nursery, Counts(), Answering(2), lambda _: None)
 
     for number in range(0, 20, 2):
         ends.extend([end_to(number + 1), end_to(number)])
@@ -484,11 +488,11 @@ async def test_a_listener_exchanges_the_heartbeats_of_all_its_links_at_the_same_
 
 @pytest.mark.parametrize("stopped_s", [0.0, 3600.0])
 async def test_a_listener_gives_up_a_silent_peer_at_its_own_bound(
-    autojump_clock: trio.testing.MockClock, link: Link, ended: Ended, nursery: trio.Nursery, stopped_s: float
+    autojump_clock: trio.testing.MockClock, link: ZmqLink, ended: Ended, nursery: trio.Nursery, stopped_s: float
 ) -> None:
     nursery.start_soon(beat_together, lambda: [link] * link.up, 2.0, 6.0)
     await trio.sleep(0.4)
-    link.receive(frames.encode(Kind.PING, 1))
+    link.receive(frames.encode(FrameKind.PING, 1))
     autojump_clock.jump(stopped_s)
     began = trio.current_time()
     await link.ended.wait()
@@ -497,7 +501,7 @@ async def test_a_listener_gives_up_a_silent_peer_at_its_own_bound(
 
 
 async def test_a_silent_peer_is_given_up_after_the_bound(
-    autojump_clock: trio.testing.MockClock, link: Link, wire: Wire, ended: Ended
+    autojump_clock: trio.testing.MockClock, link: ZmqLink, wire: Wire, ended: Ended
 ) -> None:
     pending = link.ask(b"x")
     began = trio.current_time()
@@ -508,11 +512,11 @@ async def test_a_silent_peer_is_given_up_after_the_bound(
     assert isinstance(pending.error, OutcomeUnknownError)
 
 
-async def test_any_frame_is_a_sign_of_life(autojump_clock: trio.testing.MockClock, link: Link) -> None:
+async def test_any_frame_is_a_sign_of_life(autojump_clock: trio.testing.MockClock, link: ZmqLink) -> None:
     async def talk() -> None:
         for _ in range(5):
             await trio.sleep(5.0)
-            link.receive(frames.encode(Kind.PING, 1))
+            link.receive(frames.encode(FrameKind.PING, 1))
 
     began = trio.current_time()
     async with trio.open_nursery() as nursery:
@@ -522,7 +526,7 @@ async def test_any_frame_is_a_sign_of_life(autojump_clock: trio.testing.MockCloc
 
 
 async def test_time_that_this_process_did_not_run_is_not_the_peers_silence(
-    mock_clock: trio.testing.MockClock, link: Link, wire: Wire, nursery: trio.Nursery
+    mock_clock: trio.testing.MockClock, link: ZmqLink, wire: Wire, nursery: trio.Nursery
 ) -> None:
     nursery.start_soon(link.beat, 2.0, 6.0)
     await trio.testing.wait_all_tasks_blocked()
@@ -542,7 +546,7 @@ async def test_time_that_this_process_did_not_run_is_not_the_peers_silence(
 
 @pytest.mark.parametrize(("error", "raised"), [(zmq.Again(), BusyError), (zmq.ZMQError(113), NotSentError)])
 async def test_what_the_connection_does_not_take_was_not_sent(
-    link: Link, wire: Wire, error: zmq.ZMQError, raised: type[NotSentError]
+    link: ZmqLink, wire: Wire, error: zmq.ZMQError, raised: type[NotSentError]
 ) -> None:
     wire.error = error
     with pytest.raises(raised, match="nothing was sent") as caught:
@@ -553,9 +557,9 @@ async def test_what_the_connection_does_not_take_was_not_sent(
     assert link._counts.asked == 0
 
 
-async def test_a_peer_that_does_not_read_its_answers_is_given_up(link: Link, wire: Wire, ended: Ended) -> None:
+async def test_a_peer_that_does_not_read_its_answers_is_given_up(link: ZmqLink, wire: Wire, ended: Ended) -> None:
     wire.error = zmq.Again()
-    link.receive(frames.encode(Kind.PING, 1))
+    link.receive(frames.encode(FrameKind.PING, 1))
     assert ended == [("not reading", Reason.SILENT)]
 
 
@@ -579,31 +583,31 @@ async def test_what_a_bounded_reading_leaves_is_the_readers() -> None:
 
 MALFORMED = {
     "no frame": b"rubbish",
-    "a hello": frames.encode(Kind.HELLO),
-    "a welcome": frames.encode(Kind.WELCOME),
-    "an answer to nothing": frames.encode(Kind.ANSWER, 7, b"x"),
-    "a refusal of nothing": frames.encode(Kind.REFUSED, 1),
-    "another version": b"\x02" + frames.encode(Kind.PING)[1:],
+    "a hello": frames.encode(FrameKind.HELLO),
+    "a welcome": frames.encode(FrameKind.WELCOME),
+    "an answer to nothing": frames.encode(FrameKind.ANSWER, 7, b"x"),
+    "a refusal of nothing": frames.encode(FrameKind.REFUSED, 1),
+    "another version": b"\x02" + frames.encode(FrameKind.PING)[1:],
 }
 
 
 @pytest.mark.parametrize("what", MALFORMED)
-async def test_what_a_peer_may_not_send_ends_the_link_and_is_counted(link: Link, ended: Ended, what: str) -> None:
+async def test_what_a_peer_may_not_send_ends_the_link_and_is_counted(link: ZmqLink, ended: Ended, what: str) -> None:
     link.receive(MALFORMED[what])
     assert ended == [("malformed", Reason.MALFORMED)]
     assert link._counts.malformed == 1
 
 
-async def test_a_late_answer_is_dropped_and_counted(link: Link, ended: Ended) -> None:
+async def test_a_late_answer_is_dropped_and_counted(link: ZmqLink, ended: Ended) -> None:
     pending = link.ask(b"x")
     link.forget(pending)
-    link.receive(frames.encode(Kind.ANSWER, pending.number, b"late"))
+    link.receive(frames.encode(FrameKind.ANSWER, pending.number, b"late"))
     assert pending.answer is None
     assert (link._counts.late, link._counts.answered, ended) == (1, 0, [])
 
 
-async def test_a_goodbye_ends_the_link_with_the_peers_reason(link: Link, ended: Ended) -> None:
-    link.receive(frames.encode(Kind.BYE, Reason.REMOVED))
+async def test_a_goodbye_ends_the_link_with_the_peers_reason(link: ZmqLink, ended: Ended) -> None:
+    link.receive(frames.encode(FrameKind.BYE, Reason.REMOVED))
     assert ended == [("bye", None)]
     assert link.why == "it disconnected: this node's key was removed from its peers file"
     link.close("again", "once more")
@@ -611,7 +615,7 @@ async def test_a_goodbye_ends_the_link_with_the_peers_reason(link: Link, ended: 
 
 
 async def test_an_answer_that_is_ready_after_the_end_goes_nowhere(
-    link: Link, wire: Wire, inbound: FakeInbound, nursery: trio.Nursery
+    link: ZmqLink, wire: Wire, inbound: FakeInbound, nursery: trio.Nursery
 ) -> None:
     late = trio.Event()
 
@@ -620,7 +624,7 @@ async def test_an_answer_that_is_ready_after_the_end_goes_nowhere(
         return request
 
     inbound._answer = answer
-    link.receive(frames.encode(Kind.REQUEST, 1, b"x"))
+    link.receive(frames.encode(FrameKind.REQUEST, 1, b"x"))
     await trio.testing.wait_all_tasks_blocked()
     link.close("closed", "it closed the connection")
     late.set()
