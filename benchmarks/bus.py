@@ -22,7 +22,7 @@ from benchmarks.place import client
 from benchmarks.recipient import recipient
 from sotbus.bus.bus import open_bus_over
 from sotbus.bus.mail import follow
-from sotbus.bus.workers import Sender
+from sotbus.bus.workers import HandleSender
 from sotbus.comm.client import Client
 from sotbus.comm.own_mail import Mailbox
 from sotbus.comm.sending import Outbox
@@ -81,7 +81,7 @@ async def _kept_beside_one_each(program: Callable[[], Client], pid: int, to: str
     worker = Worker(trio.CapacityLimiter(1), DISK_S, DISK_S)
     met = True
     async with open_bus_over(program) as bus:
-        sender = Sender(program(), bus.handle)
+        sender = HandleSender(program(), bus.handle)
 
         def send() -> None:
             _, alone = sender.send(to, TEXT)

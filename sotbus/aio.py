@@ -31,7 +31,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 WAKE_S = 1.0
-"""How often a waiting call wakes the loop. ipykernel 7 notices "interrupt kernel" only when the loop wakes."""
+"""Seconds between wake-ups of the loop during a call. ipykernel 7 notices "interrupt kernel" only on a wake-up."""
 
 
 def open_bus(
@@ -92,7 +92,7 @@ class Bus:
         await self.aclose()
 
     async def aclose(self) -> None:
-        """Close the bus, after any send that has begun. Other tasks' waits end."""
+        """Close the bus once any send in progress has finished. Other tasks' waiting calls end."""
         if self._opened is not None:
             self._portal.stop()
             await asyncio.to_thread(self._portal.thread.join)
@@ -113,13 +113,13 @@ class Bus:
     list = _awaitable(native.Bus.list)
 
     async def ask(self, address: str, text: str, wait_s: float = math.inf) -> Message | None:
-        """Send a message and return the first reply, or None after ``wait_s`` seconds: :meth:`sotbus.Bus.ask`."""
+        """Send a message and return the first reply, or None after ``wait_s`` seconds. See :meth:`sotbus.Bus.ask`."""
         reply = await self._call(partial(self._bus.ask, address, text, wait_s))
         return None if reply is None else self._own(reply)
 
     @asynccontextmanager
     async def poll(self, wait_s: float = 0) -> AsyncIterator[Sequence[Message]]:
-        """The new messages, which are marked as read if the block ends normally: :meth:`sotbus.Bus.poll`."""
+        """Yield the new messages, and mark them as read if the block ends normally. See :meth:`sotbus.Bus.poll`."""
         await self._call(partial(self._bus._wait_for_mail, wait_s))
         async with self._polling:
             messages, confirm = await self._call(self._bus._unread)
@@ -127,7 +127,7 @@ class Bus:
             await self._call(confirm, confirms=True)
 
     def messages(self, wait_s: float = math.inf) -> Mail:
-        """Iterate over new mail until none comes for ``wait_s`` seconds: :meth:`sotbus.Bus.messages`."""
+        """Iterate over new mail until none arrives for ``wait_s`` seconds. See :meth:`sotbus.Bus.messages`."""
         if self._opened and self._portal.stopped:
             raise BadRequest(native.CLOSED)
         return Mail(self, Handoff(self._bus, wait_s))
@@ -154,7 +154,7 @@ class Bus:
 
 
 class Monitor:
-    """Observes this box's node without joining it, as ``sotbus top`` does (docs/top.md). It holds nothing open.
+    """A read-only view of this box's node, as used by ``sotbus top`` (docs/top.md). It keeps no connection open.
 
     The parameters are those of :func:`open_bus`.
 
@@ -166,15 +166,15 @@ class Monitor:
         self._node: NodeClient | None = None
 
     async def overview(self) -> Overview:
-        """The sessions and services of this node and its peers, the links, and recent failures."""
+        """Return the sessions and services of this node and its peers, the links, and recent failures."""
         return await self._call(NodeClient.overview)
 
     async def history(self, address: str) -> list[PastMessage]:
-        """The latest messages to and from a local session of the overview, oldest first. None is marked as read."""
+        """Return the latest messages to and from a local session, oldest first, without marking any as read."""
         return (await self._call(lambda node: node.call(HistoryRequest(address)))).messages
 
     async def _call(self, work: Callable[[NodeClient], T]) -> T:
-        """Not in the loop's executor, which would keep a program from exiting while the node hangs."""
+        """Run ``work`` in a daemon thread. The loop's executor would block the program's exit while the node hangs."""
         done: Future[T] = Future()
 
         def run() -> None:

@@ -82,7 +82,7 @@ class Bus:
         self.close()
 
     def close(self) -> None:
-        """Close the bus, after any send that has begun. Other threads' waits end."""
+        """Close the bus once any send in progress has finished. Other threads' waiting calls end."""
         self._portal.stop()
         self._portal.thread.join()
 
@@ -96,13 +96,13 @@ class Bus:
     list = _blocking(native.Bus.list)
 
     def ask(self, address: str, text: str, wait_s: float = math.inf) -> Message | None:
-        """Send a message and return the first reply, or None after ``wait_s`` seconds: :meth:`sotbus.Bus.ask`."""
+        """Send a message and return the first reply, or None after ``wait_s`` seconds. See :meth:`sotbus.Bus.ask`."""
         reply = self._call(partial(self._bus.ask, address, text, wait_s))
         return None if reply is None else self._own(reply)
 
     @contextmanager
     def poll(self, wait_s: float = 0) -> Iterator[Sequence[Message]]:
-        """The new messages, which are marked as read if the block ends normally: :meth:`sotbus.Bus.poll`."""
+        """Yield the new messages, and mark them as read if the block ends normally. See :meth:`sotbus.Bus.poll`."""
         self._call(partial(self._bus._wait_for_mail, wait_s))
         with self._polling:
             messages, confirm = self._call(self._bus._unread)
@@ -110,7 +110,7 @@ class Bus:
             self._call(confirm, confirms=True)
 
     def messages(self, wait_s: float = math.inf) -> Mail:
-        """Iterate over new mail until none comes for ``wait_s`` seconds: :meth:`sotbus.Bus.messages`."""
+        """Iterate over new mail until none arrives for ``wait_s`` seconds. See :meth:`sotbus.Bus.messages`."""
         if self._portal.stopped:
             raise BadRequest(native.CLOSED)
         return Mail(self, Handoff(self._bus, wait_s))

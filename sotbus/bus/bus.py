@@ -24,7 +24,7 @@ import trio
 from sotbus.bus.mail import Mail
 from sotbus.bus.program import client_maker
 from sotbus.bus.values import Agent, Message, MessageReceipt, Recipient, Replies, Sent, agent_of, message_of
-from sotbus.bus.workers import Reader, Sender, keep_live, mark_shown
+from sotbus.bus.workers import HandleSender, MailboxReader, keep_live, mark_shown
 from sotbus.client.kept import KeptConnections, ReplyWaits
 from sotbus.comm import addresses, own_daemon
 from sotbus.comm.own_mail import Mailboxes, mailboxes, merged
@@ -50,10 +50,10 @@ if TYPE_CHECKING:
     Agents = list[Agent]
 
 TOUCH_EVERY_S = 5.0
-"""Least time between two stamps of ``last_seen``: each writes the whole registry, and keeps a handle live for 600 s."""
+"""Minimum seconds between updates of ``last_seen``. Each rewrites the registry and keeps the handle live for 600 s."""
 
 HEARTBEAT_S = 120.0
-"""How often an idle bus stamps its handle: well within the 600 s for which a stamp keeps it live."""
+"""Seconds between an idle bus's updates of ``last_seen``: well within the 600 s after which a handle goes stale."""
 
 NOT_TRIO = "sotbus.open_bus needs trio; use sotbus.aio.open_bus with asyncio, or sotbus.sync.open_bus without either"
 
@@ -95,7 +95,7 @@ def open_bus(
 async def open_bus_over(
     make: Callable[[], Client], *, join: str | None = None, expertise: Sequence[str] = ()
 ) -> AsyncIterator[Bus]:
-    """:func:`open_bus` with a custom client factory.
+    """Open a bus like :func:`open_bus`, but with a custom client factory.
 
     :param make: creates a client of the session for each thread; called in a worker thread.
     :param join: the handle to join as.
@@ -111,7 +111,7 @@ async def open_bus_over(
         raise FolderError(f"the comm folder {folder.root} cannot be read: {error.strerror or error}") from error
     entering_s = settings.lock_wait_s + settings.touch_wait_s
     queue_s = 0.0
-    if join is not None:  # it may queue behind other joins, which is no hung mount
+    if join is not None:  # allow for queueing behind other joins, so that it is not reported as a hung mount
         queue_s = await run_in_thread(partial(sending.registry.lock.extra_wait_s, membership.QUEUE_S), alone)
     worker = Worker(limiter, entering_s + DISK_S, entering_s + queue_s + settings.mount_wait_s)
     handle = await worker.run(partial(_enter, sending, join, expertise))
@@ -131,7 +131,7 @@ async def open_bus_over(
 
 
 def _check_trio() -> None:
-    """*Errors*: RuntimeError outside of a trio task."""
+    """Raise RuntimeError if called outside a trio task."""
     try:
         trio.lowlevel.current_task()
     except RuntimeError:
@@ -139,7 +139,7 @@ def _check_trio() -> None:
 
 
 def _check_texts(**texts: object) -> None:
-    """*Errors*: TypeError for an argument that is no str, before anything is done."""
+    """Raise TypeError if any argument is not a str."""
     for name, value in texts.items():
         if not isinstance(value, str):
             raise TypeError(f"{name} is {type(value).__name__}; expected str; nothing was sent")
@@ -153,7 +153,7 @@ def _check_wait(wait_s: float) -> None:
 
 
 def _request(to: str, text: str, id: str | None, key: str | None, expires_s: float | None, quiet: bool) -> SendRequest:
-    """*Errors*: TypeError, ValueError."""
+    """Validate the arguments of :meth:`Bus.send` and build its request. *Errors*: TypeError, ValueError."""
     _check_texts(to=to, text=text, id="" if id is None else id, key="" if key is None else key)
     if not isinstance(quiet, bool):
         raise TypeError(f"quiet is {type(quiet).__name__}; expected bool; nothing was sent")
@@ -165,7 +165,7 @@ def _request(to: str, text: str, id: str | None, key: str | None, expires_s: flo
 
 
 def _enter(client: Client, join: str | None, expertise: Sequence[str]) -> str:
-    """In a thread: the folder, the handle, the first stamp."""
+    """Prepare the comm folder, then join or find the session's handle, mark it live and return it. Blocking."""
     client.ensure()
     if join is not None:
         asked = partial(own_daemon.held_by_row, client)
@@ -194,7 +194,7 @@ class Bus(Replies):
     ) -> None:
         settings = sending.settings
         self.handle = handle
-        self._sender = Sender(sending, handle)
+        self._sender = HandleSender(sending, handle)
         self._boxes = boxes if isinstance(boxes, Mailboxes) else Mailboxes(boxes)
         self._reading = boxes[0].client
         self._keep_live_once = partial(keep_live, keeping, handle)
@@ -253,7 +253,7 @@ class Bus(Replies):
             self._used.set()
 
     async def _file(self, to: str, text: str, *, broadcast: bool = False) -> Sent:
-        """File one line: in the folder where this process may, else by the node."""
+        """Append a message to a handle's inbox: directly if this process may, otherwise through the node."""
         found = self._sender.recent(to, text, broadcast=broadcast)
         if found is None:
             found = await self._send_worker.run(partial(self._sender.send, to, text, broadcast=broadcast))
@@ -287,7 +287,7 @@ class Bus(Replies):
         reply = message_of(line.encode(), "") if line else None
         if reply is None:
             return None
-        # After an error it stays unread. The shield keeps a reply from being marked and then not returned.
+        # If marking fails, the reply stays unread. The shield ensures that a marked reply is also returned.
         with suppress(SotbusError), trio.CancelScope(shield=True):
             await self._read_worker.run(partial(mark_shown, self._boxes, reply))
         return replace(reply, bus=self)
@@ -316,14 +316,14 @@ class Bus(Replies):
         await self._kept.call(AckRequest([message.id], note))
 
     async def receipt(self, message_id: str) -> MessageReceipt:
-        """The state of a message that this session has sent or received. *Errors*: NeedsNode; Refused."""
+        """Return the state of a message that this session has sent or received. *Errors*: NeedsNode; Refused."""
         self._check_open()
         found = await self._kept.call(MessageRequest(message_id))
         facts = tuple((fact.state, fact.at, fact.by) for fact in found.facts)
         return MessageReceipt(found.id, found.state, found.address, facts)
 
     async def recipients(self, *, status: str = "", name: str = "") -> tuple[Recipient, ...]:
-        """The recipients of this node, and of the peers that answered; live ones first.
+        """Return the recipients of this node and of the peers that answered, live ones first.
 
         :param status: only those that are ``live``, ``busy``, ``parked`` or ``idle``.
         :param name: only those whose name, handle, label or ID contains this text, in any case.
@@ -333,10 +333,10 @@ class Bus(Replies):
         self._check_open()
         _check_texts(status=status, name=name)
         listed = await self._read_worker.run(lambda: self._node.recipients("", status, name))
-        return tuple(Recipient(one.kind, one.address, one.live, one.label) for one in listed)
+        return tuple(Recipient(row.kind, row.address, row.live, row.label) for row in listed)
 
     async def resolve(self, address: str) -> Recipient:
-        """The recipient that an address or ``@handle`` names; nothing is sent.
+        """Return the recipient that an address or ``@handle`` names, without sending anything.
 
         *Errors*: NeedsNode; Refused if no recipient matches, or several do (see its ``candidates``).
         """
@@ -368,7 +368,7 @@ class Bus(Replies):
 
     @asynccontextmanager
     async def poll(self, wait_s: float = 0) -> AsyncIterator[Sequence[Message]]:
-        """An async context manager that yields the new messages, oldest first.
+        """Yield the new messages, oldest first: ``async with bus.poll() as messages``.
 
         :param wait_s: how long to wait for a message if there is none.
 
@@ -389,15 +389,15 @@ class Bus(Replies):
         self._check_open()
         if wait_s != 0:
             with closing(self.messages(wait_s)) as mail:
-                await anext(mail, None)  # it stays unread
+                await anext(mail, None)  # only waits: the message stays unread
 
     async def _unread(self) -> tuple[Sequence[Message], Callable[[], Awaitable[None]]]:
-        """The new messages, and a function that marks them as read."""
+        """Return the new messages, and a function that marks them as read."""
         self._used.set()
         readers, run = self._readers(), self._read_worker.run
         read = [await run(reader.read) for reader in readers]
         found = list(merged((messages for _, messages in read), lambda message: message.raw))
-        if self._boxes.missing:  # the state folder may be back
+        if self._boxes.missing:  # the state folder was unavailable; check whether it is back
             self._boxes.missing = (await run(partial(mailboxes, self._reading, self.handle))).missing
             self._boxes.check(self._reading.notify, has_mail=bool(found))
 
@@ -428,11 +428,11 @@ class Bus(Replies):
         self._mail.add(mail)
         return mail
 
-    def _readers(self) -> list[Reader]:
-        return [Reader(box, self.handle if at == 0 else None) for at, box in enumerate(self._boxes)]
+    def _readers(self) -> list[MailboxReader]:
+        return [MailboxReader(box, self.handle if at == 0 else None) for at, box in enumerate(self._boxes)]
 
     async def list(self, *, status: str = "", name: str = "") -> Agents:
-        """All registry entries, including this handle's; live ones first, otherwise in registry order.
+        """Return all registry entries, including this handle's: live ones first, otherwise in registry order.
 
         :param status: only those that are ``live`` or ``stale``.
         :param name: only those whose handle or project contains this text, in any case.
@@ -464,14 +464,14 @@ class Bus(Replies):
             mail.close()
 
     async def _last_touch(self) -> None:
-        """Stamp the handle once more, so that a program that sends one message is seen too."""
+        """Update ``last_seen`` on closing if the bus was just used, so that a short-lived program counts as live."""
         if self._used.is_set():
             self._used = trio.Event()
-            with suppress(MountHung):  # the stamp is best effort
+            with suppress(MountHung):  # best effort
                 await self._keep_worker.run(self._keep_live_once)
 
     async def _keep_live(self, scope: trio.CancelScope) -> None:
-        """Stamp the handle after each use, and every ``HEARTBEAT_S``. A system task: no exception may leave it."""
+        """Update ``last_seen`` after each use and every ``HEARTBEAT_S``. As a system task, it must never raise."""
         with scope:
             while True:
                 with trio.move_on_after(HEARTBEAT_S):

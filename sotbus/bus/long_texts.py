@@ -1,4 +1,4 @@
-"""References to the rest of a text that was cut to fit an agent's output, for ``poll`` and the MCP tools."""
+"""References to the remainder of a message that was truncated for an agent, used by ``poll`` and the MCP tools."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ if TYPE_CHECKING:
     from sotbus.comm.client import Client
 
 MAX_FIELD = 400
-"""Characters in each field beside the text, so that a line from another program always leaves room for some text."""
+"""Maximum characters in each field other than the text, so that oversized fields cannot crowd out the text."""
 
 REST = re.compile(r"([0-9a-f]{16})\.([0-9]{1,12})")
 """The form of a reference: the message's fingerprint, and an offset in characters."""
 
 
 def fingerprint(message: Message) -> str:
-    """Identify a message; mail to a handle has no ID."""
+    """Return a short hash that identifies a message, since mail to a handle has no ID."""
     fields = [message.ts, message.sender, message.id or message.text]
     return hashlib.sha256(json.dumps(fields).encode()).hexdigest()[:16]
 

@@ -18,17 +18,17 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from sotbus.bus.values import Message, Replies
-    from sotbus.bus.workers import Reader
+    from sotbus.bus.workers import MailboxReader
     from sotbus.comm.client import Client
     from sotbus.comm.own_mail import Mailbox
 
 T = TypeVar("T")
 
 IDLE_S = 1.0
-"""How often :func:`follow` calls ``idle`` while no mail comes."""
+"""Seconds between :func:`follow`'s calls of ``idle`` while no mail arrives."""
 
 BUSY_PAUSE_S = 0.2
-"""Pause before reading an inbox again whose lock was held past its bound; a release makes no event to wait for."""
+"""Seconds before retrying an inbox whose lock timed out. Releasing a lock raises no event that could be awaited."""
 
 
 class Mail:
@@ -37,7 +37,7 @@ class Mail:
     def __init__(
         self,
         bus: Replies,
-        readers: Sequence[Reader],
+        readers: Sequence[MailboxReader],
         worker: Worker,
         watch: MailWatch,
         used: Callable[[], None],
@@ -57,12 +57,12 @@ class Mail:
         deadline, first = trio.current_time() + self._wait_s, self._readers[0]
         while not self._watch.closed:
             try:
-                await self._worker.run(self._step)  # once even if no time is left
+                await self._worker.run(self._step)  # read at least once, even if the time is up
             except InboxBusy:
                 with trio.move_on_at(deadline):
                     await read_when_free(self._worker, first.client, first.key, self._step)
             if ready := [[reader] for reader in self._readers if reader.queue]:
-                reader = next(merged(ready, lambda one: one.queue[0].message.raw))
+                reader = next(merged(ready, lambda reader: reader.queue[0].message.raw))
                 reader.shown = reader.queue.popleft()
                 self._used()
                 return replace(reader.shown.message, bus=self._bus)
@@ -83,12 +83,12 @@ class Mail:
             reader.step()
 
     def close(self) -> None:
-        """End the iteration; the message that is being handled will come again."""
+        """End the iteration; an unconfirmed message will be returned again."""
         self._watch.close()
 
 
 async def worker_of(client: Client) -> Worker:
-    """The worker that reads the mailbox. *Errors*: OSError."""
+    """Create a worker for reading a client's mailboxes. *Errors*: OSError."""
     grace_s = client.settings.inbox_read_wait_s + DISK_S
     return Worker(await limiter_of(client.folder.root), grace_s, reads=True)
 
@@ -101,13 +101,13 @@ async def follow(
     idle: Callable[[], None] = lambda: None,
     worker: Worker | None = None,
 ) -> None:
-    """Hand each stored line of these mailboxes to ``show`` as it is filed; never returns.
+    """Call ``show`` with each stored line that arrives in these mailboxes, until cancelled. No cursor moves.
 
-    :param unread: begin with the lines after the cursor; else with those that are filed from now on.
-    :param idle: called about every second while nothing comes.
-    :param worker: reads the mailbox; a new one by default.
+    :param unread: start with the unread lines, rather than with the next one to arrive.
+    :param idle: called about once a second while nothing arrives.
+    :param worker: reads the mailboxes; a new one by default.
 
-    *Errors*: SotbusError where the inbox cannot be read; whatever ``show`` and ``idle`` raise.
+    *Errors*: SotbusError if an inbox cannot be read; whatever ``show`` and ``idle`` raise.
     *Cancellation*: leaves nothing behind.
     """
     worker = worker or await worker_of(boxes[0].client)
@@ -120,7 +120,9 @@ async def follow(
             if pause.cancelled_caught:
                 idle()
                 continue
-            new = [await read_when_free(worker, one.client, one.handle, one.lines) for one in followers]
+            new = [
+                await read_when_free(worker, follower.client, follower.handle, follower.lines) for follower in followers
+            ]
             for line in merged_lines(new):
                 show(line)
     finally:
@@ -128,7 +130,7 @@ async def follow(
 
 
 async def read_when_free(worker: Worker, client: Client, handle: str, read: Callable[[], T]) -> T:
-    """What ``read`` returns in its thread; tried again for as long as the inbox is being written."""
+    """Run ``read`` in the worker and return its result, retrying for as long as a writer holds the inbox's lock."""
     is_noted = False
     while True:
         try:

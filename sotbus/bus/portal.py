@@ -1,4 +1,4 @@
-"""Runs a bus in a trio thread of its own, for :mod:`sotbus.sync` and :mod:`sotbus.aio`."""
+"""A background trio thread that runs the bus for :mod:`sotbus.sync` and :mod:`sotbus.aio`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ T = TypeVar("T")
 
 
 class Portal:
-    """A trio run that takes work from other threads. ``stack`` is unwound after the last piece has ended."""
+    """A trio thread that accepts work from other threads. ``stack`` is unwound after all work has ended."""
 
     def __init__(self) -> None:
         self.stack = AsyncExitStack()
@@ -94,7 +94,7 @@ class Portal:
             finish()
 
     def soon(self, function: Callable[[], object]) -> None:
-        """Call a function in the trio thread, unless that has ended."""
+        """Schedule a function in the trio thread, unless that thread has ended."""
         with suppress(trio.RunFinishedError):
             self._token.run_sync_soon(function)
 
@@ -105,7 +105,7 @@ class Portal:
 
 
 class Handoff:
-    """Passes mail to another thread, whose wait may be cancelled just as a message is returned.
+    """A mail iterator for another thread, which may be interrupted just as a message is returned to it.
 
     That thread sets ``received`` once it has the message. Until then, the same message is returned again.
     """

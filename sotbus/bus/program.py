@@ -1,6 +1,6 @@
-"""A program's client of the comm folder: by the session that it runs in, or under a name of its own.
+"""The comm folder client of a Python program, which acts as the session that it runs in or under its own name.
 
-A program that takes a name is a session of its own: the terminal or the agent that started it keeps its handle.
+A named program is a separate session: the terminal or agent that started it keeps its own handle.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ if TYPE_CHECKING:
 
 
 class ProgramSession(Session):
-    """The session of a program under a name of its own: its process is this one, and nobody handed it anything.
+    """The session of a named program. It belongs to this process, and inherits no identity from the environment.
 
-    Its self file is kept by name, so that a program that is started again finds its handle; the slot in its registry
-    entry is the process's, so that two programs with one name are distinguished.
+    Its self file is keyed by the name, so a restarted program finds its handle again. The slot in its registry entry
+    includes the process, so two running programs with the same name can be told apart.
     """
 
     __slots__ = ()
@@ -47,7 +47,7 @@ class ProgramSession(Session):
 
 
 class ProgramClient(Client):
-    """A :class:`Client` that acts under a name of its own, or in a project that is named.
+    """A :class:`Client` that can act under its own name, or for a given project.
 
     :param name: the handle, or None for the session's own.
     :param project: a folder in the project to act for, or None for the working directory's.
@@ -73,7 +73,7 @@ class ProgramClient(Client):
 
 
 def self_leaf(host: str, name: str) -> str:
-    """The self file of a program's name. It has no ``__``, which sot-comm reads as the start of a row ID."""
+    """Return the name of a program's self file. It avoids ``__``, which sot-comm reads as the start of a row ID."""
     return f"{host}.program.{name}".replace("_", "%") + ".txt"
 
 
@@ -85,11 +85,11 @@ def client_maker(
     project: str | None,
     notify: Callable[[str], None],
 ) -> Callable[[], Client]:
-    """What makes clients of one session that can each be another thread's.
+    """Return a factory of clients for one session, so that each thread can have its own.
 
-    The file system is read when a client is made, in the caller's thread; the arguments are checked here.
+    The name is checked here. The file system is read only by the factory, in the thread that calls it.
 
-    *Errors*: BadHandle; of the clients' making: ConfigError, FolderError, PluginError.
+    *Errors*: BadHandle. The factory raises ConfigError, FolderError and PluginError.
     """
     if name is not None:
         handles.check(name)

@@ -1,6 +1,6 @@
-"""What a bus does in its worker threads, all of it synchronous: send, read, follow an inbox, stay live.
+"""The blocking work of a bus, run in its worker threads: sending, reading, following an inbox and staying live.
 
-Each object has a client of its own, which no other thread uses meanwhile.
+Each object has its own client, which only one thread uses at a time.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ if TYPE_CHECKING:
     from sotbus.comm.sending import Alone
 
 
-class Sender:
-    """Files lines for one handle. The sender is verified again when the registry has changed."""
+class HandleSender:
+    """A sender of messages from one handle. It checks that it still owns the handle whenever the registry changes."""
 
     def __init__(self, client: Client, handle: str) -> None:
         self.client = client
@@ -47,13 +47,13 @@ class Sender:
         self._asked_at = 0.0
 
     def send(self, to: str, text: str, *, broadcast: bool = False) -> tuple[Sent, Alone | None]:
-        """File one line, where this process may; see :meth:`Outbox.file_here`. *Errors*: also :class:`NotJoined`."""
+        """Append a message if this process may; see :meth:`Outbox.file_here`. *Errors*: also :class:`NotJoined`."""
         outbox = self._verified()
         now = self._clock()
-        self.client.clock = lambda: now  # the line and the result have the same time
+        self.client.clock = lambda: now  # give the stored line and the result the same timestamp
         try:
             alone = outbox.file_here(to, text, broadcast=broadcast)
-        except OSError as error:  # before the append, which has errors of its own
+        except OSError as error:  # raised before the append, which converts its own errors
             raise FilingFailed(f"the append failed: {error.strerror or error}") from error
         if alone is not None:
             if time.monotonic() >= self._asked_at + RECENT_S:
@@ -62,9 +62,9 @@ class Sender:
         return Sent(to, message.stamp(now)), alone
 
     def recent(self, to: str, text: str, *, broadcast: bool = False) -> tuple[Sent, Alone | None] | None:
-        """The result of :meth:`send`, where it was within ``RECENT_S`` that a daemon files for this recipient.
+        """Return what :meth:`send` would, if it found within ``RECENT_S`` that a daemon must file for this recipient.
 
-        Reads no file, so that it needs no thread.
+        Return None otherwise. This reads no file, so it needs no worker thread.
         """
         alone = self._for_node.get((to, broadcast))
         if alone is None or time.monotonic() >= self._asked_at + RECENT_S:
@@ -73,32 +73,32 @@ class Sender:
         return Sent(to, message.stamp(self._clock())), alone
 
     def hand_over(self, to: str, text: str, alone: Alone, *, broadcast: bool = False) -> None:
-        """Have a daemon file one line, over a connection of its own; see :meth:`Outbox.hand_over`."""
+        """Ask a daemon to file a message, over a new connection; see :meth:`Outbox.hand_over`."""
         self._verified().hand_over(to, text, alone, broadcast=broadcast)
 
     def others(self, text: str) -> list[str]:
-        """Every other handle, for a broadcast of a text that can be sent. *Errors*: as :meth:`send`'s."""
+        """Validate a broadcast's text and return every other handle. *Errors*: as :meth:`send`."""
         message.check_text(text, self.client.settings.max_text_bytes)
         return [to for to in self._verified().agents if to != self.handle]
 
     def _verified(self) -> Outbox:
-        """*Errors*: :class:`NotJoined`."""
+        """Return the outbox, rebuilt if the registry has changed. *Errors*: :class:`NotJoined`."""
         if self._registry.changed() or self._outbox is None:
             self._outbox = None
             outbox = Outbox(self.client)
-            check_same(outbox.sender.handle, self.handle)
+            check_same_handle(outbox.sender.handle, self.handle)
             self._outbox = outbox
         return self._outbox
 
 
-def check_same(now: str, handle: str) -> None:
-    """*Errors*: :class:`NotJoined` where the session has another handle by now."""
+def check_same_handle(now: str, handle: str) -> None:
+    """Raise :class:`NotJoined` if the session's current handle, ``now``, is no longer ``handle``."""
     if now != handle:
         raise NotJoined(f"this session's handle changed from @{handle} to @{now}", hint="open the bus again")
 
 
 def keep_live(client: Client, handle: str) -> None:
-    """Stamp ``last_seen`` of a handle that is still this session's: best effort, silent, within ``touch_wait_s``."""
+    """Update a handle's ``last_seen`` if it is still this session's. Wait at most ``touch_wait_s``; ignore errors."""
     try:
         agents = client.registry.agents()
         if client.identity(agents).handle == handle:
@@ -108,18 +108,19 @@ def keep_live(client: Client, handle: str) -> None:
 
 
 class Part(NamedTuple):
-    """A message, and the part of a snapshot that moves the cursor past it."""
+    """A message, and the slice of the mailbox's snapshot that advances the cursor past it."""
 
     message: Message
     seen: Snapshot
 
 
-class Reader:
-    """Reads one mailbox by its cursor: all that is new for a poll, message by message for an iterator.
+class MailboxReader:
+    """A reader of one mailbox's new messages: all at once for a poll, or one at a time for an iterator.
 
-    ``queue`` has what was read and not handed out yet; ``shown`` was handed out, and the cursor is still before it.
+    ``queue`` holds the messages that were read but not yet returned. ``shown`` was returned but is not yet marked as
+    read.
 
-    :param owner: the session's handle, where each read is to check that it still is.
+    :param owner: if given, each read checks that this is still the session's handle.
     """
 
     def __init__(self, mailbox: Mailbox, owner: str | None = None) -> None:
@@ -130,10 +131,10 @@ class Reader:
         self.queue: deque[Part] = deque()
         self.shown: Part | None = None
         self._registry = RegistryFile(mailbox.client)
-        self._read_whole: Signature | None = None  # of the file, when the last step had read all of it
+        self._read_whole: Signature | None = None  # the file's signature when a step last read it to the end
 
     def read(self) -> tuple[Snapshot, list[Message]]:
-        """What is new. *Errors*: NotJoined, InboxBusy, SotbusError; the cursor does not move."""
+        """Return the unread snapshot and its messages; the cursor stays. *Errors*: NotJoined, InboxBusy, SotbusError."""
         self._check_owner()
         seen = self._mailbox.read(self.client.notify)
         return seen, [shown for line in seen.lines if (shown := _message_in(seen, line, self.key)) is not None]
@@ -143,13 +144,13 @@ class Reader:
         reading.advance(self.client, self.key, seen)
 
     def confirm(self) -> None:
-        """Move the cursor past what was shown. *Errors*: as :meth:`advance`."""
+        """Mark the message in ``shown`` as read. *Errors*: as :meth:`advance`."""
         if self.shown is not None:
             self.advance(self.shown.seen)
             self.shown = None
 
     def step(self) -> None:
-        """Move the cursor past what was shown, and fill an empty queue with what is new.
+        """Mark the message in ``shown`` as read, and refill the queue from the mailbox if it is empty.
 
         *Errors*: as :meth:`read` and :meth:`advance`; the next step begins where this one failed.
         """
@@ -164,18 +165,18 @@ class Reader:
         seen = self._mailbox.read(self.client.notify)
         self.queue = deque(parts(seen, self.key, again=True))
         if not self.queue:
-            self.advance(seen)  # lines that nobody is ever shown
+            self.advance(seen)  # skip lines that hold no displayable message
         self._read_whole = now if now is not None and now.size == seen.end else None
 
     def _check_owner(self) -> None:
-        """*Errors*: NotJoined where the handle is no longer this session's."""
+        """Raise NotJoined if ``owner`` is no longer this session's handle."""
         if self.owner is not None and self._registry.changed():
             try:
                 agents: dict[str, Any] = self.client.registry.agents()
             except RegistryUnreadable:
                 agents = {}
             try:
-                check_same(self.client.identity(agents).handle, self.owner)
+                check_same_handle(self.client.identity(agents).handle, self.owner)
             except SotbusError:
                 self._registry.forget()
                 raise
@@ -184,7 +185,7 @@ class Reader:
 def _is_absent(path: str) -> bool:
     try:
         return not is_there(path)
-    except OSError:  # a read reports it
+    except OSError:  # let the read report the error
         return False
 
 
@@ -194,9 +195,9 @@ def _message_in(seen: Snapshot, line: bytes, handle: str) -> Message | None:
 
 
 def parts(seen: Snapshot, handle: str, *, again: bool = False) -> Iterator[Part]:
-    """A snapshot's messages, one by one. Lines that are not shown go with the message before them, or the first.
+    """Split a snapshot into one part per message. A hidden line joins the preceding message's part, or the first.
 
-    :param again: include the replies that ``ask`` has shown.
+    :param again: include the replies that ``ask`` has already returned.
     """
     shown: Message | None = None
     group: list[bytes] = []
@@ -232,7 +233,7 @@ def mark_shown(boxes: Iterable[Mailbox], reply: Message) -> Mailbox | None:
 
 
 def pass_over(client: Client, line: str, child: str = "") -> None:
-    """Keep a poll from showing a reply again. The cursor passes it unless unread mail precedes it.
+    """Mark a reply that ``ask`` has shown, so that a poll skips it. Advance the cursor unless unread mail precedes it.
 
     *Errors*: SotbusError.
     """
@@ -247,9 +248,9 @@ def pass_over(client: Client, line: str, child: str = "") -> None:
 
 
 class Follower:
-    """Reads an inbox from a position of its own, kept in memory: the cursor on disk is neither used nor moved.
+    """A reader of an inbox that keeps its position in memory, and never moves the cursor on disk.
 
-    :param unread: begin at the cursor, and not after what is there at the first call.
+    :param unread: start at the cursor, rather than at the end of the inbox as of the first call.
     :param is_ours: see :class:`Mailbox`.
     """
 
@@ -264,10 +265,10 @@ class Follower:
         self._hint: Hint | None = None
 
     def lines(self) -> list[bytes]:
-        """The lines that are new since the last call, as they are stored, without their newlines.
+        """Return the stored lines that are new since the last call, without their newlines.
 
-        *Errors*: :class:`InboxBusy` where the lock is held past its bound; :class:`SotbusError`. The next call reads
-        the same lines again.
+        *Errors*: :class:`InboxBusy` if the lock times out; :class:`SotbusError`. The next call then reads the same
+        lines.
         """
         if not self._is_ours():
             return []

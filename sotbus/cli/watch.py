@@ -15,7 +15,7 @@ import trio
 
 from sotbus.bus.bus import HEARTBEAT_S
 from sotbus.bus.mail import IDLE_S, follow, read_when_free, worker_of
-from sotbus.bus.workers import Reader, keep_live, parts
+from sotbus.bus.workers import MailboxReader, keep_live, parts
 from sotbus.cli import messages, output
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
@@ -115,7 +115,7 @@ async def wait_for_mail(boxes: Sequence[Mailbox], wait_s: float = math.inf) -> l
         longest_s = max(settings.inbox_read_wait_s, settings.touch_wait_s)
         limiter = await limiter_of(client.folder.root)
         worker = Worker(limiter, longest_s + DISK_S, longest_s + settings.mount_wait_s)
-        readers = [Reader(box, handle if box is boxes[0] else None) for box in boxes]
+        readers = [MailboxReader(box, handle if box is boxes[0] else None) for box in boxes]
         watch = MailWatch(boxes, worker)
         try:
             while True:

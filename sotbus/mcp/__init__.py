@@ -1,1 +1,1 @@
-"""Mail as tools for agents that speak the Model Context Protocol: the same sends and errors as on the command line."""
+"""The Model Context Protocol server, which offers agents the command line's messaging, with the same errors."""

@@ -23,20 +23,20 @@ if TYPE_CHECKING:
     from sotbus.comm.client import Client
 
 MAX_MESSAGES, MAX_CHARACTERS = 50, 30_000
-"""Limits of one result, counted after escaping. Agents' programs pass on no more than about 50,000 characters."""
+"""Limits of one result, counted after escaping. Harnesses pass on at most about 50,000 characters of a result."""
 
 EMPTY_PAGE = {"messages": [], "more": False}
 
 
 def escaped(result: object) -> str:
-    """A result as JSON in which no text can end the frame that an agent's program puts around it."""
+    """Serialise a result as JSON, escaped so that message text cannot close the tags that a harness puts around it."""
     text = json.dumps(result, ensure_ascii=False)
-    unsafe = {ord(one): json.dumps(one)[1:-1] for one in set(text) if message.shown(one) != one}
+    unsafe = {ord(char): json.dumps(char)[1:-1] for char in set(text) if message.shown(char) != char}
     return text.translate(unsafe).replace("<", "\\u003c")
 
 
 def read(client: Client, child: str = "") -> tuple[dict[str, Any], list[Callable[[], None]]]:
-    """The next new messages, and what moves the cursors past them.
+    """Return the next page of unread messages, and the callbacks that mark them as read.
 
     :param child: a subagent of this session, whose mail is read instead.
 
@@ -45,7 +45,7 @@ def read(client: Client, child: str = "") -> tuple[dict[str, Any], list[Callable
     boxes = child_mailboxes(client, child) if child else own_mailboxes(client, adopt=True)
     new = zip(boxes, boxes.read(client.notify), strict=True)
     each = [[(box, part) for part in parts(seen, box.key)] for box, seen in new]
-    several = list(merged(each, lambda one: one[1].message.raw))
+    several = list(merged(each, lambda pair: pair[1].message.raw))
     found: list[dict[str, Any]] = []
     last: dict[str, Callable[[], None]] = {}
     for box, part in several[:MAX_MESSAGES]:
@@ -61,28 +61,31 @@ def read(client: Client, child: str = "") -> tuple[dict[str, Any], list[Callable
 
 
 def read_rest(client: Client, rest: str) -> dict[str, Any]:
-    """The next part of a text that was cut. No cursor moves. *Errors*: BadRequest, NotFound, SotbusError."""
+    """Return the next part of a truncated message. No cursor moves. *Errors*: BadRequest, NotFound, SotbusError."""
     found, start = long_texts.find_rest(client, rest)
     return {**EMPTY_PAGE, "messages": [_fitted(client, found, EMPTY_PAGE, start)]}
 
 
 def with_reply(client: Client, sent: dict[str, Any], line: str) -> dict[str, Any]:
-    """The result of ``ask``. :param line: the reply as the node returned it, which omits a very long text."""
+    """Build the result of ``ask`` from the result of its send and the reply.
+
+    :param line: the reply from the node. That omits a very long text, so the mailbox's copy is preferred.
+    """
     result = {**sent, "reply": None}
     if reply := message_of(line.encode(), ""):
         result["reply"] = _fitted(client, long_texts.find(client, long_texts.fingerprint(reply)) or reply, result)
     return result
 
 
-def _fitted(client: Client, one: Message, result: object, start: int = 0) -> dict[str, Any]:
-    """A message as data, with as much of its text from ``start`` on as can be added to ``result``."""
+def _fitted(client: Client, mail: Message, result: object, start: int = 0) -> dict[str, Any]:
+    """Convert a message to a dict, with as much of its text from ``start`` on as still fits into ``result``."""
     room = MAX_CHARACTERS - len(escaped(result))
-    data = as_data(one, message.stamp(client.clock()), Nicknames(client).of)
+    data = as_data(mail, message.stamp(client.clock()), Nicknames(client).of)
     data = {name: value[: long_texts.MAX_FIELD] if isinstance(value, str) else value for name, value in data.items()}
-    data["text"] = text = one.text[start:]
+    data["text"] = text = mail.text[start:]
     if len(text) <= room and len(escaped(data)) <= room:
         return data
-    fingerprint = long_texts.fingerprint(one)
+    fingerprint = long_texts.fingerprint(mail)
 
     def cut(length: int) -> dict[str, Any]:
         note = f"{len(text) - length} more characters; call inbox with this 'rest' to read them"

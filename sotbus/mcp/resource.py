@@ -1,4 +1,4 @@
-"""New mail as a resource: a client that shows such things can say that mail waits. It calls no agent."""
+"""The unread count as an MCP resource, so that a client can show that mail is waiting. It wakes no agent."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ RESOURCE_NOT_FOUND = -32002
 """The error code up to protocol version 2025-11-25; later versions use "invalid params"."""
 
 AGAIN_S = 5.0
-"""When a watch that failed begins again, in seconds: the session may not have joined yet."""
+"""Seconds before retrying a failed mailbox watch; the session may not have joined yet."""
 
 
 class MailResource:
-    """How many messages are unread.
+    """The handlers of the ``sotbus://inbox`` resource, which holds the number of unread messages.
 
-    :param nursery: where the mailboxes are watched, once anybody wants to hear of them.
+    :param nursery: runs the mailbox watch, which starts with the first subscription.
     """
 
     def __init__(self, nursery: trio.Nursery, open_client: Callable[[], Client]) -> None:
@@ -44,14 +44,14 @@ class MailResource:
         self._nursery = nursery
         self._bus = InMemorySubscriptionBus()
         self._listen = ListenHandler(self._bus)
-        self._subscriber: Updated | None = None  # standard input has one client
+        self._subscriber: Updated | None = None  # a stdio server has only one client
         self._is_watched = False
         self._thread = trio.CapacityLimiter(1)
 
     async def list(self, _context: object, _params: object) -> types.ListResourcesResult:
         says = "The number of your unread messages. Read them with the 'inbox' tool."
-        one = types.Resource(uri=URI, name="unread mail", description=says, mime_type="application/json")
-        return types.ListResourcesResult(resources=[one])
+        resource = types.Resource(uri=URI, name="unread mail", description=says, mime_type="application/json")
+        return types.ListResourcesResult(resources=[resource])
 
     async def templates(self, _context: object, _params: object) -> types.ListResourceTemplatesResult:
         return types.ListResourceTemplatesResult(resource_templates=[])
@@ -59,7 +59,7 @@ class MailResource:
     async def read(
         self, context: ServerRequestContext[Any, Any], params: types.ReadResourceRequestParams
     ) -> types.ReadResourceResult:
-        """The number of unread messages; the cursor stays."""
+        """Return the number of unread messages, without marking any as read."""
         _check_uri(context, params.uri)
         try:
             count = await trio.to_thread.run_sync(lambda: _unread(self._open_client()), limiter=self._thread)
@@ -73,7 +73,7 @@ class MailResource:
     async def subscribe(
         self, context: ServerRequestContext[Any, Any], params: types.SubscribeRequestParams
     ) -> types.EmptyResult:
-        """As of the protocol up to 2025-11-25."""
+        """Subscribe to updates, in protocol versions up to 2025-11-25."""
         _check_uri(context, params.uri)
         self._subscriber = context.session.send_resource_updated
         self._watch()
@@ -89,23 +89,23 @@ class MailResource:
     async def listen(
         self, context: ServerRequestContext[Any, Any], params: types.SubscriptionsListenRequestParams
     ) -> types.SubscriptionsListenResult:
-        """The same, as of 2026-07-28."""
+        """Subscribe to updates, in protocol version 2026-07-28 and later."""
         self._watch()
         return await self._listen(context, params)
 
     def _watch(self) -> None:
         if not self._is_watched:
             self._is_watched = True
-            self._nursery.start_soon(self._tell)
+            self._nursery.start_soon(self._notify_subscribers)
 
-    async def _tell(self) -> None:
-        """Say so whenever mail was filed, until cancelled."""
+    async def _notify_subscribers(self) -> None:
+        """Notify subscribers whenever mail arrives, until cancelled."""
         filed = trio.Event()
 
         def note(_: bytes) -> None:
             filed.set()
 
-        async def tell() -> None:
+        async def publish() -> None:
             nonlocal filed
             while True:
                 await filed.wait()
@@ -114,13 +114,13 @@ class MailResource:
                 if self._subscriber is not None:
                     await self._subscriber(URI)
 
-        self._nursery.start_soon(tell)
+        self._nursery.start_soon(publish)
         while True:
             try:
                 boxes = await trio.to_thread.run_sync(
                     lambda: own_mailboxes(self._open_client(), waits=True), limiter=self._thread
                 )
-                await follow(boxes, note, unread=True)  # what came before the watch counts too
+                await follow(boxes, note, unread=True)  # also report mail from before the watch
             except SotbusError:
                 await trio.sleep(AGAIN_S)
 
@@ -132,5 +132,5 @@ def _check_uri(context: ServerRequestContext[Any, Any], uri: str) -> None:
 
 
 def _unread(client: Client) -> int:
-    """*Errors*: SotbusError."""
+    """Count the session's unread messages. *Errors*: SotbusError."""
     return own_mailboxes(client).totals(client.notify)[1]

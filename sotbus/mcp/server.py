@@ -1,4 +1,4 @@
-"""``sotbus mcp``: an MCP server on standard input and output, by the protocol's own SDK, on trio."""
+"""``sotbus mcp``: an MCP server on standard input and output, built on the official SDK and trio."""
 
 from __future__ import annotations
 
@@ -49,14 +49,14 @@ INSTRUCTIONS = (
 )
 
 THREADS = 8
-"""Tools that may be under way at a time."""
+"""Maximum number of tool calls that run at once."""
 
 WRITTEN_S = 5.0
-"""How long new mail waits until the mail before it has been written."""
+"""Maximum seconds that a tool call waits for the previous result with mail to be written."""
 
 
-class Written:
-    """Standard output, which says when a response has left.
+class ResponseOutput:
+    """A wrapper of standard output that runs callbacks once a given response has been flushed.
 
     :param file: of text.
     """
@@ -68,7 +68,7 @@ class Written:
         self._thread = trio.CapacityLimiter(1)
 
     def expect(self, request_id: object, work: list[Callable[[], None]]) -> None:
-        """Do some work once the response to a request is written."""
+        """Register callbacks to run once the response to a request has been written."""
         if work:
             self._waiting[request_id] = work
 
@@ -80,35 +80,37 @@ class Written:
     async def flush(self) -> None:
         await self._file.flush()
         work, self._leaving = self._leaving, []
-        for one in work:
+        for callback in work:
             try:
-                await trio.to_thread.run_sync(one, limiter=self._thread)
-            except SotbusError as error:  # the messages come again
+                await trio.to_thread.run_sync(callback, limiter=self._thread)
+            except SotbusError as error:  # the messages stay unread
                 _warn(str(error))
 
 
 class McpServer:
-    """The tools of one agent.
+    """The handlers of one agent's MCP tools.
 
-    :param nursery: for what is done after a response.
-    :param reply_only: offer none that starts a conversation.
+    :param nursery: runs the work that follows a response.
+    :param reply_only: omit the tools that start a conversation.
     """
 
-    def __init__(self, open_client: OpenClient, out: Written, nursery: trio.Nursery, *, reply_only: bool) -> None:
+    def __init__(
+        self, open_client: OpenClient, out: ResponseOutput, nursery: trio.Nursery, *, reply_only: bool
+    ) -> None:
         self._open_client = open_client
         self._out = out
         self._nursery = nursery
         self._tools = {tool.operation.name: tool for tool in TOOLS if not (reply_only and tool.operation.begins)}
         self._threads = trio.CapacityLimiter(THREADS)
         self._reading = trio.Lock()
-        self._shown = trio.Event()  # whether the last mail has been written, so that it does not come twice
+        self._shown = trio.Event()  # set once the last mail is written and marked read; prevents duplicates
         self._shown.set()
 
     async def list_tools(self, _context: ServerRequestContext[Any, Any], _params: object) -> ListToolsResult:
-        return types.ListToolsResult(tools=[_described(tool) for tool in self._tools.values()])
+        return types.ListToolsResult(tools=[_describe_tool(tool) for tool in self._tools.values()])
 
     async def call_tool(self, context: ServerRequestContext[Any, Any], params: CallToolRequestParams) -> CallToolResult:
-        """Use a tool. A failure is a result too, which says what to do."""
+        """Run a tool. A failure is returned as an error result with a hint, not raised."""
         given = dict(params.arguments or {})
         added = given.pop("_meta", None)
         try:
@@ -116,7 +118,7 @@ class McpServer:
             if tool is None:
                 raise BadRequest(f"unknown tool {quoted(params.name)}; the tools are {', '.join(self._tools)}")
             given = tool.operation.payload(given)
-            run = partial(_run, tool, partial(_call_of, self._open_client, given, params.meta or {}, added))
+            run = partial(_run, tool, partial(_build_call, self._open_client, given, params.meta or {}, added))
             async with self._reading if tool.has_mail and not tool.operation.begins else nullcontext():
                 with trio.move_on_after(WRITTEN_S):
                     await self._shown.wait()
@@ -128,7 +130,7 @@ class McpServer:
                 found = await self._run(partial(answered, call, found, line))
                 after = self._after(call)
         except (SotbusError, OSError) as error:
-            return _failed(error)
+            return _error_result(error)
         self._out.expect(context.request_id, after)
         structured = None if tool.has_mail else found
         text = types.TextContent(type="text", text=escaped(found))
@@ -138,15 +140,15 @@ class McpServer:
         return await trio.to_thread.run_sync(work, limiter=self._threads, abandon_on_cancel=True)
 
     def _after(self, call: Call) -> list[Callable[[], None]]:
-        """What is done once the response to a call is written: first the cursors move."""
+        """Return the callbacks to run after a call's response is written: cursor moves first, then deferred work."""
         if not (call.on_written or call.later):
             return []
         shown = self._shown = trio.Event()
 
         def go_on() -> None:
             trio.from_thread.run_sync(shown.set)
-            for one in call.later:
-                trio.from_thread.run_sync(self._nursery.start_soon, self._later, one)
+            for work in call.later:
+                trio.from_thread.run_sync(self._nursery.start_soon, self._later, work)
 
         return [*call.on_written, go_on]
 
@@ -158,14 +160,14 @@ class McpServer:
 
 
 async def serve(open_client: OpenClient, *, reply_only: bool = False) -> None:
-    """Serve until standard input ends. :param open_client: makes the client for a call's environment."""
+    """Serve until standard input ends. ``open_client`` creates the client for a call's environment."""
     _restore_environment()
     # Both stay open for as long as the process does.
     stdout = TextIOWrapper(open(1, "wb", closefd=False), encoding="utf-8", newline="\n")  # noqa: SIM115
     incoming = open(0, "rb", closefd=False)  # noqa: SIM115
     await trio.to_thread.run_sync(_skip_abandoned_probe, incoming)
     stdin = TextIOWrapper(incoming, encoding="utf-8", errors="replace")
-    out = Written(anyio.wrap_file(stdout))
+    out = ResponseOutput(anyio.wrap_file(stdout))
     async with trio.open_nursery() as nursery, trio.open_nursery() as watching:
         own = McpServer(open_client, out, nursery, reply_only=reply_only)
         resource = MailResource(watching, partial(open_client, os.environ))
@@ -188,7 +190,7 @@ async def serve(open_client: OpenClient, *, reply_only: bool = False) -> None:
 
 
 def _skip_abandoned_probe(stdin: BufferedReader) -> None:
-    """Wait for input, and drop a ``server/discover`` that is followed by ``initialize`` already.
+    """Wait for input, and drop a ``server/discover`` request if ``initialize`` already follows it.
 
     A client falls back to that if the server starts slowly: Codex after 10 s. The probe would make the SDK refuse
     ``initialize``, and a late response to it makes Codex kill the server.
@@ -199,7 +201,7 @@ def _skip_abandoned_probe(stdin: BufferedReader) -> None:
 
 
 def _run(tool: Tool, new_call: Callable[[], Call]) -> tuple[dict[str, Any], Call]:
-    """Use a tool as this session, which gets an address first if it has none. *Errors*: SotbusError, OSError."""
+    """Run a tool. If the session is not registered, register it and retry. *Errors*: SotbusError, OSError."""
     call = new_call()
     try:
         return tool.run(call), call
@@ -217,12 +219,12 @@ def _run(tool: Tool, new_call: Callable[[], Call]) -> tuple[dict[str, Any], Call
     return tool.run(call), call
 
 
-def _call_of(open_client: OpenClient, given: dict[str, Any], meta: Mapping[str, object], added: object) -> Call:
-    """A call with what the harness says about it.
+def _build_call(open_client: OpenClient, given: dict[str, Any], meta: Mapping[str, object], added: object) -> Call:
+    """Build a call, using the request's metadata to identify the calling conversation and subagent.
 
-    Only a harness that shares its process can name a conversation; any other session is found by its process.
+    Only a harness that runs several conversations in one process may name one; other sessions are found by process.
 
-    :param added: the argument ``_meta``, which the model can write unless the harness's extension overwrites it.
+    :param added: the tool argument ``_meta``, which the model can write unless the harness's extension overwrites it.
     """
     client = open_client(os.environ)
     kind, caller = _caller(client.session.harness, meta, added)
@@ -234,16 +236,16 @@ def _call_of(open_client: OpenClient, given: dict[str, Any], meta: Mapping[str, 
 
 
 def _caller(harness: str, meta: Mapping[str, object], added: object) -> tuple[harnesses.Kind | None, Mapping[str, str]]:
-    """What a harness reads in a call's ``_meta``. If none is in sight, the first that finds anything counts."""
+    """Return the harness and the caller that a call's ``_meta`` names. Without a known harness, try each in turn."""
     for kind in (kind for kind in harnesses.known() if harness in ("", kind.name)):
         said = {**added, **meta} if harness and kind.harness.meta_argument and isinstance(added, dict) else meta
-        if caller := kind.harness.mcp_caller({name: one for name, one in said.items() if isinstance(one, str)}):
+        if caller := kind.harness.mcp_caller({name: value for name, value in said.items() if isinstance(value, str)}):
             return kind, caller
     return None, {}
 
 
 def _restore_environment() -> None:
-    """Take the variables that locate mail from the harness that started this server. Some pass on none of them."""
+    """Copy the variables that locate mail from the parent harness, since some harnesses do not pass them on."""
     ancestors = ancestry(os.getpid())
     for harness in ancestors.layers()[:1]:
         if harness is ancestors.chain[0] or harnesses.is_shared(harness.harness):
@@ -256,22 +258,22 @@ def _warn(text: str) -> None:
     sys.stderr.write(f"sotbus mcp: {shown(text)}\n")
 
 
-def _described(tool: Tool) -> types.Tool:
-    one = tool.operation
+def _describe_tool(tool: Tool) -> types.Tool:
+    operation = tool.operation
     hints = types.ToolAnnotations(
-        read_only_hint=not one.changes, destructive_hint=False, open_world_hint=one.sends_text
+        read_only_hint=not operation.changes, destructive_hint=False, open_world_hint=operation.sends_text
     )
     return types.Tool(
-        name=one.name,
-        description=one.says,
-        input_schema=one.schema,
-        output_schema=None if tool.has_mail else one.result,
+        name=operation.name,
+        description=operation.says,
+        input_schema=operation.schema,
+        output_schema=None if tool.has_mail else operation.result,
         annotations=hints,
     )
 
 
-def _failed(error: SotbusError | OSError) -> CallToolResult:
-    """``code: detail``, then the hint and the addresses that would work, each on a line of its own."""
+def _error_result(error: SotbusError | OSError) -> CallToolResult:
+    """Format an error result: ``code: detail``, then the hint and any candidate addresses, one per line."""
     code = error.code if isinstance(error, SotbusError) else "internal"
     lines = [f"{code}: {shown(str(error))}"]
     if isinstance(error, SotbusError) and error.hint:

@@ -1,4 +1,4 @@
-"""The tools: what each operation does for the agent that calls it. The node finds out by itself who that is."""
+"""The MCP tools and their implementations. The node identifies the calling session itself."""
 
 from __future__ import annotations
 
@@ -22,19 +22,19 @@ if TYPE_CHECKING:
     from sotbus.wire.surface import Operation
 
 ASK_S = 45
-"""How long ``ask`` waits where the agent does not say. Many agents' programs give a tool up after 60 s."""
+"""Seconds that ``ask`` waits by default. Many harnesses abandon a tool call after 60 s."""
 
 
 @dataclass
 class Call:
-    """One use of a tool.
+    """One tool call.
 
-    :param given: its arguments, as the fields of the request.
-    :param tool: the ID that the harness gave this use; the node may know by it which subagent calls.
-    :param thread: the subagent that calls, where the harness itself says so.
-    :param on_written: what moves cursors once the agent has the result.
-    :param later: what is done after that, by the node.
-    :param wait_s: how long the server then waits for a reply to the message that was sent.
+    :param given: its arguments, named as the fields of the node's request.
+    :param tool: the harness's ID for this tool call, from which the node may identify the calling subagent.
+    :param thread: the calling subagent, if the harness names it.
+    :param on_written: callbacks that move cursors once the result has been written.
+    :param later: requests to the node that are made after those callbacks.
+    :param wait_s: how long the server waits for a reply to the message that the tool sent.
     """
 
     client: Client
@@ -51,13 +51,13 @@ class Call:
 
     @property
     def child(self) -> str:
-        """The subagent that the call is for: the one that it names, else the one that makes it; else ``""``."""
+        """The subagent to act for: the one named in the arguments, else the calling one; ``""`` if neither."""
         record = own_record.load(self.client)
         thread = self.thread if record.activity else ""  # without hooks, subagents have no mailboxes
         return str(self.given.get("child") or record.tools.get(self.tool) or thread)
 
     def send(self) -> SendResult:
-        """Send the text that was given. *Errors*: SotbusError."""
+        """Send the message in the call's arguments. *Errors*: SotbusError."""
         if (
             not HAS_NODE
             and not self.wait_s
@@ -75,10 +75,10 @@ class Call:
 
 @dataclass(frozen=True)
 class Tool:
-    """An operation, and what does it.
+    """An MCP tool: an operation and the function that implements it.
 
-    The result of one that ``has_mail`` is text alone: agents' programs prefer structured results, and hand them on
-    without the escapes that keep a message from looking like something else.
+    A tool with ``has_mail`` returns only text. Harnesses prefer a structured result, and pass it on without the
+    escaping that keeps a message from posing as something else.
     """
 
     operation: Operation
@@ -92,7 +92,7 @@ def _ask(call: Call) -> SendResult:
 
 
 def answered(call: Call, sent: dict[str, Any], line: str | None) -> dict[str, Any]:
-    """The result of ``ask`` after the wait. :param line: the first reply, if one came."""
+    """Build the result of ``ask`` after its wait. ``line`` is the first reply, or None if none came."""
     if line is None:
         return {**sent, "reply": None, "note": "no reply yet; a later reply will arrive in your inbox"}
     call.on_written.append(lambda: pass_over(call.client, line, call.child))
@@ -103,7 +103,7 @@ def _inbox(call: Call) -> dict[str, Any]:
     child, rest = call.child, call.given.get("rest")
     found, advance = (mail.read_rest(call.client, rest), []) if rest else mail.read(call.client, child)
     call.on_written += advance
-    ids = [one["id"] for one in found["messages"] if "id" in one]
+    ids = [message["id"] for message in found["messages"] if "id" in message]
     if call.given.get("ack") and ids:
         call.later.append(lambda: call.node.call(AckRequest(ids, child=child)))
     return found
@@ -125,4 +125,4 @@ TOOLS = (
     Tool(OPERATIONS["resolve"], lambda call: call.node.call(ResolveRequest(**call.given))),
     Tool(OPERATIONS["node"], lambda call: call.node.call(NodeRequest())),
 )
-"""Every tool, in the order in which agents are told of them."""
+"""All tools, in the order in which they are listed to agents."""

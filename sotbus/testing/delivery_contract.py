@@ -16,10 +16,10 @@ from sotbus.testing.fakes import FakeInbound
 from sotbus.testing.io_watch import io_of
 
 LONG_S = 20.0
-"""A deadline that only a fault reaches, in seconds."""
+"""A deadline, in seconds, that only a faulty delivery reaches."""
 
 QUICK_S = 0.3
-"""The deadline of what cannot be filed in time, in seconds."""
+"""The deadline, in seconds, of a delivery that is expected to time out."""
 
 BAD_HANDLES = ("", "-a", "a b", "a/b", "..", "x" * 65, "a\nb", "é")
 """Names that break the handle rule (sot-comm v1, Handles)."""
@@ -50,7 +50,7 @@ class Mailbox:
     blocked: Callable[[], AbstractContextManager[object]]
 
     def texts(self) -> list[str]:
-        """The text of each message."""
+        """Return the text of each message."""
         return [message["msg"] for message in self.read_back()]
 
 
@@ -172,6 +172,6 @@ def _filing(mailbox: Mailbox, text: str = "hello") -> Filing:
 
 
 async def _deliver(delivery: Delivery, filing: Filing) -> Receipt:
-    """One filing; a delivery that has no outcome at its deadline fails the test."""
+    """Deliver one message. Fail the test if the call runs long past its deadline."""
     with trio.fail_after(2 * LONG_S):
         return await delivery.deliver(filing, LONG_S)

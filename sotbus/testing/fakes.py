@@ -116,13 +116,13 @@ class FakeDelivery:
 
 
 async def echo(_peer: str, request: bytes) -> bytes:
-    """The request itself."""
+    """Answer a request with its own bytes."""
     await trio.lowlevel.checkpoint()
     return request
 
 
 class FakeInbound:
-    """Records requests and peer changes, and responds with a function of peer and request (by default, an echo).
+    """A fake ``Inbound`` that records requests and peer changes, and answers with ``answer(peer, request)`` (an echo).
 
     ``requests`` holds (peer, request) pairs, ``changes`` holds ("up" or "down", peer) pairs, ``peers`` holds the peers
     that are up, and ``reasons`` holds why each peer last went down.
@@ -166,7 +166,7 @@ class FakeInbound:
 
 
 class Letter(NamedTuple):
-    """A request on its way, and where its answer goes."""
+    """A request in transit, with the channel for its answer."""
 
     peer: str
     request: bytes
@@ -248,7 +248,7 @@ class FakeTransport:
                 far._inbound.down(self.name)
 
     def prepare(self, box: BoxFacts) -> Callable[[], None]:
-        """Store the facts in ``box``."""
+        """Return a function that stores the facts in ``self.box``."""
 
         def commit() -> None:
             self.box = box
@@ -260,7 +260,7 @@ class FakeTransport:
         try:
             letter.answers.send_nowait(answer)
         except trio.BrokenResourceError:
-            pass  # its asker has given up
+            pass  # the requester has stopped waiting
 
 
 class FakeWaker:
@@ -340,7 +340,7 @@ class FakeHarness:
         return bool(argv) and os.path.basename(argv[0]) == self.name
 
     def prompt(self, screen: Screen) -> Prompt | None:
-        """The text after ``PROMPT`` on the cursor's line."""
+        """Return the text after ``PROMPT`` on the cursor's line, or None if the cursor is not at the end of a prompt."""
         if not 0 <= screen.row < len(screen.lines) or not screen.lines[screen.row].startswith(self.PROMPT.rstrip()):
             return None
         text = screen.lines[screen.row][len(self.PROMPT) :].rstrip()

@@ -1,4 +1,4 @@
-"""Another process for a test: a fork of this one that runs one function and talks over a pipe."""
+"""A second process for a test: a fork that runs one function and exchanges values over pipes."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from types import TracebackType
 from typing import Any
 
 ANSWER_S = 30.0
-"""How long a value from the other process is waited for, in seconds: long, since only a fault reaches it."""
+"""Seconds to wait for a value from the other process. It is long, because only a failing test reaches it."""
 
 TIMES = 5
-"""How often a process must be seen asleep: a thread that starts another sleeps for a moment too."""
+"""Number of consecutive checks that must find a process asleep; starting a thread also sleeps briefly."""
 
 
-class Line:
-    """One end of a line between two processes: values go over as JSON, one a line."""
+class JsonChannel:
+    """One end of a two-way channel between processes. Each value is sent as one line of JSON."""
 
     def __init__(self, read_fd: int, write_fd: int) -> None:
         self._read_fd = read_fd
@@ -31,7 +31,7 @@ class Line:
         os.write(self._write_fd, json.dumps(value).encode() + b"\n")
 
     def receive(self, within_s: float = ANSWER_S) -> Any:
-        """The next value. *Errors*: TimeoutError; EOFError where the other process is gone."""
+        """Return the next value. *Errors*: TimeoutError; EOFError if the other process has exited."""
         deadline = time.monotonic() + within_s
         while b"\n" not in self._pending:
             ready, _, _ = select.select([self._read_fd], [], [], max(0.0, deadline - time.monotonic()))
@@ -45,7 +45,7 @@ class Line:
         return json.loads(line)
 
     def has_more(self) -> bool:
-        """Whether a value, or the other's end, can be received."""
+        """Return whether data or end-of-file is waiting to be received."""
         return b"\n" in self._pending or bool(select.select([self._read_fd], [], [], 0)[0])
 
     def close(self) -> None:
@@ -53,14 +53,14 @@ class Line:
         os.close(self._write_fd)
 
 
-class Fork(Line):
-    """A child that runs ``work`` with its end of the line, from entry until exit of this context, which kills it."""
+class Fork(JsonChannel):
+    """A child process that runs ``work`` with its end of the channel. Leaving the ``with`` block kills it."""
 
-    def __init__(self, work: Callable[[Line], object]) -> None:
+    def __init__(self, work: Callable[[JsonChannel], object]) -> None:
         to_child = os.pipe()
         to_parent = os.pipe()
         with warnings.catch_warnings():
-            # Python 3.12 warns of a fork beside threads; the child takes no lock of theirs and ends by _exit
+            # Python 3.12 warns about forking with threads. The child takes none of their locks and ends with _exit.
             warnings.simplefilter("ignore", DeprecationWarning)
             self.pid = os.fork()
         if self.pid == 0:
@@ -69,7 +69,7 @@ class Fork(Line):
                 os.close(to_child[1])
                 os.close(to_parent[0])
                 signal.signal(signal.SIGINT, signal.default_int_handler)
-                line = Line(to_child[0], to_parent[1])
+                line = JsonChannel(to_child[0], to_parent[1])
                 try:
                     work(line)
                     status = 0
@@ -92,7 +92,7 @@ class Fork(Line):
         self.close()
 
     def kill(self) -> None:
-        """End the child by SIGKILL and wait for its end."""
+        """Kill the child with SIGKILL and wait for it."""
         if not self._waited:
             os.kill(self.pid, signal.SIGKILL)
             os.waitpid(self.pid, 0)

@@ -12,7 +12,7 @@ from sotbus.plugin.protocols import HOOK_EVENTS, Harness, HarnessSession, Prompt
 from sotbus.testing.io_watch import io_of
 
 FOREIGN_COMMANDS: Sequence[Sequence[str]] = ([], [""], ["/bin/sh"], ["-bash"], ["/usr/sbin/sshd", "-D"])
-"""Command lines that are no session of any harness; a process that is ending has an empty one."""
+"""Command lines that no harness may recognise as its session. An exiting process has an empty one."""
 
 ODD_SCREENS = {
     "empty": Screen([], 0, 0, 0),
@@ -24,10 +24,10 @@ ODD_SCREENS = {
 """Screens on which nothing may be typed, whatever the harness."""
 
 ODD_VALUES = (None, "", 5, True, ["x"], {"x": "x"})
-"""What a hook's input may hold where an ID is expected."""
+"""Invalid values that a hook's input may hold in place of an ID."""
 
 OTHER_PROGRAMS = ("_posixsubprocess.", "_socket.", "_ssl.", "posix.fork", "posix.posix_spawn", "posix.system")
-"""How the I/O of starting a program or of asking one is named."""
+"""Name prefixes of the I/O functions that start another program or talk to one."""
 
 
 @dataclass(frozen=True)
@@ -134,7 +134,7 @@ class HarnessContract:
     def test_it_shows_its_live_sessions(self, harness: Harness, examples: HarnessExamples) -> None:
         found, io = io_of(partial(member(harness, Harness, "sessions"), examples.environ))
         assert list(found) == list(examples.live)  # type: ignore[call-overload]
-        assert [one for one in io if one.startswith(OTHER_PROGRAMS)] == []
+        assert [name for name in io if name.startswith(OTHER_PROGRAMS)] == []
 
     def test_without_its_files_it_shows_no_session(self, harness: Harness) -> None:
         assert list(member(harness, Harness, "sessions")({})) == []
@@ -156,7 +156,7 @@ class HarnessContract:
 
 
 def _is_free(harness: Harness, screen: Screen) -> object:
-    """The result of ``is_free_prompt``, which must agree with ``prompt``."""
+    """Return the result of ``is_free_prompt``, after checking that it agrees with ``prompt``."""
     found, free = member(harness, Harness, "prompt")(screen), member(harness, Harness, "is_free_prompt")(screen)
     assert found is None or (isinstance(found, Prompt) and free == (not found.text))
     return free

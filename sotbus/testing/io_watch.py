@@ -1,4 +1,4 @@
-"""Whether a call does I/O: the system's own functions that it calls are noted by a profiler."""
+"""Detection of I/O in a call, by using a profiler hook to record the built-in I/O functions that it calls."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ IO_MODULES = frozenset(["_io", "_posixsubprocess", "_socket", "_ssl", "fcntl", "
 """The built-in modules whose functions and methods reach files, sockets and processes."""
 
 HARMLESS = frozenset(["fspath", "getpid", "_path_normpath", "_path_splitroot_ex", "_path_splitroot"])
-"""Functions of those modules that only compute."""
+"""The functions in ``IO_MODULES`` that do no I/O."""
 
 
 def io_of(call: Callable[[], object]) -> tuple[object, list[str]]:
-    """What a call answers, and the names of the I/O functions that it called in this thread."""
+    """Run ``call``. Return its result and the names of the I/O functions that it called in this thread."""
     seen: list[str] = []
 
     def note(_frame: FrameType, event: str, function: Any) -> None:

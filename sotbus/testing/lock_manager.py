@@ -21,7 +21,7 @@ class Hold:
 
 
 class FakeLockManager:
-    """Locks with flock(2) on any file system, under an identity that the test chooses.
+    """A lock manager that uses flock(2) on any file system, under an identity that the test chooses.
 
     ``holds`` records every call of ``hold``, ``held`` the calls that currently hold the lock, and ``fenced`` the inode
     of each fenced file.

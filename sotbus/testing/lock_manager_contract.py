@@ -17,22 +17,22 @@ import pytest
 
 from sotbus.comm.lock.flock import LockTimeoutError
 from sotbus.plugin.protocols import LockManager
-from sotbus.testing.forks import Fork, Line
+from sotbus.testing.forks import Fork, JsonChannel
 
 LONG_S = 30.0
-"""A bound that only a lock which is never got reaches, in seconds."""
+"""A lock timeout, in seconds, that only a faulty lock manager reaches."""
 
 ROUNDS = 25
-"""How often each of two holders takes the lock at least; each goes on until the other has too."""
+"""Minimum number of times that each of two contenders takes the lock. Both continue until both have reached it."""
 
 INSIDE_S = 0.001
-"""How long each of those holds it: long beside what taking it costs, so that a lock that does not exclude overlaps."""
+"""Seconds for which a contender holds the lock: far longer than acquiring takes, so a broken lock shows overlaps."""
 
 TRIES, TRY_EVERY_S = 20, 0.01
-"""How often, and at what interval in seconds, a lock that must be free is tried."""
+"""Number of attempts, and seconds between them, to check that a lock stays free."""
 
 Interval = tuple[int, int]
-"""From when to when a lock was held, in nanoseconds of CLOCK_MONOTONIC, which all processes of a machine share."""
+"""The start and end of one hold, in nanoseconds of CLOCK_MONOTONIC, which all processes of a machine share."""
 
 
 class LockManagerContract:
@@ -62,7 +62,7 @@ class LockManagerContract:
         """Return the manager for another process. Called in a fork of the test; by default, the same object."""
         return manager
 
-    # its attributes
+    # Attributes
 
     def test_it_has_the_members_of_a_lock_manager(self, manager: LockManager) -> None:
         assert isinstance(manager, LockManager)
@@ -105,7 +105,7 @@ class LockManagerContract:
         done = subprocess.run([sys.executable, "-c", code], env=environ, capture_output=True, text=True, check=False)
         assert (done.stdout, done.stderr) == ("False\n", "")
 
-    # the lock file
+    # The lock file
 
     def test_the_lock_file_is_made_where_it_is_not_there(self, manager: LockManager, lock_path: str) -> None:
         with manager.hold(lock_path, True, 0.0):
@@ -122,7 +122,7 @@ class LockManagerContract:
     @pytest.mark.parametrize("exclusive", [True, False], ids=["exclusive", "shared"])
     def test_the_lock_file_is_opened_read_write(self, manager: LockManager, lock_path: str, exclusive: bool) -> None:
         with manager.hold(lock_path, exclusive, 0.0):
-            modes = [fcntl(fd, F_GETFL) & os.O_ACCMODE for fd in _descriptors_of(lock_path)]
+            modes = [fcntl(fd, F_GETFL) & os.O_ACCMODE for fd in _open_descriptors(lock_path)]
         assert modes, "no descriptor of the lock file is open while the lock is held"
         assert set(modes) == {os.O_RDWR}
 
@@ -131,7 +131,7 @@ class LockManagerContract:
         with pytest.raises(OSError):
             _is_free(manager, nowhere, True)
 
-    # who excludes whom
+    # Mutual exclusion
 
     @pytest.mark.parametrize(
         ("theirs", "ours", "free"),
@@ -149,7 +149,7 @@ class LockManagerContract:
             assert _is_free(manager, f"{lock_path}.other", True)
 
     def test_two_processes_never_hold_it_at_once(self, manager: LockManager, lock_path: str) -> None:
-        def work(line: Line) -> None:
+        def work(line: JsonChannel) -> None:
             holds = _holds(self.manager_elsewhere(manager), lock_path)
             line.send("ready")
             line.receive()
@@ -166,7 +166,7 @@ class LockManagerContract:
                     assert process.receive(2 * LONG_S) == word
                 for process in both:
                     process.send(answer)
-            _assert_apart([process.receive(2 * LONG_S) for process in both])
+            _assert_no_overlap([process.receive(2 * LONG_S) for process in both])
 
     def test_two_threads_never_hold_it_at_once(self, manager: LockManager, lock_path: str) -> None:
         intervals: list[list[Interval]] = [[], []]
@@ -182,9 +182,9 @@ class LockManagerContract:
             thread.start()
         for thread in threads:
             thread.join(4 * LONG_S)
-        _assert_apart(intervals)
+        _assert_no_overlap(intervals)
 
-    # how long it waits
+    # Timeouts
 
     def test_a_free_lock_is_taken_with_a_bound_of_nothing(self, manager: LockManager, lock_path: str) -> None:
         assert _is_free(manager, lock_path, True)
@@ -202,7 +202,7 @@ class LockManagerContract:
         assert bound_s - 0.01 <= took <= bound_s + self.late_s
 
     def test_a_lock_that_is_released_in_time_is_got(self, manager: LockManager, lock_path: str) -> None:
-        def work(line: Line) -> None:
+        def work(line: JsonChannel) -> None:
             line.receive()
             line.send("asking")
             with self.manager_elsewhere(manager).hold(lock_path, True, LONG_S):
@@ -215,7 +215,7 @@ class LockManagerContract:
                 other.until_asleep()
             assert other.receive() == "got it"
 
-    # how it ends
+    # Release
 
     def test_it_is_released_when_its_block_ends(self, manager: LockManager, lock_path: str) -> None:
         with self._held(manager, lock_path, True) as other:
@@ -224,7 +224,7 @@ class LockManagerContract:
             assert _is_free(manager, lock_path, True)
 
     def test_it_is_released_when_its_block_raises(self, manager: LockManager, lock_path: str) -> None:
-        def work(line: Line) -> None:
+        def work(line: JsonChannel) -> None:
             line.send(_is_free(self.manager_elsewhere(manager), lock_path, True))
 
         with pytest.raises(ZeroDivisionError), manager.hold(lock_path, True, 0.0):
@@ -238,7 +238,7 @@ class LockManagerContract:
             assert _is_free(manager, lock_path, True, self.dead_holder_s)
 
     def test_a_waiter_that_is_killed_leaves_nothing_locked(self, manager: LockManager, lock_path: str) -> None:
-        def work(line: Line) -> None:
+        def work(line: JsonChannel) -> None:
             line.send("asking")
             with self.manager_elsewhere(manager).hold(lock_path, True, LONG_S):
                 line.receive()
@@ -252,7 +252,7 @@ class LockManagerContract:
             assert _is_free(manager, lock_path, True, self.dead_holder_s)
 
     def test_an_exception_while_waiting_leaves_nothing_locked(self, manager: LockManager, lock_path: str) -> None:
-        def work(line: Line) -> None:
+        def work(line: JsonChannel) -> None:
             own = self.manager_elsewhere(manager)
             line.send("asking")
             try:
@@ -269,15 +269,17 @@ class LockManagerContract:
             assert waiter.receive() == "interrupted"
             holder.send("release")
             assert holder.receive() == "released"
-            for _ in range(TRIES):  # a wait that goes on in secret may come by the lock only now
+            for _ in range(TRIES):  # a leaked background wait might acquire the lock only now
                 assert _is_free(manager, lock_path, True, self.late_s)
                 time.sleep(TRY_EVERY_S)
 
     @contextmanager
     def _held(self, manager: LockManager, path: str, exclusive: bool) -> Iterator[Fork]:
-        """Another process holds the lock until it is sent a value; it sends "released" then, and stays."""
+        """Hold the lock in another process. When sent any value, it releases the lock, sends "released" and stays
+        alive.
+        """
 
-        def work(line: Line) -> None:
+        def work(line: JsonChannel) -> None:
             with self.manager_elsewhere(manager).hold(path, exclusive, LONG_S):
                 line.send("held")
                 line.receive(4 * LONG_S)
@@ -290,7 +292,7 @@ class LockManagerContract:
 
 
 def _is_free(manager: LockManager, path: str, exclusive: bool, bound_s: float = 0.0) -> bool:
-    """Whether the lock is got within the bound; it is released again."""
+    """Return whether the lock can be acquired within ``bound_s`` seconds. It is released at once."""
     try:
         with manager.hold(path, exclusive, bound_s):
             return True
@@ -299,28 +301,28 @@ def _is_free(manager: LockManager, path: str, exclusive: bool, bound_s: float = 
 
 
 def _holds(manager: LockManager, path: str) -> Iterator[Interval]:
-    """Hold the lock again and again; when each hold was."""
+    """Acquire and release the lock repeatedly, yielding the interval of each hold."""
     while True:
         with manager.hold(path, True, LONG_S):
             began = time.monotonic_ns()
             time.sleep(INSIDE_S)
             ended = time.monotonic_ns()
         yield began, ended
-        time.sleep(INSIDE_S)  # a fair chance for one that tries at intervals
+        time.sleep(INSIDE_S)  # give a contender that polls a fair chance
 
 
-def _assert_apart(holders: list[list[Interval]]) -> None:
-    """Each held the lock often enough, while the other did, and no hold begins before the one before it has ended."""
+def _assert_no_overlap(holders: list[list[Interval]]) -> None:
+    """Assert that each contender held the lock at least ``ROUNDS`` times, and that no two holds overlap."""
     assert all(len(intervals) >= ROUNDS for intervals in holders), (
         "a holder raised an exception or never acquired the lock"
     )
     in_order = sorted(tuple(interval) for intervals in holders for interval in intervals)
-    overlaps = [(one, later) for one, later in pairwise(in_order) if later[0] < one[1]]
+    overlaps = [(earlier, later) for earlier, later in pairwise(in_order) if later[0] < earlier[1]]
     assert overlaps == []
 
 
-def _descriptors_of(path: str) -> list[int]:
-    """This process's open descriptors of a file."""
+def _open_descriptors(path: str) -> list[int]:
+    """Return this process's open descriptors for a file."""
     there = os.stat(path)
     return [fd for fd in map(int, os.listdir("/dev/fd")) if _is_open_on(fd, there)]
 

@@ -15,10 +15,10 @@ from sotbus.testing.fakes import Answer, FakeInbound
 from sotbus.testing.io_watch import io_of
 
 LONG_S = 30.0
-"""A deadline that only a fault reaches, in seconds."""
+"""A deadline, in seconds, that only a faulty transport reaches."""
 
 ENDS_S = 5.0
-"""How long an end may go on after it was cancelled, in seconds."""
+"""Seconds within which ``serve`` must return after it is cancelled."""
 
 MIB = 1 << 20
 
@@ -227,14 +227,14 @@ class TransportContract:
             await _within(self.link_s, far, lambda: bool(far.requests))
 
     async def _ask(self, end: Transport, node: str, request: bytes, deadline_s: float = LONG_S) -> bytes:
-        """One request; an end that has no outcome long after its deadline fails the test."""
+        """Send one request. Fail the test if the call runs more than ``late_s`` past its deadline."""
         with trio.fail_after(deadline_s + self.late_s):
             return await end.request(node, request, deadline_s)
 
 
 @asynccontextmanager
 async def _serving(transport: Transport, inbound: FakeInbound) -> AsyncIterator[None]:
-    """One end serves meanwhile; it neither ends before nor goes on after."""
+    """Run ``transport.serve`` during the block. Check that it runs until cancelled, and then stops promptly."""
     scope, ended = trio.CancelScope(), trio.Event()
 
     async def serve() -> None:
@@ -257,7 +257,7 @@ async def _serving(transport: Transport, inbound: FakeInbound) -> AsyncIterator[
 async def _served(
     ends: Ends, link_s: float, far: FakeInbound | None = None
 ) -> AsyncIterator[tuple[FakeInbound, FakeInbound]]:
-    """Both ends serve and see each other; what they hand requests to."""
+    """Serve both ends, wait until each sees the other, and yield their inbounds (near, far)."""
     near, far = FakeInbound(), far or FakeInbound()
     async with _serving(ends.near, near), _serving(ends.far, far):
         await _within(link_s, near, lambda: ends.far_name in near.peers)
@@ -266,18 +266,18 @@ async def _served(
 
 
 async def _within(seconds: float, inbound: FakeInbound, condition: Callable[[], bool]) -> None:
-    """Wait for a condition on what an end was handed."""
+    """Wait for a condition, checked after each event of ``inbound``. Fail after ``seconds``."""
     with trio.fail_after(seconds):
         await inbound.until(lambda _: condition())
 
 
 async def _never(_peer: str, _request: bytes) -> bytes:
-    """An answer that does not come."""
+    """Never answer."""
     await trio.sleep_forever()
 
 
 def _after(event: trio.Event) -> Answer:
-    """Answers the request itself; ``b"slow"`` only after an event."""
+    """Return a handler that echoes requests, but delays ``b"slow"`` until ``event`` is set."""
 
     async def answer(_peer: str, request: bytes) -> bytes:
         if request == b"slow":

@@ -12,7 +12,7 @@ from sotbus.plugin.protocols import WakeOutcome, Waker
 
 HANDLE = "contract-session"
 LONG_S = 20.0
-"""How long a wake may take, in seconds: long, since only a fault reaches it."""
+"""Seconds that a wake may take. It is long, because only a faulty waker reaches it."""
 
 
 class WakerContract:
@@ -101,7 +101,7 @@ class WakerContract:
 
 
 def _kept(waker: Waker, environ: dict[str, str]) -> dict[str, str]:
-    """A recipient as the registry keeps it: the facts as JSON, and the handle."""
+    """Build a recipient as the registry stores it: the waker's facts after a JSON round trip, plus the handle."""
     facts: dict[str, str] = json.loads(json.dumps(waker.facts(environ)))
     return {**facts, "handle": HANDLE}
 

@@ -24,7 +24,7 @@ from sotbus.client import kept
 from sotbus.client.connection import FEDERATED_WAIT_S
 from sotbus.comm.settings import Settings
 from sotbus.errors import NotHere, Refused
-from sotbus.testing.forks import Fork, Line
+from sotbus.testing.forks import Fork, JsonChannel
 
 SENDERS = 64
 
@@ -206,7 +206,7 @@ async def test_without_a_node_nothing_is_sent_and_the_next_send_finds_one(nodes:
 async def test_a_forked_child_does_not_have_the_connection(nodes: NodeWorld) -> None:
     nodes.serve()
 
-    def work(line: Line) -> None:
+    def work(line: JsonChannel) -> None:
         usable = [one for one in kept._multiplexers if one.usable]
         links = [os.readlink(f"/proc/self/fd/{fd}") for fd in descriptors()]
         line.send([len(usable), [link for link in links if link == ours]])
