@@ -134,7 +134,7 @@ class MailboxReader:
         self._read_whole: Signature | None = None  # the file's signature when a step last read it to the end
 
     def read(self) -> tuple[Snapshot, list[Message]]:
-        """Return the unread snapshot and its messages; the cursor stays. *Errors*: NotJoined, InboxBusy, SotbusError."""
+        """Return the unread snapshot and messages; the cursor stays. *Errors*: NotJoined, InboxBusy, SotbusError."""
         self._check_owner()
         seen = self._mailbox.read(self.client.notify)
         return seen, [shown for line in seen.lines if (shown := _message_in(seen, line, self.key)) is not None]

@@ -1,4 +1,4 @@
-"""One connection to a node's socket: the hello, requests out, results and errors back (docs/protocol.md)."""
+"""One connection to a node's socket: sending the hello and requests, and reading responses (docs/protocol.md)."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ RESPONSE_WAIT_S = 5.0
 """How long a sender waits for the response, as the sot-comm specification requires."""
 
 FEDERATED_WAIT_S = 20.0
-"""The same for a request that may involve other nodes, for which the node itself has 15 s."""
+"""How long a sender waits for a request that may involve other nodes. The node itself allows 15 s for those."""
 
 PROTOCOL_MISMATCH = "protocol_mismatch"
 """Older daemons refuse the hello with this code and then serve the request anyway."""
@@ -39,7 +39,7 @@ HELLO_ID, FIRST_ID = 0, 1
 READ_BYTES = 1 << 16
 
 NO_SIGNAL = getattr(_socket, "MSG_NOSIGNAL", 0)
-"""Writing to a closed connection must not kill a program that has restored the default action of SIGPIPE."""
+"""The flag that suppresses SIGPIPE, which would kill a program that has restored the signal's default action."""
 
 CONNECT_PAUSE_S = 0.01
 """Pause while the daemon's backlog is full; poll(2) cannot wait for that on a Unix socket."""
@@ -151,7 +151,7 @@ class Connection:
         return self._is_accepted
 
     def receive(self) -> list[tuple[int, object, object]]:
-        """The ID, operation and payload of each response that has arrived. Does not block."""
+        """Return the ID, operation and payload of each response that has arrived, without blocking."""
         found: list[tuple[int, object, object]] = []
         try:
             data = self.sock.recv(READ_BYTES)
@@ -184,7 +184,7 @@ class Connection:
         return found
 
     def result(self, request: Request[R], payload: object) -> R:
-        """The result in a response's payload. *Errors*: Refused, with the daemon's own text and code."""
+        """Return the result in a response's payload. *Errors*: Refused, with the daemon's own text and code."""
         response = read_response(payload, "the daemon")
         if response.error is None:
             try:
@@ -203,7 +203,7 @@ class Connection:
         raise error
 
     def failure(self, request: Request[Any], *, written: bool) -> Refused:
-        """The error for a request that got no response. :param written: whether all of it was sent."""
+        """Build the error for a request that got no response. ``written`` says whether all of it was sent."""
         if self._refusal is not None:
             code, text = self._refusal.code, f"hello refused: {self._refusal.error}"
             if code == PROTOCOL_MISMATCH:
@@ -214,12 +214,12 @@ class Connection:
 
 
 def wait_for(request: Request[Any]) -> float:
-    """How long a client waits for the response to a request, in seconds."""
+    """Return the default timeout for a request's response, in seconds."""
     return FEDERATED_WAIT_S if request.may_cross() else RESPONSE_WAIT_S
 
 
 def encode(number: int, op: str, payload: Mapping[str, Any]) -> bytes:
-    """A request's frame. *Errors*: BadRequest, TooLarge."""
+    """Encode a request as a frame. *Errors*: BadRequest, TooLarge."""
     try:
         data = f'{{"v":1,"id":{number},"kind":"req","op":"{op}","payload":{lean_json.encode(payload)}}}\n'.encode()
     except ValueError as error:  # a lone surrogate, NaN
@@ -232,7 +232,7 @@ def encode(number: int, op: str, payload: Mapping[str, Any]) -> bytes:
 
 
 def version_problem(version: str) -> str:
-    """Describe a node that reports another version than this process has; else ``""``."""
+    """Describe the mismatch if a node's version differs from this process's; otherwise return ``""``."""
     if version in ("", __version__):
         return ""
     return f"the running node is sotbus {bounded(version)}, but {__version__} is installed"

@@ -40,7 +40,7 @@ LAST_READ_S = 0.05
 """Extra wait for a response, which may have arrived while the program did not let trio run."""
 
 MAX_IN_FLIGHT = 16
-"""As many requests as a node works on for one connection. Others wait, and can be cancelled."""
+"""The number of requests that a node handles at once per connection. Further ones wait here, still cancellable."""
 
 
 class KeptConnections:
@@ -58,9 +58,9 @@ class KeptConnections:
         self._closed = False
 
     async def call(self, request: Request[R], fallback: Callable[[], object] | None = None) -> R:
-        """As :meth:`NodeClient.call`, which takes over if the node has certainly not read the request.
+        """Send a request on the open connection. If the node has certainly not read it, retry with ``NodeClient.call``.
 
-        :param fallback: blocking work that takes over instead.
+        :param fallback: a blocking function to run instead of that retry.
 
         *Cancellation*: once the request is sent, its response is awaited, for 5 s at most, or 20 s for an address.
         """
@@ -110,10 +110,10 @@ class ReplyWaits:
         self._closed = False
 
     async def first(self, message_id: str, wait_s: float) -> str | None:
-        """As :func:`sotbus.client.waiting.reply_to`."""
+        """Wait for the first reply's line; None after ``wait_s``. See :func:`sotbus.client.waiting.reply_to`."""
         receipt, hold_s = None, min(LONG_POLL_S, wait_s)
         with trio.move_on_after(wait_s):
-            with suppress(SotbusError):  # an older node, or one that restarts: the receipt decides
+            with suppress(SotbusError):  # an older or restarting node: poll the receipt instead
                 if line := (await self._ask(FirstReplyRequest(message_id, hold_s), hold_s + RESPONSE_WAIT_S)).line:
                     return line
 
@@ -152,7 +152,7 @@ async def enter(room: trio.Semaphore) -> None:
         await room.acquire()
 
 
-class Pending:
+class InFlightRequest:
     """A request in flight. Its task waits for ``wakeup`` while another task reads the responses."""
 
     written = answered = False
@@ -173,18 +173,21 @@ class Multiplexer:
         self.connection = connection
         self.usable = True
         self._writing = trio.Semaphore(1)  # cheaper than a Lock, which notes its task
-        self._pending: dict[int, Pending] = {}
+        self._pending: dict[int, InFlightRequest] = {}
         self._last_id = HELLO_ID
-        self._last_written: Pending | None = None
+        self._last_written: InFlightRequest | None = None
         self._has_reader = False
         _multiplexers.add(self)
 
     async def call(self, request: Request[R], timeout_s: float, *, shield: bool) -> R:
-        """*Errors*: as :meth:`NodeClient.call`; NoDaemonError if the node cannot have read the request."""
+        """Send a request and return its result.
+
+        *Errors*: as :meth:`NodeClient.call`; NoDaemonError if the node cannot have read the request.
+        """
         self._last_id += 1
         number, connection = self._last_id, self.connection
         frame = encode(number, request.op, request.payload())
-        pending = self._pending[number] = Pending(request.op)
+        pending = self._pending[number] = InFlightRequest(request.op)
         try:
             with trio.move_on_after(timeout_s, shield=shield) as timeout:
                 await self._write(pending, frame)
@@ -203,7 +206,7 @@ class Multiplexer:
             if not (self.usable and pending.answered):
                 self.retire()
 
-    async def _write(self, pending: Pending, frame: bytes) -> None:
+    async def _write(self, pending: InFlightRequest, frame: bytes) -> None:
         """Write a whole frame. After a partial one, no other can follow."""
         connection = self.connection
         await enter(self._writing)
@@ -223,7 +226,7 @@ class Multiplexer:
             self.usable &= pending.written
             self._writing.release()
 
-    async def _read(self, pending: Pending) -> None:
+    async def _read(self, pending: InFlightRequest) -> None:
         """Wait until a written request is answered or the connection ends. A task that leaves wakes the next reader."""
         try:
             while pending.written and not (pending.answered or self.connection.ended):
@@ -240,7 +243,9 @@ class Multiplexer:
         finally:
             pending.wakeup = None
             if not self._has_reader:
-                waiting = (one.wakeup for one in self._pending.values() if one.wakeup is not None and not one.answered)
+                waiting = (
+                    other.wakeup for other in self._pending.values() if other.wakeup is not None and not other.answered
+                )
                 if (wakeup := next(waiting, None)) is not None:
                     wakeup.set()
 

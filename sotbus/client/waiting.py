@@ -19,13 +19,13 @@ if TYPE_CHECKING:
     from sotbus.wire.results import Receipt
 
 STATES = ("shown", "acked", "replied")
-"""Each implies those before it."""
+"""The message states that can be awaited, in order. Each implies the earlier ones."""
 
 LONG_POLL_S = 30.0
 """How long the node may hold one request for replies."""
 
 POLL_S = 0.5
-"""The interval where there is no event: for the other states, and while the node is down, busy or of release 0.1.0."""
+"""The polling interval for states other than ``replied``, and while the node is down, busy or of release 0.1.0."""
 
 
 async def until_state(
@@ -35,19 +35,19 @@ async def until_state(
     state: str,
     wait_s: float,
 ) -> Receipt | None:
-    """The receipt of a message once it has reached a state; None after ``wait_s`` seconds. Outlasts a node's restart.
+    """Wait until a message reaches ``state`` and return its receipt, or None after ``wait_s``. Survives node restarts.
 
     *Errors*: Refused.
     """
     end, wanted = time.monotonic() + wait_s, STATES[STATES.index(state) :]
-    is_first = True  # the receipt comes first: a reply that was pruned would not end the node's wait
+    is_first = True  # check the receipt first: a pruned reply would never end the long poll
     while True:
         began = time.monotonic()
         if state == "replied" and not is_first and (hold_s := min(LONG_POLL_S, end - began)) > 0:
             try:
                 await call(RepliesRequest(message_id, wait_s=hold_s), hold_s + RESPONSE_WAIT_S)
             except SotbusError:
-                pass  # the receipt decides
+                pass  # the long poll is only a wait; the receipt below decides
         try:
             receipt: Receipt = await call(MessageRequest(message_id), RESPONSE_WAIT_S)
             if any(fact.state in wanted for fact in receipt.facts):
@@ -63,7 +63,7 @@ async def until_state(
 
 
 def wait_for(node: NodeClient, message_id: str, state: str, wait_s: float) -> Receipt | None:
-    """:func:`until_state` with blocking calls, so that a command need not import an event loop."""
+    """Run :func:`until_state` with blocking calls, so that a command need not import an event loop."""
 
     async def call(request: Request[R], timeout_s: float) -> R:
         return node.call(request, timeout_s)
@@ -79,7 +79,7 @@ def wait_for(node: NodeClient, message_id: str, state: str, wait_s: float) -> Re
 
 
 def reply_to(node: NodeClient, message_id: str, wait_s: float) -> str | None:
-    """The line of the first reply to a message that was just sent; None after ``wait_s`` seconds.
+    """Wait for the first reply to a message that was just sent. Return its stored line, or None after ``wait_s``.
 
     *Errors*: NeedsNode, Refused.
     """
@@ -88,13 +88,13 @@ def reply_to(node: NodeClient, message_id: str, wait_s: float) -> str | None:
         if line := node.call(FirstReplyRequest(message_id, hold_s), hold_s + RESPONSE_WAIT_S).line:
             return line
     except SotbusError:
-        pass  # an older node, or one that restarts: the receipt decides
+        pass  # an older or restarting node: poll the receipt instead
     receipt = wait_for(node, message_id, "replied", end - time.monotonic())
     return None if receipt is None else first_reply(node, receipt)
 
 
 def first_reply(node: NodeClient, receipt: Receipt) -> str:
-    """The stored line of the first reply to a message; ``""`` if it was pruned. *Errors*: NeedsNode, Refused."""
+    """Return the stored line of a message's first reply; ``""`` if it was pruned. *Errors*: NeedsNode, Refused."""
     by = next(fact.by for fact in receipt.facts if fact.state == "replied")
     for line in node.thread(receipt.id):
         if (message.parse(line.encode()) or {}).get("sotbus", {}).get("id") == by.partition(", kept here")[0]:

@@ -18,7 +18,7 @@ _KEYS = {HUB_HOST: ("topology", "hub"), LISTEN: ("plugin", DEFAULT, "listen")}
 
 
 def add(hub: str, listen: str, document: Any) -> list[str]:
-    """Load the transport, and set the values that are not ``""``; return the settings that were missing."""
+    """Enable the transport plugin and set ``hub`` and ``listen`` unless empty. Return the settings that were new."""
     added = []
     if DEFAULT not in document.get("plugins", ()):
         documents.put(document, ("plugins",), list(DEFAULT_PLUGINS))
@@ -33,7 +33,7 @@ def add(hub: str, listen: str, document: Any) -> list[str]:
 
 
 def remove(settings: Collection[str], document: Any) -> None:
-    """The transport stays loaded if the user has given it other settings."""
+    """Remove settings that :func:`add` made. The plugin stays enabled if the user has given it other settings."""
     for setting in _KEYS.keys() & settings:
         documents.discard(document, _KEYS[setting])
     if PLUGIN in settings and DEFAULT in document.get("plugins", ()) and DEFAULT not in document.get("plugin", ()):

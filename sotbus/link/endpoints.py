@@ -17,7 +17,7 @@ def join(host: str, port: int) -> str:
 
 
 def split(address: str) -> tuple[str, int]:
-    """The host and the port. *Errors*: ValueError."""
+    """Split an address into host and port. *Errors*: ValueError."""
     found = _ADDRESS.fullmatch(address)
     if not found or not 0 < int(found[3]) <= MAX_PORT:
         raise ValueError(f"invalid address; expected tcp://HOST:PORT with a port from 1 to {MAX_PORT}")
@@ -25,7 +25,7 @@ def split(address: str) -> tuple[str, int]:
 
 
 def can_dial(address: str) -> bool:
-    """Whether this is a valid address of one host."""
+    """Return whether an address is valid and is not a wildcard."""
     try:
         return split(address)[0] not in ALL_INTERFACES
     except ValueError:

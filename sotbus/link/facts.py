@@ -1,4 +1,4 @@
-"""What a box reports about itself before a link is planned, and the change that it is then asked to make."""
+"""The facts that a box reports before a link is planned, and the change that it is then asked to make."""
 
 from __future__ import annotations
 
@@ -74,9 +74,11 @@ class Facts:
 
     @classmethod
     def from_json(cls, value: object) -> Facts:
-        """*Errors*: ValueError, KeyError, BadRequest."""
+        """Validate and convert the result of :meth:`to_json`. *Errors*: ValueError, KeyError, BadRequest."""
         given = convert(dict, value)
-        values = {one.name: convert(bool if one.type == "bool" else str, given[one.name]) for one in fields(cls)}
+        values = {
+            field.name: convert(bool if field.type == "bool" else str, given[field.name]) for field in fields(cls)
+        }
         values["peers"] = read_peers(values["peers"])
         return cls(**values)
 
@@ -96,12 +98,12 @@ class Change:
 
 
 def write_peers(entries: Iterable[Peer]) -> str:
-    """Entries travel as the text of a peers file, so that they are validated like one."""
+    """Serialise entries as the text of a peers file, so that the receiver validates them like one."""
     return tomlkit.dumps({peers.TABLE: {peer.name: table_of(peer) for peer in entries}})
 
 
 def read_peers(text: str) -> tuple[Peer, ...]:
-    """*Errors*: ValueError."""
+    """Parse the result of :func:`write_peers`. *Errors*: ValueError."""
     entries, problems = peers.validate("its peers file", text.encode())
     if problems:
         raise ValueError(str(problems[0]))

@@ -12,13 +12,16 @@ VERSION = "v1"
 
 
 def write(box: Facts, address: str) -> str:
-    """The key is encoded because Z85 has shell characters, and comes last so that a truncated line is invalid."""
+    """Format an invitation.
+
+    The key is encoded because Z85 has shell characters, and comes last so that a truncated line is invalid.
+    """
     key = base64.b32encode(box.public_key.encode()).decode().lower()
     return ",".join((VERSION, box.user, box.host, address, key))
 
 
 def read(text: str) -> tuple[Facts, str]:
-    """The node and its address, which is ``""`` if it does not listen. *Errors*: BadRequest."""
+    """Parse an invitation into the node and its address, ``""`` if it does not listen. *Errors*: BadRequest."""
     try:
         version, user, host, address, key = text.split(",")
         if version == VERSION and (not address or endpoints.can_dial(address)):

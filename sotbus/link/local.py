@@ -40,10 +40,10 @@ LOCK_WAIT_S = 60.0
 POLL_S = 0.1
 
 COPIED = "file"
-"""In :attr:`Memo.added`: the config file was created as a copy of the shared one."""
+"""The marker in :attr:`Memo.added` for a config file that was created as a copy of the shared one."""
 
 LINGER = "/var/lib/systemd/linger"
-"""Has a file for each user whose units keep running after logout (loginctl(1))."""
+"""The folder with a file for each user whose units keep running after logout (loginctl(1))."""
 
 
 class LocalBox:
@@ -84,7 +84,7 @@ class LocalBox:
 
     @cached_property
     def _key(self) -> key_file.KeyPair:
-        """A new key is saved only with a link or an invitation."""
+        """This node's key pair. A newly generated one is saved only with a link or an invitation."""
         return key_file.load_key_pair(self._key_file) if os.path.lexists(self._key_file) else key_file.KeyPair.new()
 
     def facts(self) -> dict[str, object]:
@@ -133,7 +133,7 @@ class LocalBox:
     # Probes
 
     def choose_listen(self, port: int) -> str:
-        """The configured listen address, else a free one. :param port: the port that the user asked for, or 0."""
+        """Return the configured listen address, else a free one. ``port`` is the user's choice, or 0."""
         if not self._listen:
             return probes.free_listen(port)
         host, current = endpoints.split(self._listen)
@@ -145,7 +145,7 @@ class LocalBox:
         )
 
     def open_port(self, listen: str, token: str) -> bool:
-        """Answer with the token until :meth:`end_probes`; return False if the node has the port."""
+        """Listen and send the token to callers until :meth:`end_probes`. Return False if the node holds the port."""
         try:
             self._probes.enter_context(probes.answering(listen, token))
         except OSError as error:
@@ -172,7 +172,7 @@ class LocalBox:
     # Changes
 
     def invite(self, listen: str, address: str) -> None:
-        """Save the key, and what an invitation promises."""
+        """Save the key, and the listen and dial addresses that an invitation offers."""
         self._begin()
         memo = self.memo
         memo.invited = [listen, address]
@@ -294,7 +294,9 @@ class LocalBox:
                 node_steps.restart(self.node)
 
     def _begin(self) -> None:
-        """Exclude other runs, and keep the present files for :meth:`close`."""
+        """Lock out other runs of ``sotbus link``, and remember the current files so that :meth:`close` can restore
+        them.
+        """
         os.makedirs(os.path.dirname(self._memo), 0o700, exist_ok=True)
         try:
             lock = acquire(f"{self._memo}.lock", exclusive=True, bound_s=LOCK_WAIT_S, polling=True)

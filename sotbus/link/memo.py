@@ -1,4 +1,4 @@
-"""What ``sotbus link`` remembers on a box, so that ``unlink`` can reach the other box and restore the config."""
+"""The record of a box's links, with which ``unlink`` reaches the other box and restores the config."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Memo:
 
     @classmethod
     def load(cls, path: str) -> Memo:
-        """*Errors*: ConfigError."""
+        """Read the file; a missing one gives an empty memo. *Errors*: ConfigError."""
         try:
             saved = convert(dict, json.loads(documents.read(path) or "{}"))
             kinds = get_type_hints(cls)
@@ -40,5 +40,5 @@ class Memo:
         return memo
 
     def save(self, path: str) -> None:
-        """*Errors*: OSError."""
+        """Write the file. *Errors*: OSError."""
         documents.write(path, json.dumps(asdict(self), indent=2) + "\n")

@@ -23,7 +23,7 @@ UP_S = 15.0
 """How long a new link may take to come up."""
 
 INVITED_UP_S = 3.0
-"""The same after an invitation, where the other person may not have run their line yet."""
+"""How long to wait for the link after accepting an invitation; the other person may not have accepted yet."""
 
 OTHERS_S = 10.0
 """How long to wait for the other links of a restarted node. Their dialling ends pause before they reconnect."""
@@ -31,7 +31,7 @@ OTHERS_S = 10.0
 
 @dataclass
 class Pairing:
-    """*Errors* of all methods: SotbusError.
+    """One run of ``sotbus link`` or ``sotbus unlink``. *Errors* of all methods: SotbusError.
 
     :param stack: closes the ssh connections.
     :param say: shows a line, which may contain text from another box.
@@ -85,7 +85,7 @@ class Pairing:
         return hub
 
     def _ways_to(self, entry: Peer, command: str) -> list[list[str]]:
-        """The ssh destinations and remote commands to try for one of the user's own nodes."""
+        """Return the ssh destinations and remote commands to try for one of the user's own nodes."""
         if remembered := self.local.memo.ssh.get(entry.name):
             return [remembered]
         hosts = [entry.host]
@@ -94,7 +94,7 @@ class Pairing:
         return [[f"{entry.user}@{host}", command] for host in dict.fromkeys(hosts)]
 
     def _reach(self, entry: Peer, ways: Iterable[list[str]]) -> Side | None:
-        """The first destination that has the node of this entry."""
+        """Connect to the first destination whose node matches ``entry``; return None if none does."""
         for destination, command in ways:
             self.say(f"Connecting to {destination} ...")
             try:
@@ -163,7 +163,7 @@ class Pairing:
             self.say(line)
 
     def invite(self, options: Options) -> None:
-        """Show the line for the other person. No port opens until this box accepts their line."""
+        """Print an invitation for the other person. No port opens until this box accepts their invitation."""
         listen, address = self._offer(options)
         self.here.do("invite", listen, address)
         self.here.do("commit")
@@ -175,7 +175,7 @@ class Pairing:
         self.say("Then run the line that their 'sotbus link --invite' prints.")
 
     def _offer(self, options: Options) -> list[str]:
-        """Where this box will listen, and where it is dialled."""
+        """Return the address that this box will listen on, and the address that the other box should dial."""
         if not options.listen:
             return ["", ""]
         listen = self.here.choose_listen(options.port)
@@ -221,7 +221,10 @@ class Pairing:
         self._show(f"- {note}" for note in notes)
 
     def unlink(self, node: str, destination: str | None, command: str) -> None:
-        """:param destination: for ssh; None for the one that made the link, ``""`` to change only this box."""
+        """Remove the link with ``node``, on both boxes if possible.
+
+        :param destination: the ssh destination; None for the one that made the link, ``""`` to change only this box.
+        """
         here, entry = self.here, _select(self.here.facts, node)
         if destination is not None:
             ways = [[destination, command]] if destination else []
@@ -254,7 +257,7 @@ class Pairing:
 
 
 def _select(box: Facts, node: str) -> Peer:
-    """The entry with this name, else nickname, else host."""
+    """Find the one peer that ``node`` means: by name, else by nickname, else by host. *Errors*: BadRequest."""
     found = (
         [peer for peer in box.peers if peer.is_called(node)]
         or [peer for peer in box.peers if peer.nickname and peer.nickname.lower() == node.lower()]

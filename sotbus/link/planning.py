@@ -39,15 +39,15 @@ class Options:
 
 
 @dataclass(frozen=True)
-class Route:
-    """A box that listens on ``listen`` can be dialled at ``address``."""
+class DialRoute:
+    """A way to reach a box: the address that it listens on, and the address that the other box dials."""
 
     listen: str
     address: str
 
 
 def check_distinct(first: Facts, second: Facts) -> None:
-    """*Errors*: BadRequest unless these are two nodes with different names and keys."""
+    """Check that two nodes have different names and keys. *Errors*: BadRequest."""
     if first.user == second.user and first.host.lower() == second.host.lower():
         raise BadRequest(
             f"both ends are {first.name}; a node cannot be linked with itself",
@@ -61,7 +61,7 @@ def check_distinct(first: Facts, second: Facts) -> None:
 
 
 def why_peers(first: Facts, second: Facts, options: Options) -> str:
-    """Why two nodes become peers instead of hub and spoke; ``""`` if they do not."""
+    """Return the reason why two nodes must be peers rather than hub and spoke, or ``""`` if there is none."""
     if options.peer:
         return "they belong to different people"
     if _peer_entries(first, second):
@@ -74,7 +74,7 @@ def why_peers(first: Facts, second: Facts, options: Options) -> str:
 
 
 def spoke_of_another(first: Facts, second: Facts, options: Options) -> Facts | None:
-    """The box whose hub is a third box, if the other one has to join that hub instead."""
+    """Return whichever box already has a third box as its hub, which the other must then join; otherwise None."""
     if why_peers(first, second, options):
         return None
     for box, other in ((first, second), (second, first)):
@@ -85,9 +85,9 @@ def spoke_of_another(first: Facts, second: Facts, options: Options) -> Facts | N
 
 
 def plan(
-    first: Facts, second: Facts, routes: Mapping[str, Route], options: Options, *, same_folder: bool = False
+    first: Facts, second: Facts, routes: Mapping[str, DialRoute], options: Options, *, same_folder: bool = False
 ) -> tuple[Change, Change]:
-    """The changes for the two boxes, neither of which may be the spoke of a third unless they become peers.
+    """Plan the change for each of two boxes. Neither may be the spoke of a third box, unless they become peers.
 
     :param routes: by node name, how each box can be reached from the other.
 
@@ -118,7 +118,7 @@ def plan(
 
 
 def plan_invited(own: Facts, other: Facts, address: str, listen: str, options: Options) -> Change:
-    """The change for a box that accepts an invitation. Nothing in an invitation affects the role or the rights.
+    """Plan the change for a box that accepts an invitation. Nothing in an invitation affects the role or the rights.
 
     :param address: where the other node is dialled, or ``""``.
     :param listen: where this box's own invitation promised to listen, or ``""``.
@@ -141,7 +141,9 @@ def _peer_entries(first: Facts, second: Facts) -> list[Peer]:
     return [entry for entry in entries if entry and entry.is_federated and entry.role == PEER]
 
 
-def _choose_hub(first: Facts, second: Facts, routes: Mapping[str, Route], options: Options, same_folder: bool) -> Facts:
+def _choose_hub(
+    first: Facts, second: Facts, routes: Mapping[str, DialRoute], options: Options, same_folder: bool
+) -> Facts:
     if existing := first.hub_host or second.hub_host:
         return first if first.host.lower() == existing else second
 
@@ -155,8 +157,8 @@ def _choose_hub(first: Facts, second: Facts, routes: Mapping[str, Route], option
     return hub
 
 
-def _choose_listener(first: Facts, second: Facts, routes: Mapping[str, Route], hub: Facts | None) -> Facts:
-    """Keep the direction of a link that works, and avoid opening a second port."""
+def _choose_listener(first: Facts, second: Facts, routes: Mapping[str, DialRoute], hub: Facts | None) -> Facts:
+    """Choose the box that listens, keeping the direction of a working link and avoiding a second open port."""
 
     def merit(box: Facts) -> tuple[bool, ...]:
         entry = (second if box is first else first).entry_for(box)
@@ -166,7 +168,7 @@ def _choose_listener(first: Facts, second: Facts, routes: Mapping[str, Route], h
 
 
 def _entry(box: Facts, other: Facts, role: str, options: Options, *, same_user: bool) -> Peer:
-    """An entry that has rights is kept as the user left it; any other gets the defaults of its role."""
+    """Build ``box``'s peer entry for ``other``. Keep an existing entry's rights; otherwise use the role's defaults."""
     old = box.entry_for(other)
     if old and not old.public_key:
         raise BadRequest(

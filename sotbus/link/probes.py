@@ -26,7 +26,7 @@ MARK = ".link-probe."
 
 
 def bind(listen: str) -> socket.socket:
-    """A listening socket. For ``*`` it also accepts IPv6 where possible. *Errors*: OSError."""
+    """Return a listening socket. For ``*`` it also accepts IPv6 where possible. *Errors*: OSError."""
     host, port = endpoints.split(listen)
     if host in ("*", "::") and socket.has_dualstack_ipv6():
         return socket.create_server(("", port), family=socket.AF_INET6, dualstack_ipv6=True)
@@ -34,13 +34,13 @@ def bind(listen: str) -> socket.socket:
 
 
 def free_listen(port: int = 0) -> str:
-    """An address on all interfaces with this port, or with a free default port. *Errors*: SotbusError."""
+    """Return a wildcard listen address with ``port``, or with a free default port if it is 0. *Errors*: SotbusError."""
     reason = ""
-    for one in [port] if port else (FIRST_PORT + (os.geteuid() + step) % PORTS for step in range(PORTS)):
+    for candidate in [port] if port else (FIRST_PORT + (os.geteuid() + step) % PORTS for step in range(PORTS)):
         try:
-            bind(listen := endpoints.join("*", one)).close()
+            bind(listen := endpoints.join("*", candidate)).close()
         except OSError as error:
-            reason = f"cannot listen on port {one}: {os.strerror(error.errno or errno.EINVAL)}"
+            reason = f"cannot listen on port {candidate}: {os.strerror(error.errno or errno.EINVAL)}"
         else:
             return listen
     raise SotbusError(reason, hint="choose another port with --port")
@@ -96,7 +96,7 @@ def first_reachable(addresses: Sequence[str], token: str) -> str:
 
 
 def source_address(destination: str) -> str:
-    """This box's IP address on the route to another IP address, or ``""``. No packet is sent (udp(7))."""
+    """Return this box's IP address on the route to ``destination``, or ``""``. No packet is sent (udp(7))."""
     with suppress(OSError), socket.socket(_family(destination), socket.SOCK_DGRAM) as probe:
         probe.connect((destination, FIRST_PORT))
         return str(probe.getsockname()[0])
@@ -104,13 +104,13 @@ def source_address(destination: str) -> str:
 
 
 def _family(host: str) -> socket.AddressFamily:
-    """The transport resolves a name to IPv4 only."""
+    """Return the address family for a host. Names get IPv4, because the transport resolves them to IPv4 only."""
     return socket.AF_INET6 if ":" in host else socket.AF_INET
 
 
 @contextmanager
 def marked(folder: str, name: str, token: str) -> Iterator[None]:
-    """Keep a file with the token in a folder. A missing folder exists only as long as the file. *Errors*: OSError."""
+    """Keep a file with the token in a folder during the block, creating the folder temporarily. *Errors*: OSError."""
     with ExitStack() as stack:
         if not os.path.isdir(folder):
             make_folders(folder)
@@ -122,7 +122,7 @@ def marked(folder: str, name: str, token: str) -> Iterator[None]:
 
 
 def read_mark(folder: str, name: str) -> str:
-    """The token that :func:`marked` has put into this folder, or ``""``."""
+    """Return the token that :func:`marked` has put into this folder, or ``""``."""
     refresh_folder(folder)
     try:
         return read_start(f"{folder}/{MARK}{name}").decode(errors="replace")

@@ -13,7 +13,7 @@ from sotbus.wire.fields import convert
 
 
 class Side:
-    """Calls the methods of a :class:`LocalBox`. *Errors* of all methods: SotbusError, which names the box.
+    """A proxy for a local or remote :class:`LocalBox`. *Errors* of all methods: SotbusError, which names the box.
 
     :param call: takes the name of a method and its arguments.
     :param title: what errors call the box.

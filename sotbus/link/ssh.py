@@ -29,12 +29,12 @@ PROTOCOL = 1
 PREFIX = b"sotbus-link: "
 
 MAX_LINE_BYTES = 1 << 20
-"""Enough for a peers file with thousands of entries."""
+"""Maximum size of a response line: enough for a peers file with thousands of entries."""
 
 MAX_OTHER_LINES = 1000
 
 OPTIONS = ("-T", "-oRemoteCommand=none", "-oClearAllForwardings=yes", "-oServerAliveInterval=15")
-"""As scp(1), ignore the settings for interactive logins. A forwarded port would also mislead the probes."""
+"""Options that override the settings for interactive logins, as scp(1) does. Forwarded ports would mislead probes."""
 
 CONNECT_S = 10
 """The connection timeout for a destination that the user did not name."""
@@ -46,7 +46,7 @@ FIND = (
     'for p in sotbus "$HOME/.local/bin/sotbus"; do command -v "$p" >/dev/null && exec "$p" link --stdio; done; '
     'exec "${SHELL:-sh}" -l -c "exec sotbus link --stdio"'
 )
-"""Looks on the PATH of a remote command, where installers put sotbus, and on the PATH of a login shell."""
+"""A shell script that finds sotbus: on the PATH, in ``~/.local/bin``, or on the PATH of a login shell."""
 
 SSH_FAILED, NOT_FOUND = 255, (126, 127)
 """Exit statuses of ssh(1) and of a shell."""
@@ -54,7 +54,10 @@ SSH_FAILED, NOT_FOUND = 255, (126, 127)
 
 @contextmanager
 def connect(destination: str, command: str = "", *, is_guess: bool = False) -> Iterator[Side]:
-    """:param command: how to run sotbus there, split into words as a shell would. *Errors*: SotbusError."""
+    """Connect to a box over ssh and yield its :class:`Side`. *Errors*: SotbusError.
+
+    :param command: how to run sotbus there, split into words as a shell would.
+    """
     if not destination or destination.startswith("-") or " " in destination or not destination.isprintable():
         raise BadRequest(f"{quoted(destination)} is not an ssh destination", hint="use [USER@]HOST or an ssh alias")
     ssh = ["ssh", *OPTIONS, *([f"-oConnectTimeout={CONNECT_S}"] if is_guess else []), "--", destination]
@@ -74,7 +77,7 @@ def connect(destination: str, command: str = "", *, is_guess: bool = False) -> I
 
 
 def remote_command(command: str) -> str:
-    """The text for the remote shell, which expands nothing in it but a leading ``~/``. *Errors*: BadRequest."""
+    """Build the remote command line, quoted so that only a leading ``~/`` is expanded. *Errors*: BadRequest."""
     try:
         words = [*shlex.split(command), "link", "--stdio"] if command.strip() else ["sh", "-c", FIND]
     except ValueError as error:
@@ -83,7 +86,7 @@ def remote_command(command: str) -> str:
 
 
 def _host_name(destination: str) -> str:
-    """The host name that the user's ssh config gives a destination."""
+    """Return the host name that the user's ssh config gives a destination."""
     done = subprocess.run(["ssh", "-G", "--", destination], stdin=subprocess.DEVNULL, capture_output=True, check=False)
     settings = dict(line.partition(" ")[::2] for line in done.stdout.decode(errors="replace").splitlines())
     return settings.get("hostname", "")
@@ -157,7 +160,7 @@ def _show_errors(stream: IO[bytes]) -> None:
 
 
 def serve(box: Box) -> None:
-    """The far end. Its caller has logged in as this user, so the requests are trusted."""
+    """Serve ``sotbus link --stdio``. The caller has logged in as this user, so its requests are trusted."""
     local: LocalBox | None = None
     _answer(protocol=PROTOCOL, connection=os.environ.get("SSH_CONNECTION", ""))
     try:

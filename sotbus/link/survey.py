@@ -7,12 +7,12 @@ from contextlib import suppress
 
 from sotbus.errors import SotbusError
 from sotbus.link import endpoints
-from sotbus.link.planning import Options, Route
+from sotbus.link.planning import DialRoute, Options
 from sotbus.link.side import Side
 
 
 def share_folder(first: Side, second: Side) -> bool:
-    """Whether the second box can read a secret that the first has just written to its comm folder."""
+    """Return whether two boxes share a comm folder: the second must see a token that the first writes there."""
     name, token = secrets.token_hex(8), secrets.token_hex(16)
     first.do("mark_folder", name, token)
     seen = second.sees_mark(name, token)
@@ -20,8 +20,8 @@ def share_folder(first: Side, second: Side) -> bool:
     return seen
 
 
-def routes(first: Side, second: Side, options: Options) -> dict[str, Route]:
-    """By node name, how each box can be reached from the other.
+def routes(first: Side, second: Side, options: Options) -> dict[str, DialRoute]:
+    """Probe how each box can be reached from the other, and return the routes by node name.
 
     *Errors*: SotbusError if there is no route and a box could not open its port.
     """
@@ -37,7 +37,7 @@ def routes(first: Side, second: Side, options: Options) -> dict[str, Route]:
     return found
 
 
-def _route(box: Side, caller: Side, options: Options) -> Route | None:
+def _route(box: Side, caller: Side, options: Options) -> DialRoute | None:
     listen, token = box.choose_listen(options.port), secrets.token_hex(16)
     bound, port = endpoints.split(listen)
     addresses = [endpoints.join(host, port) for host in ([options.address] if options.address else [bound, *box.hosts])]
@@ -54,4 +54,4 @@ def _route(box: Side, caller: Side, options: Options) -> Route | None:
             box.do("end_probes")
     if not address:
         return None
-    return Route(endpoints.join("::", port) if "[" in address and not box.facts.listen else listen, address)
+    return DialRoute(endpoints.join("::", port) if "[" in address and not box.facts.listen else listen, address)

@@ -1,1 +1,1 @@
-"""What ``sotbus setup`` installs, and the control of the node that it starts (docs/setup.md)."""
+"""The implementation of ``sotbus setup``, and control of the node that it starts (docs/setup.md)."""

@@ -19,7 +19,7 @@ from sotbus.setup.record import Record
 
 
 def find_agents(plan: Plan) -> list[Installer]:
-    """The installers of the agents that are on this machine and can be connected."""
+    """Return the installers of the agents that are on this machine and can be connected."""
     known, usable = installers(os.environ).values(), []
     found = [installer for installer in known if installer.is_there()]
     if not found:
@@ -73,7 +73,7 @@ def connect(plan: Plan, installer: Installer) -> str:
 
 
 def _changes(installer: Installer) -> list[str]:
-    """What an installation will do, as lines for the user to approve."""
+    """Describe what an installation will do, as lines for the user to approve."""
     kept = [
         f"back up {path} as {copy}; it is restored on removal" for path, copy in installer.files_in_the_way().items()
     ]
@@ -99,7 +99,7 @@ def disconnect(plan: Plan, record: Record, installer: Installer) -> None:
     if connected or installer.is_installed():
         what, details = (
             f"uninstall the plugin, and delete {installer.folder}",
-            [f"from {one}" for one in connected if one],
+            [f"from {folder}" for folder in connected if folder],
         )
         plan.add(installer.name, what, partial(_uninstall, plan, installer), details, group=installer.name)
 

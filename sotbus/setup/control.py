@@ -29,7 +29,7 @@ START_S = 60.0
 
 
 class NodeControl:
-    """The node of this process's config and environment. Never touches the comm folder, whose mount may hang.
+    """Control of the node that this process's config and environment select. It avoids the comm folder, which may hang.
 
     *Errors* of all methods: SotbusError, OSError.
     """
@@ -51,7 +51,7 @@ class NodeControl:
         return bool(self.record.node) and autostart.serves(self.record.node, self.client, self.config.path or "")
 
     def pid(self, *, recorded: bool = False) -> int | None:
-        """The node's process, even if it hangs. A daemon of another comm folder or product is an error.
+        """Return the node's pid, even if it hangs, or None. A daemon of another comm folder or product is an error.
 
         :param recorded: look where setup last started it, if it did.
         """
@@ -88,7 +88,7 @@ class NodeControl:
             wait_until(lambda: find() or not is_locked(autostart.lock_path(record.node)), STOP_S)  # it may be starting
         pid = find()
         if managed and record.unit:
-            with suppress(SotbusError):  # without a manager the signal does it
+            with suppress(SotbusError):  # if systemd is unavailable, the signal below stops the node
                 systemd.systemctl("stop", os.path.basename(record.unit))
         if running := find():
             _terminate(running)

@@ -13,7 +13,10 @@ from sotbus.node.sd_notify import Notifier
 
 
 class StartLock(Notifier):
-    """Takes the start lock from standard input, where child processes would inherit it, and reports through it."""
+    """The autostart lock, which the node inherits as standard input and truncates to report that it is ready.
+
+    The lock is moved to another descriptor, so that child processes do not inherit it.
+    """
 
     def __init__(self) -> None:
         super().__init__({})
@@ -34,7 +37,7 @@ class StartLock(Notifier):
 
 
 class RotatingLog(Sink):
-    """Standard error, which is the file at ``path``."""
+    """A log on standard error, which is the file at ``path``. It is rotated when it reaches ``LOG_BYTES``."""
 
     def __init__(self, path: str) -> None:
         super().__init__()

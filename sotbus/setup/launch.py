@@ -22,11 +22,11 @@ INHERITED = (
 """The variables that the node gets from setup: those that describe the user and the box, none of a session."""
 
 FINGERPRINT = "SOTBUS_FINGERPRINT"
-"""A hash of code, config and environment. Setup restarts a node that was started with another one."""
+"""The variable that holds a hash of the code, config and environment. Setup restarts a node whose hash differs."""
 
 
 def describe(environ: Mapping[str, str], config: str, comm_home: str, state: str) -> dict[str, Any]:
-    """How to start the node, as :mod:`sotbus.comm.autostart` reads it. *Errors*: OSError."""
+    """Return the command and environment that start the node, for :mod:`sotbus.comm.autostart`. *Errors*: OSError."""
     folders = f"{environ.get('PATH', '')}:{os.defpath}".split(":")
     names = (*INHERITED, *(name for kind in harnesses.known() for name in kind.harness.settings_variables))
     own = {name: environ[name] for name in names if environ.get(name)} | {
@@ -43,7 +43,7 @@ def describe(environ: Mapping[str, str], config: str, comm_home: str, state: str
 
 
 def _source_files() -> list[Path]:
-    """The code of sotbus and of the installed plugins."""
+    """List the source files of sotbus and of the installed plugins."""
     packages = {"sotbus", *(point.module.partition(".")[0] for point in entry_points())}
     folders = [folder for spec in map(find_spec, packages) if spec for folder in spec.submodule_search_locations or ()]
     return sorted(path for folder in folders for path in Path(folder).rglob("*.py"))

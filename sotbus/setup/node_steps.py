@@ -29,13 +29,16 @@ USER_FOLDERS = ("/var/lib/sotbus", "/local", "/localhome", "/var/local")
 """Where administrators usually give each user a folder on the local disk."""
 
 STATE_FALLBACK = "/var/tmp"
-"""Survives a reboot (FHS 5.15), but some systems delete its old files."""
+"""The last resort for the state folder. It survives a reboot (FHS 5.15), but some systems delete its old files."""
 
 LINGER_NOTE = "To keep the node running while you are logged out: loginctl enable-linger"
 
 
 def install(plan: Plan, node: NodeControl, harnesses: Sequence[str], state: str | None) -> None:
-    """:param state: the state folder that the user asked for. *Errors*: SotbusError."""
+    """Add the steps that configure and start the node. *Errors*: SotbusError.
+
+    :param state: the state folder that the user asked for.
+    """
     if not HAS_NODE:
         if state:
             raise ConfigError("--state has no effect without a node", hint=NO_NODE)
@@ -134,14 +137,14 @@ def forget(node: NodeControl) -> None:
 
 
 def _node_environ(node: NodeControl) -> dict[str, str]:
-    """This environment, with the ``XDG_STATE_HOME`` that the node has used so far, since its mail is there."""
+    """Return this environment with the ``XDG_STATE_HOME`` that the node has used so far, since its mail is there."""
     pid = node.pid(recorded=True)
     before = node.record.node.get("environ") or (environ_at_start(pid, "/proc") if pid else None) or os.environ
     return {**os.environ, "XDG_STATE_HOME": before.get("XDG_STATE_HOME", "")}
 
 
 def _new_state(plan: Plan, node: NodeControl, environ: Mapping[str, str], wanted: str | None) -> str | None:
-    """The value to give ``node.state``; None to leave it."""
+    """Return the new value for ``node.state``, or None to leave it unchanged."""
     mounts, current = node.box.mountinfo(), state_path(environ, node.config.node_state)
     if wanted:
         wanted = state_path(environ, wanted)
@@ -165,7 +168,7 @@ def _new_state(plan: Plan, node: NodeControl, environ: Mapping[str, str], wanted
 
 
 def _config_path(node: NodeControl, shared: bool) -> str:
-    """The file to edit: never one that the other boxes of a shared home read."""
+    """Return the config file to edit: never one that other boxes read from a shared home."""
     own = loader.host_file(os.environ, node.box.declared_host)
     way, path = loader.found(os.environ, node.box.declared_host) or (loader.HOST_FILE, own)
     return own if shared and way == loader.COMMON_FILE else path
@@ -216,7 +219,7 @@ def _run(node: NodeControl, environ: Mapping[str, str], unit: str) -> str:
 
 
 def _propose_state(user: str, mountinfo: str | None) -> str:
-    """*Errors*: ConfigError if there is no such folder."""
+    """Choose a state folder on a local disk. *Errors*: ConfigError if there is none."""
     uid = os.geteuid()
     own = [path for base in USER_FOLDERS if os.path.isdir(path := f"{base}/{user}") and os.stat(path).st_uid == uid]
     for path in (*(f"{folder}/sotbus-state" for folder in own), f"{STATE_FALLBACK}/sotbus-state-{uid}"):
@@ -229,6 +232,6 @@ def _propose_state(user: str, mountinfo: str | None) -> str:
 
 
 def _is_durable(path: str, mountinfo: str | None) -> bool:
-    """Whether a path is neither on a network mount nor in memory."""
+    """Return whether a path is neither on a network mount nor in memory."""
     kind = file_systems.of_mount(mount_of(os.path.realpath(path), mountinfo or ""))
     return not (kind.network or kind.volatile)

@@ -8,8 +8,10 @@ from dataclasses import dataclass, field
 
 @dataclass(frozen=True)
 class Step:
-    """:param apply: makes the change, and returns a few words on the result.
-    :param group: if it fails, only the later steps of the same group are skipped. Without one, all of them are.
+    """One change in a plan.
+
+    :param apply: makes the change, and returns a few words on the result.
+    :param group: if the step fails, only the later steps of this group are skipped. Without a group, all are.
     """
 
     topic: str
@@ -21,7 +23,7 @@ class Step:
 
 @dataclass
 class Plan:
-    """:param notes: what is left for the user to do; a step may add to them."""
+    """The steps of a setup run. ``notes`` tell the user what is left to do; a step may add to them."""
 
     steps: list[Step] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)

@@ -1,4 +1,4 @@
-"""What setup has done on this box: autostart reads it, and ``setup --remove`` undoes it."""
+"""The record of what setup has done on this box. Autostart reads it, and ``setup --remove`` undoes it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from sotbus.errors import ConfigError
 
 @dataclass
 class Record:
-    """A change is saved here before it is made, so that an interrupted setup can be undone.
+    """The changes that setup has made. Each is saved before it is made, so that an interrupted setup can be undone.
 
     :param node: how the node is started (:func:`sotbus.setup.launch.describe`).
     :param unit: the path of its systemd unit.
@@ -38,7 +38,7 @@ class Record:
 
     @classmethod
     def load(cls, path: str) -> Record:
-        """An empty record if setup has not run. *Errors*: ConfigError."""
+        """Read the record, which is empty if setup has not run. *Errors*: ConfigError."""
         record = cls(path)
         try:
             saved = read_record(path)
@@ -48,7 +48,8 @@ class Record:
                     raise ValueError(f"invalid '{name}'")
                 setattr(record, name, value)
             if record.node and "version" not in saved:
-                record.replaced = {"autostart": None}  # not recorded then, and always deleted
+                # Unversioned records lack this; their --remove always deleted the key.
+                record.replaced = {"autostart": None}
             if not all(map(_is_rule_table, record.rules.values())):
                 raise ValueError("invalid 'rules'")
             match record.node:
@@ -62,7 +63,7 @@ class Record:
         return record
 
     def save(self) -> None:
-        """*Errors*: OSError."""
+        """Write the record. *Errors*: OSError."""
         documents.write(self.path, json.dumps({"version": RECORD_VERSION, **self._values()}, indent=2) + "\n")
 
     def _values(self) -> dict[str, Any]:

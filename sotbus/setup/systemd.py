@@ -39,16 +39,16 @@ NoNewPrivileges=yes
 [Install]
 WantedBy=default.target
 """
-"""The command is an argument of the shell because systemd rejects quotes in the path of an executable."""
+"""The unit file's template. The command runs through a shell because systemd rejects quotes in an executable's path."""
 
 NAME = "sotbus.service"
 
 WAIT_S = 100
-"""A little longer than systemd waits for a unit to start."""
+"""The timeout of ``systemctl``, in seconds: a little longer than systemd waits for a unit to start."""
 
 
 def unit_path(environ: Mapping[str, str], *, shared_home: bool) -> str:
-    """Where the unit goes; ``""`` unless a user manager runs and reads the units of this home folder."""
+    """Return the path for the unit; ``""`` unless a user manager runs and reads the units of this home folder."""
     folder = os.path.join(os.path.dirname(config_folder(environ)), "systemd/user")
     try:
         searched = shlex.split(systemctl("show", "--property=UnitPath", "--value").replace("\\$", "$"))
@@ -62,7 +62,7 @@ def unit_path(environ: Mapping[str, str], *, shared_home: bool) -> str:
 
 
 def is_foreign(path: str) -> bool:
-    """Whether the user wrote this unit. Setup uses such a unit, and neither changes nor removes it."""
+    """Return whether the user wrote this unit. Setup uses such a unit, but neither changes nor removes it."""
     return os.path.lexists(path) and not documents.read(path).startswith(MARK)
 
 
@@ -77,7 +77,7 @@ def unit_text(name: str, launch: Mapping[str, Any]) -> str:
 
 
 def _quoted(text: str) -> str:
-    """One literal word of a unit file (systemd.syntax(7), Quoting)."""
+    """Quote text as one literal word of a unit file (systemd.syntax(7), Quoting)."""
     escaped = re.sub(rb'[^ -~]|["\\]', lambda found: b"\\x%02x" % found[0][0], os.fsencode(text))
     return '"' + escaped.decode().replace("%", "%%") + '"'
 

@@ -340,7 +340,7 @@ class FakeHarness:
         return bool(argv) and os.path.basename(argv[0]) == self.name
 
     def prompt(self, screen: Screen) -> Prompt | None:
-        """Return the text after ``PROMPT`` on the cursor's line, or None if the cursor is not at the end of a prompt."""
+        """Return the text after ``PROMPT`` on the cursor's line; None unless the cursor is at its end."""
         if not 0 <= screen.row < len(screen.lines) or not screen.lines[screen.row].startswith(self.PROMPT.rstrip()):
             return None
         text = screen.lines[screen.row][len(self.PROMPT) :].rstrip()

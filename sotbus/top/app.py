@@ -52,7 +52,7 @@ IDLE_FACTOR = 4
 LONGEST_PAUSE_S = 10.0
 
 WAITING_S = 6.0
-"""After how long without a response the screen says so. A silent peer delays one by less."""
+"""Seconds without a response before the screen says that it is waiting. An unresponsive peer causes less delay."""
 
 PROMPT_CHARACTERS = 200
 
@@ -61,9 +61,9 @@ LAST_SENDS_S = 5.0
 
 
 class Top(App[int]):
-    """Its result is the exit status. :param every_s: the pause between two refreshes.
+    """The Textual app, whose result is the exit status. ``every_s`` is the pause between refreshes.
 
-    ``sending`` has the messages that are under way, and ``failed`` those that wait to be shown in the prompt again.
+    ``sending`` holds the messages being sent, and ``failed`` those that wait to be shown in the prompt again.
     """
 
     ENABLE_COMMAND_PALETTE = False
@@ -89,7 +89,7 @@ class Top(App[int]):
         self._page = SESSIONS
         self._wanted = ""
         self._left_at: Hashable = None  # the selection to return to
-        self._opened: Session | None = None  # whose threads are shown
+        self._opened: Session | None = None  # the session whose threads are shown
         self._messages: list[PastMessage] | None = None
         self._seen: set[Hashable] = set()  # the keys of the messages that have been on the screen
         self._status: Sequence[Line] = ()
@@ -351,7 +351,7 @@ class Top(App[int]):
             self.run_worker(self._send(prompt, prompt.deliver))
 
     async def _send(self, prompt: Prompt, deliver: Callable[[str], Awaitable[Sent]]) -> None:
-        """A message that fails returns to the prompt, as soon as that is free."""
+        """Send a prompt's text. If that fails, put it back into the prompt as soon as the prompt is free."""
         try:
             self._status = [Line(f"{(await deliver(prompt.text)).outcome} -> {prompt.recipient}", "green")]
         except SotbusError as error:

@@ -77,7 +77,7 @@ class _Output:
                 data = data[os.write(self.fileno(), data) :]
 
     def flush(self) -> None:
-        """Nothing is buffered."""
+        """Do nothing, since writes are unbuffered."""
 
     def fileno(self) -> int:
         return 2

@@ -40,7 +40,7 @@ def error_lines(error: SotbusError, prefix: str = "") -> list[Line]:
 
 
 def details(one: Session, width: int) -> list[Line]:
-    """What the row of the selected session has no room for."""
+    """Return the details of the selected session that do not fit in its row."""
     lines = [Line(shown(f"address: {one.address}  {one.label if one.label != one.handle else ''}"))]
     summary = one.summary if one.local else f"Its summary and unread mail (?) are only visible on {one.box}."
     for text in filter(None, (summary, one.hint and f"hint: {one.hint}")):
@@ -49,14 +49,14 @@ def details(one: Session, width: int) -> list[Line]:
 
 
 def latest_failures(events: Sequence[Event], width: int) -> list[Line]:
-    """With session IDs shortened, to leave room for the reason."""
+    """Return the lines for the latest failures, with session IDs shortened to leave room for the reason."""
     whole = (line for event in events[:EVENT_LINES] for line in tables.event_lines(event, time.time()))
     lines = [Line(UUID.sub(lambda found: f"{found[0][: tables.SHORT_ID]}…", text), style) for text, style in whole]
     return [rule(width, f"Recent failures ({len(events)})"), *lines[:EVENT_LINES]] if lines else []
 
 
 def thread_entries(messages: Sequence[PastMessage], names: Mapping[str, str]) -> Iterator[Entry]:
-    """Plain mail has no ID, so equal messages are numbered."""
+    """Yield an entry for each message. Mail to a handle has no ID, so identical messages are numbered in their keys."""
     copies: Counter[Hashable] = Counter()
     for one in messages:
         copies[key := (one.id, one.at, one.from_, one.text)] += 1

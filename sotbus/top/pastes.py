@@ -27,7 +27,7 @@ LONG_BURST = 1000
 """From this many characters on, a paste may arrive in several pieces."""
 
 MOST_TYPED = 4
-"""How many characters, none of them Enter, count as typed although they arrive together, as over a slow connection."""
+"""Maximum number of characters, without Enter, that count as typed when they arrive together, as over a slow link."""
 
 _SEQUENCE = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|O[A-Z])")
 _UNFINISHED = re.compile(r"\x1b(?:\[[0-?]*[ -/]*|O)?\Z")

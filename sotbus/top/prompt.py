@@ -35,7 +35,7 @@ class Prompt:
         return self.before + self.after
 
     def insert(self, text: str) -> None:
-        """A terminal sends the line breaks of a paste as carriage returns."""
+        """Insert text at the cursor, converting the carriage returns that a terminal sends for pasted line breaks."""
         self.before += re.sub(r"\r\n?", "\n", text)
 
     def edit(self, key: str) -> None:
@@ -53,7 +53,7 @@ class Prompt:
         }.get({"ctrl+a": "home", "ctrl+e": "end"}.get(key, key), (before, after))
 
     def around_cursor(self, most: int) -> str:
-        """At most this many characters before the cursor and a quarter as many after it, as plain text."""
+        """Return the text around the cursor: up to ``most`` characters before it, and a quarter as many after it."""
         before, after = (shown(part.replace("\n", "↵")) for part in (self.before[-most - 1 :], self.after[:most]))
         before = before if len(before) <= most else f"…{before[-most:]}"
         return before + CURSOR + (after if len(after) <= most // 4 else f"{after[: most // 4]}…")

@@ -1,4 +1,4 @@
-"""The person at the screen as a sender. Watching joins nothing; the first send takes a handle."""
+"""Sending messages from ``sotbus top``. Watching needs no handle; the first send joins the bus."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ MOST_NAMES = 20
 
 
 def _ignore(_: object) -> None:
-    """Output would disturb the screen."""
+    """Discard a notice or message, since printing it would disturb the screen."""
 
 
 def _client(handle: str) -> Client:
@@ -53,7 +53,7 @@ class Sender:
                     return
 
     async def send(self, address: str, text: str) -> Sent:
-        """*Errors*: as :meth:`sotbus.Bus.send`."""
+        """Send a message, joining first if necessary. *Errors*: as :meth:`sotbus.Bus.send`."""
         async with self._in_order:
             return await (await self._opened()).send(address, text)
 
@@ -64,7 +64,7 @@ class Sender:
             return await (await self._opened()).reply(received, text)
 
     async def mark_read(self, shown: int) -> None:
-        """Mark its mail as read, unless there is more of it than the ``shown`` unread messages."""
+        """Mark the user's mail as read, unless more than ``shown`` messages are unread."""
         try:
             async with (await self._opened()).poll() as messages:
                 if sum(one.unread for one in messages) > shown:
@@ -73,7 +73,7 @@ class Sender:
             pass
 
     async def aclose(self, show: Callable[[Message], object] = _ignore) -> None:
-        """Pass on the mail that is still unread, and mark it as read unless ``show`` raises. *Errors*: SotbusError."""
+        """Close the bus. Pass unread mail to ``show`` and mark it as read unless that raises. *Errors*: SotbusError."""
         if self._bus is not None:
             async with self._bus, self._bus.poll() as messages:
                 for one in messages:
@@ -104,4 +104,4 @@ class Sender:
 
 
 class _NotAllShown(Exception):
-    """Leaves a poll without moving the cursor."""
+    """An exception that aborts a poll, so that the cursor does not move."""

@@ -24,14 +24,14 @@ STATE_WIDTH = len("suspended")
 
 
 class Line(NamedTuple):
-    """``style`` is in Rich's notation, and only ever repeats what the text says."""
+    """A line of text and its style in Rich's notation. A style never carries information that the text lacks."""
 
     text: str
     style: str = ""
 
 
 def clipped(text: str, width: int) -> str:
-    """At most ``width`` columns of a text; an ellipsis shows that there is more."""
+    """Clip text to ``width`` columns, ending it with an ellipsis if it was cut."""
     if cells(text) <= width:
         return text
     text = text[: max(0, width - 1)]
@@ -56,7 +56,7 @@ def program_of(one: Session) -> str:
 
 
 def in_order(sessions: Iterable[Session], wanted: str = "") -> list[Session]:
-    """The sessions that match every word of a filter; first those that are blocked, then those with unread mail."""
+    """Return the sessions that match every word of a filter: blocked ones first, then those with unread mail."""
     words = wanted.casefold().split()
 
     def matches(one: Session) -> bool:
@@ -83,7 +83,7 @@ def _counted(count: int, noun: str) -> str:
 
 
 class Table:
-    """Lays out sessions in columns. :param width: of the screen; None clips nothing."""
+    """The column layout of a list of sessions. ``width`` is the screen's; None clips nothing."""
 
     def __init__(self, sessions: Sequence[Session], width: int | None = None) -> None:
         self._width = width
@@ -96,7 +96,7 @@ class Table:
         self.heading = Line(self._row(("NAME", "BOX", "HARNESS"), "STATE", "UNREAD", "OLDEST", "SUMMARY"), "bold")
 
     def lines(self, one: Session) -> list[Line]:
-        """A session's row, and below it why its mail is unread."""
+        """Return a session's row, and a second line if there is a reason why its mail is unread."""
         unread = str(one.unread) if one.local else "?"
         oldest = "" if one.oldest_s is None else age(one.oldest_s)
         names = (name_of(one), shown(one.box), program_of(one))
@@ -111,7 +111,7 @@ class Table:
 
 
 def links_line(links: Sequence[LinkStatus]) -> str:
-    """Those that are down come first, since the line may be clipped."""
+    """Summarise the links in one line. Those that are down come first, since the line may be clipped."""
     found = []
     for link in sorted(links, key=lambda one: one.up):
         trip = "" if link.round_trip_s is None else f" {link.round_trip_s * 1000:.1f} ms"
@@ -120,7 +120,7 @@ def links_line(links: Sequence[LinkStatus]) -> str:
 
 
 def event_lines(event: Event, now_s: float) -> list[Line]:
-    """What happened, then the remedy."""
+    """Format a failure or notice, followed by its hint."""
     when = f"{age(now_s - event.at)} ago" if event.at else "now"
     count = f" ({event.count} times)" if event.count > 1 else ""
     is_notice = event.code == "notice"
@@ -130,7 +130,7 @@ def event_lines(event: Event, now_s: float) -> list[Line]:
 
 
 def traffic_line(rates: Sequence[float], width: int) -> str:
-    """A sparkline of messages per second, newest last, scaled to its peak. Only no mail at all is a dot."""
+    """Draw a sparkline of messages per second, newest last, scaled to its peak. A dot means exactly zero."""
     rates = rates[-max(1, width - 38) :]
     peak = max(rates, default=0.0)
     bars = "".join(BARS[round(rate / peak * (len(BARS) - 1))] if rate else "·" for rate in rates)
@@ -138,7 +138,7 @@ def traffic_line(rates: Sequence[float], width: int) -> str:
 
 
 def report(overview: Overview) -> list[str]:
-    """Everything but the traffic, unclipped, for ``--once``."""
+    """Return the output of ``--once``: everything but the traffic, unclipped."""
     sessions, now_s = in_order(overview.sessions), time.time()
     table = Table(sessions)
     lines = [f"{shown(overview.node)}: {headline(overview)}", "", table.heading.text]
@@ -150,7 +150,7 @@ def report(overview: Overview) -> list[str]:
 
 
 def in_threads(messages: Iterable[PastMessage]) -> list[PastMessage]:
-    """Each thread's messages together, oldest first; the thread with the newest message last."""
+    """Group messages by thread, oldest first. The thread with the newest message comes last."""
     threads: dict[object, list[PastMessage]] = {}
     for number, one in enumerate(messages):
         key = one.thread or one.id or number
@@ -159,7 +159,7 @@ def in_threads(messages: Iterable[PastMessage]) -> list[PastMessage]:
 
 
 def names_by_address(sessions: Iterable[Session]) -> dict[str, str]:
-    """What to call each session in a sentence."""
+    """Return each session's display name (``NAME on BOX``), by address."""
     return {one.address: f"{name_of(one)} on {shown(one.box)}" for one in sessions}
 
 
@@ -168,7 +168,10 @@ def sender_of(one: PastMessage, names: Mapping[str, str]) -> str:
 
 
 def message_lines(one: PastMessage, names: Mapping[str, str]) -> list[Line]:
-    """A heading, then the text behind a bar, so that it cannot imitate a heading. :param names: by address."""
+    """Format a message as a heading and its text, behind a bar so that it cannot imitate a heading.
+
+    :param names: display names by address.
+    """
     who = f"to {names.get(one.to, one.to)}" if one.to else f"from {sender_of(one, names)}"
     marks = "".join(f" [{mark}]" for mark in ("unread", "expired") if one.get(mark))
     indent = "  " if one.re else ""

@@ -53,7 +53,7 @@ def _strip(text: str, style: Style, width: int) -> Strip:
 
 
 class Lines(Widget):
-    """A few lines, each clipped to the width. It is as high as they are."""
+    """A widget that shows a few lines, each clipped to its width. Its height follows their number."""
 
     lines: Sequence[Line] = ()
 
@@ -119,7 +119,7 @@ class Items(ScrollView, Generic[T], can_focus=False):
         self.refresh()
 
     def clear(self) -> None:
-        """Remove the items. The first of the next ones is selected, until the selection is moved."""
+        """Remove all items, and reset the selection to the first of the items that are shown next."""
         self.items, self._starts, self._at, self.chosen = (), [0], 0, None
         self.scroll_to(y=0, animate=False, immediate=True)
 
@@ -138,7 +138,7 @@ class Items(ScrollView, Generic[T], can_focus=False):
         self.refresh()
 
     def on_resize(self) -> None:
-        """The lines around the list come and go; keep the selection in view."""
+        """Keep the selection in view when the list's height changes."""
         if self.chosen is not None and self.selected is not None and self._key_of(self.selected) == self.chosen:
             self.move(0)
 
