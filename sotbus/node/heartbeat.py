@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.comm.registry import entry_of
+from sotbus.comm.registry_entry import Entry
 from sotbus.comm.registry_file import RegistryFile
 from sotbus.errors import FolderError, SotbusError
 from sotbus.files import is_there
@@ -159,9 +159,9 @@ class Heartbeat:
         def change(agents: dict[str, Any]) -> bool:
             changed = False
             for handle in held:
-                entry = entry_of(agents, handle)
-                if entry is not None and entry.get("last_seen") != now:
-                    entry["last_seen"] = now
+                entry = Entry.find(agents, handle)
+                if entry is not None and entry.last_seen != now:
+                    entry.last_seen = now
                     changed = True
             return changed
 

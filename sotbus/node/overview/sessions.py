@@ -6,8 +6,7 @@ import time
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.comm.own_mail import Mailbox
-from sotbus.comm.registry import entry_of, text_of
-from sotbus.comm.registry_entry import age_s
+from sotbus.comm.registry_entry import Entry, age_s
 from sotbus.comm.session.handles import is_handle
 from sotbus.comm.session.record import IDLE, WORKING
 from sotbus.errors import SotbusError
@@ -81,8 +80,8 @@ class LocalSessions:
             row.update(label=service.name, why="a service reads its own mail" if service.up else "the service is down")
             found.append(self._with_mail(row, [Mailbox(self._mail.clients[SERVICE], service.name.lower())]))
         taken = {box.owner for one in found for box in one.boxes}
-        for name in agents:
-            if name not in taken and snapshot.is_live(name, entry := entry_of(agents, name) or {}) and is_handle(name):
+        for name, entry in Entry.items(agents):
+            if name not in taken and snapshot.is_live(name, entry) and is_handle(name):
                 handle = directory.handles.get(name)
                 if handle is not None and handle.live:
                     found.append(self._handle(name, entry, snapshot.host))
@@ -97,8 +96,8 @@ class LocalSessions:
             if row.kind == INSTANCE and name in live:
                 row.update(harness=live[name].harness[:MAX_TEXT], state=state_of(live[name]))
             elif row.kind == HANDLE and row.live:
-                entry = entry_of(agents, name)
-                row.update(harness=text_of(entry, "harness")[:MAX_TEXT], state=declared_state(entry))
+                entry = Entry.find_or_empty(agents, name)
+                row.update(harness=entry.harness[:MAX_TEXT], state=declared_state(entry))
 
     def _states(self, agents: Mapping[str, Any]) -> Callable[[RegisteredSession], str]:
         shown = {(one.pid, one.conversation.lower()): one for one in self._recipients.shown()}
@@ -131,15 +130,15 @@ class LocalSessions:
         row = self._row(INSTANCE, f"{name}@{self._recipients.node}", state)
         row.update(id=name, label=one.label or "", harness=one.harness[:MAX_TEXT])
         if entry is not None:
-            row.update(handle=one.handle, summary=text_of(entry, "summary")[:MAX_TEXT])
+            row.update(handle=one.handle, summary=entry.summary[:MAX_TEXT])
         services = self._mail.clients[SERVICE]  # they have rows of their own
         return self._with_mail(row, [box for box in self._mail.mailboxes(one, agents) if box.client is not services])
 
-    def _handle(self, name: str, entry: Mapping[str, Any], here: str) -> Local:
-        row, host = self._row(HANDLE, f"@{name}", declared_state(entry)), text_of(entry, "host")[:MAX_TEXT]
-        row.update(handle=name, id=text_of(entry, "instance")[:MAX_TEXT])
-        row.update({key: text_of(entry, key)[:MAX_TEXT] for key in ("harness", "summary")})
-        if host.lower() == here.lower():
+    def _handle(self, name: str, entry: Entry, here: str) -> Local:
+        row, host = self._row(HANDLE, f"@{name}", declared_state(entry)), entry.host[:MAX_TEXT]
+        row.update(handle=name, id=entry.instance[:MAX_TEXT])
+        row.update(harness=entry.harness[:MAX_TEXT], summary=entry.summary[:MAX_TEXT])
+        if entry.is_on(here):
             row["why"] = "it is not registered with this node, so it has to poll"
         else:
             row.update(box=host, why="only the node of its own box can wake it")

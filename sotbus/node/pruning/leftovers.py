@@ -7,7 +7,7 @@ import re
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from sotbus.comm.registry import entry_of, text_of
+from sotbus.comm.registry_entry import Entry
 from sotbus.comm.session import old_rows
 from sotbus.comm.session import record as records
 from sotbus.comm.session.record import Records
@@ -29,11 +29,8 @@ _TEMPORARY = re.compile(r"\.(tmp|prune)\.\d+\.\d+(\.old)?$")
 
 def old_entries(client: Client, agents: Mapping[str, Any], older_s: float) -> dict[str, int]:
     """As :func:`old_rows.find`, but only the entries that sotbus wrote on this box."""
-    own = {
-        handle: entry
-        for handle in agents
-        if (entry := entry_of(agents, handle)) and "slot" in entry and entry.get("host") == client.box.declared_host
-    }
+    host = client.box.declared_host
+    own = {handle: entry.fields for handle, entry in Entry.items(agents) if entry.has_slot and entry.is_on(host)}
     return old_rows.find(client, own, older_s)
 
 
@@ -50,8 +47,8 @@ class Leftovers:
         self._client = client
         self._before_s = before_s
         self._old_records: list[str] = []
-        for entry in (entry_of(agents, handle) for handle in agents):
-            self.in_use |= {text_of(entry, name) for name in ("instance", "slot", "conversation")}
+        for _, entry in Entry.items(agents):
+            self.in_use |= {entry.instance, entry.slot, entry.conversation}
         pidns = pid_namespace(os.getpid(), client.box.proc) or ""
         for path in records.paths_in(self.records.current):
             one = records.read(path) or records.Record()

@@ -103,7 +103,6 @@ class Addresses:
             self.services,
             self.children,
             lambda: [session for harness in harnesses for session in sessions_in_all_profiles(harness, setup.environ)],
-            setup.box.declared_host,
         )
         self._callers = Callers(processes, self.instances, self.services, self.children)
         self._limit = UnreadLimit(config.max_unread, config.max_unread_bytes)

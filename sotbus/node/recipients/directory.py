@@ -7,8 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from sotbus.address import Address, Instance, Name, Subagent, parse
-from sotbus.comm.registry import entry_of, text_of
-from sotbus.comm.session.session import process_of
+from sotbus.comm.registry_entry import Entry
 from sotbus.errors import BadRequest
 from sotbus.label import clean
 from sotbus.machine import harnesses
@@ -30,13 +29,13 @@ if TYPE_CHECKING:
     from sotbus.resolve.local import Resolution
 
 
-def own_entry(session: RegisteredSession, agents: Mapping[str, Any]) -> Mapping[str, Any] | None:
-    """The registry entry of the handle that a session joined as; None where it has left it, or another session has it.
+def own_entry(session: RegisteredSession, agents: Mapping[str, Any]) -> Entry | None:
+    """Return the registry entry of a session's handle, or None if the session has left or lost the handle.
 
     :param agents: the registry's entries.
     """
-    entry = entry_of(agents, session.handle)
-    return entry if entry is not None and text_of(entry, "instance") == str(session.instance) else None
+    entry = Entry.find(agents, session.handle)
+    return entry if entry is not None and entry.belongs_to(instance=str(session.instance)) else None
 
 
 def label_of(session: RegisteredSession, agents: Mapping[str, Any]) -> str:
@@ -56,9 +55,9 @@ class Handles(Mapping[str, Handle]):
     def __init__(
         self,
         agents: Mapping[str, Any],
-        is_live: Callable[[str, Mapping[str, Any]], bool],
+        is_live: Callable[[str, Entry], bool],
         is_known: Callable[[str], bool],
-        dead: Callable[[Mapping[str, Any]], Instance | None],
+        dead: Callable[[Entry], Instance | None],
     ) -> None:
         self._dead = dead
         self._agents = agents
@@ -72,14 +71,14 @@ class Handles(Mapping[str, Handle]):
         return self._found[name]
 
     def _handle(self, name: str) -> Handle:
-        entry = entry_of(self._agents, name)
-        if entry is None or not text_of(entry, "host"):
+        entry = Entry.find(self._agents, name)
+        if entry is None or not entry.host:
             raise KeyError(name)
         if (dead := self._dead(entry)) is not None:
             return Handle(name, live=False, dead=dead)
         if self._is_live(name, entry):
             return Handle(name, live=True)
-        parkable = text_of(entry, "harness") in harnesses.parkable() and self._is_known(text_of(entry, "instance"))
+        parkable = entry.harness in harnesses.parkable() and self._is_known(entry.instance)
         return Handle(name, live=False, parked=parkable)
 
     def __iter__(self) -> Iterator[str]:
@@ -106,7 +105,6 @@ class Recipients:
 
     :param shown: the live sessions that the harnesses' own files show; it blocks. Those that nobody registered have no
         address, and are not listed.
-    :param box_host: the host that the registry records for this box, if it is not the node's.
     """
 
     def __init__(
@@ -117,11 +115,9 @@ class Recipients:
         services: Services,
         children: Children,
         shown: Callable[[], Iterable[HarnessSession]] = tuple,
-        box_host: str = "",
     ) -> None:
         self.node = f"{user}.{host}"
         self.own = KnownNode(user, host)
-        self._host = box_host or host
         self.instances = instances
         self.services = services
         self.children = children
@@ -131,7 +127,7 @@ class Recipients:
     def __repr__(self) -> str:
         return f"<Recipients of {self.node}: {self.instances!r}, {self.services!r}>"
 
-    def directory(self, agents: Mapping[str, Any], is_live: Callable[[str, Mapping[str, Any]], bool]) -> Directory:
+    def directory(self, agents: Mapping[str, Any], is_live: Callable[[str, Entry], bool]) -> Directory:
         """The snapshot that addresses are resolved against. No I/O but for whether a process runs, once it is asked."""
         instances = self.instances
         return Directory(
@@ -140,32 +136,27 @@ class Recipients:
             instances.sessions,
             instances.labels,
             self.services,
-            Handles(agents, is_live, instances.knows, self._dead),
+            Handles(agents, is_live, instances.knows, self._ended_agent),
             self.children,
             self._parkable,
         )
 
-    def _dead(self, entry: Mapping[str, Any]) -> Instance | None:
-        """Return the ID in an entry of this box whose agent has exited, however fresh its stamp is.
+    def _ended_agent(self, entry: Entry) -> Instance | None:
+        """Return the ID in an entry if its agent has certainly ended, however recent its ``last_seen`` is.
 
         Scripts and programs are exempt: their mail belongs to the handle, and waits there for the next run.
         """
-        if not text_of(entry, "harness"):
-            return None
-        processes, (pid, start) = self.instances.processes, process_of(entry)
-        is_here = text_of(entry, "host").lower() == self._host.lower() and text_of(entry, "pidns") == processes.pidns
-        if not is_here or not (type(pid) is type(start) is int):
-            return None
-        named = text_of(entry, "instance")
-        if processes.runs(processes.named(pid, start)):  # a conversation can end before the process that it shares
-            seen = self.instances.sessions.get(named.partition("~")[0], ()) if "pid" not in entry else ()
-            known = [one for one in seen if str(one.instance) == named]
-            if not known or any(one.process or one.ended for one in known):
-                return None
-        return instance_of(named)
+        is_alive = entry.is_alive(self.instances.processes) if entry.harness else None
+        if is_alive is False:
+            return instance_of(entry.instance)
+        if is_alive and entry.is_conversation:  # a conversation can end before the process that it shares
+            instance = instance_of(entry.instance)
+            if instance is not None and self.instances.is_parked(instance):
+                return instance
+        return None
 
     def selected(
-        self, agents: Mapping[str, Any], is_live: Callable[[str, Mapping[str, Any]], bool], wanted: Filter
+        self, agents: Mapping[str, Any], is_live: Callable[[str, Entry], bool], wanted: Filter
     ) -> tuple[list[Listed], int]:
         """:meth:`Filter.apply` to all recipients. Parked conversations that it would leave out are only counted."""
         if wanted.name or wanted.status in ("", PARKED):
@@ -177,7 +168,7 @@ class Recipients:
         return rows, omitted + parked
 
     def listed(
-        self, agents: Mapping[str, Any], is_live: Callable[[str, Mapping[str, Any]], bool], *, parked: bool = True
+        self, agents: Mapping[str, Any], is_live: Callable[[str, Entry], bool], *, parked: bool = True
     ) -> list[Listed]:
         """Whom a text can be sent to now, each once: services, handles, then instances, live ones with their subagents.
 
@@ -193,14 +184,15 @@ class Recipients:
             registered, outcome = self.services.registered(key), outcome_of(Name(key), directory)
             if registered is not None and outcome is not None:
                 found.append(_listed(SERVICE, outcome.address, "", False, registered.since))
-        names = (name for name in agents if parked or is_live(name, entry_of(agents, name) or {}))
+        names = (name for name in agents if parked or is_live(name, Entry.find_or_empty(agents, name)))
         for name in filter(_is_name, names):
             outcome = outcome_of(Name(name), directory)
             if outcome is not None and outcome.kind != SERVICE and name in directory.handles:
-                entry, waits = entry_of(agents, name) or {}, bool(outcome.waits)
-                works = busy.get((entry.get("pid"), text_of(entry, "instance").partition("~")[0]))
+                entry, waits = Entry.find_or_empty(agents, name), bool(outcome.waits)
+                process = None if entry.is_conversation else entry.process
+                works = busy.get((process and process.pid, entry.instance.partition("~")[0]))
                 found.append(_listed(HANDLE, f"{name}@{self.node}", "", waits, 0.0, works))
-                if holder := text_of(entry, "instance"):
+                if holder := entry.instance:
                     found[-1]["instance"] = holder
         sessions: dict[Instance, RegisteredSession] = {}
         for one in self.instances if parked else self.instances.running():  # one ID may be known in two harnesses

@@ -97,6 +97,11 @@ class Instances:
             return False
         return self.processes.runs(session.process)
 
+    def is_parked(self, instance: Instance) -> bool:
+        """Check whether an ID is known here, has no process, and has not ended for good."""
+        known = [session for session in self.sessions.get(instance.uuid, ()) if session.instance == instance]
+        return bool(known) and not any(session.process or session.ended for session in known)
+
     def seen(self, session: RegisteredSession) -> float:
         """When it called last, in seconds since the epoch."""
         return max(session.seen, self._called.get(session.key, 0.0))

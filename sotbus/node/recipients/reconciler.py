@@ -8,14 +8,13 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from sotbus.address import UUID
-from sotbus.comm.registry import entry_of, text_of
-from sotbus.comm.registry_entry import age_s
+from sotbus.comm.registry_entry import Entry
 from sotbus.comm.session import record as records
 from sotbus.comm.session.record import Record, Records
-from sotbus.comm.session.session import process_of
 from sotbus.errors import BadRequest, Busy, SotbusError
 from sotbus.label import clean
 from sotbus.machine.process_id import ProcessId
+from sotbus.node.recipients import legacy
 from sotbus.node.recipients.directory import instance_of
 from sotbus.resolve.directory import RegisteredSession
 from sotbus.resolve.errors import NotFound
@@ -126,26 +125,11 @@ class Reconciler:
     def _recover_unrecorded(self, agents: Mapping[str, Any]) -> None:
         """Use the registry for sessions without a record: terminals that joined without a node, and older releases."""
         recorded = {instance for instance, _ in self._latest}
-        for handle in agents:
-            entry = entry_of(agents, handle)
-            if entry is not None and text_of(entry, "instance") not in recorded:
-                self._apply(self._record_of_entry(handle, entry))
-        for one in self._instances.running():  # release 0.1.0 ended a Codex conversation only by removing its entry
-            has_left = one.handle and text_of(entry_of(agents, one.handle), "instance") != str(one.instance)
-            if one.shared and one.process and has_left and str(one.instance) not in recorded:
-                self._instances.park(one)
-
-    def _record_of_entry(self, handle: str, entry: Mapping[str, Any]) -> Record:
-        record, (pid, start) = Record(), process_of(entry)
-        is_local = text_of(entry, "host").lower() == self._client.box.declared_host.lower()
-        if is_local and type(pid) is type(start) is int and self._processes.runs(self._processes.named(pid, start)):
-            record.instance, record.harness = text_of(entry, "instance"), text_of(entry, "harness")
-            record.pid, record.start, record.shared = pid, start, "pid" not in entry
-            record.pidns, record.boot = text_of(entry, "pidns") or self._processes.pidns, self._processes.boot
-            record.handle = record.handles[text_of(entry, "root")] = handle
-            record.conversation = text_of(entry, "conversation")
-            record.since = self._client.clock() - (age_s(entry.get("joined")) or 0)
-        return record
+        for handle, entry in Entry.items(agents):
+            if entry.instance not in recorded and (process := entry.process) and entry.is_alive(self._processes):
+                here = self._processes.named(process.pid, process.start)
+                self._apply(legacy.build_record(handle, entry, here, self._client.clock()))
+        legacy.park_departed_conversations(self._instances, agents, recorded)
 
     def _apply_file(self, path: str) -> None:
         with self._mutex:

@@ -6,7 +6,7 @@ import math
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Any
 
-from sotbus.comm.registry import entry_of, text_of
+from sotbus.comm.registry_entry import Entry
 from sotbus.errors import EX_TRY_AGAIN, SotbusError
 from sotbus.node.send.sender import ANONYMOUS
 from sotbus.resolve.local import HANDLE
@@ -81,7 +81,7 @@ class Admission:
         """
         recipient = to.mailbox.partition("/")[0]
         if to.kind == HANDLE:
-            recipient = text_of(entry_of(agents, to.mailbox), "instance") or recipient
+            recipient = Entry.find_or_empty(agents, to.mailbox).instance or recipient
         origin: Any = new.fields["origin"]  # mail for a handle may have one too, from another box
         sender = f"{origin['id']}@{origin['node']}" if new.hop.peer else origin["id"]
         self.mutes.check(recipient, sender, origin.get("label", ""))

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import trio
 
 from sotbus.address import Name
-from sotbus.comm.registry import text_of
 from sotbus.comm.service_claims import SERVICE_VARIABLE
 from sotbus.comm.session.conversation import environ_at_start
 from sotbus.errors import BadRequest, Refused, SotbusError
@@ -180,4 +179,4 @@ def _make_sender(owner: RegisteredSession | str, node: str, agents: Mapping[str,
     entry = own_entry(owner, agents)
     if entry is None:
         return Sender(INSTANCE, owner.instance, node, owner.label or "")
-    return Sender(INSTANCE, owner.instance, node, label_of(owner, agents), owner.handle, text_of(entry, "repo"))
+    return Sender(INSTANCE, owner.instance, node, label_of(owner, agents), owner.handle, entry.repo)

@@ -8,13 +8,12 @@ from __future__ import annotations
 
 from dataclasses import replace
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import trio
 
 from sotbus.address import Address, AtHandle, Name, Subagent, parse, parse_target
-from sotbus.comm.registry import entry_of, text_of
-from sotbus.comm.registry_entry import is_live
+from sotbus.comm.registry_entry import Entry
 from sotbus.comm.session.handles import is_handle
 from sotbus.config.peers import FORWARD, SEND
 from sotbus.errors import BadHandle, FilingFailed, NoLiveSession, NotHere, NoThread, Refused, SotbusError
@@ -32,7 +31,7 @@ from sotbus.text import bounded, quoted
 from sotbus.wire.peer_operations import NOT_LIVE
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable
 
     from sotbus.address import Target
     from sotbus.config.peers import Peer
@@ -66,9 +65,9 @@ class Snapshot(NamedTuple):
     now_s: float
     sees_alive: Callable[[str], bool]
 
-    def is_live(self, handle: str, entry: Mapping[str, Any]) -> bool:
+    def is_live(self, handle: str, entry: Entry) -> bool:
         """Whether the session of a handle is live, by its registry entry."""
-        return is_live(entry.get("last_seen"), self.now_s) or self.sees_alive(handle)
+        return entry.is_live(self.now_s) or self.sees_alive(handle)
 
 
 def route(handle: str, hop: Hop, snapshot: Snapshot) -> str | SotbusError:
@@ -93,8 +92,8 @@ def route(handle: str, hop: Hop, snapshot: Snapshot) -> str | SotbusError:
         return hub
     if folder.trouble == UNREADABLE:
         return FilingFailed(f"the registry could not be read, so @{handle} is unverified; nothing was filed")
-    entry = entry_of(folder.agents, handle)
-    if entry is not None and text_of(entry, "host"):
+    entry = Entry.find(folder.agents, handle)
+    if entry is not None and entry.host:
         if snapshot.is_live(handle, entry):
             return HERE
         return NoLiveSession(f"no live session holds @{handle}")
@@ -231,10 +230,10 @@ class Router:
             return True
         agents = snapshot.folder.agents
         if kind == HANDLE:
-            return rights.may_reach(peer, kind, key, text_of(entry_of(agents, key), "instance"))
+            return rights.may_reach(peer, kind, key, Entry.find_or_empty(agents, key).instance)
         session = key.partition("/")[0]
         held = (
-            one for one in peer.targets if one[0] == "@" and text_of(entry_of(agents, one[1:]), "instance") == session
+            one for one in peer.targets if one[0] == "@" and Entry.find_or_empty(agents, one[1:]).instance == session
         )
         return rights.may_reach(peer, kind, key, *held)
 
@@ -300,11 +299,11 @@ class Router:
             if not handle and found.destination().kind != HANDLE:
                 return found.destination().mailbox
             handle = handle or str(recipient)
-        entry = entry_of(snapshot.folder.agents, handle)
-        if not (instance := text_of(entry, "instance")):
+        entry = Entry.find_or_empty(snapshot.folder.agents, handle)
+        if not (instance := entry.instance):
             why = (
                 "has no ID, because it did not join through sotbus"
-                if entry
+                if entry.fields
                 else "is not registered in this comm folder"
             )
             raise NotFound(f"@{bounded(handle)} {why}", hint=LIST_HINT)
@@ -318,6 +317,6 @@ def _polled_handle(address: Address, snapshot: Snapshot) -> str:
     filed it is ``daemon``.
     """
     handle, colon, repo = str(address).removeprefix("[").removesuffix("]").partition(":")
-    entry = entry_of(snapshot.folder.agents, handle)
-    matches = repo == "daemon" or (entry is not None and repo == text_of(entry, "repo"))
+    entry = Entry.find(snapshot.folder.agents, handle)
+    matches = repo == "daemon" or (entry is not None and repo == entry.repo)
     return handle if colon and matches and is_handle(handle) else ""

@@ -13,13 +13,12 @@ import threading
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from sotbus.comm.registry import entry_of, text_of
+from sotbus.comm.registry_entry import Entry
 from sotbus.comm.session import handles
 from sotbus.comm.session.claim import has_moved, moved_rows, superseded
-from sotbus.comm.session.session import process_of
 from sotbus.errors import BadHandle, Refused
 from sotbus.machine.process_id import Processes
-from sotbus.machine.processes import is_alive, pid_namespace
+from sotbus.machine.processes import is_alive
 from sotbus.node.store.database import StoreError
 from sotbus.node.store.store import Row, Store
 from sotbus.text import bounded, quoted
@@ -55,8 +54,6 @@ class Rows:
         self._box = box
         self._processes = processes or Processes(box)
         self._store = store
-        self._pidns = pid_namespace(os.getpid(), box.proc) or ""
-        self._boot = box.boot_id or ""
         self._changing = threading.Lock()
         self._rows: dict[str, Row] = {}  # replaced whole, never changed
         self._kept: tuple[Row, ...] = ()
@@ -74,7 +71,7 @@ class Rows:
         """
         with self._changing:
             self._kept = self._store.rows()
-            here = (row for row in self._kept if row.boot == self._boot != "" and row.pidns == self._pidns)
+            here = self._kept if self._processes.boot else ()  # without a boot ID, a reboot cannot be ruled out
             self._rows = {row.workspace_id: row for row in here if self._runs(row)}
 
     def give(self, pid: int, start: int) -> str:
@@ -84,13 +81,14 @@ class Rows:
         """
         if not is_alive(pid, start, self._box.proc):
             raise Refused(f"no process with pid {pid} and start time {start} is running on this box", "bad_request")
+        process = self._processes.named(pid, start)
         with self._changing:
             rows = [row for row in self._rows.values() if self._runs(row)]
             for row in rows:
-                if (row.pid, row.start) == (pid, start):
+                if row.process == process:
                     self._keep(rows)  # saving it may have failed before
                     return row.workspace_id
-            row = self._new(f"{ROW_PREFIX}{os.urandom(6).hex()}", pid, start)
+            row = Row(f"{ROW_PREFIX}{os.urandom(6).hex()}", process)
             self._keep([*rows, row])
             return row.workspace_id
 
@@ -128,36 +126,31 @@ class Rows:
     def holder(self, handle: str, agents: Mapping[str, Any]) -> str:
         """The workspace id of the live row that holds a handle, or ``""``; a row that gave its handle back does not."""
         for row in self._rows.values():
-            if row.handle == handle and self._runs(row) and self._is_of(row, agents):
+            if row.handle == handle and self._runs(row) and self._has_handle(row, agents):
                 return row.workspace_id
-        entry = entry_of(agents, handle)
-        row_id = text_of(entry, "workspace_id")
-        if entry is None or not row_id or not self._lives(entry) or superseded(agents, handle):
+        entry = Entry.find_or_empty(agents, handle)
+        if not entry.workspace_id or not entry.is_alive(self._processes) or superseded(agents, handle):
             return ""
-        return row_id
+        return entry.workspace_id
 
-    def _is_of(self, row: Row, agents: Mapping[str, Any]) -> bool:
-        """Whether a row still has the handle that it declared: it has not left, and no other process has the handle.
+    def _has_handle(self, row: Row, agents: Mapping[str, Any]) -> bool:
+        """Check whether a row still has the handle that it declared.
 
-        A handle that the registry has never listed will be listed soon.
+        A session declares its handle before it writes the entry, so a handle that was never listed counts. So does an
+        entry that names no process, which is how sot-comm 0.6.6 writes them.
         """
-        declared, entry = (row.workspace_id, row.handle), entry_of(agents, row.handle)
+        declared, entry = (row.workspace_id, row.handle), Entry.find(agents, row.handle)
         if entry is None:
             return declared not in self._listed
         self._listed.add(declared)
-        return "pid" not in entry or (entry["pid"], entry.get("start")) == (row.pid, row.start)
+        return entry.belongs_to(process=row.process) is not False
 
     def _adopted(self, workspace_id: str, agents: Mapping[str, Any]) -> Row | None:
-        """A row that another program made, found by its registry entry."""
-        for handle in agents:
-            entry = entry_of(agents, handle)
-            if entry is not None and text_of(entry, "workspace_id") == workspace_id and self._lives(entry):
-                pid, start = process_of(entry)
-                return self._new(workspace_id, pid, int(start))
+        """Return a row that another program created, if a registry entry with a live process names it."""
+        for _, entry in Entry.items(agents):
+            if entry.workspace_id == workspace_id and (process := entry.process) and entry.is_alive(self._processes):
+                return Row(workspace_id, self._processes.named(process.pid, process.start))
         return None
-
-    def _new(self, workspace_id: str, pid: int, start: int) -> Row:
-        return Row(workspace_id, pid, start, self._pidns, self._boot)
 
     def _keep(self, rows: Iterable[Row]) -> None:
         """Replace the rows, without dead ones, and save them. The caller holds ``_changing``.
@@ -183,22 +176,14 @@ class Rows:
     def held(self, agents: Mapping[str, Any]) -> frozenset[str]:
         """The handles whose sessions live on this box: of its entries with a live process, and of its rows."""
         rows = list(self._rows.values())
-        found = {row.handle for row in rows if row.handle in agents and self._is_of(row, agents) and self._runs(row)}
+        found = {
+            row.handle for row in rows if row.handle in agents and self._has_handle(row, agents) and self._runs(row)
+        }
         moved = moved_rows(agents)
-        for handle in agents:
-            entry = entry_of(agents, handle)
-            if entry is not None and handle not in found and self._lives(entry) and not has_moved(entry, moved):
+        for handle, entry in Entry.items(agents):
+            if handle not in found and entry.is_alive(self._processes) and not has_moved(entry.fields, moved):
                 found.add(handle)
         return frozenset(found)
 
     def _runs(self, row: Row) -> bool:
-        return self._processes.is_alive(row.pid, row.start)
-
-    def _lives(self, entry: Mapping[str, Any] | None) -> bool:
-        """Whether an entry is of this host and its process lives, in this pid namespace."""
-        if entry is None or text_of(entry, "host").lower() != self._box.declared_host.lower():
-            return False
-        pidns = entry.get("pidns")
-        if isinstance(pidns, str) and pidns and pidns != self._pidns:
-            return False
-        return self._processes.is_alive(*process_of(entry))
+        return self._processes.runs(row.process)

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from sotbus.machine.process_id import ProcessId
 from sotbus.node.store.database import Names, StoreError, lock_store, make_folder
 from sotbus.node.store.schema import MIGRATIONS, open_database, sqlite_errors, transaction
 
@@ -91,16 +92,13 @@ class _Group:
 
 @dataclass(frozen=True)
 class Row:
-    """One row: its id, its process (``pid``, ``start`` in clock ticks since the boot, ``pidns``, ``boot``), its handle.
+    """A session that the node watches by its process.
 
-    ``handle`` is the last one that it declared, unless another row has declared it since; or ``""``.
+    :param handle: the last one that it declared; ``""`` if it has none, or another row has declared it since.
     """
 
     workspace_id: str
-    pid: int
-    start: int
-    pidns: str
-    boot: str
+    process: ProcessId
     handle: str = ""
 
 
@@ -230,7 +228,7 @@ class Store:
         """The rows of the last :meth:`keep_rows`, in order. *Errors*: StoreError."""
         with self._reading, sqlite_errors(self.path):
             found = self._reader.execute(f"SELECT {_ROW_COLUMNS} FROM rows ORDER BY rowid").fetchall()
-        return tuple(Row(*columns) for columns in found)
+        return tuple(Row(workspace_id, ProcessId(*process), handle) for workspace_id, *process, handle in found)
 
     def keep_rows(self, rows: Iterable[Row]) -> None:
         """Replace the rows, in one transaction.
@@ -242,7 +240,7 @@ class Store:
             self._writer.execute("DELETE FROM rows")
             self._writer.executemany(
                 f"INSERT INTO rows ({_ROW_COLUMNS}) VALUES (?, ?, ?, ?, ?, ?)",
-                [(row.workspace_id, row.pid, row.start, row.pidns, row.boot, row.handle) for row in rows],
+                [(row.workspace_id, *row.process, row.handle) for row in rows],
             )
 
     # ---- other tables

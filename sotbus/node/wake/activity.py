@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from sotbus.comm.registry import text_of
+from sotbus.comm.registry_entry import Entry
 from sotbus.comm.session.conversation import environ_at_start
 from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
 from sotbus.machine.processes import is_stopped
@@ -32,10 +32,9 @@ SUSPENDED = "suspended"
 """The state of a session whose process is stopped, and the reason for not waking it."""
 
 
-def declared_state(entry: Mapping[str, Any] | None) -> str:
+def declared_state(entry: Entry | None) -> str:
     """The work state in a registry entry; ``idle`` if it has no valid one."""
-    state = text_of(entry, "state")
-    return state if state in (WORKING, BLOCKED, "done") else IDLE
+    return entry.state if entry is not None and entry.state in (WORKING, BLOCKED, "done") else IDLE
 
 
 class Activity:
@@ -56,7 +55,7 @@ class Activity:
         self._proc = proc
         self._clock = clock
 
-    def why_busy(self, session: RegisteredSession, record: Record | None, entry: Mapping[str, Any] | None) -> str:
+    def why_busy(self, session: RegisteredSession, record: Record | None, entry: Entry | None) -> str:
         """Why a session must not be woken now; empty if it may be. :param entry: its registry entry."""
         if record is not None and (record.ended or record.instance != str(session.instance)):
             return "conversation ended"
@@ -71,17 +70,19 @@ class Activity:
             return BUSY if busy and not only_subagents else ""
         if record is not None and record.activity:
             return REASONS.get(record.activity, "") if now - record.active_at < TURN_S else ""
-        state = text_of(entry, "state")
-        if state in REASONS and not (session.shared and text_of(entry, "status_at") < message.stamp(now - TURN_S)):
+        if entry is None:
+            return ""
+        state = entry.state
+        if state in REASONS and not (session.shared and entry.status_at < message.stamp(now - TURN_S)):
             return REASONS[state]
-        is_ending = message.stamp(now - STOP_S) <= text_of(entry, "stop_at") <= message.stamp(now + 1)
+        is_ending = message.stamp(now - STOP_S) <= entry.stop_at <= message.stamp(now + 1)
         return "finishing its turn" if is_ending else ""
 
     def state(
         self,
         session: RegisteredSession,
         record: Record | None,
-        entry: Mapping[str, Any] | None,
+        entry: Entry | None,
         shown: HarnessSession | None,
     ) -> str:
         """A live session's work state, for people. :param shown: as its harness's files show it, if they do.

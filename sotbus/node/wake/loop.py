@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.comm.registry import entry_of
+from sotbus.comm.registry_entry import Entry
 from sotbus.comm.session.conversation import environ_at_start
 from sotbus.comm.session.record import BLOCKED, WORKING
 from sotbus.errors import PluginError, SotbusError
@@ -248,7 +248,7 @@ class WakeLoop:
     def _hold_back(self, session: RegisteredSession, waiting: Waiting, agents: Mapping[str, Any]) -> str:
         """In a thread: why a session must not be woken now. Its tool hook tells it of the mail instead."""
         record = self._mail.record(session)
-        why = self._activity.why_busy(session, record, entry_of(agents, session.handle))
+        why = self._activity.why_busy(session, record, Entry.find(agents, session.handle))
         if why and record is not None:
             request_notice(record, waiting)
         return why
@@ -295,7 +295,7 @@ class WakeLoop:
             if record is not None and not record.interactive:
                 continue
             agents = await self._agents()
-            why_busy = partial(self._activity.why_busy, session, record, entry_of(agents, session.handle))
+            why_busy = partial(self._activity.why_busy, session, record, Entry.find(agents, session.handle))
             busy, name = await run_in_thread(why_busy, self._threads), str(session.instance)
             row = WakeCheck(id=name, handle=session.handle, harness=session.harness, pid=session.process.pid, busy=busy)
             found.append(row)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from sotbus.comm.attention import READS
 from sotbus.comm.own_mail import Mailbox
-from sotbus.comm.registry import entry_of, text_of
+from sotbus.comm.registry_entry import Entry
 from sotbus.comm.session.mailboxes import is_entry_of, list_mailboxes
 from sotbus.comm.session.record import Record
 from sotbus.errors import SotbusError
@@ -78,7 +78,7 @@ class SessionMail:
     def current_keys(self, session: RegisteredSession, agents: Mapping[str, Any]) -> list[tuple[str, str]]:
         """Like :meth:`keys`, but read the record again and search the registry, to find what has just been joined."""
         name = str(session.instance)
-        listed = [handle for handle in agents if text_of(entry_of(agents, handle), "instance") == name]
+        listed = [handle for handle, entry in Entry.items(agents) if entry.belongs_to(instance=name)]
         return self._list(session, self.record(session), listed, agents)
 
     def _list(
@@ -92,7 +92,7 @@ class SessionMail:
             record = _describe(session)
         held = self._services.all_held_by(session.process)
         services = [name for name in held if not session.shared or name in record.services]
-        find_entry = None if agents is None else partial(entry_of, agents)
+        find_entry = None if agents is None else partial(_find_fields, agents)
         return list_mailboxes(record, (session.handle, *handles), services, find_entry)
 
     def version(self) -> object:
@@ -136,6 +136,11 @@ class SessionMail:
         return found
 
 
+def _find_fields(agents: Mapping[str, Any], handle: str) -> Mapping[str, Any] | None:
+    entry = Entry.find(agents, handle)
+    return None if entry is None else entry.fields
+
+
 def _describe(session: RegisteredSession) -> Record:
     """Build a record from the node's own knowledge, for a session that has none."""
     record = Record()
@@ -149,8 +154,8 @@ def _describe(session: RegisteredSession) -> Record:
 
 def holds(session: RegisteredSession, handle: str, agents: Mapping[str, Any]) -> bool:
     """Check whether the registry lists a handle as a session's."""
-    entry = entry_of(agents, handle)
-    return entry is not None and is_entry_of(_describe(session), entry)
+    entry = Entry.find(agents, handle)
+    return entry is not None and is_entry_of(_describe(session), entry.fields)
 
 
 def request_notice(record: Record, waiting: Waiting) -> None:

@@ -134,7 +134,8 @@ def test_who_works_now_is_listed_as_busy_by_process_and_conversation(node: Node)
     services = Services(node.processes, node.store, node.clock)
     children = Children(node.instances, node.store, node.clock)
     recipients = Recipients("alice", "vm", node.instances, services, children, lambda: shown)
-    agents = {"api": {"host": "vm", "pid": pid, "instance": U}, "far": {"host": "far", "pid": pid, "instance": "x"}}
+    entry = {"host": "vm", "pid": pid, "start": known.process.start, "instance": U}
+    agents = {"api": entry, "far": entry | {"host": "far", "instance": "x"}}
     listed = {one.address: one.busy for one in recipients.listed(agents, lambda *_: True)}
     assert listed == {"api@alice.vm": True, "far@alice.vm": None, f"{U}@alice.vm": True}
 

@@ -12,6 +12,7 @@ import pytest
 from support.world import World
 
 from sotbus.errors import BadHandle, Refused
+from sotbus.machine.process_id import ProcessId
 from sotbus.machine.processes import pid_namespace, start_ticks
 from sotbus.node.store.database import StoreError
 from sotbus.node.store.rows import Row, Rows
@@ -167,12 +168,12 @@ def test_a_row_of_another_boot_is_dead_whatever_runs_under_its_numbers(
 
 
 def test_a_row_whose_boot_is_not_known_is_not_taken_up(world: World, store: Store) -> None:
-    store.keep_rows([Row("ws-1", ME, start_of(ME), pid_namespace(ME) or "", "", "h")])
+    store.keep_rows([Row("ws-1", ProcessId(ME, start_of(ME), pid_namespace(ME) or "", ""), "h")])
     assert len(after_a_restart(world, store, boot_id=None)) == 0
 
 
 def test_a_row_of_another_pid_namespace_is_not_taken_up(world: World, store: Store) -> None:
-    store.keep_rows([Row("ws-1", ME, start_of(ME), "1", world.box().boot_id or "", "h")])
+    store.keep_rows([Row("ws-1", ProcessId(ME, start_of(ME), "1", world.box().boot_id or ""), "h")])
     assert len(after_a_restart(world, store)) == 0
 
 

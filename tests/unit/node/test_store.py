@@ -18,6 +18,7 @@ from support.world import EXT4, MACHINE, Clock, World, until
 from sotbus.comm.lock.managers import FlockManager
 from sotbus.comm.message_ids import message_id_of
 from sotbus.errors import ConfigError, FilingFailed
+from sotbus.machine.process_id import ProcessId
 from sotbus.node.filing.settling import settle_open
 from sotbus.node.store.database import StoreError, network_mount, state_folder
 from sotbus.node.store.schema import MIGRATIONS
@@ -283,8 +284,8 @@ def test_a_full_disk_is_told_and_nothing_is_intended(store: Store) -> None:
 
 
 ROWS = (
-    Row("ws-1", 5, 2**40, "4026531836", "boot", "h"),
-    Row("ws-2", 6, 7, "", "", ""),
+    Row("ws-1", ProcessId(5, 2**40, "4026531836", "boot"), "h"),
+    Row("ws-2", ProcessId(6, 7, "", ""), ""),
 )
 
 
@@ -292,7 +293,9 @@ def test_rows_are_on_disk_at_once_each_time_instead_of_those_before(store: Store
     assert store.rows() == ()
     store.keep_rows(ROWS)
     with sqlite3.connect(path) as database:  # as another process would find it if this one died now
-        assert [Row(*row) for row in database.execute("SELECT * FROM rows")] == list(ROWS)
+        assert list(database.execute("SELECT * FROM rows")) == [
+            (row.workspace_id, *row.process, row.handle) for row in ROWS
+        ]
     database.close()
     store.keep_rows([ROWS[1]])
     assert store.rows() == (ROWS[1],)
@@ -306,7 +309,7 @@ def test_rows_that_cannot_be_kept_leave_those_before(store: Store) -> None:
     pages = store._writer.execute("PRAGMA page_count").fetchone()[0]
     store._writer.execute(f"PRAGMA max_page_count = {pages}")
     with pytest.raises(StoreError, match=r"cannot use the node's store .*node\.db: database or disk is full"):
-        store.keep_rows([Row(f"ws-{number}", 5, 7, "", "", "h" * 64) for number in range(200)])
+        store.keep_rows([Row(f"ws-{number}", ProcessId(5, 7, "", ""), "h" * 64) for number in range(200)])
     assert store.rows() == ROWS
     with pytest.raises(StoreError, match="is damaged"):  # one id twice
         store.keep_rows([ROWS[0], ROWS[0]])

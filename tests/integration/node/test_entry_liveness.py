@@ -1,0 +1,118 @@
+"""The parts of a node agree on whether a registry entry's process is alive, however the entry is written."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+from support.instances import Node, U, node
+
+from sotbus.address import Instance
+from sotbus.comm.client import Client
+from sotbus.comm.folder import Folder
+from sotbus.comm.settings import Settings
+from sotbus.machine.box import Box
+from sotbus.machine.process_id import ProcessId
+from sotbus.node.filing.unread_limit import UnreadLimit
+from sotbus.node.pruning.leftovers import old_entries
+from sotbus.node.recipients.addresses import open_mailboxes
+from sotbus.node.recipients.children import Children
+from sotbus.node.recipients.directory import Recipients
+from sotbus.node.recipients.hand_over import HandOver
+from sotbus.node.recipients.reconciler import Reconciler
+from sotbus.node.recipients.services import Services
+from sotbus.node.store.rows import Rows
+
+__all__ = ["node"]
+
+BOX = Box.here({})
+
+
+def make_registry(process: ProcessId, spelling: str = "complete") -> dict[str, Any]:
+    """Return a registry in which an agent in this process has the handle ``api``."""
+    fields: dict[str, Any] = {"host": BOX.declared_host, "harness": "claude", "instance": U}
+    fields |= {"pid": process.pid, "start": process.start, "pidns": process.pidns}
+    changes: dict[str, dict[str, Any]] = {
+        "complete": {},
+        "host in another case": {"host": BOX.declared_host.swapcase()},
+        "start as text": {"start": str(process.start)},
+        "no namespace": {"pidns": None},
+        "another namespace": {"pidns": "1"},
+        "another host": {"host": "elsewhere"},
+        "invalid pid": {"pid": [process.pid]},
+    }
+    return {"api": fields | changes[spelling]}
+
+
+def make_recipients(node: Node) -> Recipients:
+    services, children = Services(node.processes, node.store, node.clock), Children(node.instances, node.store, int)
+    return Recipients("u", BOX.declared_host, node.instances, services, children)
+
+
+def make_client(folder: Path) -> Client:
+    return Client(Folder(str(folder)), BOX, {}, Settings(), notify=print)
+
+
+def has_ended(node: Node, agents: dict[str, Any]) -> bool:
+    """Check whether the resolver overrules the recent ``last_seen`` of ``api``."""
+    return make_recipients(node).directory(agents, lambda *_: True).handles["api"].dead == Instance(U)
+
+
+@pytest.mark.parametrize(
+    ("spelling", "is_seen_alive", "is_seen_dead"),
+    [
+        ("complete", True, True),
+        ("host in another case", True, True),
+        ("start as text", True, True),
+        ("no namespace", True, False),
+        ("another namespace", False, False),
+        ("another host", False, False),
+        ("invalid pid", False, False),
+    ],
+)
+def test_heartbeat_recovery_and_resolver_agree(
+    node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, spelling: str, is_seen_alive: bool, is_seen_dead: bool
+) -> None:
+    process, client = node.process(), make_client(tmp_path)
+    agents, rows = make_registry(process, spelling), Rows(BOX, node.store)
+    monkeypatch.setattr(Client, "entries", lambda _: agents)
+    children = Children(node.instances, node.store, node.clock)
+    targets = open_mailboxes(str(tmp_path), node.store, client.settings, UnreadLimit(1, 1))
+    Reconciler(client, node.instances, children, HandOver(client, targets, children)).recover(str(tmp_path), 0)
+    assert bool(node.instances.run_by(process)) == is_seen_alive
+    assert bool(rows.held(agents)) == is_seen_alive
+    assert not has_ended(node, agents)
+    node.end(process)
+    assert not rows.held(agents)
+    assert has_ended(node, agents) == is_seen_dead
+
+
+def test_a_parked_conversation_has_ended_even_if_its_entry_has_no_namespace(node: Node) -> None:
+    process = node.process()
+    session = node.join(U, "codex", process=process, shared=True)
+    entry = {"host": BOX.declared_host, "harness": "codex", "instance": U, "conversation": U}
+    agents = {"api": entry | {"shared_pid": process.pid, "shared_start": process.start}}
+    assert not has_ended(node, agents)
+    node.instances.park(session)
+    assert has_ended(node, agents)
+
+
+@pytest.mark.parametrize("spelling", ["complete", "start as text", "invalid pid"])
+def test_a_row_keeps_its_handle_unless_the_entry_names_another_process(node: Node, spelling: str) -> None:
+    process, rows = node.process(), Rows(BOX, node.store)
+    agents, row = make_registry(process, spelling), rows.give(process.pid, process.start)
+    rows.declare(row, "api", agents)
+    assert rows.holder("api", agents) == row
+    assert rows.holder("api", make_registry(node.process())) == ""
+
+
+def test_an_entry_with_an_invalid_pid_is_listed(node: Node) -> None:
+    listed = make_recipients(node).listed(make_registry(node.process(), "invalid pid"), lambda *_: True)
+    assert [row.address for row in listed] == [f"api@u.{BOX.declared_host}"]
+
+
+def test_pruning_ignores_the_case_of_the_host(tmp_path: Path) -> None:
+    entry = {"slot": "s", "last_seen": "2020-01-01T00:00:00Z"}
+    agents = {"here": entry | {"host": BOX.declared_host.swapcase()}, "far": entry | {"host": "elsewhere"}}
+    assert list(old_entries(make_client(tmp_path), agents, 86_400)) == ["here"]
