@@ -12,7 +12,7 @@ KILL_TESTS := tests/faults/test_kill.py $(wildcard tests/faults/test_kill_*.py)
 
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo test slow compat faults lab soak harness bench bench-tiny spec-map versions docs pictures lint types clean
+.PHONY: demo test slow compat faults lab soak harness bench bench-tiny spec-map versions docs plugin-index pictures lint types clean
 
 demo: $(VENV)/.run        ## sessions ask, wake and reply, on one node and across two
 	@$(BIN)/python demo/demo.py
@@ -57,6 +57,9 @@ versions: $(VENV)/.dev    ## the wheel and the sdist; the main job with the olde
 
 docs: $(VENV)/.dev        ## regenerate the command reference from the parser
 	$(BIN)/python docs/generate_commands.py
+
+plugin-index: $(VENV)/.dev  ## regenerate the index of the bundled plugins' hooks in sotbus/package.py
+	$(BIN)/python bin/index_plugins.py
 
 pictures: $(VENV)/.dev    ## regenerate the screenshot of sotbus top; needs tmux
 	$(BIN)/python demo/pictures.py docs/top.svg

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from sotbus.plugin.installer import Installer as Installer
     from sotbus.plugin.installer import Rules as Rules
     from sotbus.plugin.link_delivery import LinkDelivery as LinkDelivery
+    from sotbus.plugin.marketplace import MarketplaceInstaller as MarketplaceInstaller
     from sotbus.plugin.protocols import Addresses as Addresses
     from sotbus.plugin.protocols import BoxFacts as BoxFacts
     from sotbus.plugin.protocols import Delivery as Delivery
@@ -88,6 +89,7 @@ __all__, __getattr__, __dir__ = public_names(
         "sotbus.machine.installation": "install_hint",
         "sotbus.plugin.base_harness": "BaseHarness",
         "sotbus.plugin.installer": "Installer Rules",
+        "sotbus.plugin.marketplace": "MarketplaceInstaller",
         "sotbus.plugin.protocols": "Addresses BoxFacts Delivery Destination Filing Harness HarnessSession Identity "
         "Inbound LockManager NotSentError OutcomeUnknownError Prompt Receipt Screen Transport WakeOutcome Waker",
         "sotbus.comm.folder": "Folder",

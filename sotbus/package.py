@@ -1,4 +1,7 @@
-"""The package's version, folder and lazy exports. Modules import them from here: the root imports the whole API."""
+"""The package's version, folder, bundled plugins and lazy exports.
+
+Modules import them from here, because the root imports the whole API.
+"""
 
 import os
 import sys
@@ -10,6 +13,31 @@ if TYPE_CHECKING:
 __version__ = "0.3.0"
 
 FOLDER = os.path.dirname(os.path.abspath(__file__))
+
+# Generated from the plugins by `make plugin-index`. Do not edit.
+BUNDLED_PLUGINS = {
+    "filesystem": "delivery file_systems lock_manager",
+    "nfs": "delivery file_systems lock_manager",
+    "zmq": "addresses delivery settings",
+    "nats": "addresses delivery identity server_config settings",
+    "claude": "harness settings wake",
+    "codex": "harness wake",
+    "pi": "harness",
+    "opencode": "harness settings",
+    "hermes": "harness",
+    "antigravity": "harness",
+    "tmux": "wake",
+}
+"""The hooks that each bundled plugin implements, without ``sotbus_``. Plugin NAME is in the package ``sotbus_NAME``.
+
+Commands use this index because reading the entry points and importing the plugins takes longer than a whole send.
+"""
+
+
+def bundled_plugins(*hooks: str) -> tuple[str, ...]:
+    """Return the bundled plugins that implement any of these hooks, in the order of their entry points."""
+    wanted = set(hooks)
+    return tuple([name for name, own in BUNDLED_PLUGINS.items() if not wanted.isdisjoint(own.split())])
 
 
 def public_names(

@@ -13,7 +13,7 @@ from sotbus.config import key
 from sotbus.config.key import Key, setting
 from sotbus.errors import ConfigError
 from sotbus.files import read_whole
-from sotbus.machine.harnesses import BUNDLED
+from sotbus.package import bundled_plugins
 from sotbus.wire.message import MAX_TEXT_BYTES
 
 TYPE_CHECKING = False
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from sotbus.config.table import Lines, Problem
 
-DEFAULT_PLUGINS = ("filesystem", "nfs", *BUNDLED)
+DEFAULT_PLUGINS = bundled_plugins("lock_manager", "harness")
 """Folders on this box's own disk, and on an NFS v4 mount; the sessions of the supported coding agents."""
 
 OPTION, VARIABLE, HOST_FILE, COMMON_FILE = "--config", "$SOTBUS_CONFIG", "file of this host", "common file"

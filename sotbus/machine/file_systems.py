@@ -10,13 +10,15 @@ import errno
 import os
 import time
 
+from sotbus.package import bundled_plugins
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from sotbus.machine.mounts import Mount
 
-BUNDLED = {"filesystem": "sotbus_filesystem", "nfs": "sotbus_nfs"}
+BUNDLED = {name: f"sotbus_{name}" for name in bundled_plugins("file_systems", "lock_manager")}
 """The plugins for the file systems of the sot-comm specification, and their packages."""
 
 MOUNTINFO = "/proc/self/mountinfo"

@@ -6,12 +6,14 @@ keep their identity. :mod:`sotbus.plugin.harnesses` fills the table from a cache
 
 from __future__ import annotations
 
+from sotbus.package import bundled_plugins
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
     from typing import Any
 
-BUNDLED = ("claude", "codex", "pi", "opencode", "hermes", "antigravity")
+BUNDLED = bundled_plugins("harness")
 """The bundled harness plugins. Each has its harness in ``sotbus_NAME.harness``."""
 
 INTERPRETERS = ("node", "python", "bun")

@@ -9,8 +9,6 @@ from __future__ import annotations
 import os
 import sys
 
-from sotbus.machine.harnesses import BUNDLED
-
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -20,9 +18,6 @@ GROUP = "sotbus"
 
 LOCK_GROUP = "sotbus.lock_managers"
 """The group of the plugins with the hook ``sotbus_lock_manager``, under the same names."""
-
-WITHOUT = frozenset([*BUNDLED, "tmux", "zmq", "nats"])
-"""The bundled plugins without a lock manager; naming them costs a command nothing."""
 
 
 class EntryPoint:

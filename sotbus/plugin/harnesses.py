@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 import sys
 
-from sotbus.machine import file_systems
 from sotbus.machine import harnesses as table
 from sotbus.machine.harnesses import Kind
-from sotbus.plugin.entry_points import WITHOUT, cache_name, installed_versions
+from sotbus.package import BUNDLED_PLUGINS
+from sotbus.plugin.entry_points import cache_name, installed_versions
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -32,9 +32,9 @@ def configure(plugins: Sequence[str], cache_folder: str, host: str, report: Call
     """
     from sotbus.config.document_cache import DocumentCache
 
-    others = [name for name in plugins if name not in WITHOUT and name not in file_systems.BUNDLED]
+    others = [name for name in plugins if name not in BUNDLED_PLUGINS]
     cache = DocumentCache(cache_folder, cache_name("harnesses", host))
-    key = ascii((table.__file__, others, installed_versions() if others else None)).encode()
+    key = ascii((table.__file__, table.BUNDLED, others, installed_versions() if others else None)).encode()
     try:
         kept = cache.read(key) if cache_folder else None
         if kept is not None and all(_version(path) == version for path, version in kept["sources"].items()):

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from sotbus.errors import PluginError
 from sotbus.machine.file_systems import BUNDLED
-from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, WITHOUT, EntryPoint, cached_entry_points, entry_points, offers
+from sotbus.package import BUNDLED_PLUGINS
+from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, EntryPoint, cached_entry_points, entry_points, offers
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -28,7 +29,7 @@ def resolve(
     *Errors*: :class:`PluginError` for a plugin that is not installed, and for one that declares a lock manager and
     cannot be loaded.
     """
-    names = [name for name in names if name not in WITHOUT]
+    names = [name for name in names if name in BUNDLED or name not in BUNDLED_PLUGINS]
     installed = []
     if others := set(names) - BUNDLED.keys():
         installed = cached_entry_points(others, cache, host) if cache else entry_points()

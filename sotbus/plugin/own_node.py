@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from sotbus.config.loader import DEFAULT_PLUGINS
 from sotbus.config.node_name import check_hub, own_user
 from sotbus.errors import ConfigError, PluginError
+from sotbus.package import BUNDLED_PLUGINS, bundled_plugins
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from sotbus.plugin.manager import Plugins
     from sotbus.plugin.protocols import Identity
 
-WITHOUT_IDENTITY = frozenset([*DEFAULT_PLUGINS, "tmux", "zmq"])
+WITHOUT_IDENTITY = frozenset(BUNDLED_PLUGINS).difference(bundled_plugins("identity"))
 """Bundled plugins that never name the node, so that a hook need not load them to find its name."""
 
 

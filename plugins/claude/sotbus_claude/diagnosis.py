@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Any
 
 from sotbus.api import SotbusError, ancestry, arguments_of, read_whole
-from sotbus_claude.marketplace import NAME
+from sotbus_claude.installer import NAME
 from sotbus_claude.session_files import config_folder, live_sessions, state_of
 
 MANAGED = "/Library/Application Support/ClaudeCode" if sys.platform == "darwin" else "/etc/claude-code"

@@ -9,8 +9,9 @@ from collections.abc import Mapping, Sequence
 from glob import glob
 from typing import Any
 
-from sotbus.api import Installer, Rules, SotbusError
-from sotbus_claude.marketplace import NAME, PLUGIN, MarketplaceInstaller, setting
+from sotbus.api import Installer, MarketplaceInstaller, Rules, SotbusError
+
+NAME, PLUGIN = MarketplaceInstaller.PLUGIN_NAME, MarketplaceInstaller.PLUGIN_ID
 
 IN_BACKGROUND = ("prompt", "blocked")
 """Events that print nothing, so that Claude Code can go on meanwhile."""
@@ -49,7 +50,7 @@ class ClaudeInstaller(MarketplaceInstaller):
             *sorted(glob(f"{MANAGED_FOLDER}/managed-settings.d/*.json")),
         ):
             managed = self.load(path) if os.access(path, os.R_OK) else {}
-            is_approved = setting(managed, self.ENABLED_KEYS) is True  # exempt from allowManagedHooksOnly
+            is_approved = self.setting(managed, self.ENABLED_KEYS) is True  # exempt from allowManagedHooksOnly
             for key in ("disableAllHooks",) if is_approved else ("disableAllHooks", "allowManagedHooksOnly"):
                 if managed.get(key) is True:
                     raise self._hooks_off(key, path, "ask your administrator to allow the hooks of sotbus")

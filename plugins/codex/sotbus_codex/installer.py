@@ -9,9 +9,10 @@ from pathlib import Path
 from typing import Any
 
 import tomlkit
-from sotbus_claude.marketplace import NAME, PLUGIN, MarketplaceInstaller, setting
 
-from sotbus.api import Rules, SotbusError, install_hint
+from sotbus.api import MarketplaceInstaller, Rules, SotbusError, install_hint
+
+NAME, PLUGIN = MarketplaceInstaller.PLUGIN_NAME, MarketplaceInstaller.PLUGIN_ID
 
 REVIEW = "Codex runs new or changed hooks only after you review them: start codex, and trust the sotbus hooks."
 
@@ -62,11 +63,11 @@ class CodexInstaller(MarketplaceInstaller):
             self.delete(settings, (GRACE,), GRACE_MS)
 
     def check_settings(self, settings: Mapping[str, Any]) -> None:
-        off = [f"features.{name}" for name in FEATURES if setting(settings, ("features", name)) is False]
+        off = [f"features.{name}" for name in FEATURES if self.setting(settings, ("features", name)) is False]
         off += [
             f'hooks.state."{name}".enabled'
             for name, review in _reviews(settings).items()
-            if setting(review, ("enabled",)) is False
+            if self.setting(review, ("enabled",)) is False
         ]
         if off:
             text = f"Codex does not run the hooks, because {off[0]} is false in {self.settings_file}"
@@ -115,10 +116,10 @@ class CodexInstaller(MarketplaceInstaller):
     def reviewed(self) -> int:
         """How many of the plugin's hooks the user has reviewed."""
         reviews = _reviews(self.load(self.settings_file)).values()
-        return sum(setting(review, ("trusted_hash",)) is not None for review in reviews)
+        return sum(self.setting(review, ("trusted_hash",)) is not None for review in reviews)
 
 
 def _reviews(settings: Mapping[str, Any]) -> dict[str, Any]:
-    table = setting(settings, REVIEWS)
+    table = MarketplaceInstaller.setting(settings, REVIEWS)
     reviews = table if isinstance(table, dict) else {}
     return {name: review for name, review in reviews.items() if name.startswith(f"{PLUGIN}:")}

@@ -129,4 +129,4 @@ def test_the_core_names_no_file_system_identity_prefix_or_mount_option():
         docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
         texts = [str(node.value) for node in nodes if isinstance(node, ast.Constant) and node not in docstrings]
         found |= {(str(path.relative_to(package)), text) for text in texts if text in names or pattern.search(text)}
-    assert found == {("config/loader.py", "nfs"), ("machine/file_systems.py", "nfs")}  # the plugin's name
+    assert found == {("package.py", "nfs")}  # the plugin's name

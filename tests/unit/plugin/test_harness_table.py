@@ -77,7 +77,7 @@ def test_the_core_names_no_harness_in_its_code():
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.Constant) and isinstance(node.value, str) and names.search(node.value)
     }
-    assert found == {"sotbus/machine/harnesses.py", "sotbus/address.py"}  # the plugins' names; reserved words
+    assert found == {"sotbus/package.py", "sotbus/address.py"}  # the generated index; reserved words
 
 
 def test_a_conversation_keeps_its_uuid_and_any_other_id_gets_a_stable_one():

@@ -18,7 +18,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Self
 
-from sotbus.api import BaseHarness, Installer, SotbusError
+from sotbus.errors import SotbusError
+from sotbus.plugin.base_harness import BaseHarness
+from sotbus.plugin.installer import Installer
 
 NAME = "sotbus"
 """Of the plugin, and of the marketplace that it is in."""
@@ -44,6 +46,9 @@ class MarketplaceInstaller(Installer):
     :param hooks_file: in the profile's folder; where the user puts the hooks of a version without plugins.
     """
 
+    PLUGIN_NAME, PLUGIN_ID = NAME, PLUGIN
+    """The name of both the plugin and its marketplace, and the agent's ID for the plugin, ``NAME@MARKETPLACE``."""
+
     ADD, REMOVE = "install", "uninstall"
     """The subcommands of its ``plugin`` command."""
 
@@ -66,6 +71,13 @@ class MarketplaceInstaller(Installer):
     @property
     def plugins_folder(self) -> str:
         return f"{self.profile_folder}/plugins"
+
+    @staticmethod
+    def setting(settings: Any, keys: Sequence[str]) -> Any:
+        """Return the value of a nested key, or None."""
+        for key in keys:
+            settings = settings.get(key) if isinstance(settings, dict) else None
+        return settings
 
     def share_plugins(self, temporary: str) -> Mapping[str, str]:
         """Make a temporary profile keep its plugins in ``plugins_folder``; return any variables that this needs."""
@@ -141,7 +153,7 @@ class MarketplaceInstaller(Installer):
         def change(settings: Any) -> bool:
             before = copy.deepcopy(settings)
             for keys in (self.MARKETPLACE_KEYS, self.ENABLED_KEYS):
-                if (value := setting(written, keys)) is not None:
+                if (value := self.setting(written, keys)) is not None:
                     self.discard(settings, keys)
                     self.put(settings, keys, value)
             self.add_settings(settings)
@@ -161,7 +173,7 @@ class MarketplaceInstaller(Installer):
             settings = self.load(self.settings_file)
         except SotbusError:
             return os.path.isdir(self._cache)
-        return any(setting(settings, keys) is not None for keys in (self.MARKETPLACE_KEYS, self.ENABLED_KEYS))
+        return any(self.setting(settings, keys) is not None for keys in (self.MARKETPLACE_KEYS, self.ENABLED_KEYS))
 
     def disconnect(self) -> None:
         self.edit_reversibly(self.settings_file, self.remove_settings)
@@ -172,7 +184,7 @@ class MarketplaceInstaller(Installer):
     def check(self) -> None:
         settings = self.load(self.settings_file)
         self.check_settings(settings)
-        if setting(settings, self.ENABLED_KEYS) is False:
+        if self.setting(settings, self.ENABLED_KEYS) is False:
             key = ".".join(self.ENABLED_KEYS)
             text = f"the hooks are disabled in {self.title}: {key} is false in {self.settings_file}"
             raise SotbusError(text, hint="set it to true, or run 'sotbus setup'")
@@ -219,12 +231,12 @@ class MarketplaceInstaller(Installer):
 
     def _is_stale(self) -> bool:
         """Whether the settings name a marketplace that is missing or is not ours. Codex then cannot list plugins."""
-        if setting(self.load(self.settings_file), self.MARKETPLACE_KEYS) is None:
+        if self.setting(self.load(self.settings_file), self.MARKETPLACE_KEYS) is None:
             return False
         return not (self._names_our_folder() and os.path.exists(f"{self.folder}/{MARKETPLACE_FILE}"))
 
     def _names_our_folder(self) -> bool:
-        source = setting(self.load(self.settings_file), (*self.MARKETPLACE_KEYS, "source"))
+        source = self.setting(self.load(self.settings_file), (*self.MARKETPLACE_KEYS, "source"))
         path = source.get("path") if isinstance(source, dict) else source
         return isinstance(path, str) and os.path.realpath(path) == os.path.realpath(self.folder)
 
@@ -260,13 +272,6 @@ class MarketplaceInstaller(Installer):
             return shlex.split(Path(self.folder, NAME, "bin/comm-poll.sh").read_text("utf-8"))[2]
         except (OSError, ValueError, IndexError):
             return None
-
-
-def setting(settings: Any, keys: Sequence[str]) -> Any:
-    """Return the value of a nested key, or None."""
-    for key in keys:
-        settings = settings.get(key) if isinstance(settings, dict) else None
-    return settings
 
 
 def _json(value: object) -> str:
