@@ -20,7 +20,6 @@ from sotbus.client.connection import (
     wait_for,
 )
 from sotbus.client.connection import RESTART_HINT as RESTART_HINT
-from sotbus.client.connection import version_problem as version_problem
 from sotbus.errors import BadRequest, NeedsNode, Refused, SotbusError
 from sotbus.machine.runtime_folder import lock_path, socket_path, sockets_of
 from sotbus.wire.frame_lines import PROTOCOLS
@@ -38,7 +37,7 @@ RELAY_ENDPOINT = "SOT_RELAY_ENDPOINT"
 
 
 class NodeClient:
-    """The node at ``$SOT_SOCKET``, else at ``socket``, else in the runtime folder. Any thread may use it.
+    """A thread-safe client of the node at ``$SOT_SOCKET``, else at ``socket``, else in the runtime folder.
 
     :param host: this box's declared host name.
     :param socket: ``unix:/path`` or an absolute path.
@@ -84,20 +83,20 @@ class NodeClient:
 
     @classmethod
     def relay(cls, environ: Mapping[str, str], host: str, *, name: str = "") -> NodeClient | None:
-        """The hub's daemon at ``$SOT_RELAY_ENDPOINT``; None if that is not set."""
+        """Return a client of the hub's daemon at ``$SOT_RELAY_ENDPOINT``, or None if that is not set."""
         endpoint = environ.get(RELAY_ENDPOINT)
         return cls({**environ, SOCKET: endpoint}, host, name=name) if endpoint else None
 
     @property
     def path(self) -> str:
-        """Where a node with these settings listens. *Errors*: NoDaemonError for an invalid endpoint."""
-        return _path_of(self._endpoint or socket_path(self._environ))
+        """The socket path of a node with these settings. *Errors*: NoDaemonError for an invalid endpoint."""
+        return _socket_path(self._endpoint or socket_path(self._environ))
 
     def candidates(self, for_agents: bool = False) -> list[str]:
-        """The sockets to try, in order. *Errors*: as :attr:`path`."""
+        """Return the sockets to try, in order. *Errors*: as :attr:`path`."""
         if for_agents:
             named = self._agent_socket
-            return [_path_of(named)] if named else [agent_socket_beside(path) for path in self.candidates()]
+            return [_socket_path(named)] if named else [agent_socket_beside(path) for path in self.candidates()]
         own = self.path
         others = sockets_of(self._environ, self._comm_home) if self._comm_home and not self._endpoint else ()
         return [*(path for path in others if path != own), own]
@@ -147,11 +146,11 @@ class NodeClient:
         return is_accepted
 
     def recipients(self, node: str = "", status: str = "", name: str = "") -> list[Listed]:
-        """The rows of :meth:`listing`."""
+        """Return the rows of :meth:`listing`."""
         return self.listing(node, status, name).recipients
 
     def listing(self, node: str = "", status: str = "", name: str = "") -> Recipients:
-        """All pages of :class:`RecipientsRequest` as one. *Errors*: as :meth:`call`."""
+        """List the recipients, joining all pages of :class:`RecipientsRequest`. *Errors*: as :meth:`call`."""
         from sotbus.wire.listing import Filter
         from sotbus.wire.operations import RecipientsRequest
         from sotbus.wire.results import Recipients
@@ -162,16 +161,16 @@ class NodeClient:
         except SotbusError as error:
             if error.code != BadRequest.code or not (wanted.status or name):
                 raise
-            whole = self.listing(node)  # a node of release 0.1.0 has no filters
-            whole["recipients"], whole["omitted"] = wanted.apply(whole.recipients)
-            return whole
+            from sotbus.client import legacy
+
+            return legacy.filter_locally(self, node, wanted)
         while pages[-1].more:
-            skip = sum(len(one.recipients) for one in pages)
+            skip = sum(len(page.recipients) for page in pages)
             pages.append(self.call(RecipientsRequest(skip, node, wanted.status, name)))
         return Recipients.joined(pages)
 
     def overview(self) -> Overview:
-        """All pages of :class:`OverviewRequest` as one. It starts no node. *Errors*: as :meth:`call`."""
+        """Return the node's overview, joining all pages. It starts no node. *Errors*: as :meth:`call`."""
         from sotbus.wire.operations import OverviewRequest
 
         sessions: list[Session] = []
@@ -186,11 +185,11 @@ class NodeClient:
             if error.code != "unknown_op":
                 raise
             raise NeedsNode("the running node is older than this program", hint=RESTART_HINT) from error
-        page["sessions"] = list({one.address: one for one in (*sessions, *page.sessions)}.values())
+        page["sessions"] = list({session.address: session for session in (*sessions, *page.sessions)}.values())
         return page
 
     def thread(self, message_id: str) -> list[str]:
-        """All pages of :class:`ThreadRequest`. *Errors*: as :meth:`call`."""
+        """Return the stored lines of a message's thread, joining all pages. *Errors*: as :meth:`call`."""
         from sotbus.wire.operations import ThreadRequest
 
         lines: list[str] = []
@@ -199,7 +198,7 @@ class NodeClient:
         return lines + page.lines
 
     def resolve(self, to: str) -> Destination:
-        """The recipient that a target names. *Errors*: as :meth:`call`; Refused if it names none, or several."""
+        """Return the recipient that ``to`` names. *Errors*: as :meth:`call`; Refused if it names none, or several."""
         from sotbus.wire.operations import ResolveRequest
 
         found = self.call(ResolveRequest(to)).resolution
@@ -229,8 +228,11 @@ class NodeClient:
 
     def _start_node(self, timeout_s: float) -> Connection:
         """Start the node and connect to ``agent.sock``. *Errors*: NeedsNode, with the remedy."""
-        if problem := self._version_problem(timeout_s):  # the first release had no socket for agents
-            raise NeedsNode(f"{problem}; nothing was sent", hint=RESTART_HINT)
+        # Without a lock file no node has served here, and the socket may belong to another product's daemon.
+        if any(os.path.exists(lock_path(path)) for path in self.candidates()):
+            from sotbus.client import legacy
+
+            legacy.check_no_older_node(self, timeout_s)
         try:
             if self._start(timeout_s):
                 return self._open(True, time.monotonic() + timeout_s)
@@ -238,23 +240,13 @@ class NodeClient:
             pass
         raise NeedsNode("this request needs the node, which is not running; nothing was sent", hint=self._start_hint())
 
-    def _version_problem(self, timeout_s: float) -> str:
-        if not any(os.path.exists(lock_path(path)) for path in self.candidates()):
-            return ""  # no node has served here; do not ask another product's daemon
-        from sotbus.wire.operations import StatusRequest
-
-        try:
-            return version_problem(self.call(StatusRequest(), timeout_s).version)
-        except SotbusError:
-            return ""
-
 
 def agent_socket_beside(path: str) -> str:
-    """The default ``agent.sock`` of the node whose other socket is at ``path``."""
+    """Return the default ``agent.sock`` of the node whose other socket is at ``path``."""
     return os.path.join(os.path.dirname(path), "agent.sock")
 
 
-def _path_of(endpoint: str) -> str:
+def _socket_path(endpoint: str) -> str:
     path = endpoint.removeprefix("unix:")
     if os.path.isabs(path):
         return path

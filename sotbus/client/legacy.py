@@ -1,0 +1,36 @@
+"""Support for a node of release 0.1.0 that still runs after an upgrade. It is imported only when one is suspected."""
+
+from __future__ import annotations
+
+from sotbus.client.connection import RESTART_HINT, version_problem
+from sotbus.errors import NeedsNode, SotbusError
+from sotbus.wire.operations import StatusRequest
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from sotbus.client.node import NodeClient
+    from sotbus.wire.listing import Filter
+    from sotbus.wire.results import Recipients
+
+
+def filter_locally(client: NodeClient, node: str, wanted: Filter) -> Recipients:
+    """Fetch all recipients and filter them here, because release 0.1.0 rejects a request that has a filter.
+
+    *Errors*: as :meth:`NodeClient.call`.
+    """
+    listing = client.listing(node)
+    listing["recipients"], listing["omitted"] = wanted.apply(listing.recipients)
+    return listing
+
+
+def check_no_older_node(client: NodeClient, timeout_s: float) -> None:
+    """Raise NeedsNode if a node of another version is running.
+
+    Release 0.1.0 has no ``agent.sock``, so a missing socket does not prove that a node can be started.
+    """
+    try:
+        problem = version_problem(client.call(StatusRequest(), timeout_s).version)
+    except SotbusError:
+        return
+    if problem:
+        raise NeedsNode(f"{problem}; nothing was sent", hint=RESTART_HINT)
