@@ -23,7 +23,7 @@ import trio
 
 from sotbus.bus.mail import Mail
 from sotbus.bus.program import client_maker
-from sotbus.bus.values import Agent, Message, MessageReceipt, Recipient, Replies, Sent, agent_of, message_of
+from sotbus.bus.values import Agent, Message, MessageReceipt, Recipient, Replier, Sent, agent_of, message_of
 from sotbus.bus.workers import HandleSender, MailboxReader, keep_live, mark_shown
 from sotbus.client.kept import KeptConnections, ReplyWaits
 from sotbus.comm import addresses, own_daemon
@@ -178,7 +178,7 @@ def _enter(client: Client, join: str | None, expertise: Sequence[str]) -> str:
     return handle
 
 
-class Bus(Replies):
+class Bus(Replier):
     """An open bus, returned by :func:`open_bus`. ``handle`` is this program's handle, without the ``@``.
 
     Any task in the trio run may use it. Direct sends are serialised, and so are reads. Sends through the node run

@@ -17,7 +17,7 @@ from sotbus.runtime.watch import MailWatch
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from sotbus.bus.values import Message, Replies
+    from sotbus.bus.values import Message, Replier
     from sotbus.bus.workers import MailboxReader
     from sotbus.comm.client import Client
     from sotbus.comm.own_mail import Mailbox
@@ -36,7 +36,7 @@ class Mail:
 
     def __init__(
         self,
-        bus: Replies,
+        bus: Replier,
         readers: Sequence[MailboxReader],
         worker: Worker,
         watch: MailWatch,

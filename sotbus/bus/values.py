@@ -46,7 +46,7 @@ class Recipient:
     label: str = ""
 
 
-class Replies(Protocol):
+class Replier(Protocol):
     """What a message needs of its bus."""
 
     async def reply(self, message: Message, text: str) -> Sent:
@@ -70,7 +70,7 @@ class Message:
     ts: str
     unread: bool
     raw: Mapping[str, Any] = field(repr=False, compare=False)
-    bus: Replies | None = field(default=None, repr=False, compare=False)
+    bus: Replier | None = field(default=None, repr=False, compare=False)
 
     @property
     def id(self) -> str:

@@ -16,8 +16,8 @@ from sotbus.hook.tick import last_event
 from sotbus.plugin.harnesses import installers
 from sotbus.plugin.installer import Installer
 from sotbus.setup import agent_steps
-from sotbus.setup.plan import Plan
-from sotbus.setup.record import Record
+from sotbus.setup.plan import SetupPlan
+from sotbus.setup.record import SetupRecord
 from sotbus.text import quoted
 
 
@@ -69,7 +69,7 @@ def _install(installer: Installer, *, sure: bool) -> int:
         output.err(f"{title} {installer.version()} does not support plugins. Add this to {manual[0]}:")
         output.out(manual[1])
         return EX_FAILED
-    plan = Plan()
+    plan = SetupPlan()
     for profile in agent_steps.profiles(installer, _record()):
         agent_steps.connect(plan, profile)
     changes = [line for step in plan.steps for line in (step.description, *step.details)]
@@ -91,7 +91,7 @@ def _install(installer: Installer, *, sure: bool) -> int:
 
 def _remove(installer: Installer) -> int:
     """*Errors*: SotbusError."""
-    plan = Plan()
+    plan = SetupPlan()
     agent_steps.disconnect(plan, _record(), installer)
     if not plan.steps and not installer.remove():  # a plugin may keep no folder
         output.out(f"The hooks are not installed in {installer.title}.")
@@ -102,9 +102,9 @@ def _remove(installer: Installer) -> int:
     return 0
 
 
-def _record() -> Record:
+def _record() -> SetupRecord:
     """*Errors*: ConfigError."""
-    return Record.load(loader.setup_record(os.environ, this_box().declared_host))
+    return SetupRecord.load(loader.setup_record(os.environ, this_box().declared_host))
 
 
 def _status(several: Iterable[Installer]) -> int:

@@ -18,8 +18,8 @@ from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.machine import HAS_NODE
 from sotbus.setup import agent_steps, node_steps
 from sotbus.setup.control import NodeControl
-from sotbus.setup.plan import Plan
-from sotbus.setup.record import Record
+from sotbus.setup.plan import SetupPlan
+from sotbus.setup.record import SetupRecord
 
 AGAIN = "fix that and run this command again; finished steps are kept"
 
@@ -27,7 +27,7 @@ AGAIN = "fix that and run this command again; finished steps are kept"
 def run_setup(given: Namespace) -> int:
     if given.remove and (given.permissions, given.systemd, given.state) != (None, None, None):
         raise UsageError("sotbus setup: --remove can only be combined with --yes")
-    node, plan = NodeControl(this_box()), Plan()
+    node, plan = NodeControl(this_box()), SetupPlan()
     record = node.record
     node.client.folder.check_owner()
     watchdog.stop()  # the agents' programs and the user take their own time
@@ -66,7 +66,7 @@ def run_setup(given: Namespace) -> int:
     return 0
 
 
-def apply(plan: Plan) -> list[str]:
+def apply(plan: SetupPlan) -> list[str]:
     """Run and report the steps; return the topics that failed. *Errors*: those of a step without a group.
 
     After a change that is left to the user, its group continues, so that one run shows all such changes.
@@ -110,7 +110,7 @@ def _test_node() -> str:
     return check.text if check.status == OK else f"skipped: {check.text}"
 
 
-def _show(plan: Plan) -> None:
+def _show(plan: SetupPlan) -> None:
     output.out("Plan:")
     for step in plan.steps:
         _line(f"  {step.topic:<8}", step.description)
@@ -125,7 +125,7 @@ def _line(topic: str, text: str) -> None:
     output.flush()
 
 
-def _confirm(record: Record, *, has_rules: bool) -> bool:
+def _confirm(record: SetupRecord, *, has_rules: bool) -> bool:
     """*Errors*: UsageError without a terminal."""
     choices = "[y]es, yes but [w]ithout the permission rules, [N]o:" if has_rules else "[y/N]"
     answer = output.prompt(f"Continue? {choices} ", "setup")

@@ -47,7 +47,7 @@ def _show(name: str, every_s: float) -> int:
     import signal
 
     from sotbus.aio import Monitor
-    from sotbus.top.sender import Sender
+    from sotbus.top.sender import UserSender
 
     try:
         from sotbus.top.app import Top
@@ -60,7 +60,7 @@ def _show(name: str, every_s: float) -> int:
 
     if sys.stdout.encoding.lower() != "utf-8":
         raise SotbusError("sotbus top needs a UTF-8 terminal", hint="set LC_ALL=C.UTF-8, or run 'sotbus top --once'")
-    sender = Sender(name)
+    sender = UserSender(name)
     app = Top(Monitor(), sender, every_s)
 
     async def run() -> int | None:

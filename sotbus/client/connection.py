@@ -61,7 +61,7 @@ class ProtocolMismatch(Refused):
     """The daemon refused the hello's protocol version, and did not respond to the request."""
 
 
-class Connection:
+class NodeConnection:
     """A non-blocking connection to a daemon of this user. ``ended`` is the reason why no more responses can come.
 
     ``has_unread`` is true if the daemon closed it without reading all that was written.

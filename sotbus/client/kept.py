@@ -27,7 +27,7 @@ from sotbus.wire.operations import FirstReplyRequest, MessageRequest
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from sotbus.client.connection import Connection
+    from sotbus.client.connection import NodeConnection
     from sotbus.client.node import NodeClient
     from sotbus.wire.fields import R, Request
 
@@ -169,7 +169,7 @@ class Multiplexer:
     One of the waiting tasks reads for all of them. A reader task would wake a lone sender one scheduler pass later.
     """
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: NodeConnection) -> None:
         self.connection = connection
         self.usable = True
         self._writing = trio.Semaphore(1)  # cheaper than a Lock, which notes its task

@@ -12,8 +12,8 @@ from sotbus.client.connection import (
     FIRST_ID,
     HELLO_ID,
     RESPONSE_WAIT_S,
-    Connection,
     NoDaemonError,
+    NodeConnection,
     NoResponse,
     ProtocolMismatch,
     encode,
@@ -208,7 +208,7 @@ class NodeClient:
             raise error
         return found.destination
 
-    def connect(self, timeout_s: float = RESPONSE_WAIT_S, for_agents: bool = False) -> Connection:
+    def connect(self, timeout_s: float = RESPONSE_WAIT_S, for_agents: bool = False) -> NodeConnection:
         """Connect without sending anything or starting a node. *Errors*: NoDaemonError, also after the timeout."""
         connection = self._open(for_agents, time.monotonic() + timeout_s)
         if connection.ended:
@@ -216,17 +216,17 @@ class NodeClient:
             raise NoDaemonError(f"the node at unix:{connection.path} is not accepting connections")
         return connection
 
-    def _open(self, for_agents: bool, deadline: float, **changes: int) -> Connection:
+    def _open(self, for_agents: bool, deadline: float, **changes: int) -> NodeConnection:
         hello = encode(HELLO_ID, "hello", {**self._hello, **(self._conversation if for_agents else {}), **changes})
         *others, own = self.candidates(for_agents)
         for path in others:
             try:
-                return Connection(path, hello, deadline)
+                return NodeConnection(path, hello, deadline)
             except NoDaemonError:  # a killed node left its lock file
                 continue
-        return Connection(own, hello, deadline)
+        return NodeConnection(own, hello, deadline)
 
-    def _start_node(self, timeout_s: float) -> Connection:
+    def _start_node(self, timeout_s: float) -> NodeConnection:
         """Start the node and connect to ``agent.sock``. *Errors*: NeedsNode, with the remedy."""
         # Without a lock file no node has served here, and the socket may belong to another product's daemon.
         if any(os.path.exists(lock_path(path)) for path in self.candidates()):

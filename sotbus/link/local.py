@@ -31,7 +31,7 @@ from sotbus.node.setup import read as read_node_setup
 from sotbus.plugin.own_node import OwnNode
 from sotbus.setup import node_steps, systemd
 from sotbus.setup.control import NodeControl
-from sotbus.setup.plan import Plan
+from sotbus.setup.plan import SetupPlan
 from sotbus.wire.operations import PeersRequest, StatusRequest
 
 LOCK_WAIT_S = 60.0
@@ -240,7 +240,7 @@ class LocalBox:
             user = self.node.record.node["environ"].get("USER", "")
             stops = self.node.record.unit and not os.path.isfile(f"{LINGER}/{user}")
             return [node_steps.LINGER_NOTE] if stops else []
-        plan = Plan()
+        plan = SetupPlan()
         node_steps.install(plan, self.node, [], None)
         for step in plan.steps:
             step.apply()

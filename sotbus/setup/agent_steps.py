@@ -14,11 +14,11 @@ from sotbus.errors import SotbusError
 from sotbus.machine import installation
 from sotbus.plugin.harnesses import installers
 from sotbus.plugin.installer import Installer, Rules
-from sotbus.setup.plan import Plan
-from sotbus.setup.record import Record
+from sotbus.setup.plan import SetupPlan
+from sotbus.setup.record import SetupRecord
 
 
-def find_agents(plan: Plan) -> list[Installer]:
+def find_agents(plan: SetupPlan) -> list[Installer]:
     """Return the installers of the agents that are on this machine and can be connected."""
     known, usable = installers(os.environ).values(), []
     found = [installer for installer in known if installer.is_there()]
@@ -37,7 +37,7 @@ def find_agents(plan: Plan) -> list[Installer]:
     return usable
 
 
-def profiles(installer: Installer, record: Record) -> Sequence[Installer]:
+def profiles(installer: Installer, record: SetupRecord) -> Sequence[Installer]:
     """Return an installer for each profile to keep connected, including those that only the record remembers."""
     recorded = installers(record.node["environ"]).get(installer.name) if record.node else None
     ending = f"/{installer.PROFILE_FILE}"
@@ -46,7 +46,7 @@ def profiles(installer: Installer, record: Record) -> Sequence[Installer]:
     return installer.all_profiles()
 
 
-def install(plan: Plan, record: Record, agents: Sequence[Installer]) -> None:
+def install(plan: SetupPlan, record: SetupRecord, agents: Sequence[Installer]) -> None:
     _link_command(plan, record)
     if agents and not agents[0].mcp_command:
         hint = installation.install_hint("mcp")
@@ -61,7 +61,7 @@ def install(plan: Plan, record: Record, agents: Sequence[Installer]) -> None:
             _plan_rule_removal(plan, record, agent)
 
 
-def connect(plan: Plan, installer: Installer) -> str:
+def connect(plan: SetupPlan, installer: Installer) -> str:
     """Add the step that installs the plugin in one profile; return its group."""
     try:
         first, *rest = _changes(installer)
@@ -80,7 +80,7 @@ def _changes(installer: Installer) -> list[str]:
     return [*(installer.describe() or ["install the hooks"]), *kept]
 
 
-def remove(plan: Plan, record: Record) -> None:
+def remove(plan: SetupPlan, record: SetupRecord) -> None:
     for installer in installers(os.environ).values():
         disconnect(plan, record, installer)
 
@@ -92,7 +92,7 @@ def remove(plan: Plan, record: Record) -> None:
         plan.add("command", f"delete the link {_link_path()}", unlink)
 
 
-def disconnect(plan: Plan, record: Record, installer: Installer) -> None:
+def disconnect(plan: SetupPlan, record: SetupRecord, installer: Installer) -> None:
     """Add the steps that remove the rules and the plugin from every profile of one agent."""
     connected = [profile.profile_folder for profile in profiles(installer, record) if profile.is_connected()]
     _plan_rule_removal(plan, record, installer)
@@ -104,14 +104,14 @@ def disconnect(plan: Plan, record: Record, installer: Installer) -> None:
         plan.add(installer.name, what, partial(_uninstall, plan, installer), details, group=installer.name)
 
 
-def _plan_rule_removal(plan: Plan, record: Record, installer: Installer) -> None:
+def _plan_rule_removal(plan: SetupPlan, record: SetupRecord, installer: Installer) -> None:
     if rules := installer.rules():
         for path in record.rules.get(installer.name, ()):
             apply = partial(_remove_rules, record, installer, replace(rules, path=path))
             plan.add(installer.name, f"remove the permission rules that setup added to {path}", apply, group=path)
 
 
-def _install(plan: Plan, installer: Installer) -> str:
+def _install(plan: SetupPlan, installer: Installer) -> str:
     changed = installer.install()
     if changed:
         plan.notes.append(f"Restart any running {installer.title} session to load the plugin.")
@@ -119,13 +119,13 @@ def _install(plan: Plan, installer: Installer) -> str:
     return "plugin installed" if changed else "plugin up to date"
 
 
-def _uninstall(plan: Plan, installer: Installer) -> str:
+def _uninstall(plan: SetupPlan, installer: Installer) -> str:
     installer.remove()
     plan.notes.append(f"Restart any running {installer.title} session to unload the plugin.")
     return "plugin removed"
 
 
-def _set_rules(record: Record, installer: Installer, rules: Rules) -> str:
+def _set_rules(record: SetupRecord, installer: Installer, rules: Rules) -> str:
     def add(settings: object) -> list[str]:
         return [name for name in rules.names if rules.add(settings, name)]
 
@@ -139,7 +139,7 @@ def _set_rules(record: Record, installer: Installer, rules: Rules) -> str:
     return "permission rules added" if installer.edit_reversibly(rules.path, add) else "permission rules up to date"
 
 
-def _remove_rules(record: Record, installer: Installer, rules: Rules) -> str:
+def _remove_rules(record: SetupRecord, installer: Installer, rules: Rules) -> str:
     files = record.rules[installer.name]
 
     def change(settings: object) -> None:
@@ -154,7 +154,7 @@ def _remove_rules(record: Record, installer: Installer, rules: Rules) -> str:
     return "permission rules removed"
 
 
-def _link_command(plan: Plan, record: Record) -> None:
+def _link_command(plan: SetupPlan, record: SetupRecord) -> None:
     """Link the command into ``~/.local/bin``, as uv and pipx do, for shells outside its virtual environment."""
     (script, *arguments), link = installation.command(), _link_path()
     if arguments:
@@ -185,5 +185,5 @@ def _link_path() -> str:
     return os.path.expanduser("~/.local/bin/sotbus")
 
 
-def _is_own_link(record: Record) -> bool:
+def _is_own_link(record: SetupRecord) -> bool:
     return os.path.islink(_link_path()) and os.readlink(_link_path()) == record.link

@@ -20,7 +20,7 @@ from sotbus.machine.terminals import wait_until
 from sotbus.node.sockets.node_lock import is_locked, read_running
 from sotbus.plugin.assembly import assemble
 from sotbus.setup import systemd
-from sotbus.setup.record import Record
+from sotbus.setup.record import SetupRecord
 
 STOP_S = 15.0
 """How long a node may take to finish its requests before it is killed, as in the systemd unit."""
@@ -36,7 +36,7 @@ class NodeControl:
 
     def __init__(self, box: Box) -> None:
         self.box = box
-        self.record = Record.load(loader.setup_record(os.environ, box.declared_host))
+        self.record = SetupRecord.load(loader.setup_record(os.environ, box.declared_host))
         self.reload()
 
     def reload(self) -> None:

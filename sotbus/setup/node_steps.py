@@ -23,7 +23,7 @@ from sotbus.node.store.database import check_folder, make_folder, network_mount
 from sotbus.plugin.harnesses import is_configured
 from sotbus.setup import launch, systemd
 from sotbus.setup.control import NodeControl
-from sotbus.setup.plan import Plan
+from sotbus.setup.plan import SetupPlan
 
 USER_FOLDERS = ("/var/lib/sotbus", "/local", "/localhome", "/var/local")
 """Where administrators usually give each user a folder on the local disk."""
@@ -34,7 +34,7 @@ STATE_FALLBACK = "/var/tmp"
 LINGER_NOTE = "To keep the node running while you are logged out: loginctl enable-linger"
 
 
-def install(plan: Plan, node: NodeControl, harnesses: Sequence[str], state: str | None) -> None:
+def install(plan: SetupPlan, node: NodeControl, harnesses: Sequence[str], state: str | None) -> None:
     """Add the steps that configure and start the node. *Errors*: SotbusError.
 
     :param state: the state folder that the user asked for.
@@ -78,7 +78,7 @@ def install(plan: Plan, node: NodeControl, harnesses: Sequence[str], state: str 
     ]
 
 
-def remove(plan: Plan, node: NodeControl) -> None:
+def remove(plan: SetupPlan, node: NodeControl) -> None:
     record = node.record
     if not record.node:
         return
@@ -143,7 +143,7 @@ def _node_environ(node: NodeControl) -> dict[str, str]:
     return {**os.environ, "XDG_STATE_HOME": before.get("XDG_STATE_HOME", "")}
 
 
-def _new_state(plan: Plan, node: NodeControl, environ: Mapping[str, str], wanted: str | None) -> str | None:
+def _new_state(plan: SetupPlan, node: NodeControl, environ: Mapping[str, str], wanted: str | None) -> str | None:
     """Return the new value for ``node.state``, or None to leave it unchanged."""
     mounts, current = node.box.mountinfo(), state_path(environ, node.config.node_state)
     if wanted:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 
 @dataclass(frozen=True)
-class Step:
+class SetupStep:
     """One change in a plan.
 
     :param apply: makes the change, and returns a few words on the result.
@@ -22,13 +22,13 @@ class Step:
 
 
 @dataclass
-class Plan:
+class SetupPlan:
     """The steps of a setup run. ``notes`` tell the user what is left to do; a step may add to them."""
 
-    steps: list[Step] = field(default_factory=list)
+    steps: list[SetupStep] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
 
     def add(
         self, topic: str, description: str, apply: Callable[[], str], details: Sequence[str] = (), *, group: str = ""
     ) -> None:
-        self.steps.append(Step(topic, description, apply, details, group))
+        self.steps.append(SetupStep(topic, description, apply, details, group))

@@ -12,7 +12,7 @@ from sotbus.errors import ConfigError
 
 
 @dataclass
-class Record:
+class SetupRecord:
     """The changes that setup has made. Each is saved before it is made, so that an interrupted setup can be undone.
 
     :param node: how the node is started (:func:`sotbus.setup.launch.describe`).
@@ -37,7 +37,7 @@ class Record:
     systemd: bool = True
 
     @classmethod
-    def load(cls, path: str) -> Record:
+    def load(cls, path: str) -> SetupRecord:
         """Read the record, which is empty if setup has not run. *Errors*: ConfigError."""
         record = cls(path)
         try:

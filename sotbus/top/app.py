@@ -18,8 +18,8 @@ from sotbus.errors import SotbusError
 from sotbus.top import pages, tables
 from sotbus.top.driver import Driver
 from sotbus.top.pages import Entry, error_lines
-from sotbus.top.prompt import Prompt
-from sotbus.top.tables import Line, name_of
+from sotbus.top.prompt import LineEditor
+from sotbus.top.tables import StyledLine, name_of
 from sotbus.top.widgets import MARGIN, Items, Lines, wrapped
 from sotbus.wire.message import shown
 from sotbus.wire.results import PastMessage, Session
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from sotbus.aio import Monitor
     from sotbus.bus.values import Sent
-    from sotbus.top.sender import Sender
+    from sotbus.top.sender import UserSender
     from sotbus.wire.results import Overview
 
 SESSIONS, THREADS, FAILURES = "sessions", "threads", "failures"
@@ -71,11 +71,11 @@ class Top(App[int]):
     AUTO_FOCUS = None
     BINDINGS: ClassVar[list[BindingType]] = [Binding("ctrl+c,ctrl+q", "leave", priority=True)]
 
-    def __init__(self, monitor: Monitor, sender: Sender, every_s: float) -> None:
+    def __init__(self, monitor: Monitor, sender: UserSender, every_s: float) -> None:
         super().__init__(Driver, ansi_color=True)  # else NO_COLOR turns the terminal's default colours black
         self.theme = "ansi-dark"
-        self.sending: list[Prompt] = []
-        self.failed: list[Prompt] = []
+        self.sending: list[LineEditor] = []
+        self.failed: list[LineEditor] = []
         self.is_hung_up = False
         self._signals: asyncio.Queue[int] = asyncio.Queue()
         self._monitor, self._sender, self._every_s = monitor, sender, every_s
@@ -92,8 +92,8 @@ class Top(App[int]):
         self._opened: Session | None = None  # the session whose threads are shown
         self._messages: list[PastMessage] | None = None
         self._seen: set[Hashable] = set()  # the keys of the messages that have been on the screen
-        self._status: Sequence[Line] = ()
-        self._prompt: Prompt | None = None
+        self._status: Sequence[StyledLine] = ()
+        self._prompt: LineEditor | None = None
 
     def compose(self) -> ComposeResult:
         yield from (self._head, self._items, self._foot)
@@ -159,7 +159,7 @@ class Top(App[int]):
             is_first, self._messages = self._messages is None, messages
             self._draw()
             if is_first and (entries := self._items.items):
-                unread = (one for one in entries if one.message.unread and self._is_me(opened))
+                unread = (entry for entry in entries if entry.message.unread and self._is_me(opened))
                 self._items.chosen = next(unread, entries[-1]).key
                 self.call_after_refresh(self._reveal)
             else:
@@ -167,8 +167,8 @@ class Top(App[int]):
         except SotbusError as error:
             self._status = error_lines(error)
 
-    def _is_me(self, one: Session) -> bool:
-        return one.local and bool(one.handle) and one.handle == self._sender.handle
+    def _is_me(self, session: Session) -> bool:
+        return session.local and bool(session.handle) and session.handle == self._sender.handle
 
     def _me(self) -> Session | None:
         return next(filter(self._is_me, self._overview.sessions), None) if self._overview else None
@@ -178,24 +178,30 @@ class Top(App[int]):
     def _draw(self) -> None:
         overview, width = self._overview, self.size.width
         title = f"sotbus top  {tables.headline(overview)}" if overview else "sotbus top"
-        head = [Line(title, "bold")]
-        foot: list[Line] = []
+        head = [StyledLine(title, "bold")]
+        foot: list[StyledLine] = []
         if self._trouble is not None:
             since = f"NOT UPDATED for {tables.age(time.monotonic() - self._overview_at)}: " if overview else ""
             head += wrapped(error_lines(self._trouble, since), width)
         elif overview is not None:
-            head += [Line(tables.traffic_line(list(self._rates), width)), Line(tables.links_line(overview.links))]
+            head += [
+                StyledLine(tables.traffic_line(list(self._rates), width)),
+                StyledLine(tables.links_line(overview.links)),
+            ]
         if overview is not None:
             draw = {SESSIONS: self._sessions, THREADS: self._threads, FAILURES: self._failures}[self._page]
             heading, foot = draw(overview)
-            head += [pages.rule(width), Line(" " * MARGIN + heading.text, heading.style)]
+            head += [pages.rule(width), StyledLine(" " * MARGIN + heading.text, heading.style)]
         foot += wrapped(self._status, width)[:4]
         keys = KEYS[self._page]
         if (prompt := self._prompt) is not None:
-            foot += [Line(prompt.question, "bold"), *wrapped([Line(prompt.around_cursor(PROMPT_CHARACTERS))], width)]
+            foot += [
+                StyledLine(prompt.question, "bold"),
+                *wrapped([StyledLine(prompt.around_cursor(PROMPT_CHARACTERS))], width),
+            ]
             keys = "enter send  esc cancel" if prompt.deliver else "enter keep the filter  esc clear it"
         self._head.show(*head)
-        self._foot.show(*foot, Line(keys, "reverse"))
+        self._foot.show(*foot, StyledLine(keys, "reverse"))
 
     def _reveal(self) -> None:
         """Scroll to the selection, once the page has its size."""
@@ -218,38 +224,42 @@ class Top(App[int]):
         except SotbusError as error:
             self._status = error_lines(error)
 
-    def _sessions(self, overview: Overview) -> tuple[Line, list[Line]]:
+    def _sessions(self, overview: Overview) -> tuple[StyledLine, list[StyledLine]]:
         if (me := self._me()) is not None:
             me.update(summary="(you)", why="press r to open your mail" if me.unread else "", hint="")
         sessions, width = tables.in_order(overview.sessions, self._wanted), self.size.width
         table = tables.Table(sessions, width)
-        self._items.show(sessions, (1 + bool(one.why) for one in sessions), table.lines, lambda one: one.address)
+        self._items.show(
+            sessions, (1 + bool(session.why) for session in sessions), table.lines, lambda session: session.address
+        )
         nobody = "No session matches." if self._wanted else "No sessions. Start an agent, or run 'sotbus join'."
-        about = [Line(nobody)] if (one := self._items.selected) is None else pages.details(one, width)
+        about = [StyledLine(nobody)] if (session := self._items.selected) is None else pages.details(session, width)
         filtered = f"filter: {shown(self._wanted)} ({len(sessions)} of {len(overview.sessions)}; esc clears)"
         rule = pages.rule(width, filtered if self._wanted else "")
         return table.heading, [rule, *about, *pages.latest_failures(overview.events, width)]
 
-    def _threads(self, overview: Overview) -> tuple[Line, list[Line]]:
+    def _threads(self, overview: Overview) -> tuple[StyledLine, list[StyledLine]]:
         assert self._opened is not None
         messages = self._messages or []
         self._show_entries(pages.thread_entries(messages, self._names(overview)))
         count = "loading" if self._messages is None else f"latest {len(messages)}" if messages else "no messages"
-        if unread := sum(one.unread for one in messages):
+        if unread := sum(message.unread for message in messages):
             count += f", {unread} unread" + ("" if self._is_me(self._opened) else "; reading here leaves them unread")
-        return Line(f"Threads of {name_of(self._opened)} ({count})", "bold"), []
+        return StyledLine(f"Threads of {name_of(self._opened)} ({count})", "bold"), []
 
     def _names(self, overview: Overview) -> dict[str, str]:
-        mentioned = {address for one in self._messages or () for address in (one.to, one.sender)}
-        return tables.names_by_address(one for one in overview.sessions if one.address in mentioned)
+        mentioned = {address for message in self._messages or () for address in (message.to, message.sender)}
+        return tables.names_by_address(session for session in overview.sessions if session.address in mentioned)
 
-    def _failures(self, overview: Overview) -> tuple[Line, list[Line]]:
+    def _failures(self, overview: Overview) -> tuple[StyledLine, list[StyledLine]]:
         self._show_entries(pages.failure_entries(overview))
-        return Line(f"Recent failures ({len(overview.events)}) and links", "bold"), []
+        return StyledLine(f"Recent failures ({len(overview.events)}) and links", "bold"), []
 
     def _show_entries(self, entries: Iterable[Entry]) -> None:
-        fitted = [one._replace(lines=wrapped(one.lines, self._items.text_width)) for one in entries]
-        self._items.show(fitted, (len(one.lines) for one in fitted), lambda one: one.lines, lambda one: one.key)
+        fitted = [entry._replace(lines=wrapped(entry.lines, self._items.text_width)) for entry in entries]
+        self._items.show(
+            fitted, (len(entry.lines) for entry in fitted), lambda entry: entry.lines, lambda entry: entry.key
+        )
 
     # Keys. They are handled in one place, so that each sees the effect of the one before.
 
@@ -268,7 +278,7 @@ class Top(App[int]):
 
     def on_paste(self, event: events.Paste) -> None:
         if self._prompt is None:
-            self._status = [Line("Pasted text was ignored. Press s, r or / first.")]
+            self._status = [StyledLine("Pasted text was ignored. Press s, r or / first.")]
         else:
             self._prompt.insert(event.text)
         self._typed()
@@ -284,25 +294,25 @@ class Top(App[int]):
         self.exit(0)
 
     def _command(self, key: str) -> None:
-        page, one = self._items.size.height, self._items.selected
+        page, selected = self._items.size.height, self._items.selected
         steps = {"up": -1, "k": -1, "down": 1, "j": 1, "pageup": -page, "pagedown": page}
         if step := (steps | {"home": -sys.maxsize, "end": sys.maxsize}).get(key):
             self._items.move(step)
         elif key == "q" and self.sending:
-            self._status = [Line("A message is still being sent. Press Ctrl-C to quit anyway.")]
+            self._status = [StyledLine("A message is still being sent. Press Ctrl-C to quit anyway.")]
         elif key == "q":
             self.exit(0)
         elif key == "slash" and self._page == SESSIONS:
-            self._prompt = Prompt("Filter by name, box, harness, state, summary or 'unread':", before=self._wanted)
-        elif key == "enter" and isinstance(one, Session):
-            self._open(one)
-        elif key == "s" and isinstance(to := self._opened or one, Session) and self._is_me(to):
-            self._status = [Line("This is your own mail. Press r to reply, or select another session.")]
-        elif key == "s" and isinstance(to := self._opened or one, Session):
+            self._prompt = LineEditor("Filter by name, box, harness, state, summary or 'unread':", before=self._wanted)
+        elif key == "enter" and isinstance(selected, Session):
+            self._open(selected)
+        elif key == "s" and isinstance(to := self._opened or selected, Session) and self._is_me(to):
+            self._status = [StyledLine("This is your own mail. Press r to reply, or select another session.")]
+        elif key == "s" and isinstance(to := self._opened or selected, Session):
             self._items.move(0)
             self._write_to(to.address, tables.names_by_address([to])[to.address], "Send to")
         elif key == "r":
-            self._reply(one.message if isinstance(one, Entry) else None)
+            self._reply(selected.message if isinstance(selected, Entry) else None)
         elif key == "f":
             self._turn_to(FAILURES)
         elif key == "escape" and self._page != SESSIONS:
@@ -312,34 +322,36 @@ class Top(App[int]):
             self._items.move(0)
             self.call_after_refresh(self._reveal)
 
-    def _open(self, one: Session) -> None:
-        if one.local:
+    def _open(self, session: Session) -> None:
+        if session.local:
             self._items.move(0)
-            self._turn_to(THREADS, one)
+            self._turn_to(THREADS, session)
         else:
-            where = f"The mail of {name_of(one)} is on {shown(one.box)}; run 'sotbus top' there to read it."
-            self._status = [Line(where)]
+            where = f"The mail of {name_of(session)} is on {shown(session.box)}; run 'sotbus top' there to read it."
+            self._status = [StyledLine(where)]
 
-    def _reply(self, one: PastMessage | None) -> None:
+    def _reply(self, message: PastMessage | None) -> None:
         """Reply to the selected message. On the other pages, open the user's own mail first."""
         if self._opened is None or self._overview is None:
             if (me := self._me()) is None:
-                self._status = [Line("You have no mail. Press s to write to the selected session.")]
+                self._status = [StyledLine("You have no mail. Press s to write to the selected session.")]
             else:
                 self._turn_to(THREADS, me)
-        elif one is None or one.to:
-            self._status = [Line("Select a message that this session received, or press s to write to the session.")]
+        elif message is None or message.to:
+            self._status = [
+                StyledLine("Select a message that this session received, or press s to write to the session.")
+            ]
         else:
-            name = tables.sender_of(one, self._names(self._overview))
-            if one.id and self._is_me(self._opened):
-                self._prompt = Prompt(f"Reply to {name}:", partial(self._sender.reply, one.id), name)
+            name = tables.sender_of(message, self._names(self._overview))
+            if message.id and self._is_me(self._opened):
+                self._prompt = LineEditor(f"Reply to {name}:", partial(self._sender.reply, message.id), name)
             else:  # only its recipient may add to a thread
-                self._write_to(one.sender or one.from_, name, "New message from you to")
+                self._write_to(message.sender or message.from_, name, "New message from you to")
 
     def _write_to(self, address: str, name: str, action: str) -> None:
-        self._prompt = Prompt(f"{action} {name}:", partial(self._sender.send, address), name)
+        self._prompt = LineEditor(f"{action} {name}:", partial(self._sender.send, address), name)
 
-    def _close_prompt(self, prompt: Prompt, *, accept: bool) -> None:
+    def _close_prompt(self, prompt: LineEditor, *, accept: bool) -> None:
         self._prompt = self.failed.pop(0) if self.failed else None
         if self._prompt is None:
             self._status = ()
@@ -347,13 +359,13 @@ class Top(App[int]):
             self._wanted = prompt.text if accept else ""
         elif accept and prompt.text.strip():
             self.sending.append(prompt)
-            self._status = [Line(f"Sending to {prompt.recipient}...")]
+            self._status = [StyledLine(f"Sending to {prompt.recipient}...")]
             self.run_worker(self._send(prompt, prompt.deliver))
 
-    async def _send(self, prompt: Prompt, deliver: Callable[[str], Awaitable[Sent]]) -> None:
+    async def _send(self, prompt: LineEditor, deliver: Callable[[str], Awaitable[Sent]]) -> None:
         """Send a prompt's text. If that fails, put it back into the prompt as soon as the prompt is free."""
         try:
-            self._status = [Line(f"{(await deliver(prompt.text)).outcome} -> {prompt.recipient}", "green")]
+            self._status = [StyledLine(f"{(await deliver(prompt.text)).outcome} -> {prompt.recipient}", "green")]
         except SotbusError as error:
             self._status = error_lines(error, f"FAILED -> {prompt.recipient}: ")
             self.failed.append(prompt)

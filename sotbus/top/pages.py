@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.address import UUID
 from sotbus.top import tables
-from sotbus.top.tables import Line
+from sotbus.top.tables import StyledLine
 from sotbus.top.widgets import wrapped
 from sotbus.wire.message import shown
 
@@ -26,44 +26,50 @@ class Entry(NamedTuple):
     """An item of the threads or the failures page."""
 
     key: Hashable
-    lines: list[Line]
+    lines: list[StyledLine]
     message: PastMessage | None = None
 
 
-def rule(width: int, title: str = "") -> Line:
-    return Line(f"── {title} ".ljust(width, "─") if title else "─" * width, "dim")
+def rule(width: int, title: str = "") -> StyledLine:
+    return StyledLine(f"── {title} ".ljust(width, "─") if title else "─" * width, "dim")
 
 
-def error_lines(error: SotbusError, prefix: str = "") -> list[Line]:
-    hint = [Line(shown(f"hint: {error.hint}"))] if error.hint else []
-    return [Line(shown(f"{prefix}{error}"), "bold red"), *hint]
+def error_lines(error: SotbusError, prefix: str = "") -> list[StyledLine]:
+    hint = [StyledLine(shown(f"hint: {error.hint}"))] if error.hint else []
+    return [StyledLine(shown(f"{prefix}{error}"), "bold red"), *hint]
 
 
-def details(one: Session, width: int) -> list[Line]:
+def details(session: Session, width: int) -> list[StyledLine]:
     """Return the details of the selected session that do not fit in its row."""
-    lines = [Line(shown(f"address: {one.address}  {one.label if one.label != one.handle else ''}"))]
-    summary = one.summary if one.local else f"Its summary and unread mail (?) are only visible on {one.box}."
-    for text in filter(None, (summary, one.hint and f"hint: {one.hint}")):
-        lines += wrapped([Line(shown(text))], width)[:2]
+    lines = [
+        StyledLine(shown(f"address: {session.address}  {session.label if session.label != session.handle else ''}"))
+    ]
+    summary = (
+        session.summary if session.local else f"Its summary and unread mail (?) are only visible on {session.box}."
+    )
+    for text in filter(None, (summary, session.hint and f"hint: {session.hint}")):
+        lines += wrapped([StyledLine(shown(text))], width)[:2]
     return lines
 
 
-def latest_failures(events: Sequence[Event], width: int) -> list[Line]:
+def latest_failures(events: Sequence[Event], width: int) -> list[StyledLine]:
     """Return the lines for the latest failures, with session IDs shortened to leave room for the reason."""
     whole = (line for event in events[:EVENT_LINES] for line in tables.event_lines(event, time.time()))
-    lines = [Line(UUID.sub(lambda found: f"{found[0][: tables.SHORT_ID]}…", text), style) for text, style in whole]
+    lines = [
+        StyledLine(UUID.sub(lambda found: f"{found[0][: tables.SHORT_ID]}…", text), style) for text, style in whole
+    ]
     return [rule(width, f"Recent failures ({len(events)})"), *lines[:EVENT_LINES]] if lines else []
 
 
 def thread_entries(messages: Sequence[PastMessage], names: Mapping[str, str]) -> Iterator[Entry]:
     """Yield an entry for each message. Mail to a handle has no ID, so identical messages are numbered in their keys."""
     copies: Counter[Hashable] = Counter()
-    for one in messages:
-        copies[key := (one.id, one.at, one.from_, one.text)] += 1
-        yield Entry((key, copies[key]), tables.message_lines(one, names), one)
+    for message in messages:
+        copies[key := (message.id, message.at, message.from_, message.text)] += 1
+        yield Entry((key, copies[key]), tables.message_lines(message, names), message)
 
 
 def failure_entries(overview: Overview) -> list[Entry]:
-    entries = [tables.event_lines(one, time.time()) for one in overview.events]
-    entries += ([Line(tables.links_line([link]))] for link in overview.links)
+    entries = [tables.event_lines(event, time.time()) for event in overview.events]
+    entries += ([StyledLine(tables.links_line([link]))] for link in overview.links)
     return [Entry(number, lines) for number, lines in enumerate(entries)]

@@ -21,7 +21,7 @@ CURSOR = "▏"
 
 
 @dataclass(eq=False)
-class Prompt:
+class LineEditor:
     """A text that is being written: a message that ``deliver`` sends to ``recipient``, or else the filter."""
 
     question: str

@@ -31,7 +31,7 @@ def _client(handle: str) -> Client:
     return client_maker(name=handle, comm_home=None, config=None, project=None, notify=_ignore)()
 
 
-class Sender:
+class UserSender:
     """The user's session. ``handle`` is empty until it has sent something, or has resumed an earlier session.
 
     :param name: the handle to take; ``NAME-2``, ... if that is held.
@@ -67,7 +67,7 @@ class Sender:
         """Mark the user's mail as read, unless more than ``shown`` messages are unread."""
         try:
             async with (await self._opened()).poll() as messages:
-                if sum(one.unread for one in messages) > shown:
+                if sum(message.unread for message in messages) > shown:
                     raise _NotAllShown
         except _NotAllShown:
             pass
@@ -76,9 +76,9 @@ class Sender:
         """Close the bus. Pass unread mail to ``show`` and mark it as read unless that raises. *Errors*: SotbusError."""
         if self._bus is not None:
             async with self._bus, self._bus.poll() as messages:
-                for one in messages:
-                    if one.unread:
-                        show(one)
+                for message in messages:
+                    if message.unread:
+                        show(message)
 
     def leave(self) -> None:
         """Release the handle, if one was taken. Unread mail waits for the next run. *Errors*: SotbusError, OSError."""

@@ -23,7 +23,7 @@ SHORT_ID = 8
 STATE_WIDTH = len("suspended")
 
 
-class Line(NamedTuple):
+class StyledLine(NamedTuple):
     """A line of text and its style in Rich's notation. A style never carries information that the text lacks."""
 
     text: str
@@ -47,33 +47,47 @@ def age(seconds: float) -> str:
     )
 
 
-def name_of(one: Session) -> str:
-    return shown(f"@{one.handle}" if one.handle else one.label or one.id[:SHORT_ID])
+def name_of(session: Session) -> str:
+    return shown(f"@{session.handle}" if session.handle else session.label or session.id[:SHORT_ID])
 
 
-def program_of(one: Session) -> str:
-    return shown(one.harness or ("service" if one.kind == "service" else "-"))
+def program_of(session: Session) -> str:
+    return shown(session.harness or ("service" if session.kind == "service" else "-"))
 
 
 def in_order(sessions: Iterable[Session], wanted: str = "") -> list[Session]:
     """Return the sessions that match every word of a filter: blocked ones first, then those with unread mail."""
     words = wanted.casefold().split()
 
-    def matches(one: Session) -> bool:
-        texts = (f"@{one.handle}" * bool(one.handle), one.label, one.box, program_of(one), one.state, one.summary)
-        text = " ".join((*texts, "unread" if one.unread else "")).casefold()
-        return all(word in text or one.address.casefold().startswith(word) for word in words)
+    def matches(session: Session) -> bool:
+        texts = (
+            f"@{session.handle}" * bool(session.handle),
+            session.label,
+            session.box,
+            program_of(session),
+            session.state,
+            session.summary,
+        )
+        text = " ".join((*texts, "unread" if session.unread else "")).casefold()
+        return all(word in text or session.address.casefold().startswith(word) for word in words)
 
     found = filter(matches, sessions) if words else sessions
     return sorted(
-        found, key=lambda one: (one.state != "blocked", not one.why, not one.local, one.box, one.handle or one.label)
+        found,
+        key=lambda session: (
+            session.state != "blocked",
+            not session.why,
+            not session.local,
+            session.box,
+            session.handle or session.label,
+        ),
     )
 
 
 def headline(overview: Overview) -> str:
-    sessions = [one for one in overview.sessions if one.kind != "service"]
-    states, services = Counter(one.state for one in sessions), len(overview.sessions) - len(sessions)
-    unread = sum(one.unread > 0 for one in overview.sessions)
+    sessions = [session for session in overview.sessions if session.kind != "service"]
+    states, services = Counter(session.state for session in sessions), len(overview.sessions) - len(sessions)
+    unread = sum(session.unread > 0 for session in overview.sessions)
     total = _counted(len(sessions), "session") + (f", {_counted(services, 'service')}" if services else "")
     return f"{total}: {states['working']} working, {states['blocked']} blocked, {unread} with unread mail"
 
@@ -87,23 +101,24 @@ class Table:
 
     def __init__(self, sessions: Sequence[Session], width: int | None = None) -> None:
         self._width = width
-        columns = [{"NAME", *map(name_of, sessions)}, {"BOX", *(shown(one.box) for one in sessions)}]
+        columns = [{"NAME", *map(name_of, sessions)}, {"BOX", *(shown(session.box) for session in sessions)}]
         columns += ({"HARNESS", *map(program_of, sessions)},)
         widths = [max(map(cells, column)) + 1 for column in columns]
         if width is not None:
             widths = list(map(min, widths, (max(8, width // 4), max(4, width // 8), 11)))
         self._widths = widths
-        self.heading = Line(self._row(("NAME", "BOX", "HARNESS"), "STATE", "UNREAD", "OLDEST", "SUMMARY"), "bold")
+        self.heading = StyledLine(self._row(("NAME", "BOX", "HARNESS"), "STATE", "UNREAD", "OLDEST", "SUMMARY"), "bold")
 
-    def lines(self, one: Session) -> list[Line]:
+    def lines(self, session: Session) -> list[StyledLine]:
         """Return a session's row, and a second line if there is a reason why its mail is unread."""
-        unread = str(one.unread) if one.local else "?"
-        oldest = "" if one.oldest_s is None else age(one.oldest_s)
-        names = (name_of(one), shown(one.box), program_of(one))
-        row = Line(
-            self._row(names, shown(one.state), unread, oldest, shown(one.summary)), STATE_STYLES.get(one.state, "")
+        unread = str(session.unread) if session.local else "?"
+        oldest = "" if session.oldest_s is None else age(session.oldest_s)
+        names = (name_of(session), shown(session.box), program_of(session))
+        row = StyledLine(
+            self._row(names, shown(session.state), unread, oldest, shown(session.summary)),
+            STATE_STYLES.get(session.state, ""),
         )
-        return [row, Line(f"  └ {shown(one.why)}", "yellow")] if one.why else [row]
+        return [row, StyledLine(f"  └ {shown(session.why)}", "yellow")] if session.why else [row]
 
     def _row(self, names: Sequence[str], state: str, unread: str, oldest: str, summary: str) -> str:
         left = " ".join(padded(clipped(text, width), width) for text, width in zip(names, self._widths, strict=True))
@@ -113,20 +128,20 @@ class Table:
 def links_line(links: Sequence[LinkStatus]) -> str:
     """Summarise the links in one line. Those that are down come first, since the line may be clipped."""
     found = []
-    for link in sorted(links, key=lambda one: one.up):
+    for link in sorted(links, key=lambda link: link.up):
         trip = "" if link.round_trip_s is None else f" {link.round_trip_s * 1000:.1f} ms"
         found.append(f"{shown(link.node)} {f'up{trip}' if link.up else 'DOWN'}")
     return f"Links    {', '.join(found) or 'none'}"
 
 
-def event_lines(event: Event, now_s: float) -> list[Line]:
+def event_lines(event: Event, now_s: float) -> list[StyledLine]:
     """Format a failure or notice, followed by its hint."""
     when = f"{age(now_s - event.at)} ago" if event.at else "now"
     count = f" ({event.count} times)" if event.count > 1 else ""
     is_notice = event.code == "notice"
     text = f"{when:<8} {'notice from ' * is_notice}{event.subject}{count}: {event.detail}"
-    hint = [Line(f"{'':<8} hint: {shown(event.hint)}")] if event.hint else []
-    return [Line(shown(text), "" if is_notice else "red"), *hint]
+    hint = [StyledLine(f"{'':<8} hint: {shown(event.hint)}")] if event.hint else []
+    return [StyledLine(shown(text), "" if is_notice else "red"), *hint]
 
 
 def traffic_line(rates: Sequence[float], width: int) -> str:
@@ -142,9 +157,9 @@ def report(overview: Overview) -> list[str]:
     sessions, now_s = in_order(overview.sessions), time.time()
     table = Table(sessions)
     lines = [f"{shown(overview.node)}: {headline(overview)}", "", table.heading.text]
-    for one in sessions:
-        lines += [table.lines(one)[0].text, *([f"    {shown(one.why)}"] if one.why else ())]
-        lines += [f"    hint: {shown(one.hint)}"] if one.hint else []
+    for session in sessions:
+        lines += [table.lines(session)[0].text, *([f"    {shown(session.why)}"] if session.why else ())]
+        lines += [f"    hint: {shown(session.hint)}"] if session.hint else []
     lines += ["", links_line(overview.links)]
     return lines + [line.text for event in overview.events for line in event_lines(event, now_s)]
 
@@ -152,30 +167,30 @@ def report(overview: Overview) -> list[str]:
 def in_threads(messages: Iterable[PastMessage]) -> list[PastMessage]:
     """Group messages by thread, oldest first. The thread with the newest message comes last."""
     threads: dict[object, list[PastMessage]] = {}
-    for number, one in enumerate(messages):
-        key = one.thread or one.id or number
-        threads[key] = [*threads.pop(key, ()), one]
-    return [one for thread in threads.values() for one in thread]
+    for number, message in enumerate(messages):
+        key = message.thread or message.id or number
+        threads[key] = [*threads.pop(key, ()), message]
+    return [message for thread in threads.values() for message in thread]
 
 
 def names_by_address(sessions: Iterable[Session]) -> dict[str, str]:
     """Return each session's display name (``NAME on BOX``), by address."""
-    return {one.address: f"{name_of(one)} on {shown(one.box)}" for one in sessions}
+    return {session.address: f"{name_of(session)} on {shown(session.box)}" for session in sessions}
 
 
-def sender_of(one: PastMessage, names: Mapping[str, str]) -> str:
-    return names.get(one.sender) or shown(one.from_)
+def sender_of(message: PastMessage, names: Mapping[str, str]) -> str:
+    return names.get(message.sender) or shown(message.from_)
 
 
-def message_lines(one: PastMessage, names: Mapping[str, str]) -> list[Line]:
+def message_lines(message: PastMessage, names: Mapping[str, str]) -> list[StyledLine]:
     """Format a message as a heading and its text, behind a bar so that it cannot imitate a heading.
 
     :param names: display names by address.
     """
-    who = f"to {names.get(one.to, one.to)}" if one.to else f"from {sender_of(one, names)}"
-    marks = "".join(f" [{mark}]" for mark in ("unread", "expired") if one.get(mark))
-    indent = "  " if one.re else ""
-    heading = Line(shown(f"{indent}{one.at} {'reply ' * bool(one.re)}{who}{marks}"), "bold")
-    text = shown(one.text, newlines=True).expandtabs(4).split("\n")
-    cut = [Line(f"{indent}({one.cut}; 'sotbus log' shows all)", "dim")] if one.cut else []
-    return [heading, *(Line(f"{indent}│ {line}") for line in text), *cut]
+    who = f"to {names.get(message.to, message.to)}" if message.to else f"from {sender_of(message, names)}"
+    marks = "".join(f" [{mark}]" for mark in ("unread", "expired") if message.get(mark))
+    indent = "  " if message.re else ""
+    heading = StyledLine(shown(f"{indent}{message.at} {'reply ' * bool(message.re)}{who}{marks}"), "bold")
+    text = shown(message.text, newlines=True).expandtabs(4).split("\n")
+    cut = [StyledLine(f"{indent}({message.cut}; 'sotbus log' shows all)", "dim")] if message.cut else []
+    return [heading, *(StyledLine(f"{indent}│ {line}") for line in text), *cut]

@@ -18,7 +18,7 @@ from textual.scroll_view import ScrollView
 from textual.strip import Strip
 from textual.widget import Widget
 
-from sotbus.top.tables import Line
+from sotbus.top.tables import StyledLine
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Iterable, Sequence
@@ -34,9 +34,9 @@ _CONTINUED = re.compile(r"^ {0,9}(?:│ )?")
 _CONSOLE = Console()
 
 
-def wrapped(lines: Iterable[Line], width: int) -> list[Line]:
+def wrapped(lines: Iterable[StyledLine], width: int) -> list[StyledLine]:
     """Break lines between words, and words that are longer than a line."""
-    return [Line(part, style) for text, style in lines for part in _parts(text, width)]
+    return [StyledLine(part, style) for text, style in lines for part in _parts(text, width)]
 
 
 @lru_cache(4096)  # each refresh and each key draws the same messages again
@@ -55,16 +55,16 @@ def _strip(text: str, style: Style, width: int) -> Strip:
 class Lines(Widget):
     """A widget that shows a few lines, each clipped to its width. Its height follows their number."""
 
-    lines: Sequence[Line] = ()
+    lines: Sequence[StyledLine] = ()
 
-    def show(self, *lines: Line) -> None:
+    def show(self, *lines: StyledLine) -> None:
         if lines != self.lines:
             self.lines = lines
             self.styles.height = len(lines)
             self.refresh()
 
     def render_line(self, y: int) -> Strip:
-        text, style = self.lines[y] if y < len(self.lines) else Line("")
+        text, style = self.lines[y] if y < len(self.lines) else StyledLine("")
         return _strip(text, self.rich_style + Style.parse(style), self.size.width)
 
 
@@ -81,7 +81,7 @@ class Items(ScrollView, Generic[T], can_focus=False):
         super().__init__()
         self.items: Sequence[T] = ()
         self._starts = [0]
-        self._lines_of: Callable[[T], Sequence[Line]] = lambda _: ()
+        self._lines_of: Callable[[T], Sequence[StyledLine]] = lambda _: ()
         self._key_of: Callable[[T], Hashable] = id
         self._at = 0  # the selected line
         self.chosen: Hashable = None  # the key of the item that was selected last, even while it is missing
@@ -103,7 +103,7 @@ class Items(ScrollView, Generic[T], can_focus=False):
         self,
         items: Sequence[T],
         heights: Iterable[int],
-        lines_of: Callable[[T], Sequence[Line]],
+        lines_of: Callable[[T], Sequence[StyledLine]],
         key_of: Callable[[T], Hashable],
     ) -> None:
         """Replace the items. The selection stays on the ``chosen`` one, or else at the same height."""
@@ -111,7 +111,7 @@ class Items(ScrollView, Generic[T], can_focus=False):
         self.items, self._lines_of, self._key_of = items, lines_of, key_of
         self._starts = list(accumulate(heights, initial=0))
         self.virtual_size = Size(self.text_width, self._starts[-1])
-        index = next((index for index, one in enumerate(items) if key_of(one) == self.chosen), None)
+        index = next((index for index, item in enumerate(items) if key_of(item) == self.chosen), None)
         line = self._at if index is None else min(self._starts[index] + within, self._starts[index + 1] - 1)
         if line != self._at:
             self.scroll_to(y=line - below_top, animate=False, immediate=True)

@@ -12,7 +12,7 @@ from sotbus.hook.tick import last_event
 from sotbus.plugin.harnesses import is_configured
 from sotbus.plugin.installer import SETUP, Installer
 from sotbus.setup.agent_steps import profiles
-from sotbus.setup.record import Record
+from sotbus.setup.record import SetupRecord
 
 
 def programs_with_hooks(place: Place) -> list[Installer]:
@@ -22,7 +22,7 @@ def programs_with_hooks(place: Place) -> list[Installer]:
 def hooks(place: Place) -> Check:
     """Installed hooks have their agent and their plugin, and pass their installer's own check in every profile."""
     try:
-        record = Record.load(loader.setup_record(place.environ, place.box.declared_host))
+        record = SetupRecord.load(loader.setup_record(place.environ, place.box.declared_host))
     except ConfigError as error:
         return fault(str(error), error.hint)
     installed = programs_with_hooks(place)
@@ -37,7 +37,7 @@ def hooks(place: Place) -> Check:
     return ok("; ".join(f"{title}: {last or 'no event yet'}" for title, last in events.items()))
 
 
-def _problems(place: Place, agent: Installer, record: Record) -> Iterator[tuple[str, str]]:
+def _problems(place: Place, agent: Installer, record: SetupRecord) -> Iterator[tuple[str, str]]:
     """Yield the fault of each of an agent's profiles, with its remedy."""
     if not agent.is_there():
         text = f"the hooks of {agent.title} are installed, but the command '{agent.program}' was not found"

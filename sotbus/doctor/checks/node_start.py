@@ -16,7 +16,7 @@ from sotbus.doctor.place import Place
 from sotbus.files import open_regular
 from sotbus.machine import HAS_NODE
 from sotbus.setup import systemd
-from sotbus.setup.record import Record
+from sotbus.setup.record import SetupRecord
 
 PROGRAM_WAIT_S = 10.0
 
@@ -59,7 +59,7 @@ def obstacle(place: Place, *, is_needed: bool) -> Check | None:
     return _last_failure(place, record) if launch else found
 
 
-def _last_failure(place: Place, record: Record) -> Check | None:
+def _last_failure(place: Place, record: SetupRecord) -> Check | None:
     """Return a fault if the node's last run failed, for a reason that no condition shows."""
     if autostart.is_stopped(record.path):
         return None
@@ -87,8 +87,8 @@ def _last_lines(path: str) -> str:
         return ""
 
 
-def _record(place: Place) -> Record:
-    return Record.load(setup_record(place.environ, place.box.declared_host))
+def _record(place: Place) -> SetupRecord:
+    return SetupRecord.load(setup_record(place.environ, place.box.declared_host))
 
 
 def linger(place: Place) -> Check:

@@ -194,7 +194,7 @@ wait = lambda: acquire(fifo + ".lock", exclusive=True, bound_s=2, polling=False)
 
 FOR_SILENT_NODE = """\
 import socket, tempfile
-from sotbus.client.connection import Connection
+from sotbus.client.connection import NodeConnection
 from sotbus.errors import Refused as Expected
 from sotbus.wire.operations import FileRequest
 with tempfile.TemporaryDirectory() as folder:
@@ -202,7 +202,7 @@ with tempfile.TemporaryDirectory() as folder:
     node.bind(folder + "/s")
     os.chmod(folder + "/s", 0o600)
     node.listen()
-    connection = Connection(folder + "/s", b"", time.monotonic() + 60)
+    connection = NodeConnection(folder + "/s", b"", time.monotonic() + 60)
 wait = lambda: connection.exchange(FileRequest("a", "b", "c", False, None), b"{}", time.monotonic() + 2)
 """
 

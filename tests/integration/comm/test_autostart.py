@@ -15,7 +15,7 @@ from sotbus.comm import autostart
 from sotbus.comm.autostart import ensure_node
 from sotbus.comm.session.conversation import environ_at_start
 from sotbus.setup import launch
-from sotbus.setup.record import Record
+from sotbus.setup.record import SetupRecord
 
 
 @pytest.fixture
@@ -30,7 +30,7 @@ def home(tmp_path, monkeypatch):
 
 def record(home, **changes):
     node = launch.describe(home.environ, str(home.config), home.environ["SOT_COMM_HOME"], str(home.state))
-    Record(str(home.record), node | changes).save()
+    SetupRecord(str(home.record), node | changes).save()
 
 
 def counted(home, script):

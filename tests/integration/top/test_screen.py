@@ -14,7 +14,7 @@ from textual import events
 
 from sotbus.aio import Monitor
 from sotbus.top.app import KEYS, SESSIONS, Top
-from sotbus.top.sender import Sender
+from sotbus.top.sender import UserSender
 
 HOSTILE = "[bold red]x[/] [@click=app.quit]y[/] [/oops] \x1b]0;t\x07 \u202e"
 ESCAPED = r"[bold red]x[/] [@click=app.quit]y[/] [/oops] \x1b]0;t\x07 \u202e"
@@ -58,7 +58,7 @@ class Screen:
 
 @asynccontextmanager
 async def top():
-    sender = Sender("top-vm")
+    sender = UserSender("top-vm")
     try:
         async with Top(Monitor(), sender, 0.1).run_test(size=(80, 24)) as pilot:
             yield Screen(pilot)

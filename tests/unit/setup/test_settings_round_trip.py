@@ -13,8 +13,8 @@ import tomlkit
 from sotbus.api import harness_named
 from sotbus.config import documents
 from sotbus.setup import agent_steps
-from sotbus.setup.plan import Plan
-from sotbus.setup.record import Record
+from sotbus.setup.plan import SetupPlan
+from sotbus.setup.record import SetupRecord
 
 SEEDS = range(40)
 
@@ -185,15 +185,15 @@ def test_removal_leaves_the_users_text(tmp_path, monkeypatch, name):
         path = home / relative
         path.parent.mkdir(parents=True)
         path.write_bytes(original.encode())
-        record, installer = Record(str(home / "record.json")), installer_in(home, name)
+        record, installer = SetupRecord(str(home / "record.json")), installer_in(home, name)
 
-        agent_steps.install(plan := Plan(), record, [installer])
+        agent_steps.install(plan := SetupPlan(), record, [installer])
         apply(plan)
         installed = path.read_bytes().decode()
         assert "sotbus" in json.dumps(documents.load(str(path))), seed
         assert installed.count("\r\n") == (installed.count("\n") if newline == "\r\n" else 0), seed
         path.write_bytes((installed.replace(OLD, NEW) + appended).encode())
-        agent_steps.disconnect(plan := Plan(), record, installer)
+        agent_steps.disconnect(plan := SetupPlan(), record, installer)
         apply(plan)
 
         assert path.read_bytes().decode() == original.replace(OLD, NEW) + appended, f"seed {seed}:\n{installed}"

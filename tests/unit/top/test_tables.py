@@ -5,8 +5,8 @@ from rich.cells import cell_len
 
 from sotbus.cli.layout import cells
 from sotbus.node.overview.sessions import with_remote
-from sotbus.top.prompt import Prompt
-from sotbus.top.tables import Line, age, clipped, in_threads, traffic_line
+from sotbus.top.prompt import LineEditor
+from sotbus.top.tables import StyledLine, age, clipped, in_threads, traffic_line
 from sotbus.top.widgets import wrapped
 from sotbus.wire.results import Listed, PastMessage, Session
 
@@ -24,7 +24,7 @@ def test_a_clipped_text_fits_and_shows_that_it_was_clipped(text, width):
 @example("e" + "\u0301" * 300 + "x" * 100, 77)
 @example("✔\ufe0f" * 10 + "x" * 55 + "0123456789", 77)
 def test_wrapping_loses_nothing_and_keeps_the_bar(text, width):
-    lines = [line.text for line in wrapped([Line(f"│ {text}")], width)]
+    lines = [line.text for line in wrapped([StyledLine(f"│ {text}")], width)]
     assert all(cell_len(line) <= width and line.startswith("│") for line in lines)
     assert "".join(line[1:] for line in lines).replace(" ", "") == text.replace(" ", "")
 
@@ -72,7 +72,7 @@ def test_a_peer_that_reports_no_states_is_shown_by_what_it_does_report():
     ],
 )
 def test_editing_keys(keys, expected):
-    prompt = Prompt("?", before="one two")
+    prompt = LineEditor("?", before="one two")
     for key in keys.split():
         prompt.edit(key)
     assert prompt.around_cursor(40) == expected
