@@ -8,7 +8,7 @@ from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest
 from sotbus.link import planning
 from sotbus.link.facts import Facts
-from sotbus.link.planning import Options, Route
+from sotbus.link.planning import DialRoute, Options
 
 DESK, GPU, LAB = (Facts("ann", host, str(number) * 40) for number, host in enumerate(("desk", "gpu", "lab")))
 BASIC = ("send", "reply", "list")
@@ -16,7 +16,7 @@ BASIC = ("send", "reply", "list")
 
 def plan(first, second, reachable=None, same_folder=False, **options):
     boxes = (first, second) if reachable is None else reachable
-    routes = {box.name: Route("tcp://*:7710", f"tcp://{box.host}:7710") for box in boxes}
+    routes = {box.name: DialRoute("tcp://*:7710", f"tcp://{box.host}:7710") for box in boxes}
     return planning.plan(first, second, routes, Options(**options), same_folder=same_folder)
 
 
