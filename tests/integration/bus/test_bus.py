@@ -82,7 +82,7 @@ async def _cancel_when_blocked(scope: trio.CancelScope) -> None:
     scope.cancel()
 
 
-async def test_a_lock_that_is_held_past_its_bound_is_an_error_and_nothing_is_filed(world: World) -> None:
+async def test_send_fails_and_files_nothing_after_the_lock_timeout(world: World) -> None:
     async with two_buses(world, inbox_lock_wait_s=0.05) as (a, _):
         with held(world.folder.inbox_lock("b")):
             with pytest.raises(errors.InboxLockHeld):
@@ -92,7 +92,7 @@ async def test_a_lock_that_is_held_past_its_bound_is_an_error_and_nothing_is_fil
     assert texts(world, "b") == []
 
 
-async def test_an_iteration_waits_on_where_the_inbox_is_being_written_for_long(world: World) -> None:
+async def test_iteration_keeps_waiting_while_a_writer_holds_the_inbox_lock(world: World) -> None:
     async with bus_of(world, "a") as a, bus_of(world, "b", inbox_read_wait_s=0.05) as b:
         await a.send("@b", "one")
         notified = threading.Event()

@@ -102,7 +102,7 @@ def on_one_line(agent: Parent, one: dict[str, Any]) -> Outcome:
 
 
 @pytest.mark.spec("X18")
-def test_the_same_requests_have_the_same_outcome_at_each_door(nodes: NodeWorld) -> None:
+def test_the_same_requests_have_the_same_outcome_on_every_interface(nodes: NodeWorld) -> None:
     (nodes.config / "sotbus").mkdir(parents=True)
     config = "[http]\nsocket = true\n[limits]\nsender_per_min = 1000000\nanonymous_per_min = 1000000\n"
     (nodes.config / "sotbus" / "vm.toml").write_text(config)

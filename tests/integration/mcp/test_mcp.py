@@ -58,7 +58,7 @@ def test_a_failure_says_what_to_do(one: Parent, two: Parent) -> None:
     assert poll(two) == "No new messages.\n"
 
 
-def test_all_mail_comes_in_parts_whatever_its_stamps_say(one: Parent, two: Parent) -> None:
+def test_inbox_pages_through_all_mail_regardless_of_timestamps(one: Parent, two: Parent) -> None:
     """Within one second the IDs of messages say nothing of their order."""
     texts = [f"{number} " + "x" * 12_000 for number in range(5)]
     for number, text in enumerate(texts):
@@ -183,12 +183,12 @@ def test_a_server_that_codex_starts_without_our_variables_finds_the_mail(bench):
     assert [one["text"] for one in json.loads(out)[1]["messages"]] == ["a note"]
 
 
-def test_the_word_of_another_program_is_no_identity(one: Parent, two: Parent) -> None:
+def test_another_programs_metadata_does_not_identify_the_caller(one: Parent, two: Parent) -> None:
     use(one, ("send", {"to": V, "text": "x"}, {"threadId": V, "sessionId": V}))
     assert f"[one · {U}@{NODE}] x" in poll(two)
 
 
-def test_an_agent_may_be_let_reply_only(one: Parent, two: Parent) -> None:
+def test_reply_only_omits_the_tools_that_start_a_conversation(one: Parent, two: Parent) -> None:
     asked = send(two, U)
     calls = (("tools/list",), ("send", {"to": V, "text": "x"}), ("reply", {"id": asked, "text": "x"}))
     tools, refused, replied = use(one, *calls, words=("--reply-only",))
@@ -215,7 +215,7 @@ def test_the_settings_of_a_program_are_printed(one: Parent, program: str, begins
     assert (status, out.startswith(begins), '"mcp"' in out) == (0, True, True)
 
 
-def test_a_message_comes_again_where_the_result_was_not_written(one: Parent, two: Parent) -> None:
+def test_a_message_stays_unread_if_the_result_was_not_written(one: Parent, two: Parent) -> None:
     """The server is killed while its standard output takes nothing."""
     send(one, V, "語" * 29_000)  # each is three bytes in the result, which no pipe holds then (pipe(7))
     script = f"""
@@ -270,7 +270,7 @@ trio.run(main)
 
 
 @pytest.mark.parametrize("mode", ["legacy", "2026-07-28"])
-def test_a_client_hears_that_mail_waits(one: Parent, two: Parent, mode: str, tmp_path: Path) -> None:
+def test_a_subscribed_client_is_notified_of_new_mail(one: Parent, two: Parent, mode: str, tmp_path: Path) -> None:
     ready = tmp_path / "ready"
 
     def write() -> None:

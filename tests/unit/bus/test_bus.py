@@ -129,7 +129,7 @@ async def test_a_restart_between_messages_shows_only_the_unfinished_one_again(wo
         assert await polled(b) == ["two", "three"]
 
 
-async def test_lines_that_are_no_messages_are_passed_over_and_those_of_a_broadcast_are_not_unread(
+async def test_invalid_lines_are_skipped_and_broadcasts_do_not_count_as_unread(
     world: World,
 ) -> None:
     async with two_buses(world) as (a, b):
@@ -150,7 +150,7 @@ async def test_lines_that_are_no_messages_are_passed_over_and_those_of_a_broadca
         assert (world.home / "read" / "b.cursor").read_text().startswith(f"{total} ")
 
 
-async def test_messages_of_before_and_after_come_as_they_are_filed_and_the_iteration_ends_with_the_bus(
+async def test_iteration_yields_waiting_and_new_mail_until_the_bus_closes(
     world: World,
 ) -> None:
     got: list[str] = []
@@ -185,7 +185,7 @@ async def test_messages_of_before_and_after_come_as_they_are_filed_and_the_itera
         ("@b", "x" * (message.MAX_TEXT_BYTES + 1), errors.TooLarge),
     ],
 )
-async def test_a_send_that_cannot_be_right_is_refused(world: World, to: str, text: str, error: type[Exception]) -> None:
+async def test_an_invalid_send_is_refused(world: World, to: str, text: str, error: type[Exception]) -> None:
     async with two_buses(world) as (a, _):
         with pytest.raises(error):
             await a.send(to, text)
@@ -245,7 +245,7 @@ async def test_a_join_that_queues_behind_others_is_not_a_hung_mount(world, mock_
             assert bus.handle == "a"
 
 
-async def test_work_that_hangs_past_its_bound_is_an_error_and_so_is_what_waits_behind_it(
+async def test_hung_work_and_the_work_queued_behind_it_time_out(
     mock_clock: trio.testing.MockClock,
 ) -> None:
     """A hard mount whose server is away: nobody's task waits for ever, and the next one is served when it is back."""
@@ -396,7 +396,7 @@ async def test_an_idle_bus_keeps_its_handle_live(world: World, mock_clock: trio.
         assert last_seen(world, "a") != "2020-01-01T00:00:00Z"
 
 
-async def test_an_exception_of_the_block_comes_out_as_it_is(world: World) -> None:
+async def test_an_exception_in_the_block_propagates_unwrapped(world: World) -> None:
     with pytest.raises(ZeroDivisionError):
         async with bus_of(world, "a"):
             raise ZeroDivisionError
@@ -469,7 +469,7 @@ async def test_a_call_from_asyncio_says_what_to_do(world: World) -> None:
 
 
 @pytest.mark.parametrize(("to", "text", "problem"), [(None, "x", "to is NoneType"), ("@a-vm", b"x", "text is bytes")])
-async def test_an_argument_that_is_no_text_is_a_type_error(world: World, to: Any, text: Any, problem: str) -> None:
+async def test_a_non_string_argument_is_a_type_error(world: World, to: Any, text: Any, problem: str) -> None:
     async with bus_of(world, "a") as bus:
         with pytest.raises(TypeError, match=f"{problem}; expected str; nothing was sent"):
             await bus.send(to, text)

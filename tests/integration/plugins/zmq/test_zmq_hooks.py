@@ -60,7 +60,7 @@ def test_its_delivery_reaches_the_boxs_peers_over_a_link(hub: Node, tmp_path: Pa
     assert made.transport.name == "bob.one"
 
 
-def test_a_fault_of_the_persons_own_files_is_reported_in_its_own_words(hub: Node, tmp_path: Path) -> None:
+def test_errors_in_the_users_files_keep_their_original_text(hub: Node, tmp_path: Path) -> None:
     key_file.create(f"{tmp_path}/one.key", KeyPair.new)
     (tmp_path / "one.key").chmod(0o644)
     errors: list[SotbusError] = []
@@ -90,7 +90,7 @@ def test_it_holds_links_to_the_peers_with_a_tcp_address_and_to_those_that_dial(h
         ("tcp://10.0.0.1:7712", "tcp://10.0.0.1:7712"),
     ],
 )
-def test_others_dial_it_where_it_listens(listen: str | None, own: str | None) -> None:
+def test_its_own_address_is_derived_from_the_listen_address(listen: str | None, own: str | None) -> None:
     assert loaded([], Settings(listen)).addresses("one")["zmq"].own == own
 
 
@@ -100,7 +100,7 @@ def test_the_hooks_load_neither_zeromq_nor_trio() -> None:
     assert done.stdout == "[]\n"
 
 
-def test_a_key_file_that_cannot_be_looked_at_is_an_error_and_not_the_same_as_none(tmp_path: Path) -> None:
+def test_an_inaccessible_key_file_is_an_error_rather_than_missing(tmp_path: Path) -> None:
     box = BoxFacts("one", "bob", None, "/comm", key_file=str(tmp_path / "loop" / "one.key"))
     assert _load_key(box, Settings()) is None
     os.symlink("loop", tmp_path / "loop")

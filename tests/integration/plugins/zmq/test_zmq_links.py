@@ -80,7 +80,7 @@ async def unknown(transport: ZmqTransport, node: str, seconds: float = PATIENT_S
 
 @pytest.mark.slow
 @pytest.mark.parametrize("dials", ["near", "far"])
-async def test_a_stopped_process_is_noticed_within_the_bound_and_taken_back(dials: str) -> None:
+async def test_a_suspended_peer_times_out_and_reconnects_when_resumed(dials: str) -> None:
     """SIGSTOP: its TCP connection stands and says nothing."""
     with reserved() as address:
         one = Node("ann", "near", listens=None if dials == "near" else address)

@@ -154,7 +154,7 @@ async def test_a_name_server_that_does_not_answer_holds_up_no_other_peer_and_no_
         over.set()
 
 
-async def test_a_peer_by_name_is_dialled_again_when_a_thread_is_to_be_had(
+async def test_a_peer_is_redialled_once_a_dns_thread_is_available(
     near: Node, far: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real, refusals = trio.lowlevel.start_thread_soon, iter(range(2))
@@ -188,7 +188,7 @@ async def test_a_wrong_server_key_fails_and_names_the_handshake(
     assert "the handshake failed: its key probably differs from the one" in said
 
 
-async def test_a_key_that_is_not_on_the_list_is_refused_and_told_so(near: Node, far: Node) -> None:
+async def test_an_unknown_key_is_refused_with_the_reason(near: Node, far: Node) -> None:
     transport = near.to(far.peer())
     server = far.to(Node("eve", "other").peer())
     inbound = FakeInbound()
@@ -211,7 +211,7 @@ async def tcp_server(handler: object) -> AsyncIterator[str]:
         nursery.cancel_scope.cancel()
 
 
-async def test_what_listens_is_no_node(near: Node, far: Node) -> None:
+async def test_dialling_a_listener_that_is_not_a_node_fails(near: Node, far: Node) -> None:
     async def null_server(stream: trio.SocketStream) -> None:
         await stream.send_all(b"\xff\0\0\0\0\0\0\0\x01\x7f\x03\0NULL" + b"\0" * 48)
         await trio.sleep_forever()
@@ -223,7 +223,7 @@ async def test_what_listens_is_no_node(near: Node, far: Node) -> None:
             assert "the listener is not a sotbus node, or is not encrypted" in await refused(transport, far.name)
 
 
-async def test_what_listens_never_answers(near: Node, far: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_dialling_a_silent_listener_times_out(near: Node, far: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     hurry(monkeypatch)
 
     async def silent(stream: trio.SocketStream) -> None:
@@ -245,7 +245,7 @@ async def test_a_peer_that_never_dialled(near: Node, far: Node, monkeypatch: pyt
     assert said == "ann.near is not connected: waiting for it to connect; nothing was sent"
 
 
-async def test_one_that_tries_again_at_once_lets_others_run(near: Node, far: Node) -> None:
+async def test_a_tight_retry_loop_lets_other_tasks_run(near: Node, far: Node) -> None:
     turns = 0
 
     async def count() -> None:
@@ -263,7 +263,7 @@ async def test_one_that_tries_again_at_once_lets_others_run(near: Node, far: Nod
     assert turns > 20
 
 
-async def test_a_request_to_a_stranger_or_without_time_or_too_large_is_not_sent(near: Node, far: Node) -> None:
+async def test_an_unroutable_expired_or_oversized_request_is_not_sent(near: Node, far: Node) -> None:
     transport = near.to(far.peer())
     inbound = FakeInbound()
     async with serving(far.to(near.peer()), inbound), serving(transport) as own:
@@ -318,7 +318,7 @@ async def test_without_a_zap_handler_nobody_gets_in(near: Node, far: Node, monke
     assert inbound.changes == []
 
 
-async def test_an_address_that_another_has_is_said(near: Node, far: Node) -> None:
+async def test_a_listen_address_in_use_is_reported(near: Node, far: Node) -> None:
     async with serving(far.to(near.peer())):
         with pytest.raises(SotbusError, match=r"cannot listen on tcp://127.0.0.1:\d+: Address already in use"):
             await far.to(near.peer()).serve(FakeInbound())
@@ -372,7 +372,7 @@ async def test_a_request_waits_for_a_connection_that_is_being_made(
         assert await transport.request(far.name, b"x", PATIENT_S) == b"x"
 
 
-async def test_a_request_does_not_wait_for_a_whole_dial_into_a_void(
+async def test_a_request_does_not_wait_for_an_unanswered_dial_to_time_out(
     near: Node, far: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     grace_s = peer_state.GRACE_S
@@ -446,7 +446,7 @@ async def test_a_connection_that_breaks_leaves_its_requests_unknown_at_once(line
     assert own.changes == [("up", far.name), ("down", far.name), ("up", far.name)]
 
 
-async def test_a_line_that_goes_silent_is_seen_within_the_bound(line: Line, near: Node, far: Node) -> None:
+async def test_a_silent_connection_is_detected_within_the_timeout(line: Line, near: Node, far: Node) -> None:
     one, _, own, slow, proxy = line
     proxy.stall()
     assert "no response for 2s" in await unknown(one, far.name)
@@ -604,7 +604,7 @@ async def test_a_request_to_a_connection_that_has_just_ended_is_not_sent(line: L
     assert not state.links
 
 
-async def test_what_a_peer_says_last_is_heard_though_its_end_is_seen_at_the_same_time(near: Node, far: Node) -> None:
+async def test_a_peers_last_frames_are_read_despite_a_simultaneous_disconnect(near: Node, far: Node) -> None:
     client = near.to(far.peer())
     async with serving(client) as own:
         for number in range(8):
@@ -625,7 +625,7 @@ async def test_what_a_peer_says_last_is_heard_though_its_end_is_seen_at_the_same
             assert client.statistics().peers[0].failures["bye"] == number + 1
 
 
-async def test_what_a_dialler_says_last_is_heard_though_its_connection_takes_no_more(near: Node, far: Node) -> None:
+async def test_a_diallers_last_frames_are_read_although_sending_to_it_fails(near: Node, far: Node) -> None:
     listener = far.to(near.peer())
     [state] = listener._book
     async with serving(listener) as own:
@@ -716,7 +716,7 @@ def has_ipv6() -> bool:
     return True
 
 
-async def test_a_link_that_no_socket_is_left_for_fails_and_ends_nothing(
+async def test_running_out_of_sockets_fails_only_that_dial(
     near: Node, far: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     made = Serving.socket
@@ -737,7 +737,7 @@ async def test_a_link_that_no_socket_is_left_for_fails_and_ends_nothing(
             await until_up(own, far.name)
 
 
-async def test_a_connection_that_ends_before_the_hello_fails_and_ends_nothing(
+async def test_a_disconnect_before_the_hello_fails_only_that_dial(
     near: Node, far: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     made = Pump.send
@@ -757,7 +757,7 @@ async def test_a_connection_that_ends_before_the_hello_fails_and_ends_nothing(
         await until_up(own, far.name)
 
 
-async def test_an_address_that_libzmq_does_not_take_fails_and_ends_nothing(
+async def test_an_address_that_libzmq_rejects_fails_only_that_dial(
     near: Node, far: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def addresses(*_: object) -> list[Endpoint]:
@@ -773,7 +773,7 @@ async def test_an_address_that_libzmq_does_not_take_fails_and_ends_nothing(
 # Bounds
 
 
-async def test_past_the_bound_in_flight_a_request_is_busy(near: Node, far: Node) -> None:
+async def test_a_request_beyond_max_in_flight_is_busy(near: Node, far: Node) -> None:
     transport = near.to(far.peer(), max_in_flight=3)
     slow = FakeInbound(_slow)
     async with serving(far.to(near.peer()), slow), serving(transport) as own:
@@ -790,7 +790,7 @@ async def test_past_the_bound_in_flight_a_request_is_busy(near: Node, far: Node)
     assert len(slow.requests) == 3
 
 
-async def test_a_peer_that_asks_on_and_on_is_told_to_wait(near: Node, far: Node) -> None:
+async def test_a_peer_with_too_many_requests_is_refused(near: Node, far: Node) -> None:
     """What it gave up waiting for is still under way there."""
     transport, server = near.to(far.peer(), max_in_flight=64), far.to(near.peer(), max_in_flight=2)
     slow = FakeInbound(_slow)
@@ -809,7 +809,7 @@ async def test_a_peer_that_asks_on_and_on_is_told_to_wait(near: Node, far: Node)
         assert len(slow.requests) == 8
 
 
-async def test_an_answer_that_cannot_be_made_is_told_and_ends_nothing(
+async def test_a_failed_answer_is_reported_and_the_link_stays_up(
     near: Node, far: Node, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def answer(_peer: str, request: bytes) -> bytes:
@@ -835,7 +835,7 @@ async def test_an_answer_that_cannot_be_made_is_told_and_ends_nothing(
 # What is told
 
 
-async def test_statistics_and_reprs_are_for_the_person_who_debugs_at_night(line: Line, near: Node, far: Node) -> None:
+async def test_statistics_and_reprs_describe_the_links(line: Line, near: Node, far: Node) -> None:
     one, other, _, _, proxy = line
     await one.request(far.name, b"12345", PATIENT_S)
     await other.request(near.name, b"123", PATIENT_S)

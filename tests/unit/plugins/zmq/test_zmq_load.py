@@ -330,7 +330,7 @@ async def test_a_hostile_listener_harms_no_dialler(near: Node, far: Node) -> Non
         assert [change for change in own.changes if change[1] == good.name][:1] == [("up", good.name)]
 
 
-async def test_a_frame_over_the_bound_is_not_taken_in(near: Node, far: Node) -> None:
+async def test_an_oversized_frame_is_rejected(near: Node, far: Node) -> None:
     server = far.to(near.peer())
     async with serving(server) as inbound:
         with dealer(far, near) as hostile:
@@ -342,7 +342,7 @@ async def test_a_frame_over_the_bound_is_not_taken_in(near: Node, far: Node) -> 
         assert server.statistics().peers[0].malformed == 0  # libzmq has not let it through
 
 
-async def test_what_a_peer_sent_before_it_heard_its_end_is_not_looked_at(near: Node, far: Node) -> None:
+async def test_remaining_frames_of_a_refused_connection_are_ignored(near: Node, far: Node) -> None:
     server = far.to(near.peer())
     async with serving(server) as inbound:
         with dealer(far, near) as hostile:

@@ -41,7 +41,7 @@ from sotbus.testing import FakeInbound
 # Frames
 
 
-def test_a_frame_has_its_bytes_where_the_page_says() -> None:
+def test_a_frame_has_the_documented_layout() -> None:
     assert (
         frames.encode(FrameKind.REQUEST, 0x0102030405060708, b"body") == b"\x01\x03\x01\x02\x03\x04\x05\x06\x07\x08body"
     )
@@ -82,7 +82,7 @@ def test_any_bytes_are_a_frame_or_malformed(data: bytes) -> None:
         (bytes(frames.MAX_FRAME_BYTES + 1), MalformedError),
     ],
 )
-def test_what_is_no_frame_is_said(data: bytes, error: type[MalformedError]) -> None:
+def test_invalid_frames_are_reported(data: bytes, error: type[MalformedError]) -> None:
     with pytest.raises(error) as caught:
         frames.decode(data)
     assert type(caught.value) is error
@@ -177,7 +177,7 @@ def test_an_address_to_dial(text: str, host: str, port: int) -> None:
 
 @pytest.mark.parametrize("text", ["", "x", "udp://a:1", "tcp://a", "tcp://a:0", "tcp://*:1", "tcp://:1", "tcp://a:65536",
                                   "tcp://::1:1", "tcp://[a]:1", "tcp://a/b:1", "tcp://a:1:2", "tcp://a:٣"])  # fmt: skip
-def test_what_cannot_be_dialled(text: str) -> None:
+def test_invalid_dial_addresses_are_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="tcp://HOST:PORT"):
         Endpoint.to_dial(text)
 
@@ -188,7 +188,7 @@ def test_an_address_to_listen_on(text: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["tcp://labhost:7710", "tcp://eth0:1", "tcp://1.2.3.4", "ipc:///tmp/x", "inproc://x"])
-def test_what_cannot_be_listened_on(text: str) -> None:
+def test_invalid_listen_addresses_are_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="tcp://"):
         Endpoint.to_listen(text)
 
@@ -215,7 +215,7 @@ def settings(**table: object) -> Settings:
         ({"listn": "x"}, "has no key 'listn'; did you mean 'listen'?"),
     ],
 )
-def test_a_setting_that_cannot_be_is_said(table: dict[str, object], said: str) -> None:
+def test_invalid_settings_are_reported(table: dict[str, object], said: str) -> None:
     with pytest.raises(ConfigError) as caught:
         settings(**table)
     assert said in str(caught.value)
@@ -269,7 +269,7 @@ def test_a_connection_is_hung_up_and_its_descriptor_stays(pair: Pair) -> None:
     tcp.hang_up()
 
 
-def test_what_has_come_into_a_descriptors_place_is_let_alone(pair: Pair, tmp_path: Path) -> None:
+def test_hang_up_leaves_a_reused_descriptor_alone(pair: Pair, tmp_path: Path) -> None:
     near, _ = pair
     fd = near.fileno()
     tcp = Tcp.accepted(fd, near.getsockname()[1])
@@ -350,7 +350,7 @@ def test_peers_that_contradict_each_other_are_refused_and_nothing_changes(peers:
     assert book.of_key(TWO)
 
 
-def test_a_swap_keeps_who_is_the_same_and_tells_who_is_gone_and_new() -> None:
+def test_swap_keeps_unchanged_peers_and_returns_removed_and_new_ones() -> None:
     book = PeerBook("ann.near", 1)
     same, moved, gone = Peer("a", "same", ONE), Peer("a", "moved", TWO), Peer("a", "gone", THREE)
     book.swap((same, moved, gone))
@@ -410,7 +410,7 @@ async def link(wire: Wire, ended: Ended, inbound: FakeInbound, nursery: trio.Nur
     return ZmqLink("bob.far", "dialled", wire, inbound, nursery, Counts(), Answering(2), note)
 
 
-async def test_a_link_asks_for_signs_of_life_and_hears_them(
+async def test_a_link_sends_pings_and_receives_pongs(
     autojump_clock: trio.testing.MockClock, link: ZmqLink, wire: Wire, nursery: trio.Nursery
 ) -> None:
     nursery.start_soon(link.beat, 2.0, 6.0)
@@ -426,7 +426,7 @@ async def test_a_link_asks_for_signs_of_life_and_hears_them(
     assert link._pings == {}
 
 
-async def test_a_peer_that_is_heard_is_asked_only_now_and_then_for_the_round_trip(
+async def test_an_active_peer_is_pinged_only_to_measure_the_round_trip(
     autojump_clock: trio.testing.MockClock, link: ZmqLink, wire: Wire, nursery: trio.Nursery
 ) -> None:
     nursery.start_soon(link.beat, 2.0, 6.0)
@@ -437,7 +437,7 @@ async def test_a_peer_that_is_heard_is_asked_only_now_and_then_for_the_round_tri
     assert link.up
 
 
-async def test_of_two_ends_one_asks_at_a_time(
+async def test_only_one_end_pings_at_a_time(
     autojump_clock: trio.testing.MockClock, inbound: FakeInbound, nursery: trio.Nursery
 ) -> None:
     ends: list[ZmqLink] = []
@@ -545,7 +545,7 @@ async def test_time_that_this_process_did_not_run_is_not_the_peers_silence(
 
 
 @pytest.mark.parametrize(("error", "raised"), [(zmq.Again(), BusyError), (zmq.ZMQError(113), NotSentError)])
-async def test_what_the_connection_does_not_take_was_not_sent(
+async def test_a_request_that_the_socket_rejects_is_not_sent(
     link: ZmqLink, wire: Wire, error: zmq.ZMQError, raised: type[NotSentError]
 ) -> None:
     wire.error = error
@@ -563,7 +563,7 @@ async def test_a_peer_that_does_not_read_its_answers_is_given_up(link: ZmqLink, 
     assert ended == [("not reading", Reason.SILENT)]
 
 
-async def test_what_a_bounded_reading_leaves_is_the_readers() -> None:
+async def test_the_reader_task_handles_what_a_bounded_drain_leaves() -> None:
     heard: list[bytes] = []
     with zmq.Context() as context, context.socket(zmq.PAIR) as one, context.socket(zmq.PAIR) as other:
         one.bind("inproc://pair")
@@ -592,7 +592,7 @@ MALFORMED = {
 
 
 @pytest.mark.parametrize("what", MALFORMED)
-async def test_what_a_peer_may_not_send_ends_the_link_and_is_counted(link: ZmqLink, ended: Ended, what: str) -> None:
+async def test_a_protocol_violation_closes_the_link_and_is_counted(link: ZmqLink, ended: Ended, what: str) -> None:
     link.receive(MALFORMED[what])
     assert ended == [("malformed", Reason.MALFORMED)]
     assert link._counts.malformed == 1

@@ -112,7 +112,7 @@ async def test_a_peer_that_was_dialled_and_is_removed_is_dialled_no_more(hub: No
         await until_up(own, hub.name)
 
 
-async def test_an_empty_list_is_taken_and_nobody_may_come(hub: Node, one: Node) -> None:
+async def test_an_empty_peer_list_refuses_every_connection(hub: Node, one: Node) -> None:
     """The last key may be the one that is not to be trusted any more."""
     server, client = hub.to(one.peer()), one.to(hub.peer())
     async with serving(server) as inbound, serving(client):
@@ -137,7 +137,7 @@ async def test_a_peer_with_another_key_is_another_peer(hub: Node, one: Node) -> 
             assert new.requests == [(hub.name, b"x")]
 
 
-async def test_a_list_that_is_wrong_changes_nothing(hub: Node, one: Node, two: Node) -> None:
+async def test_an_invalid_peer_list_changes_nothing(hub: Node, one: Node, two: Node) -> None:
     server = hub.to(one.peer())
     async with serving(server) as inbound, serving(one.to(hub.peer())):
         await until_up(inbound, one.name)
@@ -189,7 +189,7 @@ async def test_a_new_key_that_comes_before_the_listener_has_begun_is_taken(
         await until_up(own, hub.name)
 
 
-async def test_a_new_key_of_a_dialler_is_shown_to_everybody(hub: Node, one: Node) -> None:
+async def test_a_dialler_reconnects_to_every_peer_with_its_new_key(hub: Node, one: Node) -> None:
     server, client = hub.to(one.peer()), one.to(hub.peer())
     async with serving(server) as inbound, serving(client) as own:
         await until_up(own, hub.name)
@@ -236,7 +236,7 @@ def facts(folder: Path, peers: tuple[Peer, ...] = (), settings: object = None) -
     return BoxFacts("one", "bob", None, "/comm", settings, peers, str(folder), f"{folder}/one.key")
 
 
-async def test_a_reload_reads_the_key_file_again_and_takes_nothing_on_before_all_is_judged(
+async def test_a_reload_rereads_the_key_file_and_validates_before_applying(
     hub: Node, one: Node, tmp_path: Path
 ) -> None:
     folder = tmp_path / "sotbus"
