@@ -8,28 +8,28 @@ from sotbus.wire.operations import StatusRequest
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from sotbus.client.node import NodeClient
+    from collections.abc import Callable
+
+    from sotbus.wire.fields import Request
     from sotbus.wire.listing import Filter
-    from sotbus.wire.results import Recipients
+    from sotbus.wire.results import Recipients, Status
 
 
-def filter_locally(client: NodeClient, node: str, wanted: Filter) -> Recipients:
-    """Fetch all recipients and filter them here, because release 0.1.0 rejects a request that has a filter.
-
-    *Errors*: as :meth:`NodeClient.call`.
-    """
-    listing = client.listing(node)
+def filter_locally(listing: Recipients, wanted: Filter) -> Recipients:
+    """Apply a filter to a complete listing, because release 0.1.0 rejects a request that has one."""
     listing["recipients"], listing["omitted"] = wanted.apply(listing.recipients)
     return listing
 
 
-def check_no_older_node(client: NodeClient, timeout_s: float) -> None:
+def check_no_older_node(call: Callable[[Request[Status], float], Status], timeout_s: float) -> None:
     """Raise NeedsNode if a node of another version is running.
 
     Release 0.1.0 has no ``agent.sock``, so a missing socket does not prove that a node can be started.
+
+    :param call: the client's :meth:`~sotbus.client.node.NodeClient.call`.
     """
     try:
-        problem = version_problem(client.call(StatusRequest(), timeout_s).version)
+        problem = version_problem(call(StatusRequest(), timeout_s).version)
     except SotbusError:
         return
     if problem:

@@ -163,7 +163,7 @@ class NodeClient:
                 raise
             from sotbus.client import legacy
 
-            return legacy.filter_locally(self, node, wanted)
+            return legacy.filter_locally(self.listing(node), wanted)
         while pages[-1].more:
             skip = sum(len(page.recipients) for page in pages)
             pages.append(self.call(RecipientsRequest(skip, node, wanted.status, name)))
@@ -232,7 +232,7 @@ class NodeClient:
         if any(os.path.exists(lock_path(path)) for path in self.candidates()):
             from sotbus.client import legacy
 
-            legacy.check_no_older_node(self, timeout_s)
+            legacy.check_no_older_node(self.call, timeout_s)
         try:
             if self._start(timeout_s):
                 return self._open(True, time.monotonic() + timeout_s)
