@@ -1,7 +1,7 @@
-"""``sotbus hook``: what a harness calls when a session, a turn or a tool use begins or ends.
+"""``sotbus hook``: the command that a harness runs when a session, a turn or a tool use begins or ends.
 
-It never fails a turn: whatever goes wrong, the exit status is 0 and nothing is printed that the harness would obey. The
-reason is one line on standard error and in ``state/hooks.log`` of the comm folder.
+It never fails a turn: after an error the exit status is 0, and nothing is printed that the harness would act on. The
+error is logged on standard error and in ``state/hooks.log`` in the comm folder.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 def run_hook(given: Namespace) -> int:
-    """Handle one event. Always 0."""
+    """Handle one event. The exit status is 0, except that ``wait`` returns 2 to wake the session."""
     if os.environ.get("SOT_COMM_HOOKS") == "off":
         return 0
     event, harness = given.event, given.harness
@@ -48,7 +48,7 @@ def run_hook(given: Namespace) -> int:
             os.write(1, text.encode() + b"\n")
     except KeyboardInterrupt:
         return 0
-    except Exception as error:  # the turn goes on whatever this is
+    except Exception as error:  # no error may fail the turn
         log(str(error) or type(error).__name__)
     return 0
 
@@ -61,7 +61,7 @@ def _read_call(event: str, name: str, box: Box, log: HookLog) -> tuple[HookCall,
     harnesses.configure(config.plugins, cache, box.declared_host, lambda error: log(str(error)))
     try:
         harness = harnesses.harness_named(name)
-    except PluginError as error:  # its session can join all the same
+    except PluginError as error:  # the session can still join
         log(str(error))
         harness = harnesses.unknown(name)
     call = HookCall(harness, event, given, os.environ, data)
@@ -71,7 +71,7 @@ def _read_call(event: str, name: str, box: Box, log: HookLog) -> tuple[HookCall,
 
 
 def _wait(call: HookCall, log: HookLog) -> int:
-    """Wait for mail in the background; 2 wakes the session. What goes wrong wakes nobody."""
+    """Wait for mail in the background, and return 2 to wake the session. An error never wakes it."""
     from sotbus.hook.watcher import wait
 
     if not call.is_interactive:

@@ -1,1 +1,1 @@
-"""What a coding agent's hooks do for its session: join, stamp, hold a turn while mail waits, leave (docs/agents.md)."""
+"""The hooks of coding agents: they join a session, keep it live, report waiting mail, and leave (docs/agents.md)."""

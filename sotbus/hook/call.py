@@ -1,4 +1,4 @@
-"""One call of a hook: what the harness wrote to its standard input, and whose conversation it is."""
+"""One hook call: the input from the harness, and the conversation that it belongs to."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ if TYPE_CHECKING:
     from sotbus.plugin.base_harness import BaseHarness
 
 MAX_INPUT_BYTES = 16 << 20
-"""The most that is read of a call's input; a tool's result may be long."""
+"""Maximum size of a hook's input. It is large because the input may contain a tool's result."""
 
 
 class HookCall:
-    """A call of one harness's hook.
+    """One call of a hook by a harness.
 
-    :param given: the object on its standard input; empty where that could not be read as one.
-    :param data: its text.
+    :param given: the JSON object from standard input; empty if the input was invalid.
+    :param data: the raw input, which :meth:`restart` passes on.
 
-    ``fields`` is that object under our names; ``is_ignored`` is true if the harness says that the call means nothing.
-    ``environ`` names the conversation that the input names, which a harness does not always put into a hook's
-    environment, or which has changed since it did.
+    ``fields`` is the input with sotbus's field names. ``is_ignored`` is true if the harness plugin says to ignore the
+    call. ``environ`` is the environment with the conversation ID from the input, because a harness may omit that ID
+    from a hook's environment or leave an outdated one there.
     """
 
     __slots__ = ("_conversation", "_data", "_given", "environ", "fields", "harness", "is_ignored")
@@ -46,10 +46,10 @@ class HookCall:
         self._conversation = named or (kind.conversation(environ) if kind is not None else "")
 
     def restart(self) -> None:
-        """Run this command again in this process's place, with the conversation in its environment.
+        """Re-execute this command with the conversation ID in its environment.
 
-        Where one process of a harness runs several conversations, this box's node believes only what a process was
-        started with. Returns where that names the conversation, as it does after a restart.
+        If one harness process runs several conversations, the node identifies a caller only by the environment that the
+        caller was started with. This method returns if no restart is needed, as in the restarted process.
 
         *Errors*: OSError.
         """
@@ -62,32 +62,34 @@ class HookCall:
         os.execve(sys.executable, sys.orig_argv, self.environ)
 
     def text(self, field: str) -> str:
-        """A field of the input, ``""`` where it is missing or no text."""
+        """Return a field of the input, or ``""`` if it is missing or not a string."""
         value = self.fields.get(field)
         return value if isinstance(value, str) else ""
 
     @property
     def is_interactive(self) -> bool:
-        """False for a run that no hook may keep from exiting."""
+        """Whether the session is interactive. A hook must not keep a non-interactive run from exiting."""
         return self.harness.is_interactive(self.environ, self._given)
 
     @property
     def folder(self) -> str:
-        """The folder that the session began in, ``""`` where nothing says it. A tool call may work in another one."""
+        """The folder in which the session started, or ``""`` if unknown. A tool call may run in another folder."""
         return self.text("cwd")
 
     @property
     def key(self) -> str:
-        """What tells this session's files in ``state/`` from others', as sot-comm's own hooks name them."""
+        """The session's key in the names of its files in ``state/``. sot-comm's own hooks use the same key."""
         transcript = os.path.basename(self.text("transcript_path")).partition(".")[0]
         named = self._conversation or self.environ.get("SOT_WORKSPACE_ID") or transcript
         return row_leaf(named or str(os.getppid()))[:128]
 
 
 def read_input(fd: int, note: Callable[[str], None]) -> tuple[Mapping[str, Any], bytes]:
-    """The JSON object that a descriptor gives up to its end, and its text.
+    """Read a hook's input until end of file, and return the JSON object and the raw bytes.
 
-    :param note: takes the reason why the object is empty; the environment says enough for most events.
+    Invalid input gives an empty object and no error, because the environment is enough for most events.
+
+    :param note: called with the reason if the input is invalid.
     """
     given: object = None
     data = b""
@@ -105,7 +107,7 @@ def read_input(fd: int, note: Callable[[str], None]) -> tuple[Mapping[str, Any],
 
 
 def _anonymous_file() -> int:
-    """A descriptor of a new file without a name; in memory if possible, since the disk may be full."""
+    """Return the descriptor of a new unnamed file, in memory if possible because the disk may be full."""
     try:
         return os.memfd_create("hook")
     except (AttributeError, OSError):  # conda's Python, macOS, Linux before 3.17

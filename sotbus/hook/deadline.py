@@ -1,6 +1,6 @@
-"""Ends a hook that takes too long, with exit status 0: the harness waits for it, and a turn is worth more.
+"""The time limit of a hook. The harness waits for its hooks, so a slow one exits with status 0 to free the turn.
 
-A call into a file system that hangs cannot be given up by the thread that made it, so a second one ends the process.
+A thread cannot abandon a call into a hung file system, so a second thread ends the process.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ if TYPE_CHECKING:
 
 
 def end_after(bound_s: float) -> Callable[[], object]:
-    """End this process after so many seconds, unless the returned function is called before.
+    """Exit this process after ``bound_s`` seconds, unless the returned function is called first.
 
-    Whatever is under way is left as a killed process leaves it: nothing is half written. Where the system has no thread
-    left, there is no deadline.
+    No cleanup runs, which is safe because every write tolerates a killed process. If no thread can be started, there is
+    no time limit.
     """
     done = _thread.allocate_lock()
     done.acquire()

@@ -1,4 +1,4 @@
-"""The hook events by our names, and what each does. A harness plugin says which of its own events each one is."""
+"""The handling of each hook event. Harness plugins map their own event names to the ones used here."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 def handle(event: str, call: HookCall, box: Box, config: Config, log: HookLog) -> str:
-    """Do what an event asks for; returns what the harness is to read on standard output.
+    """Handle a hook event, and return the text to print on standard output for the harness.
 
     :param event: one of :data:`sotbus.plugin.hook_events.HOOK_EVENTS`.
     *Errors*: SotbusError, OSError.
@@ -36,7 +36,7 @@ def handle(event: str, call: HookCall, box: Box, config: Config, log: HookLog) -
         return ""
     folder = Folder.of(call.environ, config.comm_home, config.trust_owner)
     folder.check_owner()
-    log.folder = folder  # not before: nothing is written into another user's folder
+    log.folder = folder  # only after the owner check: never write to another user's folder
     if event != "start" and not os.path.isdir(folder.root):
         return ""  # nobody has joined here
     note_event(folder, call.harness.name, event)
@@ -51,17 +51,17 @@ def handle(event: str, call: HookCall, box: Box, config: Config, log: HookLog) -
     try:
         report.report(event, call, client)
     except (SotbusError, OSError) as error:
-        if event not in ("start", "turn-end"):  # these two can still do their job
+        if event not in ("start", "turn-end"):  # these two events can do their job without the report
             raise
         log(str(error))
     if event in ("turn-end", "turn-abort"):  # the session can be woken from now on
         ensure_node(client, 0)
-    text = _text(event, call, client, log)
+    text = _respond(event, call, client, log)
     return call.harness.answer(event, text) if text else ""
 
 
 def _is_orphan() -> bool:
-    """Whether nobody reads this hook's output: its agent has died, and a join would leave a stray handle."""
+    """Return whether standard output has no reader: the agent has died, and joining would leave a stray handle."""
     import select
 
     output = select.poll()
@@ -69,8 +69,8 @@ def _is_orphan() -> bool:
     return any(flags & (select.POLLERR | select.POLLHUP) for _, flags in output.poll(0))
 
 
-def _text(event: str, call: HookCall, client: Client, note: Callable[[str], None]) -> str:
-    """What the agent is to read, ``""`` for nothing."""
+def _respond(event: str, call: HookCall, client: Client, note: Callable[[str], None]) -> str:
+    """Update the session's presence for an event, and return the text for the agent, or ``""`` if there is none."""
     presence = Presence(client.environ, call.key, client.clock)
     if event == "start":
         from sotbus.hook.session import start
@@ -94,7 +94,7 @@ def _text(event: str, call: HookCall, client: Client, note: Callable[[str], None
 
 
 def _end_turn(call: HookCall, client: Client, presence: Presence, note: Callable[[str], None]) -> str:
-    """Why the turn must go on; otherwise the session is idle from now."""
+    """Return the reason why the turn must continue, or mark the session idle and return ``""``."""
     from sotbus.hook.turn_end import TurnEnd
 
     reason = ""

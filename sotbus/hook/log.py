@@ -1,6 +1,6 @@
-"""What went wrong in hooks: a line on standard error, and in ``state/hooks.log`` of the comm folder.
+"""The hooks' error log, written to standard error and to ``state/hooks.log`` in the comm folder.
 
-No node needs to run for a hook, and a harness shows its standard error to nobody.
+Hooks need their own file because they run without a node, and a harness does not show their standard error.
 """
 
 from __future__ import annotations
@@ -18,20 +18,22 @@ if TYPE_CHECKING:
 LEAF = "hooks.log"
 
 MAX_BYTES = 256 << 10
-"""A longer log begins again."""
+"""Size above which the log file is emptied before the next write."""
 
 
 class HookLog:
-    """The log of one call. ``folder`` is set once it is known. Nothing here raises.
+    """The error log of one hook call; call it to log a line. It never raises.
 
-    :param title: the event and the harness, for the log's lines.
+    Lines are written to the file only after ``folder`` has been set.
+
+    :param title: the event and the harness, which prefix each line in the file.
     """
 
     def __init__(self, title: str) -> None:
         self._title = title
         self.folder: Folder | None = None
         self.prints = True
-        """False for a watcher, whose standard error becomes part of the wake."""
+        """Whether to write to standard error too. False for a watcher, whose standard error the woken agent reads."""
 
     def __call__(self, text: str) -> None:
         text = shown(text)

@@ -1,4 +1,4 @@
-"""Tells a working agent, after a tool call, that mail is waiting: once for each batch."""
+"""The notice that tells a working agent, after a tool call, that mail is waiting. Each batch is announced once."""
 
 from __future__ import annotations
 
@@ -12,15 +12,17 @@ if TYPE_CHECKING:
 
 
 def notice(client: Client, words: str) -> str:
-    """The notice for a new batch, else ``""``. *Errors*: SotbusError, OSError.
+    """Return the notice if there is mail that has not been announced yet, else ``""``.
 
-    :param words: says how this agent reads its mail.
+    :param words: the instruction that tells this agent how to read its mail.
+
+    *Errors*: SotbusError, OSError.
     """
     boxes = own_mailboxes(client)
     with own_record.Editing(client) as record:  # parallel tool calls give one notice
-        several = boxes.read(client.notify)
-        is_new = has_news(boxes, several, record.told)
-        record.told = line_counts(boxes, several)
+        snapshots = boxes.read(client.notify)
+        is_new = has_news(boxes, snapshots, record.told)
+        record.told = line_counts(boxes, snapshots)
     if not is_new:
         return ""
     return f"Mail is waiting for @{boxes[0].key} on sotbus. Unless your current step cannot wait, {words}."

@@ -1,7 +1,7 @@
-"""What every hook does first: bring the session's record up to date with what the hook can see.
+"""The first step of every hook: updating the session's record.
 
-No hook relies on an earlier one. Whichever runs first joins, follows a change of conversation, or repeats a report
-that the node could not store.
+No hook relies on an earlier one. Whichever runs first joins, follows a change of conversation, or repeats a report that
+the node could not store.
 """
 
 from __future__ import annotations
@@ -20,20 +20,25 @@ if TYPE_CHECKING:
     from sotbus.hook.call import HookCall
 
 ACTIVITY = {"start": IDLE, "prompt": WORKING, "tool": WORKING, "blocked": BLOCKED, "turn-abort": IDLE}
-"""What an event of the main agent implies. At ``turn-end`` it depends on whether the turn is held."""
+"""The activity that each event of the main agent implies. After ``turn-end`` it depends on whether mail waits."""
 
-GOES_ON = ("clear", "resume")
-"""Reasons for an end after which the same process goes on with another conversation."""
+CONTINUING_REASONS = ("clear", "resume")
+"""Reasons for an ``end`` event after which the same process continues with another conversation."""
 
-REMEMBERED = 64
-"""How many finished subagents and tool uses a record keeps."""
+MAX_REMEMBERED = 64
+"""Maximum number of finished subagents, and of tool uses, that a record keeps."""
 
 
 def report(event: str, call: HookCall, client: Client) -> None:
-    """Update the record, and tell the node what cannot wait for its next pass. *Errors*: SotbusError, OSError."""
+    """Update the session's record, joining if necessary.
+
+    The node reads records periodically, so it is notified only if the subagents changed or an earlier sync failed.
+
+    *Errors*: SotbusError, OSError.
+    """
     _check_caller(client)
     client.folder.ensure()
-    tick, agent_id = _own_tick(client), call.text("agent_id")
+    tick, agent_id = _start_tick(client), call.text("agent_id")
     if event.startswith("subagent") and agent_id:
         call.restart()
     with own_record.Editing(client) as record:
@@ -41,7 +46,7 @@ def report(event: str, call: HookCall, client: Client) -> None:
         is_late = record.process == client.session.running_in and tick < record.tick
         if record.instance and not is_current and (is_late or agent_id):
             return  # it belongs to a conversation that the session has left
-        was_pending, subagents = record.pending, _subagents_of(record)
+        was_pending, subagents = record.pending, _copy_subagents(record)
         try:
             if event == "start" or was_pending or not (is_current and record.handles and record.since):
                 from sotbus.hook.session import establish
@@ -57,33 +62,34 @@ def report(event: str, call: HookCall, client: Client) -> None:
                 if event in ACTIVITY and call.text("source") != "compact":
                     record.activity, record.active_at = ACTIVITY[event], float(client.clock())
             _note_subagents(event, call, record)
-    if was_pending or subagents != _subagents_of(record):
+    if was_pending or subagents != _copy_subagents(record):
         _sync(event, call, client)
 
 
 def report_end(call: HookCall, client: Client) -> None:
-    """Park the conversation and give its handles back. *Errors*: SotbusError, OSError."""
+    """Mark the conversation as ended and release its handles. *Errors*: SotbusError, OSError."""
     from sotbus.hook import session
 
     session.clean_up(call, client)
-    if call.text("reason") in GOES_ON and not client.session.conversation:
+    if call.text("reason") in CONTINUING_REASONS and not client.session.conversation:
         return
     _check_caller(client)
     try:
         with own_record.Editing(client) as record:
-            record.ended, record.since, record.tick = True, float(client.clock()), _own_tick(client)
+            record.ended, record.since, record.tick = True, float(client.clock()), _start_tick(client)
     finally:
         session.leave(client)
     if record.shared:  # its process lives on, so the node cannot see the end
         _sync("end", call, client)
 
 
-def _own_tick(client: Client) -> int:
+def _start_tick(client: Client) -> int:
+    """Return this process's start time in clock ticks, which orders hooks that run concurrently."""
     return int(start_ticks(os.getpid(), client.box.proc) or 0)
 
 
 def _sync(event: str, call: HookCall, client: Client) -> None:
-    """Have the node apply the record; if it cannot, the next hook tries again. *Errors*: SotbusError, OSError."""
+    """Ask the node to apply the record; if it refuses, the next hook retries. *Errors*: SotbusError, OSError."""
     from sotbus.comm import addresses
     from sotbus.errors import Refused
 
@@ -91,37 +97,24 @@ def _sync(event: str, call: HookCall, client: Client) -> None:
         addresses.sync(client)
     except Refused as error:
         if error.code == "unknown_op":
-            _tell_older_node(event, call, client)
+            from sotbus.hook.legacy import send_subagent_event
+
+            send_subagent_event(event, call, client)
             return
         with own_record.Editing(client) as record:
             record.pending = True
         raise
 
 
-def _tell_older_node(event: str, call: HookCall, client: Client) -> None:
-    """A node of release 0.1.0 that still runs after an upgrade reads no records, and needs each subagent event."""
-    from sotbus.comm.own_daemon import node_of
-    from sotbus.wire.operations import ToolRequest, TurnRequest
-
-    agent_id = call.text("agent_id")
-    requests: dict[str, TurnRequest | ToolRequest] = {
-        "subagent-start": TurnRequest("begin", agent_id, call.text("agent_type")),
-        "subagent-end": TurnRequest("end", agent_id),
-        "subagent-tool": ToolRequest("begin", call.text("tool_use_id"), agent_id),
-    }
-    if event in requests and agent_id:
-        node_of(client).call(requests[event])
-
-
 def note_activity(client: Client, activity: str) -> None:
-    """*Errors*: GateRefused, OSError."""
+    """Store the session's activity and the current time in its record. *Errors*: GateRefused, OSError."""
     _check_caller(client)
     with own_record.Editing(client) as record:
         record.activity, record.active_at = activity, float(client.clock())
 
 
 def _check_caller(client: Client) -> None:
-    """Keep a nested agent away from the record of the session whose pin it inherited. *Errors*: GateRefused."""
+    """Refuse a nested agent that has inherited its parent session's pinned identity. *Errors*: GateRefused."""
     client.session.check_named()
     if client.session.guarded:
         from sotbus.comm.addresses import own_handle
@@ -129,7 +122,7 @@ def _check_caller(client: Client) -> None:
         own_handle(client)
 
 
-def _subagents_of(record: Record) -> tuple[dict[str, str], ...]:
+def _copy_subagents(record: Record) -> tuple[dict[str, str], ...]:
     return dict(record.running), dict(record.finished), dict(record.tools)
 
 
@@ -144,7 +137,7 @@ def _note_subagents(event: str, call: HookCall, record: Record) -> None:
         if tool:
             record.tools[tool] = agent_id
     elif event == "turn-end" and isinstance(listed, list):
-        for ended in [one for one in record.running if one not in listed]:
+        for ended in [agent for agent in record.running if agent not in listed]:
             record.finished[ended] = record.running.pop(ended)
-    record.finished = dict(list(record.finished.items())[-REMEMBERED:])
-    record.tools = dict(list(record.tools.items())[-REMEMBERED:])
+    record.finished = dict(list(record.finished.items())[-MAX_REMEMBERED:])
+    record.tools = dict(list(record.tools.items())[-MAX_REMEMBERED:])

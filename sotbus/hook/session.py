@@ -1,4 +1,4 @@
-"""The begin and the end of a session, as its harness reports them."""
+"""Joining, greeting and leaving at the start and the end of a session."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ if TYPE_CHECKING:
     from sotbus.hook.call import HookCall
 
 KEPT_S = 30 * 86400
-"""How long what a session's hooks remember is kept after they wrote it last."""
+"""How long the hooks' state files are kept after their last write."""
 
 
 def establish(client: Client, record: Record, *, may_rejoin: bool) -> None:
-    """Give the calling conversation its handle and its ID. The caller is editing the record.
+    """Give the calling conversation its handle and its ID. The caller must be editing the record.
 
     :param may_rejoin: false for a session that has joined before; if it has no handle now, it chose to leave.
 
-    *Errors*: as of :func:`sotbus.comm.joining.join`.
+    *Errors*: see :func:`sotbus.comm.joining.join`.
     """
     client.ensure()  # a self file may be older than the registry
     handle = _own_handle(client)
@@ -45,7 +45,7 @@ def establish(client: Client, record: Record, *, may_rejoin: bool) -> None:
 
 
 def _own_handle(client: Client) -> str:
-    """The handle that this running session has joined under; not one that an ended session left behind."""
+    """Return the handle that this running session has joined under, or ``""``. Ignore an ended session's handle."""
     try:
         handle = client.identity(reads=True).handle
     except NotJoined:
@@ -57,7 +57,7 @@ def _own_handle(client: Client) -> str:
 
 
 def start(call: HookCall, client: Client) -> str:
-    """The greeting, which tells the agent who it is and how to write. *Errors*: NotJoined."""
+    """Handle a session's start, and return a greeting with its handle and usage instructions. *Errors*: NotJoined."""
     handle = client.identity(reads=True).handle
     Presence(client.environ, call.key, client.clock).stamp(client)
     ensure_node(client, 0)
@@ -80,9 +80,9 @@ def start(call: HookCall, client: Client) -> str:
 
 
 def _join(client: Client) -> str:
-    """Join; where another session has the handle that the environment names, under a derived one.
+    """Join and return the handle. If another session holds ``$SOT_COMM_NAME``, join under a derived handle.
 
-    Whatever a session starts inherits that name, and so does each conversation of a process that runs several.
+    That is common: a session's child processes inherit the variable, and so do all conversations of one process.
     """
     expertise = joining.expertise_of(client.environ.get("SOT_COMM_EXPERTISE", ""))
     try:
@@ -110,11 +110,11 @@ def clean_up(call: HookCall, client: Client) -> None:
 
 
 def leave(client: Client) -> None:
-    """Give back the handle of each project that the agent has joined in."""
+    """Release the agent's handle in each project that it has joined."""
     for _ in range(max(1, len(own_record.load(client).handles))):
         try:
             client.identity(check=False)
         except NotJoined:
             return
-        if os.path.lexists(client.session.own_path):  # else the handle is only the shared self file's
+        if os.path.lexists(client.session.own_path):  # otherwise the handle comes from the shared self file
             membership.leave(client)

@@ -1,4 +1,4 @@
-"""A small file in the comm folder's ``state/`` that remembers what a hook did last."""
+"""Small files in the comm folder's ``state/`` that carry state from one hook call to the next."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ if TYPE_CHECKING:
 MAX_CHARACTERS = 4096
 
 SHORT_BYTES = 64
-"""Texts that are written in place are padded to one length, so that concurrent hooks leave no mixture."""
+"""Length to which in-place writes are padded, so that concurrent hooks cannot leave a mix of two texts."""
 
 
 class Tick:
-    """One such file. Nothing here raises: a hook goes on without it."""
+    """The file ``state/NAME.tick``, which holds one short text. No method raises: a hook works without the file."""
 
     __slots__ = ("_folder", "_path")
 
@@ -28,7 +28,7 @@ class Tick:
         self._path = f"{folder.state}/{name}.tick"
 
     def read(self) -> str:
-        """Its text, ``""`` where it is missing or cannot be read."""
+        """Return the text, or ``""`` if the file is missing or unreadable."""
         try:
             with open(self._path, encoding="utf-8") as file:
                 return file.read(MAX_CHARACTERS).strip()
@@ -36,7 +36,7 @@ class Tick:
             return ""
 
     def write(self, text: str) -> bool:
-        """Put a text in place of the one before; answers whether that worked."""
+        """Replace the file atomically, and return whether that succeeded."""
         try:
             make_folders(self._folder)
             replace_file(self._path, f"{text}\n".encode())
@@ -45,7 +45,7 @@ class Tick:
         return True
 
     def overwrite(self, text: str) -> None:
-        """Write a short text in place. Replacing a file makes ext4 start a write to the disk, which takes longer."""
+        """Write a short text in place. This is faster than :meth:`write`, whose rename makes ext4 write to the disk."""
         try:
             fd = open_regular(self._path, os.O_WRONLY)
             try:
@@ -59,16 +59,16 @@ class Tick:
         remove_quietly(self._path)
 
 
-def remove_old(folder: str, beginnings: tuple[str, ...], before_s: float) -> None:
-    """Remove the files of sessions that ended without an event: those last written before a time. Best effort.
+def remove_old(folder: str, prefixes: tuple[str, ...], before_s: float) -> None:
+    """Remove the files with these name prefixes that were last written before ``before_s``. Errors are ignored.
 
-    :param beginnings: of the files' names.
+    Such files are left by sessions that ended without an ``end`` event.
     """
     try:
         with os.scandir(folder) as found:
-            for one in found:
-                if one.name.startswith(beginnings) and one.stat(follow_symlinks=False).st_mtime < before_s:
-                    remove_quietly(one.path)
+            for entry in found:
+                if entry.name.startswith(prefixes) and entry.stat(follow_symlinks=False).st_mtime < before_s:
+                    remove_quietly(entry.path)
     except OSError:
         return
 
@@ -79,5 +79,5 @@ def note_event(folder: Folder, harness: str, event: str) -> None:
 
 
 def last_event(folder: Folder, harness: str) -> str:
-    """The last event of a harness and when it was, ``""`` where there was none."""
+    """Return a harness's last event and its time, or ``""`` if there was none."""
     return Tick(folder, f"last-{harness}").read()

@@ -1,4 +1,4 @@
-"""The check at the end of a turn: it goes on while mail waits, once for each batch (sot-comm v1, Waking)."""
+"""The mail check at the end of a turn. New mail extends the turn, once for each batch (sot-comm v1, Waking)."""
 
 from __future__ import annotations
 
@@ -20,17 +20,17 @@ if TYPE_CHECKING:
     from sotbus.comm.snapshot import Snapshot
 
 MARK_WAIT_S = 1.0
-"""How long the mark ``stop_at`` waits for the registry lock (sot-comm v1, The registry lock)."""
+"""How long to wait for the registry lock in order to set ``stop_at`` (sot-comm v1, The registry lock)."""
 
 LONG_BYTES = 256 << 10
-"""After a turn was held for this much unread mail, later checks begin at its end instead of counting it again."""
+"""Amount of unread mail above which its end position is saved, so that later checks do not count it again."""
 
 
 class TurnEnd:
-    """One check.
+    """The mail check at the end of one turn.
 
-    :param key: of the session's files in ``state/`` (:attr:`sotbus.hook.call.HookCall.key`).
-    :param note: takes a line for the person.
+    :param key: the session's key in file names (:attr:`sotbus.hook.call.HookCall.key`).
+    :param note: called with a line for the hook's log.
     """
 
     def __init__(self, client: Client, key: str, note: Callable[[str], None]) -> None:
@@ -39,25 +39,25 @@ class TurnEnd:
         self._note = note
 
     def reason(self, words: str) -> str:
-        """Why the turn must go on, in words for the agent; ``""`` where it may end.
+        """Return the text that tells the agent why its turn must continue, or ``""`` if the turn may end.
 
-        A session without a row is never held; where the registry cannot be read, its mail counts all the same. What
-        cannot be remembered does not hold, or it would hold each turn.
+        A session without a registry entry may always end its turn; if the registry is unreadable, mail is checked
+        anyway. The turn also ends if the announcement cannot be saved, or the same mail would extend every turn.
 
-        :param words: says how this agent reads its mail.
+        :param words: the instruction that tells this agent how to read its mail.
         """
         try:
             boxes = own_mailboxes(self._client)
         except NotJoined:
             return ""
         instance = own_record.load(self._client).instance
-        if "~" in instance:  # the key names the conversation, which another process runs too
+        if "~" in instance:  # another process runs the same conversation, so the usual key is not unique
             self._key = instance
         handle = boxes[0].owner
         if handle is not None and not self._is_listed(handle):
             return ""
-        reason = self._unread(boxes, words)
-        self._mark(handle, is_ending=bool(reason))  # while the turn goes on, the mark keeps the wake away
+        reason = self._announce(boxes, words)
+        self._set_stop_at(handle, is_ending=bool(reason))  # stop_at prevents a wake while the turn continues
         return reason
 
     def _is_listed(self, handle: str) -> bool:
@@ -66,8 +66,8 @@ class TurnEnd:
         except RegistryUnreadable:
             return True
 
-    def _mark(self, handle: str | None, *, is_ending: bool) -> None:
-        """Set or remove the entry's ``stop_at``, while which no wake types into the session. Best effort."""
+    def _set_stop_at(self, handle: str | None, *, is_ending: bool) -> None:
+        """Set or remove the registry entry's ``stop_at``, which keeps wakers from typing. Errors are ignored."""
         at = message.stamp(self._client.clock()) if is_ending else None
 
         def change(entry: dict[str, Any]) -> bool:
@@ -86,35 +86,35 @@ class TurnEnd:
             return
 
     def _read(self, box: Mailbox, handle: str | None, warn: Callable[[str], None], after: Hint | None) -> Snapshot:
-        """Read a mailbox. The mark costs two syncs, so it is set before the check only if the check has to wait."""
+        """Read a mailbox. Set ``stop_at`` first only if the read must wait for the lock, since it costs two syncs."""
         try:
             return box.read(warn, waits=False, after=after)
         except InboxBusy:
-            self._mark(handle, is_ending=True)
+            self._set_stop_at(handle, is_ending=True)
             return box.read(warn, after=after)
 
-    def _unread(self, boxes: Mailboxes, words: str) -> str:
-        """The reason by what the mailboxes hold."""
+    def _announce(self, boxes: Mailboxes, words: str) -> str:
+        """Return the text about new mail or a new lock fault, or ``""``, and save what has been announced."""
         faults: list[str] = []
         name = boxes[0].key
         tick = Tick(self._client.folder, f"mail-{self._key}")
-        told, reads = _totals(tick.read(), boxes[0].name), own_record.load(self._client).unfinished_reads
+        told, reads = _parse_totals(tick.read(), boxes[0].name), own_record.load(self._client).unfinished_reads
         if reads > told.get(READS, 0):
             told = {}
         ends = Tick(self._client.folder, f"mail-{self._key}.ends")
-        after = _ends(ends.read(), told) if told else {}
+        after = _parse_ends(ends.read(), told) if told else {}
         try:
-            several = [self._read(box, boxes[0].owner, faults.append, after.get(box.name)) for box in boxes]
+            snapshots = [self._read(box, boxes[0].owner, faults.append, after.get(box.name)) for box in boxes]
         except InboxBusy:
             self._note(f"the inbox for @{name} is being written; it will be checked again at the next turn end")
             return ""
         boxes.check(faults.append, has_mail=True)
-        waits = has_news(boxes, several, told)
-        counts = enumerate((line_counts(boxes, several) | ({READS: reads} if reads else {})).items())
+        waits = has_news(boxes, snapshots, told)
+        counts = enumerate((line_counts(boxes, snapshots) | ({READS: reads} if reads else {})).items())
         totals = [f"{total} {box}" if at else str(total) for at, (box, total) in counts]
         fault = self._new_fault(name, " ".join(faults))
         if waits and tick.write("\n".join(totals)):
-            pairs = zip(boxes, several, strict=True)
+            pairs = zip(boxes, snapshots, strict=True)
             long = {
                 box.name: seen.hint for box, seen in pairs if box.name in after or seen.end - seen.start > LONG_BYTES
             }
@@ -126,7 +126,7 @@ class TurnEnd:
         return fault
 
     def _new_fault(self, name: str, fault: str) -> str:
-        """A lock fault that this session has not been held for yet, else ``""``."""
+        """Return the lock fault if this session has not been shown it yet, else ``""``."""
         tick = Tick(self._client.folder, f"lock-fault-{name}.{self._key}")
         if not fault:
             if tick.read():
@@ -135,8 +135,8 @@ class TurnEnd:
         return fault if tick.read() != fault and tick.write(fault) else ""
 
 
-def _ends(text: str, told: dict[str, int]) -> dict[str, Hint]:
-    """Where the last line of each long mailbox was when the turn was last held, by its key."""
+def _parse_ends(text: str, told: dict[str, int]) -> dict[str, Hint]:
+    """Parse the saved end positions of long mailboxes, by mailbox. Drop those that disagree with the line counts."""
     try:
         rows = (line.split(" ", 5) for line in text.splitlines())
         ends = {box: Hint(int(inode), int(n), int(start), int(end), hash_) for inode, n, start, end, hash_, box in rows}
@@ -145,10 +145,11 @@ def _ends(text: str, told: dict[str, int]) -> dict[str, Hint]:
     return {box: end for box, end in ends.items() if end.count == told.get(box)}
 
 
-def _totals(text: str, first: str) -> dict[str, int]:
-    """How many lines each mailbox had when the turn was last held, by its key.
+def _parse_totals(text: str, first: str) -> dict[str, int]:
+    """Parse the number of lines that each mailbox had at the last announcement, by mailbox.
 
-    The first one has none: it is the handle's, and other programs write its total alone.
+    A line is ``COUNT MAILBOX``. The line for ``first``, the handle's inbox, has only the count, because other programs
+    write it that way.
     """
     pairs = (line.partition(" ") for line in text.splitlines())
     return {

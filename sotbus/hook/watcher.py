@@ -1,6 +1,6 @@
-"""``sotbus hook wait``: waits in the background until this box's node wakes the session.
+"""``sotbus hook wait``: a background hook that waits until this box's node wakes the session.
 
-The agent runs it, and at exit status 2 begins a turn with what it has printed on standard error.
+When it exits with status 2, the harness starts a turn with the text that it printed on standard error.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ if TYPE_CHECKING:
     from sotbus.hook.call import HookCall
 
 LINE = "[sot-comm] you have mail: "
-"""The start of what the session reads (sot-comm v1, Waking)."""
+"""The prefix of the wake text (sot-comm v1, Waking)."""
 
 WOKEN = 2
 """The exit status that wakes the session."""
 
 AGAIN_S = 3.0
-"""How long it waits for the next node where none responds."""
+"""Delay before the next attempt if no node responds."""
 
 LONGEST_S = 7 * 86_400.0
 
@@ -40,9 +40,9 @@ LONGEST_S = 7 * 86_400.0
 def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
     """Wait for mail, and return the exit status: ``WOKEN``, or 0 once the session has ended or has a newer watcher.
 
-    It outlasts every other failure, because an idle session runs no hook that could start another watcher.
+    Other failures are retried, because an idle session runs no hook that could start another watcher.
 
-    :param note: takes each new reason why it cannot wait at the node.
+    :param note: called with each new error that prevents waiting at the node.
 
     *Errors*: GateRefused, OSError.
     """
@@ -85,7 +85,7 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
 
 
 def _take_over(call: HookCall, client: Client) -> bool:
-    """Become the session's one watcher, joining first if the start hook has not yet. *Errors*: SotbusError, OSError."""
+    """Become the session's only watcher, joining if the start hook has not yet. *Errors*: SotbusError, OSError."""
     report.report("wait", call, client)
     with own_record.Editing(client) as record:
         record.watcher = os.getpid()
@@ -93,7 +93,7 @@ def _take_over(call: HookCall, client: Client) -> bool:
 
 
 def _keep_live(client: Client) -> None:
-    """Stamp the session's handle, as a node would. Best effort."""
+    """Refresh the handle's ``last_seen``, as a running node would. Errors are ignored."""
     try:
         touch(client, client.identity().handle)
     except SotbusError:

@@ -137,7 +137,7 @@ def test_a_session_leaves_after_its_folder_was_removed(session: Session) -> None
     assert (done.returncode, session.entry) == (0, {}), done
 
 
-def test_what_hooks_remember_is_removed(session: Session) -> None:
+def test_the_hooks_state_files_are_removed(session: Session) -> None:
     cache, state = session.world.base / ".cache" / "sotbus", session.world.home / "state"
 
     def remembered() -> set[str]:
@@ -216,7 +216,7 @@ def test_a_broadcast_does_not_hold_a_turn_for_the_mail_before_it(session: Sessio
 
 
 @pytest.mark.spec("S13", "S45")
-def test_the_mark_of_the_check_stays_only_while_the_turn_goes_on(session: Session) -> None:
+def test_stop_at_stays_only_while_the_turn_continues(session: Session) -> None:
     session.world.sotbus("b", "send", "@a-vm", "one")
     session.hook("turn-end")
     assert message.is_stamp(session.entry["stop_at"])
@@ -224,7 +224,7 @@ def test_the_mark_of_the_check_stays_only_while_the_turn_goes_on(session: Sessio
     assert "stop_at" not in session.entry
 
 
-def test_the_mark_is_set_while_the_check_waits_for_the_inbox_lock(session: Session) -> None:
+def test_stop_at_is_set_while_the_check_waits_for_the_inbox_lock(session: Session) -> None:
     session.world.sotbus("b", "send", "@a-vm", "one")
     session.sotbus("poll")
     with ThreadPoolExecutor(1) as pool, held(str(session.world.home / "inbox" / "a-vm.lock")):
@@ -287,7 +287,7 @@ def test_a_turn_ends_while_the_inbox_is_written_and_says_so(session: Session) ->
     assert "the inbox for @a-vm is being written; it will be checked again at the next turn end" in done.stderr
 
 
-def test_a_turn_ends_where_it_cannot_be_remembered_that_it_was_held(session: Session) -> None:
+def test_a_turn_ends_if_the_announcement_cannot_be_saved(session: Session) -> None:
     session.world.sotbus("b", "send", "@a-vm", "one")
     state = session.world.home / "state"
     shutil.rmtree(state)
@@ -295,7 +295,7 @@ def test_a_turn_ends_where_it_cannot_be_remembered_that_it_was_held(session: Ses
     assert session.hook("turn-end") == ""
 
 
-def test_a_lock_that_fails_holds_once_and_begins_later_reasons(session: Session) -> None:
+def test_a_lock_fault_holds_one_turn_and_prefixes_later_notices(session: Session) -> None:
     lock = session.world.home / "inbox" / "a-vm.lock"
     session.world.sotbus("b", "send", "@a-vm", "one")
     session.sotbus("poll")
@@ -417,13 +417,13 @@ def test_a_long_input_is_read(session: Session) -> None:
         ("turn-end", "--harness", "claude", "--config"),
     ],
 )
-def test_wrong_words_never_fail_a_turn(world: World, words: tuple[str, ...]) -> None:
+def test_invalid_arguments_never_fail_a_turn(world: World, words: tuple[str, ...]) -> None:
     done = world.sotbus("a", "hook", *words)
     assert (done.returncode, done.stdout) == (0, "")
     assert done.stderr
 
 
-def test_what_goes_wrong_is_logged(session: Session) -> None:
+def test_hook_errors_are_logged(session: Session) -> None:
     path = session.world.home / "registry.json"
     path.write_text("{")
     assert session.hook("tool") == ""

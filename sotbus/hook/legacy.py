@@ -1,0 +1,26 @@
+"""Support for a node of release 0.1.0 that is still running after an upgrade. Imported only if one responds."""
+
+from __future__ import annotations
+
+from sotbus.comm.own_daemon import node_of
+from sotbus.wire.operations import ToolRequest, TurnRequest
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from sotbus.comm.client import Client
+    from sotbus.hook.call import HookCall
+
+
+def send_subagent_event(event: str, call: HookCall, client: Client) -> None:
+    """Send a subagent event to a 0.1.0 node, which does not read session records. Other events are ignored.
+
+    *Errors*: SotbusError.
+    """
+    agent_id = call.text("agent_id")
+    requests: dict[str, TurnRequest | ToolRequest] = {
+        "subagent-start": TurnRequest("begin", agent_id, call.text("agent_type")),
+        "subagent-end": TurnRequest("end", agent_id),
+        "subagent-tool": ToolRequest("begin", call.text("tool_use_id"), agent_id),
+    }
+    if event in requests and agent_id:
+        node_of(client).call(requests[event])
