@@ -1,6 +1,6 @@
-"""``sotbus doctor``: whether this box can do its job.
+"""``sotbus doctor``: checks that sotbus works on this box.
 
-The functions in ``checks`` read :class:`.place.Place` and change nothing; :mod:`.checkup` lists and runs them. The
-proofs in ``prove`` write, to files of their own: two processes prove that the lock works, on this box
-(:mod:`.prove.probe`) or on two (:mod:`.prove.peer`). ``docs/doctor.md`` has every check's name.
+The functions in ``checks`` read a :class:`.place.Place` and change nothing; :mod:`.checkup` lists and runs them. The
+probes in ``prove`` write to temporary files: two processes test the inbox lock, on this box (:mod:`.prove.probe`) or on
+two boxes (:mod:`.prove.peer`). ``docs/doctor.md`` lists every check.
 """

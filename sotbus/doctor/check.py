@@ -1,4 +1,4 @@
-"""What one check found, and how it is put into words."""
+"""The result of a check, and helpers that format its text."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ FAULT = "fault"
 SKIPPED = "skipped"
 
 LISTED = 5
-"""How many offenders a text names before it says how many more there are."""
+"""Maximum number of items that :func:`some` lists before "and N more"."""
 
 
 @dataclass(frozen=True)
 class Check:
     """The result of one check. The remedy is one sentence or ``""``; an ok result with a remedy is a warning.
 
-    ``name`` and ``status`` (ok, fault or skipped) are for programs and do not change; the name is set by what runs the
-    check. A fault that is not ``proved`` leaves the question open.
+    ``name`` and ``status`` (ok, fault or skipped) are stable, because programs read them. The runner fills in the name.
+    ``proved`` is false for a fault that is inconclusive, such as a timeout.
     """
 
     name: str
@@ -32,11 +32,11 @@ class Check:
 
 
 class NotChecked(Exception):
-    """There is nothing to check here, or another check's fault is in the way; the text says which."""
+    """Raised to skip a check that does not apply, or that depends on a failed one. The message gives the reason."""
 
 
 class NotProved(Exception):
-    """A proof showed nothing, neither good nor bad; ``remedy`` says how it may."""
+    """Raised when a probe is inconclusive. ``remedy`` says how to get a result."""
 
     def __init__(self, text: str, remedy: str) -> None:
         super().__init__(text)
@@ -56,8 +56,8 @@ def warning(text: str, remedy: str) -> Check:
     return Check("", OK, text, remedy)
 
 
-def reason_of(error: Exception) -> str:
-    """What stopped a proof, for a person."""
+def describe_error(error: Exception) -> str:
+    """Format a probe's error for the user."""
     if isinstance(error, LockTimeoutError):
         return "the lock was unexpectedly held by another process"
     if isinstance(error, OSError):
@@ -66,18 +66,18 @@ def reason_of(error: Exception) -> str:
 
 
 def some(items: Sequence[str]) -> str:
-    """The first few, and how many more there are."""
+    """Join the first few items with commas, and add how many were left out."""
     more = len(items) - LISTED
     return ", ".join(items[:LISTED]) + (f" and {more} more" if more > 0 else "")
 
 
 def counted(number: int, noun: str, plural: str = "") -> str:
-    """``1 inbox``, ``2 inboxes``."""
+    """Format a count with its noun: ``1 inbox``, ``2 inboxes``."""
     return f"{number} {noun if number == 1 else plural or noun + 's'}"
 
 
 def size(number: float) -> str:
-    """A number of bytes for a person."""
+    """Format a number of bytes with a binary unit, such as ``1.5 MiB``."""
     for unit in ("bytes", "KiB", "MiB", "GiB"):
         if number < 1024:
             return f"{number:.0f} {unit}" if unit == "bytes" or number >= 100 else f"{number:.1f} {unit}"

@@ -1,4 +1,4 @@
-"""Makes every check in its order. A check that fails or hangs is a fault, too."""
+"""The list of checks, and their runner. A check that raises or hangs is reported as a fault."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ from sotbus.errors import SotbusError
 from sotbus.runtime.daemon_thread import start_daemon_thread
 
 CHECK_BOUND_S = 20.0
-"""No check waits for anything longer than a second; one that takes this long hangs on a mount that does not answer."""
+"""Time limit of one check. Checks wait only briefly, so exceeding it suggests a hung mount."""
 
 
 def all_checks() -> Sequence[tuple[str, Callable[[Place], Check]]]:
-    """Names and functions, in the order of the output. The names are for programs and do not change."""
+    """Return each check's name and function, in output order. The names are stable, because programs read them."""
     return (
         ("config", box_checks.config),
         ("plugins", box_checks.plugins),
@@ -72,7 +72,7 @@ def all_checks() -> Sequence[tuple[str, Callable[[Place], Check]]]:
 
 
 def examine(name: str, check: Callable[[Any], Check], subject: Any) -> Check:
-    """Make one check. Never raises: an exception of the check becomes its fault, or the reason why it is skipped."""
+    """Run one check and return its named result. An exception becomes a fault or a skipped result."""
     try:
         return replace(check(subject), name=name)
     except NotChecked as reason:
@@ -91,12 +91,12 @@ def examine(name: str, check: Callable[[Any], Check], subject: Any) -> Check:
 def run(
     subject: Any, checks: Sequence[tuple[str, Callable[[Any], Check]]] | None = None, bound_s: float = CHECK_BOUND_S
 ) -> Iterator[Check]:
-    """Every check, in order, each as soon as it is done.
+    """Run the checks in order, and yield each result as soon as it is ready.
 
-    The checks run in a thread of their own, because a read on a mount whose server is gone does not come back.
+    The checks run in a separate thread, because a read from an unreachable file server never returns.
 
-    :param subject: what each of them is given: the place, or the pair of a proof.
-    :param bound_s: how long a check may take, in seconds. One that takes longer is a fault, and the rest are skipped.
+    :param subject: the argument of each check: a ``Place``, or the ``Pair`` of a probe.
+    :param bound_s: the time limit of each check, in seconds. A timeout is a fault, and skips the remaining checks.
 
     *Errors*: NoThread.
     """

@@ -1,4 +1,4 @@
-"""What the checks read: a comm folder as this box sees it. Each fact is read once a run, when a check asks for it."""
+"""The input of the checks: the comm folder, the box, the config and the node. Facts are read lazily and cached."""
 
 from __future__ import annotations
 
@@ -35,20 +35,20 @@ if TYPE_CHECKING:
     from sotbus.plugin.installer import Installer
 
 PROBE_FILES = ".sotbus-probe-"
-"""How the names of the proofs' own files in ``inbox/`` begin; they are nobody's mail."""
+"""The name prefix of the probes' temporary files in ``inbox/``, which are not mailboxes."""
 
 
 class Place:
-    """A comm folder, this box, and its config.
+    """The installation that doctor examines: a comm folder, this box, and its config.
 
-    :param folder: None where its path is not known; ``folder_problem`` then says why.
-    :param config_path: the config file, or None where there is none.
-    :param config_problem: why that file cannot be used.
-    :param plugin_names: the plugins that the config names, or None for the bundled ones.
-    :param plugins: loads the configured plugins and describes them; its SotbusError is a fault.
-    :param topology: whose comm folder it is; without one this box acts as the folder's hub.
-    :param environ: names the node's socket and the folder of the peers file; by default this process's environment.
-    :param clock: seconds since the epoch.
+    :param folder: the comm folder, or None if its path is unknown; ``folder_problem`` then says why.
+    :param config_path: the config file, or None if there is none.
+    :param config_problem: the error from loading the config file, if any.
+    :param plugin_names: the plugins in the config, or None for the bundled ones.
+    :param plugins: a function that loads the configured plugins and describes them; its SotbusError is a fault.
+    :param topology: says which box is the folder's hub; by default this one.
+    :param environ: locates the node's socket and the peers file; by default this process's environment.
+    :param clock: returns seconds since the epoch.
     """
 
     def __init__(
@@ -81,7 +81,7 @@ class Place:
 
     @cached_property
     def folder(self) -> Folder:
-        """The comm folder, where it is one. *Errors*: :class:`NotChecked`."""
+        """The comm folder. *Errors*: :class:`NotChecked` if it is unknown, missing or inaccessible."""
         if self.named_folder is None:
             raise NotChecked("the location of the comm folder is unknown (see folder)")
         if not os.path.isdir(self.named_folder.root):
@@ -92,7 +92,7 @@ class Place:
 
     @cached_property
     def mount(self) -> Mount:
-        """The mount of the inboxes. *Errors*: :class:`NotChecked` where it is not known."""
+        """The mount that holds the inboxes. *Errors*: :class:`NotChecked` if it is unknown."""
         found = self.box.mount_of(self.folder.inboxes)
         if found is None:
             raise NotChecked(f"the mount of {self.folder.inboxes} cannot be found in {self.box.mountinfo_path}")
@@ -100,7 +100,7 @@ class Place:
 
     @property
     def boots(self) -> Boots | None:
-        """This machine's boots in the folder, None where no other machine mounts it, or the mount is not known."""
+        """The folder's record of this machine's boots, or None if the mount is unknown or not shared."""
         try:
             return Boots.on(self.mount, self.folder, self.box)
         except NotChecked:
@@ -108,12 +108,12 @@ class Place:
 
     @cached_property
     def lock_manager(self) -> LockManager | None:
-        """This box's lock manager for the inboxes, None where it is not known. *Errors*: :class:`NotChecked`."""
+        """This box's lock manager for the inboxes, or None if it is unknown. *Errors*: :class:`NotChecked`."""
         return inbox_lock_manager(self.folder.inboxes, self.box)
 
     @property
     def identity(self) -> str | None:
-        """The identity of that lock manager, None where it is not known. *Errors*: :class:`NotChecked`."""
+        """The identity of the inboxes' lock manager, or None if it is unknown. *Errors*: :class:`NotChecked`."""
         return self.lock_manager.identity if self.lock_manager is not None else None
 
     @property
@@ -123,13 +123,13 @@ class Place:
 
     @property
     def role_described(self) -> str:
-        """The role as the end of a sentence; ``""`` where no topology is configured. *Errors*: :class:`NotChecked`."""
+        """This box's role as a suffix for a message, or ``""`` without a topology. *Errors*: :class:`NotChecked`."""
         described = self.topology.described(self.identity, self.box.declared_host)
         return described and f"; {described}"
 
     @cached_property
     def config(self) -> Config:
-        """The config file's settings. *Errors*: :class:`NotChecked` where they cannot be used, ConfigError."""
+        """The loaded config. *Errors*: :class:`NotChecked` if it is known to be invalid; ConfigError."""
         if self.config_problem is not None:
             raise NotChecked("the config is invalid (see config)")
         return configuration.load(self.config_path)
@@ -141,44 +141,44 @@ class Place:
 
     @cached_property
     def installers(self) -> Mapping[str, Installer]:
-        """Those of the bundled harnesses, and of the config's if it can be used."""
+        """The harness installers by name: the bundled ones, and those of configured plugins if the config is valid."""
         with suppress(NotChecked, SotbusError):  # the checks of the config and of the plugins report it
             harnesses.configure(self.config.plugins, "", self.box.declared_host, lambda _: None)
         return harnesses.installers(self.environ)
 
     @cached_property
     def node(self) -> NodeView:
-        """This box's node, asked once a run, for two seconds at most. *Errors*: as :attr:`config`."""
+        """The state of this box's node, requested once with a 2 s timeout. *Errors*: see :attr:`config`."""
         from sotbus.doctor.checks.node_view import ask_node
 
         return ask_node(self.environ, self.box, self.config.node_socket, self.named_folder)
 
     @cached_property
     def relay(self) -> NodeView:
-        """The daemon at the hub's address (``$SOT_RELAY_ENDPOINT``), asked as :attr:`node` is."""
+        """The state of the daemon at the hub's address (``$SOT_RELAY_ENDPOINT``), requested once."""
         from sotbus.doctor.checks.node_view import ask_relay
 
         return ask_relay(self.environ, self.box.declared_host)
 
     @cached_property
     def peers(self) -> Sequence[Peer]:
-        """The nodes that this box's peers file names; none without a file. *Errors*: ConfigError."""
+        """The peers in this box's peers file; empty if there is no file. *Errors*: ConfigError."""
         from sotbus.config.peers import peers_file, read
 
         path = peers_file(configuration.config_folder(self.environ), self.box.declared_host)
         found = read(path)
-        if all(peer.public_key for peer in found):  # then a plugin that fails to load does not hide them
+        if all(peer.public_key for peer in found):  # no plugin is needed, so a broken one cannot hide the peers
             return found
         return self.own_node.read_peers(path, Plugins.configured(self.config, lambda _: None))
 
     @cached_property
     def own_node(self) -> OwnNode:
-        """This box's node. *Errors*: as :attr:`config`; SotbusError for a credential that cannot be used."""
+        """The name and identity of this box's node. *Errors*: see :attr:`config`; SotbusError for a bad credential."""
         return OwnNode.of(self.config, self.box.declared_host)
 
     @cached_property
     def state_folder(self) -> str | None:
-        """The node's state folder, None where there is none yet or the config cannot be used."""
+        """The node's state folder, or None if it does not exist yet or the config is invalid."""
         from sotbus.node.store.database import state_folder
 
         try:
@@ -189,12 +189,12 @@ class Place:
 
     @cached_property
     def registry_text(self) -> bytes:
-        """The registry's bytes, ``b""`` for an empty one that stays so. *Errors*: :class:`NotChecked`."""
+        """The raw content of the registry; ``b""`` only if it stays empty on a retry. *Errors*: :class:`NotChecked`."""
         try:
             if os.path.isfile(self.folder.registry):
-                Registry(self.folder, self.box).read()  # which tries again where it is empty for a moment
+                Registry(self.folder, self.box).read()  # retries if the file is briefly empty
         except RegistryUnreadable:
-            pass  # the checks find the reason in the bytes
+            pass  # the checks diagnose the raw content
         try:
             return read_file(self.folder.registry)
         except OSError as error:
@@ -210,12 +210,12 @@ class Place:
         return agents
 
     def handles_in(self, name: str, ending: str) -> list[str]:
-        """The handles that have a file in a part of the folder: ``inbox`` and ``.jsonl``, ``read`` and ``.cursor``."""
+        """Return the handles that have a file with this suffix in a subfolder, such as ``inbox`` and ``.jsonl``."""
         handles = [leaf.removesuffix(ending) for leaf in self.names_in(name) if leaf.endswith(ending)]
         return [handle for handle in handles if is_handle(handle) and not handle.startswith(PROBE_FILES)]
 
     def names_in(self, name: str) -> list[str]:
-        """The sorted names in a part of the folder. *Errors*: :class:`NotChecked` where it cannot be listed."""
+        """Return the sorted names in a subfolder of the comm folder. *Errors*: :class:`NotChecked`."""
         try:
             return sorted(os.listdir(f"{self.folder.root}/{name}"))
         except OSError as error:

@@ -1,4 +1,4 @@
-"""Lets a proof remove its files before a signal ends the process."""
+"""Signal handling that lets a probe remove its files before the process exits."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def _end(number: int, _frame: FrameType | None) -> None:
 
 @contextmanager
 def raised() -> Iterator[None]:
-    """Raise SIGTERM and SIGHUP as SystemExit meanwhile, as Ctrl-C is raised; one that is ignored stays so."""
+    """Turn SIGTERM and SIGHUP into SystemExit inside the block, so that cleanup runs. Ignored signals stay ignored."""
     ours = [number for number in _ENDING if signal.getsignal(number) is signal.SIG_DFL]
     for number in ours:
         signal.signal(number, _end)
@@ -30,7 +30,7 @@ def raised() -> Iterator[None]:
 
 @contextmanager
 def held() -> Iterator[None]:
-    """Delay them, and Ctrl-C, meanwhile: the removal of files must not end in the middle."""
+    """Delay SIGINT, SIGTERM and SIGHUP until the block ends, so that they cannot interrupt a cleanup."""
     if threading.current_thread() is not threading.main_thread():  # only the main thread handles signals
         yield
         return

@@ -1,1 +1,1 @@
-"""What sotbus doctor checks without writing anything."""
+"""Doctor's read-only checks."""

@@ -1,4 +1,4 @@
-"""Explains why this user may not read a path, and who can change that."""
+"""Diagnosis of permission errors: why this user cannot access a path, and how to fix that."""
 
 from __future__ import annotations
 
@@ -14,19 +14,19 @@ DENIED = (errno.EACCES, errno.EPERM)
 
 
 def unreadable(path: str, error: OSError) -> Check:
-    """The fault of a path that could not be read."""
+    """Return the fault for a path that could not be read."""
     if error.errno not in DENIED:
         return fault(f"{path} cannot be read: {error.strerror or error}", f"inspect it: ls -ld {shlex.quote(path)}")
     return denied(path)
 
 
 def denied(path: str) -> Check:
-    """The fault of a path that this user may not read and write.
+    """Return the fault for a path that this user may not read and write.
 
-    The remedy is for the first folder above it that may not be searched, else for the path itself. It never takes over
-    what belongs to another person, only what root made in a folder of this user.
+    The remedy applies to the topmost parent folder without search permission, or else to the path itself. It suggests
+    chown only for something that root created in this user's folder, never for another user's files.
     """
-    at = _in_the_way(path)
+    at = _find_blocking_path(path)
     here, above = os.stat(at), os.stat(os.path.dirname(at) or "/")
     uid, quoted = os.geteuid(), shlex.quote(at)
     through = "" if at == path else f" because of {at}"
@@ -43,7 +43,7 @@ def denied(path: str) -> Check:
 
 
 def _refused_by_the_mount(text: str, path: str) -> Check:
-    """The fault of a path that is refused although it is this user's and its mode allows access."""
+    """Return the fault for a path that is inaccessible although this user owns it and its mode allows access."""
     if os.statvfs(path).f_flag & os.ST_RDONLY:
         return fault(f"{text}: {os.strerror(errno.EROFS)}", "remount it read-write")
     acl = f"its ACL (getfacl {shlex.quote(path)})"
@@ -58,8 +58,8 @@ def _refused_by_the_mount(text: str, path: str) -> Check:
     )
 
 
-def _in_the_way(path: str) -> str:
-    """The topmost folder above a path that may not be searched, else the path."""
+def _find_blocking_path(path: str) -> str:
+    """Return the topmost parent folder that this user may not search, or else the path itself."""
     parts = path.split("/")
     for end in range(2, len(parts)):
         above = "/".join(parts[:end])

@@ -1,4 +1,4 @@
-"""Checks of the box itself: its config, its plugins, its name, its machine id."""
+"""Checks of the box itself: its config, plugins, host name and machine ID."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def config(place: Place) -> Check:
-    """There is no config file, or it can be used."""
+    """Check that the config file is valid, if there is one."""
     problem = place.config_problem
     if problem is not None:
         return fault(str(problem), problem.hint or "run 'sotbus config check' to list all errors")
@@ -31,15 +31,15 @@ def config(place: Place) -> Check:
 
 
 def plugins(place: Place) -> Check:
-    """The configured plugins can be loaded. *Errors*: the SotbusError of one that cannot."""
+    """Check that the configured plugins load. *Errors*: the SotbusError of a plugin that fails."""
     return ok(place.plugins())
 
 
 def loadable(config: Config) -> str:
-    """Load the plugins that a config names, each with its own table; answers which there are, as a sentence.
+    """Load the configured plugins with their settings, and return a line that lists them.
 
-    *Errors*: :class:`PluginError`, naming the plugin and the cause; :class:`ConfigError` for a table that its plugin
-    does not take; the SotbusError that a plugin's hook raises about the person's own settings.
+    *Errors*: :class:`PluginError`, naming the plugin and the cause; :class:`ConfigError` if a plugin rejects its table;
+    any SotbusError that a plugin's hook raises about the user's settings.
     """
     reported: list[SotbusError] = []
     Plugins.configured(config, reported.append)
@@ -49,7 +49,7 @@ def loadable(config: Config) -> str:
 
 
 def identity(place: Place) -> Check:
-    """The credential that names this node can be used, and does not expire soon. *Errors*: its plugin's SotbusError."""
+    """Check that the node's credential is usable and does not expire soon. *Errors*: its plugin's SotbusError."""
     found = None if WITHOUT_IDENTITY.issuperset(place.config.plugins) else place.own_node.identity
     if found is None:
         raise NotChecked("no plugin gives this node a certificate")
@@ -57,7 +57,7 @@ def identity(place: Place) -> Check:
 
 
 def host_name(place: Place) -> Check:
-    """The declared host can name files."""
+    """Check that the declared host name can be used in file names."""
     problem = host_problem(place.box.declared_host)
     if problem:
         return fault(
@@ -67,7 +67,7 @@ def host_name(place: Place) -> Check:
 
 
 def former_host(place: Place) -> Check:
-    """This machine has no files under another host name, where its sessions and its node would not find them."""
+    """Check that this machine has no files under a former host name, where sessions and the node would miss them."""
     config_folder = configuration.config_folder(place.environ)
     found = former_hosts(place.folder, place.box, config_folder, place.agents)
     if found:
@@ -79,7 +79,7 @@ def former_host(place: Place) -> Check:
 
 
 def machine_id(place: Place) -> Check:
-    """The machine has an id, from /etc/machine-id or the config."""
+    """Check that the machine has an ID, from /etc/machine-id or the config."""
     if place.box.machine_id is None:
         return fault(
             "this machine has no machine ID, so no mail can be filed here",
@@ -89,7 +89,7 @@ def machine_id(place: Place) -> Check:
 
 
 def one_machine(place: Place) -> Check:
-    """On a shared mount no other running machine has this one's host name."""
+    """Check that no other running machine uses the shared comm folder under this machine's host name."""
     boots = place.boots
     if boots is None:
         return ok("the file system is not shared, or this machine has no ID to compare")

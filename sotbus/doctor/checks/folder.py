@@ -1,4 +1,4 @@
-"""Checks of the comm folder: that it is there and private, and how it is mounted."""
+"""Checks of the comm folder: its existence, permissions, mount and free space."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from sotbus.files import is_there
 from sotbus.machine import file_systems
 
 SPACE_BYTES = 1 << 20
-"""Below this much free space an append of one large message may fail (the default bound of a text is 256 KiB)."""
+"""Minimum free space. With less, appending a large message may fail (the default text limit is 256 KiB)."""
 
 COMMAND_PATHS = 8
-"""A remedy names up to this many paths; for more it names their folders."""
+"""Maximum number of paths in a suggested command. Above that, the command names their folders."""
 
 LEFT_BEHIND = (*ROOT_PREFIXES, "registry.json.tmp")
-"""How temp files and reclaim markers in the root begin."""
+"""Name prefixes of temporary files and reclaim markers in the comm folder's root."""
 
 
 def folder(place: Place) -> Check:
-    """The comm folder exists, belongs to this user, and can be written."""
+    """Check that the comm folder exists, belongs to this user, and is writable."""
     if place.named_folder is None:
         if place.config_problem is not None:
             return fault(place.folder_problem, "fix the config")
@@ -44,7 +44,7 @@ def folder(place: Place) -> Check:
         )
     if not os.path.isdir(root):
         return fault(f"{root} is not a folder", f"move it aside: mv {shlex.quote(root)} {shlex.quote(root + '.old')}")
-    problem = _usable(root)
+    problem = _check_access(root)
     if problem is not None:
         return problem
     try:
@@ -55,37 +55,39 @@ def folder(place: Place) -> Check:
 
 
 def folder_parts(place: Place) -> Check:
-    """``inbox``, ``self`` and ``read`` are folders that this user can write."""
+    """Check that ``inbox``, ``self`` and ``read`` are folders that this user can write to."""
     for name in MADE_FOLDERS:
         path = f"{place.folder.root}/{name}"
         if not is_there(path):
             return fault(f"{path} is missing", "run 'sotbus init'")
         if not os.path.isdir(path):
             return fault(f"{path} is not a folder", f"move {shlex.quote(path)} aside, then run 'sotbus init'")
-        problem = _usable(path)
+        problem = _check_access(path)
         if problem is not None:
             return problem
     return ok(", ".join(f"{name}/" for name in MADE_FOLDERS))
 
 
-def _usable(path: str) -> Check | None:
+def _check_access(path: str) -> Check | None:
     if os.access(path, os.R_OK | os.W_OK | os.X_OK, effective_ids=os.access in os.supports_effective_ids):
         return None
     return denied(path)
 
 
 def permissions(place: Place) -> Check:
-    """No entry that the protocol knows is open to other users (sot-comm v1, Layout)."""
+    """Check that other users cannot access any file or folder that the protocol defines (sot-comm v1, Layout)."""
     root = place.folder.root
-    loose = list(_loose(root))
+    loose = list(_exposed_paths(root))
     if not loose:
         return ok("no sotbus file is accessible to other users")
     texts = [f"{os.path.relpath(path, root)} is {mode:04o}" for path, mode in loose]
-    return fault(f"accessible to other users: {some(texts)}", f"run: {_tightening(root, [path for path, _ in loose])}")
+    return fault(
+        f"accessible to other users: {some(texts)}", f"run: {_chmod_command(root, [path for path, _ in loose])}"
+    )
 
 
-def _tightening(root: str, paths: list[str]) -> str:
-    """The command that closes these paths to other users."""
+def _chmod_command(root: str, paths: list[str]) -> str:
+    """Return a shell command that removes other users' access to these paths."""
     if len(paths) <= COMMAND_PATHS:
         return f"chmod go-rwx {shlex.join(paths)}"
     above = [path for path in paths if os.path.dirname(path) == root or path == root]
@@ -94,8 +96,8 @@ def _tightening(root: str, paths: list[str]) -> str:
     return f"{first}chmod -R go-rwx {shlex.join(parts)}" if parts else first.removesuffix(" && ")
 
 
-def _loose(root: str) -> Iterator[tuple[str, int]]:
-    """The root and the known entries below it that have a group or other bit, with their modes."""
+def _exposed_paths(root: str) -> Iterator[tuple[str, int]]:
+    """Yield the path and mode of the root and of each sotbus entry in it that has group or other permissions."""
     for path in (root, *Folder._known_entries(root)):
         try:
             mode = stat.S_IMODE(os.lstat(path).st_mode)
@@ -106,7 +108,7 @@ def _loose(root: str) -> Iterator[tuple[str, int]]:
 
 
 def mount(place: Place) -> Check:
-    """The folder's mount can be written, and a file just opened there is current."""
+    """Check that the comm folder's mount is writable and has no option that causes stale reads."""
     found = place.mount
     what = f"{found.fstype} {found.source} on {found.point}"
     if "ro" in found.options or "ro" in found.super_options:
@@ -120,7 +122,7 @@ def mount(place: Place) -> Check:
 
 
 def file_system_checks() -> dict[str, Callable[[Place], Check]]:
-    """The plugins' checks by name. Each is skipped unless the folder is on its file system."""
+    """Return the file system plugins' checks by name. Each is skipped unless the folder is on its file system."""
 
     def run(name: str, file_system: str, place: Place) -> Check:
         check = dict(file_systems.of_mount(place.mount).checks).get(name)
@@ -132,7 +134,7 @@ def file_system_checks() -> dict[str, Callable[[Place], Check]]:
 
 
 def space(place: Place) -> Check:
-    """The comm folder and the node's state folder have room for a message, in bytes and in files."""
+    """Check that the comm folder and the node's state folder have enough free bytes and inodes for a message."""
     rooms = []
     for path in filter(None, (place.folder.root, place.state_folder)):
         try:
@@ -149,7 +151,7 @@ def space(place: Place) -> Check:
 
 
 def leftovers(place: Place) -> Check:
-    """Name the temp files and reclaim markers of killed processes, which do no harm."""
+    """List the temporary files and reclaim markers of killed processes. They are harmless, so this never fails."""
     names = place.names_in("")
     found = [name for name in names if name.startswith(LEFT_BEHIND)]
     temps = (("self", ".tmp."), ("read", ".tmp."), ("state", ".tmp."), ("inbox", ".prune."), ("inbox", PROBE_FILES))
@@ -157,7 +159,7 @@ def leftovers(place: Place) -> Check:
         try:
             found += [f"{part}/{name}" for name in place.names_in(part) if mark in name]
         except NotChecked:
-            continue  # a missing part is folder-parts' fault
+            continue  # the check folder-parts reports a missing subfolder
     if not found:
         return ok("no temp files or reclaim markers")
     return ok(f"{counted(len(found), 'temp file or reclaim marker', 'temp files and reclaim markers')}: {some(found)}")

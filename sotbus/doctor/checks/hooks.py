@@ -1,4 +1,4 @@
-"""The check of the hooks through which the sessions of a coding agent take part."""
+"""The check of the hooks that connect coding agents to sotbus."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def programs_with_hooks(place: Place) -> list[Installer]:
 
 
 def hooks(place: Place) -> Check:
-    """Installed hooks have their agent and their plugin, and pass their installer's own check in every profile."""
+    """Check each agent with hooks: it is installed, its plugin is configured, and every profile's hooks are intact."""
     try:
         record = SetupRecord.load(loader.setup_record(place.environ, place.box.declared_host))
     except ConfigError as error:

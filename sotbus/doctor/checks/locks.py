@@ -16,18 +16,18 @@ from sotbus.doctor.place import Place
 from sotbus.machine.processes import start_ticks
 
 LONG_S = 60
-"""A registry write takes milliseconds and no command waits longer than 10 s for one, so a lock this old is stuck."""
+"""Age above which the registry lock is stuck. A write takes milliseconds, and no command waits over 10 s for it."""
 
 FIX_CONFIG = "fix the config first; it may name the folder's hub (see config)"
 FIX_MOUNT = "fix the lock manager first; this box's role depends on it (see lock-manager)"
-"""The remedies where a box's role is not known."""
+"""The remedies to give if this box's role (hub or guest) is unknown."""
 
 TRIES = 3
-"""How often a lock whose holder changes meanwhile is read again."""
+"""Number of attempts to read the registry lock if its holder keeps changing."""
 
 
 def lock_manager(place: Place) -> Check:
-    """This box has a lock manager for the inboxes (sot-comm v1, The lock manager)."""
+    """Check that this box has a lock manager for the inboxes (sot-comm v1, The lock manager)."""
     manager = place.lock_manager
     if manager is None:
         return fault(
@@ -45,34 +45,37 @@ def lock_manager(place: Place) -> Check:
 
 
 def record(place: Place) -> Check:
-    """``inbox-lock-manager`` is there and can be read."""
+    """Check that the file ``inbox-lock-manager`` exists and names a lock manager."""
     path = place.folder.manager_record
     if os.path.isdir(path):
         return fault(
-            f"{path} is a folder, so no mail can be filed", _fix(place, f"remove it: rmdir {shlex.quote(path)}")
+            f"{path} is a folder, so no mail can be filed",
+            _remedy(place, f"remove it: rmdir {shlex.quote(path)}"),
         )
     try:
         found = manager_record.read(place.folder)
     except OSError as error:
         return fault(
-            f"{path} cannot be read: {error.strerror or error}", _fix(place, f"inspect it: ls -l {shlex.quote(path)}")
+            f"{path} cannot be read: {error.strerror or error}",
+            _remedy(place, f"inspect it: ls -l {shlex.quote(path)}"),
         )
     if found is None:
         return fault(
             f"{path} is missing, so the lock manager of the inboxes is unknown{place.role_described}",
-            _fix(place),
+            _remedy(place),
         )
     if not found.manager:
         return fault(
-            f"{path} names no lock manager{place.role_described}", _fix(place, f"remove it: rm {shlex.quote(path)}")
+            f"{path} names no lock manager{place.role_described}",
+            _remedy(place, f"remove it: rm {shlex.quote(path)}"),
         )
     return ok(f"{found.manager}, written by {_writer(found)}{place.role_described}")
 
 
 def record_manager(place: Place) -> Check:
-    """The record's lock manager is this box's own, so that it may file mail itself, hub or guest.
+    """Check that ``inbox-lock-manager`` names this box's lock manager, which lets the box file mail directly.
 
-    A guest's mail may go by its node to the folder's hub instead, while that link is up.
+    A guest also passes if it can forward its mail to the folder's hub.
     """
     own, machine = place.identity, place.box.machine_id
     if own is None or own == NONE:
@@ -104,18 +107,18 @@ def record_manager(place: Place) -> Check:
         return fault(
             f"the record names {found.manager}, this machine's lock manager before a remount; now it is {own}"
             f"{place.role_described}",
-            _fix(place),
+            _remedy(place),
         )
-    renewal = _fix(place, f"stop every daemon that uses the folder, rm {shlex.quote(place.folder.manager_record)}")
+    renewal = _remedy(place, f"stop every daemon that uses the folder, rm {shlex.quote(place.folder.manager_record)}")
     if place.topology.configured:
         return fault(differs, renewal)
     return fault(differs, f"if this box owns the folder: {renewal}; otherwise mount it the same way as that machine")
 
 
-def _fix(place: Place, first: str = "") -> str:
-    """What to run for the record, and on which box, after ``first`` is done there.
+def _remedy(place: Place, first: str = "") -> str:
+    """Return the remedy for a bad ``inbox-lock-manager``: what to run on which box, starting with ``first``.
 
-    *Errors*: :class:`NotChecked` where the folder is not known.
+    *Errors*: :class:`NotChecked` if the comm folder is unknown.
     """
     if place.config_problem is not None:
         return FIX_CONFIG
@@ -129,7 +132,7 @@ def _writer(found: manager_record.ManagerRecord) -> str:
 
 
 def registry_lock(place: Place) -> Check:
-    """The registry lock is free, or a file that names its holder; an older version's is a folder."""
+    """Check that the registry lock is free or names its holder. An older client's lock is a folder and does not."""
     path = place.folder.registry_lock
     if os.path.isdir(path):
         return fault(
@@ -153,7 +156,7 @@ def registry_lock(place: Place) -> Check:
 
 
 def registry_lock_holder(place: Place) -> Check:
-    """The lock's holder, if there is one, is not proved dead."""
+    """Check that the registry lock is not held by a process that is known to be dead."""
     holder, state, why = _holder_state(place)
     if state == DEAD:
         return fault(
@@ -164,7 +167,7 @@ def registry_lock_holder(place: Place) -> Check:
 
 
 def registry_lock_age(place: Place) -> Check:
-    """No holder that may be alive has had the lock for long."""
+    """Check that a holder that may still be alive has not held the registry lock for too long."""
     holder, state, why = _holder_state(place)
     if state == DEAD:
         raise NotChecked("its holder is dead (see registry-lock-holder)")
@@ -183,29 +186,33 @@ def registry_lock_age(place: Place) -> Check:
 
 
 def _holder_state(place: Place) -> tuple[Holder, str, str]:
-    """The lock's holder, whether it is alive, and why. *Errors*: :class:`NotChecked` where no holder can be read.
+    """Return the registry lock's holder, its liveness, and the evidence for that.
 
-    A dead holder's lock is read again: the holder may have released it and ended meanwhile.
+    If the holder is dead, the lock is read again, because the holder may have released it just before exiting.
+
+    *Errors*: :class:`NotChecked` if no holder can be read.
     """
     folder, box = place.folder, place.box
     me = own_record(box, fresh=fresh_read_doubt(folder.root, box) is None)
     for _ in range(TRIES):
         holder = _holder(place)
-        state, why = state_of(holder, me, lambda pid: start_ticks(pid, box.proc), lambda: _is_over(place))
+        state, why = state_of(holder, me, lambda pid: start_ticks(pid, box.proc), lambda: _predates_boot(place))
         if state != DEAD or _holder(place) == holder:
             return holder, state, why
     raise NotChecked("the lock's holder changed on every attempt")
 
 
-def _is_over(place: Place) -> bool:
-    """Whether the lock, of another boot of this machine's name, is older than this boot; by this machine's clock, since
-    the check makes no file."""
+def _predates_boot(place: Place) -> bool:
+    """Return whether a registry lock from another boot under this machine's name predates the current boot.
+
+    This uses the machine's clock, because reading the file system's clock would require creating a file.
+    """
     boots = place.boots
     return boots is None or boots.is_over(place.folder.registry_lock, place.clock())
 
 
 def _holder(place: Place) -> Holder:
-    """*Errors*: :class:`NotChecked`: the lock is free, or names nobody."""
+    """Return the registry lock's holder. *Errors*: :class:`NotChecked` if the lock is free or names no holder."""
     try:
         holder = parse(read_first_line(place.folder.registry_lock))
     except FileNotFoundError as error:
@@ -218,7 +225,7 @@ def _holder(place: Place) -> Holder:
 
 
 def _age_s(place: Place) -> int | None:
-    """Seconds since the lock was taken, by its file's time and this box's clock; None where it is gone."""
+    """Return the registry lock's age in seconds, from its modification time, or None if it has been released."""
     try:
         return max(0, int(place.clock() - os.lstat(place.folder.registry_lock).st_mtime))
     except OSError:

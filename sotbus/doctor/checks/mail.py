@@ -15,14 +15,14 @@ from sotbus.doctor.place import Place
 from sotbus.wire import message
 
 LINES_BYTES = 1 << 24
-"""How much of each inbox, from its end, is searched for lines that are no messages."""
+"""Number of bytes at the end of each inbox that are searched for invalid lines."""
 
 SECOND_READ_S = 0.2
-"""Where this box may not take the inbox lock, it reads a torn tail again after this long: an append takes less."""
+"""Delay before re-reading an incomplete last line if the inbox lock is unavailable. An append takes less time."""
 
 
 def inbox_sizes(place: Place) -> Check:
-    """Count the mail; this is never a fault."""
+    """Report the number and size of the inboxes. This never fails."""
     sizes: list[tuple[int, str]] = []
     for handle in place.handles_in("inbox", ".jsonl"):
         try:
@@ -36,20 +36,20 @@ def inbox_sizes(place: Place) -> Check:
 
 
 def inbox_lines(place: Place) -> Check:
-    """Count the lines that are no messages, which every reader ignores; this is never a fault."""
+    """Count the inbox lines that are not messages. Readers ignore them, so this never fails."""
     found: list[str] = []
     for handle in place.handles_in("inbox", ".jsonl"):
         try:
             strange = sum(map(message.is_strange, _last_lines(place.folder.inbox(handle))))
         except OSError:
-            continue  # torn-tail names it
+            continue  # the check torn-tail reports it
         if strange:
             found.append(f"{counted(strange, 'line')} of @{handle}")
     return ok(f"not JSON objects, ignored by readers: {some(found)}" if found else "every line is a message")
 
 
 def _last_lines(path: str) -> list[bytes]:
-    """The whole lines in the last ``LINES_BYTES`` of an inbox. *Errors*: OSError."""
+    """Return the complete lines in the last ``LINES_BYTES`` of an inbox. *Errors*: OSError."""
     fd = open_regular(path)
     try:
         start = max(0, os.fstat(fd).st_size - LINES_BYTES)
@@ -60,7 +60,7 @@ def _last_lines(path: str) -> list[bytes]:
 
 
 def torn_tail(place: Place) -> Check:
-    """Every inbox ends with a newline: what comes after the last one is a line whose writer died while it wrote."""
+    """Check that every inbox ends with a newline. An incomplete last line means that its writer died."""
     torn: list[tuple[str, int]] = []
     busy: list[str] = []
     for handle in place.handles_in("inbox", ".jsonl"):
@@ -86,13 +86,13 @@ def torn_tail(place: Place) -> Check:
 
 
 def _settled_tail_bytes(place: Place, handle: str, tail: int) -> int:
-    """How long a torn tail is while nobody writes.
+    """Measure an inbox's incomplete last line again, making sure that it is not an append in progress.
 
-    *Errors*: :class:`LockTimeoutError` where somebody does; OSError.
+    *Errors*: :class:`LockTimeoutError` if the inbox is being written; OSError.
     """
     path, lock_path = place.folder.inbox(handle), place.folder.inbox_lock(handle)
     manager = place.lock_manager
-    if manager is not None and os.path.exists(lock_path):  # taking a lock without a file would make one
+    if manager is not None and os.path.exists(lock_path):  # locking would create a missing lock file
         try:
             with manager.hold(lock_path, False, 0):
                 return _tail_bytes(path)
@@ -106,7 +106,7 @@ def _settled_tail_bytes(place: Place, handle: str, tail: int) -> int:
 
 
 def _tail_bytes(path: str) -> int:
-    """How many bytes come after the last newline. *Errors*: OSError."""
+    """Return the number of bytes after a file's last newline. *Errors*: OSError."""
     fd = open_regular(path)
     try:
         length = os.fstat(fd).st_size
@@ -116,7 +116,7 @@ def _tail_bytes(path: str) -> int:
 
 
 def cursor_text(place: Place) -> Check:
-    """Every cursor is a count or a stamp of the past."""
+    """Check that every cursor holds a line count or a timestamp in the past."""
     unreadable: list[tuple[str, str]] = []
     garbage: list[str] = []
     now = message.stamp()
@@ -144,17 +144,20 @@ def cursor_text(place: Place) -> Check:
 
 
 def cursor_end(place: Place) -> Check:
-    """No cursor counts more lines than its inbox has; one more is an append that was cut back after it was read."""
+    """Check that no cursor points past the end of its inbox.
+
+    A cursor with a hash may be one line ahead: a failed append can be truncated after it was read.
+    """
     past: list[str] = []
     handles = place.handles_in("read", ".cursor")
     for handle in handles:
         try:
             found = _read_cursor(place.folder.cursor(handle))
         except OSError:
-            continue  # cursor-text names it
+            continue  # the check cursor-text reports it
         if not found.count:
             continue
-        lines = _lines(place.folder.inbox(handle))
+        lines = _count_lines(place.folder.inbox(handle))
         if found.count > lines + (1 if found.hash else 0):
             past.append(f"@{handle} is at line {found.count}, but its inbox has {counted(lines, 'line')}")
     if past:
@@ -166,12 +169,12 @@ def cursor_end(place: Place) -> Check:
 
 
 def _read_cursor(path: str) -> Cursor:
-    """*Errors*: OSError, which :func:`sotbus.comm.cursor.read` takes for an empty cursor."""
+    """Read a cursor. Unlike :func:`sotbus.comm.cursor.read`, raise OSError instead of returning an empty cursor."""
     return Cursor.parse(read_start(path).decode("utf-8", "replace"))
 
 
-def _lines(path: str) -> int:
-    """How many newline-terminated lines an inbox has, read a block at a time; an absent one has none.
+def _count_lines(path: str) -> int:
+    """Count the complete lines of an inbox, reading it in blocks. A missing inbox has none.
 
     *Errors*: :class:`NotChecked`.
     """

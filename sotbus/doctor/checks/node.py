@@ -24,8 +24,8 @@ AGAIN = "check the node's log, stop the node, then run 'sotbus serve'"
 
 
 def node(place: Place) -> Check:
-    """The node runs or could start, its peers file is valid, and no peer that is down blocks bare names."""
-    found = _runs(place)
+    """Check that the node runs or could start, its peers file is valid, and no unreachable peer blocks bare names."""
+    found = _check_running(place)
     if place.node.absent:
         found = obstacle(place, is_needed=found.status == FAULT) or found
     if found.status == FAULT:
@@ -40,11 +40,11 @@ def node(place: Place) -> Check:
     return found
 
 
-def _runs(place: Place) -> Check:
-    """This box's node runs, and its link to its hub is up, where this box needs that to send or to be reached.
+def _check_running(place: Place) -> Check:
+    """Check that the node runs and is linked to its hub, if this box needs that to send or receive mail.
 
-    A stopped node is no fault without a topology, nor in a shared home whose boxes are linked to nobody: each files
-    its mail itself there. Agents with hooks always need it.
+    A stopped node is fine without a topology, or in a shared home without links, because each box then files its mail
+    directly. Agents with hooks always need a node.
     """
     view = place.node
     if view.problem:
@@ -69,27 +69,27 @@ def _runs(place: Place) -> Check:
     if not place.topology.configured:
         if view.absent:
             return ok(NONE_NEEDED if HAS_NODE else NO_NODE)
-        return ok(_running(place))
+        return ok(_describe_running(place))
     if view.strange:
         raise NotChecked(f"a daemon is running but does not report its status: {view.strange}")
     if place.topology.names(place.box.declared_host):
-        return _hubs(place)
-    if view.hub is None and files_itself(place) and not _is_linked(place) and not _trusts(place, HUB):
+        return _check_hub(place)
+    if view.hub is None and files_itself(place) and not _is_linked(place) and not _has_peer(place, HUB):
         if view.absent:
             return ok(f"{NONE_NEEDED}: this box files its mail directly")
-        return ok(f"{_running(place)}; no hub is configured or needed: this box files its mail directly")
+        return ok(f"{_describe_running(place)}; no hub is configured or needed: this box files its mail directly")
     return way_to_hub(place)[1]
 
 
-def _hubs(place: Place) -> Check:
-    """The topology's hub: other boxes' nodes hand it mail, where it listens for any or has any as its peers."""
+def _check_hub(place: Place) -> Check:
+    """Check the node of the topology's hub. It must be reachable if it has a listen address or any peers."""
     view = place.node
     if view.absent:
-        if _listens(place) or _trusts(place):
+        if _listens(place) or _has_peer(place):
             return fault(f"this box is the hub, but other boxes cannot reach it: {view.absent}", SERVE)
         return ok(f"{NONE_NEEDED}: no other box is linked to this one")
     if not view.serves(place.folder.root):
-        return _elsewhere(place)
+        return _wrong_folder(place)
     if view.links and not view.holds_links:
         where = place.config_path or "the config"
         return fault(
@@ -101,13 +101,15 @@ def _hubs(place: Place) -> Check:
             f"running (pid {view.pid}), but {', '.join(view.deaf)} is not listening, so other boxes cannot reach it",
             "run 'sotbus serve --check', and look for 'delivery ended' in the node's log",
         )
-    return ok(_running(place))
+    return ok(_describe_running(place))
 
 
 def way_to_hub(place: Place) -> tuple[str, Check]:
-    """How this box's mail gets to its hub, as the end of "its mail goes ...", ``""`` where it does not; and the check.
+    """Check that this box's mail can reach its hub, and return the route and the result.
 
-    *Errors*: :class:`NotChecked` where the config or the comm folder cannot be used.
+    The route completes the sentence "its mail goes ...", and is ``""`` if there is none.
+
+    *Errors*: :class:`NotChecked` if the config or the comm folder is unusable.
     """
     view, topology = place.node, place.topology
     if view.absent:
@@ -124,12 +126,12 @@ def way_to_hub(place: Place) -> tuple[str, Check]:
             f"a daemon is running but does not report its status: {view.strange}", "check that it can reach the hub"
         )
     if not view.serves(place.folder.root):
-        return "", _elsewhere(place)
+        return "", _wrong_folder(place)
     link = view.hub
     if link is None:
         return "", fault(
             f"running (pid {view.pid}), but no peer has the role hub, so mail cannot reach {topology.hub_name}",
-            ("run: " if _trusts(place, HUB) else _trust_first(topology.hub or "HOST")) + f"kill -HUP {view.pid}",
+            ("run: " if _has_peer(place, HUB) else _trust_first(topology.hub or "HOST")) + f"kill -HUP {view.pid}",
         )
     if link.up:
         return f"through this box's node to {link.node}", ok(f"running, link to {link.node} up")
@@ -148,7 +150,7 @@ def way_to_hub(place: Place) -> tuple[str, Check]:
 
 
 def _trust_first(host: str) -> str:
-    """What makes the hub a peer, before the node reads its peers again."""
+    """Return the first half of a remedy: the command that adds the hub as a peer."""
     return (
         f"run: sotbus keys trust USER.{host} 'KEY' --role hub --address tcp://{host}:PORT (as printed by 'sotbus "
         "keys show' there), then: "
@@ -156,7 +158,7 @@ def _trust_first(host: str) -> str:
 
 
 def files_itself(place: Place) -> bool:
-    """Whether this box's lock manager is the record's, so that it needs nobody to file mail in the comm folder."""
+    """Return whether this box can file mail directly, because ``inbox-lock-manager`` names its lock manager."""
     try:
         return manager_record.allows(manager_record.read(place.folder), place.identity)
     except OSError:
@@ -168,17 +170,17 @@ def _is_linked(place: Place) -> bool:
 
 
 def _listens(place: Place) -> bool:
-    """Whether a plugin that the config names has an address to listen on."""
+    """Return whether any configured plugin has a ``listen`` address."""
     tables = place.config.plugin_tables
     return any(tables[name].get("listen") for name in place.config.plugins if name in tables)
 
 
-def _trusts(place: Place, role: str = "") -> bool:
-    """Whether the peers file names a node of this role, or any. *Errors*: ConfigError, the file cannot be used."""
+def _has_peer(place: Place, role: str = "") -> bool:
+    """Return whether the peers file has a peer with this role, or any peer if it is empty. *Errors*: ConfigError."""
     return any(peer.role == role or not role for peer in place.peers)
 
 
-def _elsewhere(place: Place) -> Check:
+def _wrong_folder(place: Place) -> Check:
     view = place.node
     root, other = shlex.quote(place.folder.root), shlex.quote(view.comm_folder)
     return fault(
@@ -188,7 +190,7 @@ def _elsewhere(place: Place) -> Check:
     )
 
 
-def _running(place: Place) -> str:
+def _describe_running(place: Place) -> str:
     view = place.node
     if view.strange:
         return f"a daemon is running but does not report its status: {view.strange}"

@@ -26,11 +26,11 @@ SETUP = "run 'sotbus setup'"
 RESTART = "fix the cause, then run 'sotbus node restart'"
 
 CHECKED_ELSEWHERE = ("box", "folder")
-"""The parts of ``serve --check`` whose faults are those of ``host-name`` and of the comm folder's checks."""
+"""The parts of ``serve --check`` to ignore, because ``host-name`` and the comm folder's checks cover them."""
 
 
 def obstacle(place: Place, *, is_needed: bool) -> Check | None:
-    """Return what keeps a stopped node from starting, if anything. *Errors*: SotbusError.
+    """Return a fault or warning if something keeps the stopped node from starting. *Errors*: SotbusError.
 
     An unusable default location is only a warning on a box that has never used a node and needs none: a network home
     is normal there, and setup would choose another state folder.
@@ -60,7 +60,7 @@ def obstacle(place: Place, *, is_needed: bool) -> Check | None:
 
 
 def _last_failure(place: Place, record: SetupRecord) -> Check | None:
-    """Return a fault if the node's last run failed, for a reason that no condition shows."""
+    """Return a fault if the node's last run failed. This catches causes that ``serve --check`` cannot detect."""
     if autostart.is_stopped(record.path):
         return None
     if record.unit:
@@ -78,7 +78,7 @@ def _last_failure(place: Place, record: SetupRecord) -> Check | None:
 
 
 def _last_lines(path: str) -> str:
-    """Return the end of a log: an error and its hint."""
+    """Return the last two lines of a log, which normally hold an error and its hint."""
     try:
         with open(open_regular(path), "rb") as file:
             file.seek(max(0, os.fstat(file.fileno()).st_size - LOG_END_BYTES))

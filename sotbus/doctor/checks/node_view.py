@@ -1,4 +1,4 @@
-"""Asks this box's node for its state, over its socket."""
+"""The state of this box's node, requested over its socket."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ if TYPE_CHECKING:
     from sotbus.wire.results import LinkStatus, NodeStatus
 
 ASK_S = 2.0
-"""How long a node may take to answer, in seconds: it does so from memory, in milliseconds."""
+"""Timeout of the status request, in seconds. A node answers from memory, within milliseconds."""
 
 
 @dataclass(frozen=True)
 class NodeView:
-    """A node's state, or why there is none; one of the first four is set.
+    """A node's status, or the reason why it is unavailable. Exactly one of the first four fields is set.
 
-    :param status: what ``sotbus node --json`` shows.
-    :param absent: why there is none to ask: nothing was sent.
-    :param problem: why a node that runs gave no valid answer.
-    :param strange: the answer of a daemon that has no state: another program's, or a node that is ending.
+    :param status: the status, as ``sotbus node --json`` shows it.
+    :param absent: why no node could be contacted; no request was sent.
+    :param problem: why a running node gave no valid response.
+    :param strange: the response of a daemon that reports no status: another program, or a node that is stopping.
     :param version_problem: how the node's version differs from this one, if it does.
     """
 
@@ -47,17 +47,17 @@ class NodeView:
 
     @property
     def comm_folder(self) -> str:
-        """The folder that it serves; ``""`` where it does not say."""
+        """The comm folder that the node serves, or ``""`` if unknown."""
         return self.status.comm_folder if self.status else ""
 
     @property
     def folder_trouble(self) -> str:
-        """What is wrong with its comm folder, as it sees it; ``""`` for nothing."""
+        """The problem that the node reports with its comm folder, or ``""``."""
         return self.status.folder_trouble if self.status else ""
 
     @property
     def holds_links(self) -> bool:
-        """Whether a plugin of its config can hold links."""
+        """Whether the node has a transport plugin for links to other nodes."""
         return bool(self.status and self.status.deliveries)
 
     @property
@@ -66,14 +66,14 @@ class NodeView:
 
     @property
     def hub(self) -> LinkStatus | None:
-        """Its link to its hub; a node has one hub at most (:mod:`sotbus.config.peers`)."""
+        """The node's link to its hub, if any. A node has at most one hub (:mod:`sotbus.config.peers`)."""
         return next((link for link in self.links if link.role == HUB), None)
 
     @property
     def deaf(self) -> list[str]:
-        """Its deliveries that were started again and do not listen."""
+        """The names of the node's deliveries that were restarted and are not listening."""
         deliveries, restarts = (self.status.deliveries, self.status.restarts) if self.status else ({}, {})
-        transports = {name: one.get("transport") for name, one in deliveries.items()}
+        transports = {name: delivery.get("transport") for name, delivery in deliveries.items()}
         return [
             name
             for name, transport in transports.items()
@@ -82,39 +82,41 @@ class NodeView:
 
     @property
     def transport_faults(self) -> list[str]:
-        """What its transports report as wrong with themselves, whatever the peer."""
-        transports = (one.get("transport") for one in (self.status.deliveries.values() if self.status else ()))
-        return [str(one["fault"]) for one in transports if isinstance(one, dict) and one.get("fault")]
+        """The faults that the node's transports report about themselves, as opposed to a particular peer."""
+        transports = (
+            delivery.get("transport") for delivery in (self.status.deliveries.values() if self.status else ())
+        )
+        return [str(state["fault"]) for state in transports if isinstance(state, dict) and state.get("fault")]
 
     def serves(self, root: str) -> bool:
-        """Whether its comm folder is this one, or it does not name any."""
+        """Return whether the node serves this comm folder. Assume so if it reports none."""
         return not self.comm_folder or os.path.realpath(self.comm_folder) == os.path.realpath(root)
 
 
 def ask_node(environ: Mapping[str, str], box: Box, configured: str | None, folder: Folder | None) -> NodeView:
-    """Ask this box's node, at the socket that the commands use, for at most ``ASK_S`` seconds. Never raises.
+    """Request the status of this box's node at the usual socket, waiting at most ``ASK_S`` seconds. Never raises.
 
-    :param configured: the socket that the config names, or None.
-    :param folder: the comm folder, where it is known.
+    :param configured: the socket path from the config, or None.
+    :param folder: the comm folder, or None if it is unknown.
     """
     home = folder.root if folder is not None else None
     try:
-        return _view(NodeClient(environ, box.declared_host, socket=configured, comm_home=home))
+        return _request_status(NodeClient(environ, box.declared_host, socket=configured, comm_home=home))
     except NoDaemonError as error:
-        holder = _holder(environ, folder, box) if folder is not None else ""
+        holder = _describe_lock_holder(environ, folder, box) if folder is not None else ""
         return NodeView(problem=f"{holder}; {error}") if holder else NodeView(absent=str(error))
 
 
-def _holder(environ: Mapping[str, str], folder: Folder, box: Box) -> str:
-    """Which node holds a comm folder though it cannot be asked, as a sentence; ``""`` where none does."""
+def _describe_lock_holder(environ: Mapping[str, str], folder: Folder, box: Box) -> str:
+    """Describe the unreachable node that holds the comm folder's lock, or return ``""`` if there is none."""
     if not any(sockets_of(environ, folder.root)) and not _had_node(folder):
-        return ""  # the usual case, without the import
+        return ""  # the usual case, which avoids the imports below
     from sotbus.node.setup import own_lock
     from sotbus.node.sockets.node_lock import check_unlocked, folder_lock_paths
 
     own = own_lock(folder, box)
     try:
-        paths = [path for one in folders(environ) for path in folder_lock_paths(one, folder.root)]
+        paths = [path for base in folders(environ) for path in folder_lock_paths(base, folder.root)]
         for path in [*paths, *([own] if own is not None else [])]:
             check_unlocked(path, f"the comm folder {folder.root}")
     except SotbusError as error:
@@ -123,7 +125,7 @@ def _holder(environ: Mapping[str, str], folder: Folder, box: Box) -> str:
 
 
 def _had_node(folder: Folder) -> bool:
-    """Whether a node has ever made its lock file in a comm folder."""
+    """Return whether a node has ever created its lock file in the comm folder."""
     try:
         return any(name.startswith(NODE_LOCK) for name in os.listdir(folder.state))
     except OSError:
@@ -131,18 +133,18 @@ def _had_node(folder: Folder) -> bool:
 
 
 def ask_relay(environ: Mapping[str, str], host: str) -> NodeView:
-    """The same of the daemon at ``$SOT_RELAY_ENDPOINT``, which commands hand mail to where this box has none."""
+    """Request the status of the daemon at ``$SOT_RELAY_ENDPOINT``, which takes mail if this box has no node."""
     try:
         daemon = NodeClient.relay(environ, host)
         if daemon is None:
             return NodeView(absent=f"${RELAY_ENDPOINT} is not set")
-        return _view(daemon)
+        return _request_status(daemon)
     except NoDaemonError as error:
         return NodeView(absent=str(error))
 
 
-def _view(node: NodeClient) -> NodeView:
-    """*Errors*: NoDaemonError."""
+def _request_status(node: NodeClient) -> NodeView:
+    """Request a daemon's status, and classify the response. *Errors*: NoDaemonError."""
     try:
         found = node.call(StatusRequest(), ASK_S)
     except Refused as error:

@@ -1,1 +1,1 @@
-"""What sotbus doctor proves by writing: on this box, and together with another."""
+"""Doctor's probes: tests that write files, on this box alone or together with another box."""

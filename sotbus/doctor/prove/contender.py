@@ -1,4 +1,4 @@
-"""One of two processes that use the lock of one inbox at the same time, and how often it did not do its work."""
+"""One of two processes that compete for an inbox lock, with counters that reveal a lock that fails."""
 
 from __future__ import annotations
 
@@ -18,23 +18,23 @@ if TYPE_CHECKING:
     from sotbus.comm.lock.protocol import LockManager
 
 FREE_S = 10.0
-"""Within this long a free lock must be granted."""
+"""Time within which a free lock must be granted."""
 
 HOLD_S = 0.001
-"""How long a contender keeps the lock: long enough that the other one wants it meanwhile."""
+"""How long a contender holds the lock: long enough for the other one to request it meanwhile."""
 
 PAUSE_S = 0.003
-"""At most this long a contender stays away after a hold, so that the other gets in."""
+"""Maximum pause after releasing the lock, which lets the other contender take it."""
 
 LINE_END = f" {'.' * 90}\n".encode()
-"""Makes a line as long as a short message's, so that a torn one shows."""
+"""Padding that makes a test line as long as a short message, so that torn writes can occur and be seen."""
 
 
 class Contender:
-    """Takes the lock of ``inbox``, which appends by it, and is its lock manager: one that notices whether it excludes.
+    """A wrapper around a lock manager that detects overlapping exclusive holds. ``inbox`` is a test inbox that uses it.
 
-    Inside each exclusive hold a marker file is made, exclusively, and removed. One that is there already is the other
-    process's: an overlap. Of two that make a file with O_CREAT and O_EXCL one wins, on NFS too (open(2)).
+    Each exclusive hold creates a marker file and removes it again. If the marker already exists, the other process
+    holds the lock too. Only one process can create a file with O_CREAT and O_EXCL, even on NFS (open(2)).
     """
 
     def __init__(self, manager: LockManager, folder: Folder) -> None:
@@ -49,15 +49,15 @@ class Contender:
 
     @property
     def counts(self) -> dict[str, int]:
-        """Its exclusive holds, how many ``waited`` and ``overlaps`` there were, and torn lines that it ``cut``."""
+        """The counts of exclusive ``holds``, of those that ``waited``, of ``overlaps``, and of torn lines ``cut``."""
         return {"holds": self._holds, "waited": self._waited, "overlaps": self._overlaps, "cut": len(self._cuts)}
 
     def lock(self, exclusive: bool, bound_s: float = FREE_S) -> AbstractContextManager[object]:
-        """The inbox's lock, without a mark. *Errors*: LockTimeoutError, OSError."""
+        """Hold the inbox's lock without creating the marker file. *Errors*: LockTimeoutError, OSError."""
         return self._manager.hold(self.inbox.lock_path, exclusive, bound_s)
 
     def gets(self, exclusive: bool, bound_s: float) -> bool:
-        """Whether it gets that lock in time; it releases it at once. *Errors*: OSError."""
+        """Return whether the inbox's lock can be taken in time, and release it at once. *Errors*: OSError."""
         try:
             with self.lock(exclusive, bound_s):
                 return True
@@ -65,12 +65,12 @@ class Contender:
             return False
 
     def fence(self, fd: int, bound_s: float) -> bool:
-        """The manager's own. *Errors*: LockTimeoutError, OSError."""
+        """Call the wrapped manager's ``fence``. *Errors*: LockTimeoutError, OSError."""
         return self._manager.fence(fd, bound_s)
 
     @contextmanager
     def hold(self, path: str, exclusive: bool, bound_s: float) -> Iterator[None]:
-        """The manager's own hold, marked where it is exclusive. *Errors*: LockTimeoutError, OSError."""
+        """Hold the lock; if it is exclusive, count it and create the marker. *Errors*: LockTimeoutError, OSError."""
         with ExitStack() as held:
             try:
                 held.enter_context(self._manager.hold(path, exclusive, 0))
@@ -87,7 +87,7 @@ class Contender:
             yield
 
     def contend(self, seconds: float) -> dict[str, int]:
-        """Take and release the lock, again and again; answers :attr:`counts`. *Errors*: LockTimeoutError, OSError."""
+        """Take and release the lock repeatedly, and return :attr:`counts`. *Errors*: LockTimeoutError, OSError."""
         until = time.monotonic() + seconds
         while time.monotonic() < until:
             time.sleep(uniform(0, PAUSE_S))
@@ -96,7 +96,7 @@ class Contender:
         return self.counts
 
     def append(self, writer: int, numbers: Sequence[int], seconds: float) -> int:
-        """Append the lines of these numbers, fewer where time runs out; answers how many. *Errors*: SotbusError."""
+        """Append a line for each number until time runs out, and return the count. *Errors*: SotbusError."""
         until = time.monotonic() + seconds
         for written, number in enumerate(numbers):
             if time.monotonic() >= until:
@@ -111,17 +111,19 @@ def line(writer: int, number: int) -> bytes:
 
 
 def counted_lines(text: bytes, written: Sequence[int]) -> dict[str, int]:
-    """Compare what several appended at the same time, each so many lines from number 0 on, with what is there.
+    """Compare an inbox's content with the lines that concurrent writers appended.
 
-    Answers ``lost`` lines, ``strange`` ones (torn, doubled, or nobody's), ``nuls`` and ``turns``, how often a line of
-    one writer is followed by one of another.
+    Return the counts of ``lost`` lines, ``strange`` lines (torn, duplicated or unexpected), ``nuls`` (NUL bytes) and
+    ``turns`` (changes of writer between consecutive lines).
+
+    :param written: the number of lines from each writer; each numbers its lines from 0.
     """
     expected = {line(writer, number) for writer, count in enumerate(written) for number in range(count)}
     found = text.splitlines(keepends=True)
-    whole = [one for one in found if one in expected]
+    whole = [text_line for text_line in found if text_line in expected]
     return {
         "lost": len(expected - set(whole)),
         "strange": len(found) - len(set(whole)),
         "nuls": text.count(b"\0"),
-        "turns": sum(one.split()[0] != after.split()[0] for one, after in pairwise(whole)),
+        "turns": sum(text_line.split()[0] != after.split()[0] for text_line, after in pairwise(whole)),
     }

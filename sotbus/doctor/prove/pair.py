@@ -1,8 +1,8 @@
-"""Two processes, of one box or two, that make the same proofs and wait for each other at each step.
+"""Coordination of two processes, on one box or two, that run the same probes in lockstep.
 
-They exchange numbered files in a folder of their own in ``inbox/``. Each file is whole before it has its name, is never
-changed, and is found by listing the folder after a change to it: an NFS client then asks the server, also where it
-lists from its cache (nocto, actimeo). So the exchange depends on nothing that is to be proved.
+They exchange numbered files in a temporary folder in ``inbox/``. Each file is complete before it gets its name, and
+never changes. The reader modifies the folder before listing it, which forces an NFS client to ask the server even if it
+caches listings (nocto, actimeo). The exchange therefore relies on nothing that the probes test.
 """
 
 from __future__ import annotations
@@ -22,40 +22,39 @@ from typing import Any
 
 from sotbus.comm.folder import Folder, make_folder, read_file, remove_quietly
 from sotbus.doctor import signals
-from sotbus.doctor.check import Check, NotChecked, NotProved, reason_of
+from sotbus.doctor.check import Check, NotChecked, NotProved, describe_error
 from sotbus.doctor.place import PROBE_FILES, Place
 from sotbus.doctor.prove.contender import FREE_S, Contender
 from sotbus.machine import file_systems
 from sotbus.runtime.daemon_thread import start_daemon_thread
 
 PEER_FILES = f"{PROBE_FILES}peer-"
-"""How the folders of runs that look for another box begin."""
+"""The name prefix of the folders of runs that are looking for another box."""
 
 FIRST, SECOND = SIDES = (0, 1)
 
 TRY_S = 0.1
-"""How long a side that must not get the lock asks for it."""
+"""How long a side tries to take a lock while the other side holds it."""
 
 POLL_S, SEARCH_S = 0.01, 0.1
-"""Pauses between two searches for the other side's file, and for another run."""
+"""Polling intervals for the other side's next file, and for another box's run."""
 
 MEET_S = 40.0
-"""How long one side waits for the other at a step: a cold Python that starts on a busy box takes up to 30 s."""
+"""How long one side waits for the other at a step. Python can take 30 s to start on a busy box."""
 
 CLEAN_S = 15.0
-"""How long the removal of the files may take: a process that waits for the lock keeps its file for 10 s."""
+"""Time limit for removing the files. A process that waits for the lock keeps its file for 10 s."""
 
 LEFT_S = 86_400.0
-"""Files of the probe that are older were left by a killed run."""
+"""Age above which probe files are assumed to be left by a killed run, and are removed."""
 
 
 @dataclass(frozen=True)
-class Party:
-    """One box, as it describes itself to the other. A text that is not known is empty.
+class BoxDescription:
+    """The description of a box that it sends to the other box. Unknown values are empty strings.
 
-    ``lock_manager`` is the identity of its lock manager for ``inbox/``, ``client`` its name at the file
-    server, ``faults`` what its own checks found that bears on sharing the folder: name, text, remedy, whether it is
-    proved.
+    ``lock_manager`` is the identity of its lock manager for ``inbox/``, and ``client`` is its name at the file server.
+    ``faults`` lists its own failed checks that affect sharing the folder, as (name, text, remedy, proved).
     """
 
     version: str
@@ -71,13 +70,13 @@ class Party:
 
 
 class Pair:
-    """One side of the two, ``FIRST`` or ``SECOND``, as its ``role`` says.
+    """One side of a two-process probe; ``role`` is ``FIRST`` or ``SECOND``.
 
-    :param root: the folder that the other side has made for both; None where this side makes it.
+    :param root: the shared temporary folder if the other side has created it; None if this side will.
 
-    The proofs are made in ``folder``, a small comm folder below ``root``, whose names the exchange never lists.
-    ``labels`` are what the two are called, ``parties`` describe them where they are two boxes, ``remedy`` is for a lock
-    that does not work between them, and ``other`` is the other side's process where this side has started it.
+    The probes work in ``folder``, a small comm folder below ``root`` that the exchange of files never lists. ``labels``
+    name the two sides in messages, and ``parties`` describe them if they are two boxes. ``remedy`` is the advice for a
+    lock that fails between them. ``other`` is the other side's process if this side started it.
     """
 
     def __init__(self, place: Place, root: str | None = None) -> None:
@@ -85,14 +84,14 @@ class Pair:
         self.role = FIRST if root is None else SECOND
         self.root = root or ""
         self.labels: Sequence[str] = ("process 1", "process 2")
-        self.parties: Sequence[Party] = ()
+        self.parties: Sequence[BoxDescription] = ()
         self.remedy = (
             "this folder is unsafe for concurrent senders: move it to a local disk or to "
             f"{file_systems.for_sharing().shared_as} (comm.home, or SOT_COMM_HOME), or fix the mount's locking"
         )
         self.other: subprocess.Popen[bytes] | None = None
         self._own = self.root
-        self._over = ""
+        self._stop_reason = ""
         self._steps = 0
 
     @property
@@ -100,16 +99,16 @@ class Pair:
         return Folder(f"{self.root}/proof")
 
     def contender(self) -> Contender:
-        """This side's, with no counts yet. *Errors*: :class:`NotChecked`, on both sides, where one has no lock."""
+        """Return a new contender for this side. *Errors*: :class:`NotChecked` if either side has no lock manager."""
         lockless = [label for label, party in zip(self.labels, self.parties, strict=False) if not party.lock_manager]
         if lockless or self.place.lock_manager is None:
             raise NotChecked(f"{lockless[0] if lockless else 'this box'} has no lock manager (see lock-manager)")
         return Contender(self.place.lock_manager, self.folder)
 
     def make(self, prefix: str) -> None:
-        """Make the folder, and remove what killed runs left long ago. *Errors*: :class:`NotChecked`, OSError.
+        """Create the temporary folder, and remove old ones left by killed runs. *Errors*: :class:`NotChecked`, OSError.
 
-        :param prefix: how its name begins.
+        :param prefix: the start of the folder's name.
         """
         inboxes = self.place.folder.inboxes
         self.root = self._own = f"{inboxes}/{prefix}{os.urandom(8).hex()}"
@@ -122,33 +121,33 @@ class Pair:
                     shutil.rmtree(f"{inboxes}/{name}", ignore_errors=True)
 
     def find(self, wait_s: float) -> None:
-        """Share the folder of a run that looks for another one, too, as this one does.
+        """Find another run that is also searching, and agree on one folder to share.
 
-        Each run renames its folder again and again, which shows that it lives. Of two runs the one with the higher name
-        first withdraws its own folder, then gives the other's its last name. One rename of a name succeeds, so nobody
-        is in two pairs.
+        Each run keeps renaming its folder to show that it is alive. The run with the higher name withdraws its own
+        folder, then claims the other's by giving it its final name. Only one rename of a name can succeed, so no run
+        ends up in two pairs.
 
-        *Errors*: :class:`NotProved` where nobody came within ``wait_s`` seconds; OSError.
+        *Errors*: :class:`NotProved` if no other run appears within ``wait_s`` seconds; OSError.
         """
         folder, own = os.path.split(self._own)
         before = set(os.listdir(folder))  # of these, some may be a killed run's
         deadline = time.monotonic() + wait_s
         for number in count():
             offer = f"{self._own}~{number}"
-            if not _renamed(self.root, offer):
+            if not _try_rename(self.root, offer):
                 self.root = f"{self._own}+"
                 return
             self.root = offer
             for name in sorted(set(os.listdir(folder)) - before):
                 other, offered, _ = name.partition("~")
-                if offered and name.startswith(PEER_FILES) and other < own and _renamed(offer, self._own):
-                    if _renamed(f"{folder}/{name}", f"{folder}/{other}+"):
+                if offered and name.startswith(PEER_FILES) and other < own and _try_rename(offer, self._own):
+                    if _try_rename(f"{folder}/{name}", f"{folder}/{other}+"):
                         shutil.rmtree(self._own, ignore_errors=True)
                         self.root = self._own = f"{folder}/{other}+"
                         self.role = SECOND
                         return
-                    _renamed(self._own, offer)
-            if time.monotonic() >= deadline and _renamed(offer, self._own):
+                    _try_rename(self._own, offer)
+            if time.monotonic() >= deadline and _try_rename(offer, self._own):
                 raise NotProved(
                     f"no other box joined the test within {wait_s:g}s",
                     "run 'sotbus doctor --probe --peer' on the other box at the same time, on the same comm "
@@ -157,27 +156,27 @@ class Pair:
             time.sleep(SEARCH_S)
 
     def meet(self, **mine: Any) -> tuple[dict[str, Any], dict[str, Any]]:
-        """Wait until the other side has come to the same line; answers what both gave there, the first side's first.
+        """Wait until the other side makes the same call, and return both sides' keyword arguments, ``FIRST``'s first.
 
-        *Errors*: :class:`NotProved` on both sides where one gave an ``error``, and where the other run has ended;
-        :class:`NotChecked` ever after.
+        *Errors*: :class:`NotProved` on both sides if either passed ``error``. :class:`NotProved` also if the other run
+        has ended, and :class:`NotChecked` from every call after that.
         """
-        if self._over:
-            raise NotChecked(f"not run, because {self._over}")
+        if self._stop_reason:
+            raise NotChecked(f"not run, because {self._stop_reason}")
         try:
-            theirs = self._exchanged(mine)
+            theirs = self._exchange(mine)
         except OSError as error:
             gone = error.errno in (errno.ENOENT, errno.ESTALE)
-            self._over = f"{self.labels[1 - self.role]} stopped the test" if gone else reason_of(error)
-            raise _unfinished(self._over) from error
+            self._stop_reason = f"{self.labels[1 - self.role]} stopped the test" if gone else describe_error(error)
+            raise _unfinished(self._stop_reason) from error
         both = (mine, theirs) if self.role == FIRST else (theirs, mine)
         for label, given in zip(self.labels, both, strict=True):
             if "error" in given:
                 raise _unfinished(f"{label} reports: {given['error']}")
         return both
 
-    def _exchanged(self, mine: dict[str, Any]) -> dict[str, Any]:
-        """*Errors*: OSError."""
+    def _exchange(self, mine: dict[str, Any]) -> dict[str, Any]:
+        """Publish this side's values for the next step, and wait for the other side's. *Errors*: OSError."""
         self._steps += 1
         path, wanted = f"{self.root}/{self.role}-", f"{1 - self.role}-{self._steps}"
         Path(f"{path}new").write_text(json.dumps(mine))
@@ -189,18 +188,20 @@ class Pair:
             if time.monotonic() >= deadline:
                 raise OSError(f"{self.labels[1 - self.role]} did not reach the same step within {MEET_S:g}s")
             time.sleep(POLL_S)
-            Path(f"{path}look").touch()
+            Path(f"{path}look").touch()  # changing the folder invalidates an NFS client's cached listing
             os.unlink(f"{path}look")
-        remove_quietly(f"{path}{self._steps - 1}")  # the other is here, so it has read that
+        remove_quietly(f"{path}{self._steps - 1}")  # the other side has reached this step, so it has read the last
         theirs: dict[str, Any] = json.loads(read_file(f"{self.root}/{wanted}"))
         return theirs
 
     def ask(
         self, mail: Contender, holder: int, hold: Callable[[], AbstractContextManager[object]], exclusive: bool
     ) -> tuple[bool, bool]:
-        """Whether the other side gets the lock while the ``holder`` is in ``hold``, and whether it does afterwards.
+        """Have the side ``holder`` enter ``hold`` while the other side tries to take the lock.
 
-        *Errors*: as :meth:`meet`; OSError.
+        Return whether the other side got the lock during the hold, and whether it got it afterwards.
+
+        *Errors*: see :meth:`meet`; OSError.
         """
         beside = after = False
         if self.role == holder:
@@ -218,18 +219,18 @@ class Pair:
         return asker["beside"], asker["after"]
 
     def prove(self, proof: Callable[[Pair], Check]) -> Check:
-        """Make a proof; where it fails on one side, both give it up. *Errors*: :class:`NotProved`, NotChecked."""
+        """Run one probe; an error on either side aborts it on both. *Errors*: :class:`NotProved`, NotChecked."""
         self.meet()
         try:
             return proof(self)
         except (NotProved, NotChecked):
             raise
-        except Exception as error:  # a lock manager is a plugin's
-            self.meet(error=reason_of(error))
+        except Exception as error:  # a plugin's lock manager may raise anything
+            self.meet(error=describe_error(error))
             raise
 
     def close(self) -> None:
-        """Remove the folder. What a thread of this run, or the other run, still does in it fails then."""
+        """Remove the temporary folder. Any operation still using it, in this run or the other, then fails."""
         if self._own:
             with signals.held():
                 start_daemon_thread(self._remove, "sotbus-doctor-clean").join(CLEAN_S)
@@ -253,8 +254,8 @@ def _unfinished(reason: str) -> NotProved:
     )
 
 
-def _renamed(before: str, after: str) -> bool:
-    """Whether there was a folder of that name to rename. *Errors*: any other OSError."""
+def _try_rename(before: str, after: str) -> bool:
+    """Rename a folder, and return False if it does not exist. *Errors*: any other OSError."""
     try:
         os.rename(before, after)
     except FileNotFoundError:

@@ -1,7 +1,7 @@
-"""``sotbus doctor --peer``: prove with a run on another box that two boxes may share this folder.
+"""``sotbus doctor --peer``: a test, together with a run on another box, that two boxes can share the comm folder.
 
-Both run at the same time, find each other in the folder, make the same proofs, and so get the same result. What it
-proves, it proves for the two boxes and their mounts of now.
+Both runs find each other in the folder, run the same probes, and get the same result. The result holds only for these
+two boxes and their current mounts.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from sotbus.doctor.check import FAULT, OK, Check, NotChecked, NotProved, fault, 
 from sotbus.doctor.checks.folder import file_system_checks
 from sotbus.doctor.place import Place
 from sotbus.doctor.prove import proofs
-from sotbus.doctor.prove.pair import PEER_FILES, Pair, Party
+from sotbus.doctor.prove.pair import PEER_FILES, BoxDescription, Pair
 from sotbus.doctor.prove.probe import Steps, prove_all
 from sotbus.machine import file_systems
 from sotbus.machine.mounts import Mount
 from sotbus.package import __version__
 
 WAIT_S = 60.0
-"""How long to wait for the other box, unless another time is given."""
+"""Default time to wait for the other box."""
 
 FOUND = "peer-found"
 REFUTED = {
@@ -35,18 +35,18 @@ REFUTED = {
     "peer-rename": "renames are not visible immediately",
     "peer-death": "the lock of a killed process is not released",
 }
-"""What a proved fault means, for the verdict."""
+"""The verdict's wording for each check that fails conclusively."""
 
 
-def bearing() -> tuple[str, ...]:
-    """A box's own checks whose fault makes it unfit to share the folder, whatever the two of them prove."""
+def required_checks() -> tuple[str, ...]:
+    """Return the names of the local checks that a box must pass before it can share the folder."""
     return ("mount", *file_system_checks(), "probe-exclusion", "probe-readers", "probe-append", "probe-death")
 
 
-def party_here(place: Place, own: Sequence[Check]) -> Party:
-    """This box. *Errors*: :class:`NotChecked` where there is no comm folder.
+def party_here(place: Place, own: Sequence[Check]) -> BoxDescription:
+    """Describe this box for the other one. *Errors*: :class:`NotChecked` if there is no comm folder.
 
-    :param own: what this box's own checks found.
+    :param own: the results of this box's local checks.
     """
     box = place.box
     manager = place.lock_manager
@@ -54,7 +54,7 @@ def party_here(place: Place, own: Sequence[Check]) -> Party:
         mount = place.mount
     except NotChecked:
         mount = Mount("", "", "", (), ())
-    return Party(
+    return BoxDescription(
         version=__version__,
         host=box.declared_host,
         machine=box.machine_id or "",
@@ -67,13 +67,13 @@ def party_here(place: Place, own: Sequence[Check]) -> Party:
         faults=[
             (check.name, check.text, check.remedy, check.proved)
             for check in own
-            if check.status == FAULT and check.name in bearing()
+            if check.status == FAULT and check.name in required_checks()
         ],
     )
 
 
 def names(pair: Pair) -> Check:
-    """Host, machine id and the name at the file server tell the two boxes apart."""
+    """Check that the two boxes differ in host name, machine ID and client name at the file server."""
     (first, second), labels = pair.parties, pair.labels
     if first.machine and first.machine == second.machine:
         return fault(
@@ -99,9 +99,9 @@ def names(pair: Pair) -> Check:
 
 
 def own_checks(pair: Pair) -> Check:
-    """Neither box has a fault of its own that bears on sharing the folder.
+    """Check that neither box failed a local check that affects sharing the folder.
 
-    *Errors*: :class:`NotProved` where none of the faults is proved.
+    *Errors*: :class:`NotProved` if all the faults are inconclusive.
     """
     found = [
         (not proved, f"{name} failed on {label} ({text})", f"on {label}: {remedy}")
@@ -109,8 +109,8 @@ def own_checks(pair: Pair) -> Check:
         for name, text, remedy, proved in party.faults
     ]
     if not found:
-        return ok(f"neither box has a fault in {', '.join(bearing())}")
-    found.sort(key=lambda one: one[0])
+        return ok(f"neither box has a fault in {', '.join(required_checks())}")
+    found.sort(key=lambda item: item[0])
     texts = "; ".join(text for _, text, _ in found)
     unproved, _, remedy = found[0]
     if unproved:
@@ -119,8 +119,8 @@ def own_checks(pair: Pair) -> Check:
 
 
 def lock_managers(pair: Pair) -> Check:
-    """Both have one lock manager for ``inbox/`` (sot-comm v1, The lock manager)."""
-    if _is_one(pair.parties):
+    """Check that both boxes use the same lock manager for ``inbox/`` (sot-comm v1, The lock manager)."""
+    if _share_lock_manager(pair.parties):
         return ok(f"{pair.parties[0].lock_manager} on both")
     both = (
         f"{label} has {party.lock_manager or 'an unknown lock manager'} "
@@ -130,15 +130,15 @@ def lock_managers(pair: Pair) -> Check:
     return fault(f"the lock managers differ: {', '.join(both)}", pair.remedy)
 
 
-def _is_one(parties: Sequence[Party]) -> bool:
+def _share_lock_manager(parties: Sequence[BoxDescription]) -> bool:
     first, second = parties
     return first.lock_manager == second.lock_manager and first.lock_manager not in ("", NONE)
 
 
-def mounting(parties: Sequence[Party], labels: Sequence[str]) -> str:
-    """What to mount how, so that the lock of the one may exclude the other."""
+def mount_advice(parties: Sequence[BoxDescription], labels: Sequence[str]) -> str:
+    """Return advice on how to mount the folder so that locks work between the two boxes."""
     source = parties[0].source
-    if _is_one(parties):
+    if _share_lock_manager(parties):
         return f"file mail into this folder from only one box until the locks of {parties[0].lock_manager} work"
     steps, usual = [], file_systems.for_sharing()
     for party, label in zip(parties, labels, strict=True):
@@ -172,53 +172,57 @@ STEPS: Steps = (
     ("peer-rename", proofs.rename),
     ("peer-death", proofs.death),
 )
-"""What follows when the other box is found. The names are for programs and do not change."""
+"""The checks that run once the other box is found. The names are stable, because programs read them."""
 
 
 def run(place: Place, own: Sequence[Check], wait_s: float = WAIT_S) -> Generator[Check]:
-    """Find the other box and make every proof with it, in about 15 s once it is there; each wait is bounded.
+    """Find the other box, run every probe with it, and yield the results. The probes take about 15 s.
 
-    :param own: what this box's own checks found.
+    Every wait has a time limit.
+
+    :param own: the results of this box's local checks.
     :param wait_s: how long to wait for the other box, in seconds.
 
-    *Cancellation*: an exception that arrives meanwhile (KeyboardInterrupt), and closing, remove the files; the other
-    box's run then ends by itself. *Errors*: NoThread.
+    *Cancellation*: an exception such as KeyboardInterrupt, or closing the generator, removes the files; the other box's
+    run then ends by itself. *Errors*: NoThread.
     """
 
     def find(pair: Pair) -> Check:
         pair.make(PEER_FILES)
         pair.find(wait_s)
-        return _introduced(pair, party_here(place, own))
+        return _introduce(pair, party_here(place, own))
 
     with closing(Pair(place)) as pair:
         yield from prove_all(pair, (FOUND, find), STEPS, wait_s)
 
 
-def _introduced(pair: Pair, mine: Party) -> Check:
-    """Who the two are. *Errors*: :class:`NotProved` where they cannot prove anything together."""
+def _introduce(pair: Pair, mine: BoxDescription) -> Check:
+    """Exchange the boxes' descriptions. *Errors*: :class:`NotProved` for different versions, or a single box."""
     given = pair.meet(**asdict(mine))
     with suppress(NotProved):
         pair.meet()  # neither removes the files before the other has read them
-    versions = [one["version"] for one in given]
+    versions = [side["version"] for side in given]
     if versions[0] != versions[1]:
         raise NotProved(
             f"{given[0]['host']} runs sotbus {versions[0]}, but {given[1]['host']} runs {versions[1]}",
             "install the same version of sotbus on both boxes, then try again",
         )
-    first, second = pair.parties = [Party(**one) for one in given]
+    first, second = pair.parties = [BoxDescription(**side) for side in given]
     if (first.machine, first.boot) == (second.machine, second.boot):
         raise NotProved(
             f"both runs are on the same box ({first.host}: same machine ID and boot ID); the test needs two boxes",
             "run 'sotbus doctor --probe --peer' on the other box at the same time",
         )
     alike = first.host == second.host
-    pair.labels = [f"{one.host} ({one.machine[:8] or one.boot[:8]})" if alike else one.host for one in pair.parties]
-    pair.remedy = mounting(pair.parties, pair.labels)
+    pair.labels = [
+        f"{side.host} ({side.machine[:8] or side.boot[:8]})" if alike else side.host for side in pair.parties
+    ]
+    pair.remedy = mount_advice(pair.parties, pair.labels)
     return ok(" and ".join(pair.labels))
 
 
 def verdict(checks: Sequence[Check]) -> str:
-    """The result of all checks of a run, in one sentence that a person can act on."""
+    """Summarize the results of a run in one sentence, with the remedy if there is one."""
     found, *proved = checks
     if found.status != OK:
         return f"verdict: inconclusive: {found.text}" + (f"; {found.remedy}" if found.remedy else "")

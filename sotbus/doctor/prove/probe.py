@@ -1,7 +1,7 @@
-"""``sotbus doctor --probe``: prove with two real processes that the inbox lock excludes on this folder's mount.
+"""``sotbus doctor --probe``: a test with two real processes that the inbox lock works on the comm folder's mount.
 
-They use the lock of an inbox in a small comm folder of their own, in ``inbox/`` and so on its mount; no real inbox or
-lock is touched. What it proves, it proves for the processes of this box.
+They use a temporary comm folder inside ``inbox/``, which is on the same mount; no real inbox or lock is touched. The
+result holds only for processes on this box.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from sotbus.doctor.prove import proofs
 from sotbus.doctor.prove.pair import Pair
 
 STEP_S = 90.0
-"""No step takes longer than this; one that does hangs on a mount that does not answer."""
+"""Time limit of one probe. Exceeding it suggests a hung mount."""
 
 Steps = Sequence[tuple[str, Callable[[Pair], Check]]]
 
@@ -29,13 +29,13 @@ PROOFS: Steps = (
     ("probe-death", proofs.death),
     ("probe-clock", proofs.clock),
 )
-"""The names are for programs and do not change."""
+"""The probes in output order. The names are stable, because programs read them."""
 
 
 def run(place: Place) -> Generator[Check]:
-    """Every proof, each as soon as it is made, in about three seconds; each wait is bounded.
+    """Run every probe and yield each result when it is ready. This takes about 3 s; every wait has a time limit.
 
-    *Cancellation*: an exception that arrives meanwhile (KeyboardInterrupt), and closing, end the processes and remove
+    *Cancellation*: an exception such as KeyboardInterrupt, or closing the generator, stops the processes and removes
     the files. *Errors*: NoThread.
     """
     pair = Pair(place)
@@ -53,9 +53,11 @@ def run(place: Place) -> Generator[Check]:
 def prove_all(
     pair: Pair, begin: tuple[str, Callable[[Pair], Check]], steps: Steps, wait_s: float = 0
 ) -> Generator[Check]:
-    """Begin, which is a check of its own where it has a name, then make every proof of the steps.
+    """Run the setup step ``begin``, then the probes in ``steps``, and yield the results.
 
-    :param wait_s: how much longer than a step the beginning may take.
+    If ``begin`` fails, the probes are skipped. If it has no name, it is reported only on failure, as the first probe.
+
+    :param wait_s: extra time for ``begin``, on top of a probe's time limit.
 
     *Errors*: NoThread.
     """
@@ -69,4 +71,5 @@ def prove_all(
         yield from (Check(name, SKIPPED, f"not run, because {begun.name} did not complete") for name in names)
         return
     yield from checkup.run(pair, [(name, partial(Pair.prove, proof=proof)) for name, proof in steps], STEP_S)
-    list(checkup.run(pair, [("", partial(Pair.prove, proof=lambda _: ok("")))], STEP_S))  # both have read the last
+    # Meet once more, so that neither side removes the files before the other has read the last result.
+    list(checkup.run(pair, [("", partial(Pair.prove, proof=lambda _: ok("")))], STEP_S))

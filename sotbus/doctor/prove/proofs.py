@@ -1,4 +1,4 @@
-"""What two processes prove together. Both call the same proof, and come to the same result from what both saw."""
+"""The two-process probes. Both sides call the same function, exchange observations, and reach the same result."""
 
 from __future__ import annotations
 
@@ -21,31 +21,31 @@ from sotbus.machine import file_systems
 from sotbus.package import FOLDER
 
 CONTEND_S = 1.0
-"""How long both contend for the lock in a round."""
+"""How long both sides compete for the lock in one round."""
 
 ROUNDS = 3
-"""How often both contend, or append, at the same time, at most, until they have met often enough."""
+"""Maximum number of rounds that a probe runs to reach ``MIN_MEETINGS``."""
 
 MIN_MEETINGS = 10
-"""With fewer waits for the lock, or changes of the writer, the two hardly met, and nothing is proved."""
+"""Minimum number of lock waits, or changes of writer, for a conclusive result."""
 
 SEEN_LINES = 5
-"""How many lines each side appends for the other to see at once."""
+"""Number of lines that each side appends to test that the other sees them immediately."""
 
 LINES = 50
-"""How many lines each side appends in a round, both at the same time."""
+"""Number of lines that each side appends in one round of concurrent appends."""
 
 APPEND_S = 8.0
-"""How long a round may take on a slow mount: fewer lines then."""
+"""Time limit of a round of appends. On a slow mount the round has fewer lines."""
 
 RENAMES = 20
-"""How many files the two rename in turn over the last one, and how many new names they make."""
+"""Number of renames, and of new files, in the rename probe. The sides take turns."""
 
 STALE_TRIES = 3
-"""A file that cannot be opened for ESTALE is tried again, as the registry is (sot-comm v1, registry.json)."""
+"""Number of attempts to open a file that fails with ESTALE, as for the registry (sot-comm v1, registry.json)."""
 
 DEATH_S = 2.0
-"""Within this long a killed process has ended, unless a mount hangs."""
+"""How long to wait for a killed process to exit. It takes longer only on a hung mount."""
 
 AGAIN = "try again when the box is less busy"
 MODES = {True: "writing", False: "reading"}
@@ -53,7 +53,7 @@ MODES = {True: "writing", False: "reading"}
 
 @contextmanager
 def process(pair: Pair, work: str) -> Iterator[subprocess.Popen[bytes]]:
-    """A process that does the ``work`` of :mod:`sotbus.doctor.prove.worker`; it is killed at the end."""
+    """Start :mod:`sotbus.doctor.prove.worker` with the task ``work``, and kill it when the block ends."""
     package = os.path.dirname(FOLDER)
     path = os.pathsep.join(filter(None, [package, os.environ.get("PYTHONPATH")]))
     place = pair.place
@@ -77,13 +77,13 @@ def process(pair: Pair, work: str) -> Iterator[subprocess.Popen[bytes]]:
 
 
 def exclusion(pair: Pair) -> Check:
-    """While one writes the other gets no lock; then both contend for it, and no two exclusive holds overlap."""
+    """Check that an exclusive lock blocks the other side, and that holds never overlap under contention."""
     mail = pair.contender()
-    wrong = _asked(pair, mail, held=True)
+    wrong = _find_lock_violations(pair, mail, held=True)
     for _ in range(ROUNDS):
         pair.meet()
         both = pair.meet(**mail.contend(CONTEND_S))
-        holds, waited, overlaps = (sum(one[name] for one in both) for name in ("holds", "waited", "overlaps"))
+        holds, waited, overlaps = (sum(side[name] for side in both) for name in ("holds", "waited", "overlaps"))
         if overlaps or waited >= MIN_MEETINGS:
             break
     if overlaps:
@@ -98,14 +98,14 @@ def exclusion(pair: Pair) -> Check:
 
 
 def readers(pair: Pair) -> Check:
-    """While one reads, the other may read and not write."""
-    if wrong := _asked(pair, pair.contender(), held=False):
+    """Check that a shared lock admits another reader and blocks a writer."""
+    if wrong := _find_lock_violations(pair, pair.contender(), held=False):
         return fault(f"shared locks do not work: {', '.join(wrong)}", pair.remedy)
     return ok("readers share the lock and block writers")
 
 
-def _asked(pair: Pair, mail: Contender, *, held: bool) -> list[str]:
-    """What is wrong when each side in turn holds the lock, exclusively or not, and the other asks for it."""
+def _find_lock_violations(pair: Pair, mail: Contender, *, held: bool) -> list[str]:
+    """Let each side hold the lock (exclusively if ``held``) while the other requests it, and return the violations."""
     wrong = []
     for holder in SIDES:
         names = pair.labels[1 - holder], pair.labels[holder]
@@ -120,7 +120,7 @@ def _asked(pair: Pair, mail: Contender, *, held: bool) -> list[str]:
 
 
 def append(pair: Pair) -> Check:
-    """One appends as a sender does, and the other reads it at once; then both append at the same time."""
+    """Check that an appended line is visible to the other side at once, and that concurrent appends stay intact."""
     mail = pair.contender()
     late = written = 0
     expected = b""
@@ -130,14 +130,14 @@ def append(pair: Pair) -> Check:
             if pair.role == writer:
                 mail.inbox.append(line(writer, number), FREE_S)
             pair.meet()
-            late += pair.role != writer and _lines(mail) != expected
+            late += pair.role != writer and _read_inbox(mail) != expected
     for _ in range(ROUNDS):
         pair.meet()
         written += mail.append(pair.role, range(written, written + LINES), APPEND_S)
         numbers = [side["written"] for side in pair.meet(written=written)]
-        found = counted_lines(_lines(mail)[len(expected) :], numbers)
+        found = counted_lines(_read_inbox(mail)[len(expected) :], numbers)
         both = pair.meet(late=late, **found, **mail.counts)
-        wrong, turns = _wrong_lines(both), min(side["turns"] for side in both)
+        wrong, turns = _describe_damage(both), min(side["turns"] for side in both)
         if wrong or turns >= MIN_MEETINGS:
             break
     lines = f"{sum(numbers)} lines"
@@ -157,14 +157,14 @@ def _stale_remedy(pair: Pair) -> str:
     return file_systems.of_type(pair.parties[0].fstype if pair.parties else "").stale_remedy
 
 
-def _lines(mail: Contender) -> bytes:
-    """The inbox as a reader has it. *Errors*: OSError."""
+def _read_inbox(mail: Contender) -> bytes:
+    """Read the test inbox under the shared lock, as a real reader does. *Errors*: OSError."""
     with mail.inbox.locked_for_reading(FREE_S):
         return _read(mail.inbox.path)
 
 
-def _wrong_lines(both: Sequence[dict[str, int]]) -> str:
-    """What is wrong with the lines by both sides' counts, ``""`` for nothing."""
+def _describe_damage(both: Sequence[dict[str, int]]) -> str:
+    """Describe the lost or damaged lines in both sides' counts; return ``""`` if there are none."""
     found = {
         "were lost": max(side["lost"] for side in both),
         "were torn or duplicated": max(side["strange"] for side in both),
@@ -176,18 +176,19 @@ def _wrong_lines(both: Sequence[dict[str, int]]) -> str:
 
 
 def rename(pair: Pair) -> Check:
-    """In turn one renames a file over the one that both have read, and makes a name that the other has asked for."""
+    """Check that each side immediately sees a file that the other has replaced by a rename or newly created."""
     folder = pair.folder.inboxes
     late = missing = 0
     for number in range(RENAMES):
         text, name = f"text {number}\n".encode(), f"{folder}/name-{number}"
         writes = pair.role == number % 2
         if not writes:
-            os.path.lexists(name)
+            os.path.lexists(name)  # lets an NFS client cache that the name is missing
         pair.meet()
         if writes:
             write_synced(f"{name}.tmp", text)
-            os.link(f"{name}.tmp", name)  # keeps the file once "text" is another one: a stale look-up finds it
+            # keeps the inode after "text" is replaced, so a stale lookup finds old content
+            os.link(f"{name}.tmp", name)
             os.rename(f"{name}.tmp", f"{folder}/text")
         pair.meet()
         late += _read(f"{folder}/text") != text
@@ -206,7 +207,7 @@ def rename(pair: Pair) -> Check:
 
 
 def _read(path: str) -> bytes:
-    """What is at a path, opened after the folder as every reader does; nothing where there is no file.
+    """Read a file after refreshing its folder, as real readers do. Return ``b""`` if it is missing or stays stale.
 
     *Errors*: OSError.
     """
@@ -223,7 +224,7 @@ def _read(path: str) -> bytes:
 
 
 def death(pair: Pair) -> Check:
-    """On each side in turn a process that holds the lock is killed: the other side gets the lock after, not before."""
+    """Check, for each side, that killing a process that holds the lock releases the lock to the other side."""
     mail = pair.contender()
     for holder in SIDES:
         asker, owner = pair.labels[1 - holder], pair.labels[holder]
@@ -250,7 +251,7 @@ def _held_by_a_process(pair: Pair) -> Iterator[None]:
 
 
 def clock(pair: Pair) -> Check:
-    """The file system goes by the same clock as this box: a file just written has the present time."""
+    """Check that the file system's clock agrees with this box's, using the modification time of a new file."""
     now = time.time()
     path = f"{pair.folder.root}/time-{pair.role}"
     write_synced(path, b"\n")

@@ -1,4 +1,4 @@
-"""A message and its reply through the running node, between two throwaway sessions of this process.
+"""A probe that sends a message and its reply through the running node, between two temporary sessions.
 
 The sessions register, send and read with the same code as real ones. They take no handle and keep their records in
 memory, so they write nothing to the comm folder. The node removes them (:mod:`sotbus.node.pruning.probes`).
@@ -31,7 +31,7 @@ NAME = "probe-mail"
 
 
 def run(place: Place) -> Check:
-    """Make the round trip. It is skipped unless a node of this version serves the comm folder; none is started.
+    """Run the probe. It is skipped unless a node of this version serves the comm folder; no node is started.
 
     *Cancellation*: signals are delayed until the sessions are removed. *Errors*: NoThread.
     """
@@ -42,7 +42,7 @@ def run(place: Place) -> Check:
 
 def _round_trip(place: Place) -> Check:
     _require_node(place)
-    sender, recipient = _Session(place, "sender"), _Session(place, "recipient")
+    sender, recipient = _ProbeSession(place, "sender"), _ProbeSession(place, "recipient")
     with _removed_afterwards(sender):
         with _step("register a session"):
             sender.register()
@@ -59,7 +59,7 @@ def _round_trip(place: Place) -> Check:
 
 
 def _require_node(place: Place) -> None:
-    """*Errors*: NotChecked if there is no node to test; SotbusError if it is broken."""
+    """Check that a usable node runs. *Errors*: NotChecked if there is none to test; SotbusError if it is broken."""
     view = place.node
     if view.problem:
         raise SotbusError(view.problem, hint=AGAIN)
@@ -74,7 +74,7 @@ def _require_node(place: Place) -> None:
 
 
 @contextmanager
-def _removed_afterwards(session: _Session) -> Iterator[None]:
+def _removed_afterwards(session: _ProbeSession) -> Iterator[None]:
     """Remove this process's probe sessions at the end, after checking that the node can do so."""
 
     def remove() -> None:
@@ -105,8 +105,8 @@ def _step(action: str) -> Iterator[None]:
         raise SotbusError(f"the test could not {action}: {error}", hint=hint) from error
 
 
-class _Session:
-    """One end of the round trip. As a named bus of this process, it is never the caller's own session."""
+class _ProbeSession:
+    """One end of the round trip. It registers as a named bus, so it never acts as the caller's own session."""
 
     def __init__(self, place: Place, role: str) -> None:
         self._name = f"{PROBE}:{role}"
@@ -114,15 +114,15 @@ class _Session:
         kind = partial(ProgramClient, self._name, "/")
         self._client = assemble(place.box, environ, place.config, lambda _: None, kind)
         self._client.settings.autostart_config = None
-        self._client.edited = Record()  # in place of the file
+        self._client.edited = Record()  # keeps the record in memory instead of in a file
         self.node = node_of(self._client, self._name)
 
     def register(self) -> str:
-        """Return the new address."""
+        """Register the session, and return its address."""
         return register_session(self._client, label=PROBE, handle=self._name, conversation=str(uuid.uuid4()))
 
     def send(self, to: str, text: str, re: str = "") -> str:
-        """Return the message ID. The message is quiet, or a waker could type into the caller's terminal."""
+        """Send a message and return its ID. It is quiet, so that no waker types into the caller's terminal."""
         return self.node.call(SendRequest(to, text, re=re, quiet=True), RESPONSE_WAIT_S).id
 
     def expect(self, message_id: str, text: str) -> None:

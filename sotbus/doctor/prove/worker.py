@@ -1,6 +1,6 @@
-"""A process that helps in a proof: it holds the lock until it is killed, or is the other side of a pair on this box.
+"""The probes' helper process. It either holds the lock until it is killed, or acts as the second side of a pair.
 
-It ends when its standard input does, so it never outlives the process that started it.
+It exits when its standard input closes, so it never outlives its parent.
 """
 
 from __future__ import annotations
@@ -23,9 +23,10 @@ from sotbus.runtime.daemon_thread import start_daemon_thread
 def main(
     work: str, root: str, comm: str, machine_id: str | None, mountinfo: str, plugins: Sequence[str] | None
 ) -> None:
-    """Do the work, ``hold`` or ``prove``, in a pair's folder ``root``, under this box's lock manager for ``comm``.
+    """Run the task ``work`` (``hold`` or ``prove``) in the pair's folder ``root``.
 
-    :param plugins: the plugins to ask for that, or None for the bundled ones.
+    :param comm: the real comm folder, which determines the lock manager.
+    :param plugins: the plugins that provide lock managers, or None for the bundled ones.
     """
     box = Box("probe", "probe", machine_id, None, mountinfo)
     if plugins is not None:

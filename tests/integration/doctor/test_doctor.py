@@ -133,7 +133,7 @@ def snapshot(root: Path) -> dict[str, tuple[int, int, int, int, bytes]]:
     return found
 
 
-def test_a_sound_folder_has_no_fault_and_every_check_in_its_order(seeded: World) -> None:
+def test_a_healthy_folder_passes_every_check_in_order(seeded: World) -> None:
     checks = checks_of(place_of(seeded))
     assert list(checks) == [name for name, _ in checkup.all_checks()]
     assert {name: check.text for name, check in checks.items() if check.status == FAULT} == {}
@@ -261,7 +261,7 @@ SEEDS: dict[str, tuple[Callable[[World], object], str, str]] = {
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_seeded_fault_is_found_by_its_name_and_nothing_else(seeded: World, seed: str) -> None:
+def test_a_seeded_fault_fails_only_its_own_check(seeded: World, seed: str) -> None:
     spoil, name, text = SEEDS[seed]
     spoil(seeded)
     found = faults_of(place_of(seeded))
@@ -294,7 +294,7 @@ def test_the_remedys_command_fixes_it(seeded: World, seed: str) -> None:
     assert name not in faults_of(place_of(seeded))
 
 
-def test_many_loose_entries_are_closed_by_one_command(seeded: World) -> None:
+def test_one_command_fixes_many_loose_permissions(seeded: World) -> None:
     paths = [seeded.home, seeded.home / "registry.json"]
     for number in range(12):
         paths.append(seeded.inbox(f"h{number}"))
@@ -316,7 +316,7 @@ def test_a_lock_whose_holder_is_dead_is_found(seeded: World) -> None:
     assert "it has exited" in found["registry-lock-holder"].text
 
 
-def test_a_lock_that_is_held_just_now_is_no_fault_and_is_said(seeded: World) -> None:
+def test_a_briefly_held_lock_is_reported_as_ok(seeded: World) -> None:
     box = seeded.box()
     with RegistryLock(seeded.folder, box).hold(5):
         checks = checks_of(place_of(seeded))
@@ -333,7 +333,7 @@ def test_a_lock_that_is_held_just_now_is_no_fault_and_is_said(seeded: World) -> 
     ],
     ids=["a young lock of another machine", "a cursor after an append that was cut back", "a stamp as a cursor"],
 )
-def test_what_heals_or_is_right_is_no_fault(seeded: World, prepare: Callable[[World], None]) -> None:
+def test_harmless_and_self_healing_states_pass(seeded: World, prepare: Callable[[World], None]) -> None:
     prepare(seeded)
     assert faults_of(place_of(seeded)) == {}
 
@@ -346,7 +346,7 @@ def test_a_box_without_a_usable_name_is_at_fault(seeded: World, box: dict[str, A
     assert list(faults_of(place_of(seeded, box=seeded.box(**box)))) == faults
 
 
-def test_a_lock_of_which_no_box_can_prove_anything_names_the_way_out(seeded: World) -> None:
+def test_a_lock_with_an_unverifiable_holder_gets_a_remedy(seeded: World) -> None:
     lock_by(seeded, "far:-:-:-:77:-", 3600)
     remedy = faults_of(place_of(seeded))["registry-lock-age"].remedy
     assert remedy.startswith("no box can verify whether the holder is alive")
@@ -378,12 +378,12 @@ def test_a_torn_tail_that_a_writer_is_just_writing_is_no_fault(seeded: World) ->
     assert checks["torn-tail"].text == "none; being written now: @b-vm"
 
 
-def test_what_conversations_of_an_ended_process_shared_is_no_fault(seeded: World) -> None:
+def test_a_handle_shared_by_an_exited_process_passes(seeded: World) -> None:
     write(seeded.home / "self" / "vm__sotbus-codex-999999-5-0011aabb.txt", "a-vm\nrepo=a\nroot=/a\n")
     assert faults_of(place_of(seeded)) == {}
 
 
-def test_the_files_of_sessions_that_have_ended_or_whose_end_nothing_tells_are_no_fault(seeded: World) -> None:
+def test_self_files_of_ended_or_resumable_sessions_pass(seeded: World) -> None:
     for name in ("vm__sotbus-leader-999999-5-0011aabb.txt", "vm__sotbus-tmux-999999-5-3-0011aabb.txt"):
         write(seeded.home / "self" / name, "nobody\nrepo=a\nroot=/a\n")
     write(seeded.home / "self" / "vm__sotbus-codex-thread-t-1-0011aabb.txt", "nobody\nrepo=a\nroot=/a\n")
@@ -414,7 +414,7 @@ def test_a_run_changes_nothing_not_even_on_a_spoiled_folder(seeded: World) -> No
     assert snapshot(seeded.base) == before
 
 
-def test_a_box_that_never_joined_is_told_to_and_nothing_is_made(world: World) -> None:
+def test_a_box_without_setup_gets_a_remedy_and_no_files(world: World) -> None:
     checks = checks_of(place_of(world))
     assert [name for name, check in checks.items() if check.status == FAULT] == ["folder"]
     assert checks["folder"].remedy == "run 'sotbus setup', or 'sotbus init' if you use no agents"
@@ -428,12 +428,12 @@ def test_a_box_that_never_joined_is_told_to_and_nothing_is_made(world: World) ->
         ("21 1 0:2 / / rw,nocto - nfs4 srv:/x rw,vers=4.2,local_lock=none", "mount", "nocto"),
     ],
 )
-def test_a_mount_that_hinders_is_a_fault(seeded: World, line: str, name: str, text: str) -> None:
+def test_an_unsuitable_mount_is_a_fault(seeded: World, line: str, name: str, text: str) -> None:
     seeded.mountinfo.write_text(line + "\n")
     assert text in faults_of(place_of(seeded))[name].text
 
 
-def test_an_nfs_client_that_takes_lost_locks_back_is_named(
+def test_an_nfs_client_that_recovers_lost_locks_is_reported(
     seeded: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     seeded.mountinfo.write_text("21 1 0:2 / / rw - nfs4 srv:/x rw,vers=4.2,local_lock=none\n")
@@ -464,7 +464,7 @@ OWN = "this box is the hub of its own folder, and a linked box of far"
         (NFS3, f"none@{MACHINE}", Topology(relayed=True), f"this box is a guest of {HUB}", f"on {HUB}: "),
     ],
 )
-def test_a_record_is_made_where_the_role_says(
+def test_the_remedy_for_a_missing_record_depends_on_the_role(
     seeded: World, mount: str, manager: str, topology: Topology, role: str, where: str
 ) -> None:
     seeded.mountinfo.write_text(mount)
@@ -493,7 +493,7 @@ def differing(world: World, record: str, topology: Topology) -> Check:
     return found["record-manager"]
 
 
-def test_a_guest_whose_manager_differs_is_told_how_to_mount_or_whence_to_send(seeded: World) -> None:
+def test_a_guest_with_another_lock_manager_is_told_to_remount_or_forward(seeded: World) -> None:
     seeded.mountinfo.write_text(NFS3)
     check = differing(seeded, f"nfs4 srv:/x\n{OTHER_MACHINE}\n", Topology("far"))
     assert check.text == (
@@ -522,7 +522,7 @@ def test_a_hub_is_told_to_renew_its_record_or_to_begin_another(seeded: World, to
     assert check.remedy == f"stop every daemon that uses the folder, rm {seeded.folder.manager_record}; then {RUN}"
 
 
-def test_a_box_alone_under_another_machines_record_is_told_both_ways_out(seeded: World) -> None:
+def test_a_lone_box_with_another_machines_record_gets_both_remedies(seeded: World) -> None:
     check = differing(seeded, f"nfs4 srv:/x\n{OTHER_MACHINE}\n", NO_TOPOLOGY)
     assert check.remedy == (
         "if this box owns the folder: stop every daemon that uses the folder, rm "
@@ -530,7 +530,7 @@ def test_a_box_alone_under_another_machines_record_is_told_both_ways_out(seeded:
     )
 
 
-def test_where_the_role_is_not_known_that_is_to_be_fixed_first(seeded: World) -> None:
+def test_an_unknown_role_must_be_fixed_first(seeded: World) -> None:
     path = Path(seeded.folder.manager_record)
     path.unlink()
     place = Place(seeded.folder, seeded.box(), plugins=lambda: "none", config_problem=ConfigError("x"))
@@ -564,7 +564,7 @@ def test_the_doctor_takes_the_topology_from_config_and_environment(
     assert (topology.hub, topology.own_folder, topology.relayed) == (None, False, True)
 
 
-def test_a_check_that_raises_is_a_fault_of_its_name_and_the_rest_goes_on(seeded: World) -> None:
+def test_a_check_that_raises_is_a_fault_and_the_rest_still_run(seeded: World) -> None:
     def raises(place: Place) -> Check:
         raise RuntimeError("boom")
 
@@ -578,9 +578,7 @@ def denies(path: str, *_: object) -> bytes:
     raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), path)
 
 
-def test_a_registry_that_may_not_be_read_is_given_its_mode_back_and_never_moved_aside(
-    seeded: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_remedy_for_an_unreadable_registry_is_chmod(seeded: World, monkeypatch: pytest.MonkeyPatch) -> None:
     path = seeded.folder.registry
     os.chmod(path, 0o000)
     monkeypatch.setattr(registry_checks, "read_file", denies)
@@ -619,7 +617,7 @@ def test_a_folder_of_another_user_is_not_taken_from_them(
     ("read_only", "uid", "said"),
     [(True, 0, "Read-only file system"), (False, 0, "root_squash"), (False, 54321, "exportfs -v")],
 )
-def test_a_refusal_that_no_mode_explains_is_put_down_to_the_mount(
+def test_denied_access_despite_the_mode_is_blamed_on_the_mount(
     seeded: World, monkeypatch: pytest.MonkeyPatch, read_only: bool, uid: int, said: str
 ) -> None:
     real = os.access
@@ -633,14 +631,14 @@ def test_a_refusal_that_no_mode_explains_is_put_down_to_the_mount(
     assert "chown" not in found.remedy
 
 
-def test_a_part_that_cannot_be_looked_at_is_not_called_missing(seeded: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_inaccessible_subfolder_is_not_reported_as_missing(seeded: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(folder_checks, "is_there", lambda path: path == str(seeded.home) or bool(denies(path)))
     found = faults_of(place_of(seeded))
     assert list(found) == ["folder-parts"]
     assert "has no read and write access to" in found["folder-parts"].text
 
 
-def test_the_space_of_the_nodes_state_folder_is_looked_at_too(seeded: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_free_space_is_checked_in_the_state_folder_too(seeded: World, monkeypatch: pytest.MonkeyPatch) -> None:
     state, real = str(seeded.base / ".local" / "state" / "sotbus"), os.statvfs
     assert "state" not in checks_of(place_of(seeded))["space"].text
     os.makedirs(state)
@@ -650,7 +648,7 @@ def test_the_space_of_the_nodes_state_folder_is_looked_at_too(seeded: World, mon
     assert faults_of(place_of(seeded))["space"].text == f"only 4.0 KiB free in {state}"
 
 
-def test_a_check_that_hangs_is_a_fault_of_its_name_and_the_rest_is_skipped(seeded: World) -> None:
+def test_a_check_that_hangs_is_a_fault_and_the_rest_are_skipped(seeded: World) -> None:
     let_go = threading.Event()
 
     def hangs(place: Place) -> Check:
@@ -662,7 +660,7 @@ def test_a_check_that_hangs_is_a_fault_of_its_name_and_the_rest_is_skipped(seede
     assert [(check.name, check.status) for check in checks] == [("hangs", FAULT), ("after", SKIPPED)]
 
 
-def test_what_the_plugins_judge_raises_is_the_fault_of_the_plugins(seeded: World) -> None:
+def test_a_plugin_load_error_fails_the_plugins_check(seeded: World) -> None:
     def judge() -> str:
         raise PluginError("plugin 'x' cannot be imported", hint="install it")
 
@@ -670,7 +668,7 @@ def test_what_the_plugins_judge_raises_is_the_fault_of_the_plugins(seeded: World
     assert (found["plugins"].text, found["plugins"].remedy) == ("plugin 'x' cannot be imported", "install it")
 
 
-def test_the_configs_plugins_are_judged_by_loading_them() -> None:
+def test_configured_plugins_are_checked_by_loading_them() -> None:
     config = Config()
     assert loadable(config) == "loaded: filesystem, nfs, claude, codex, pi and 3 more"
     config.plugin_tables = {"nfs": {"x": 1}}
@@ -705,7 +703,7 @@ def test_a_config_that_cannot_be_used_is_a_fault_and_no_folder_is_guessed(
     assert "see config" in found["folder"].text
 
 
-def test_a_config_that_cannot_be_used_hides_nothing_of_a_folder_that_is_named(
+def test_an_explicit_folder_is_checked_despite_an_invalid_config(
     bare_environment: World, made: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shutil.copytree(made, bare_environment.home)
@@ -720,7 +718,7 @@ def test_no_home_is_a_fault_of_the_folder(bare_environment: World, monkeypatch: 
     assert "set HOME" in found["folder"].remedy
 
 
-def test_the_command_is_exit_0_on_a_sound_box_and_its_json_has_every_check(seeded: World) -> None:
+def test_doctor_exits_0_on_a_healthy_box_and_lists_every_check_in_json(seeded: World) -> None:
     done = seeded.run("doctor", "--json", cwd=seeded.base)
     assert (done.returncode, done.stderr) == (0, "")
     rows = json.loads(done.stdout)
@@ -729,7 +727,7 @@ def test_the_command_is_exit_0_on_a_sound_box_and_its_json_has_every_check(seede
     assert {row["status"] for row in rows} == {"ok", "skipped"}
 
 
-def test_the_command_is_exit_1_on_a_fault_and_shows_it_last_with_its_remedy_and_a_sum(seeded: World) -> None:
+def test_doctor_exits_1_and_prints_a_fault_last_with_its_remedy(seeded: World) -> None:
     torn(seeded)
     edit_registry(seeded, lambda agents: agents.update({"\x1b[2J": {}}))
     done = seeded.run("doctor", cwd=seeded.base)
@@ -744,7 +742,7 @@ def test_the_command_is_exit_1_on_a_fault_and_shows_it_last_with_its_remedy_and_
     assert "\x1b" not in done.stdout
 
 
-def test_the_page_documents_every_name_and_no_other() -> None:
+def test_the_docs_list_exactly_the_existing_checks() -> None:
     documented = re.findall(r"^\| `([a-z-]+)` \|", DOCS.read_text(), flags=re.MULTILINE)
     proofs = [(round_trip.NAME, None), *probe.PROOFS, (peer.FOUND, None), *peer.STEPS]
     assert documented == [name for name, _ in [*checkup.all_checks(), *proofs]]

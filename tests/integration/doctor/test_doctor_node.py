@@ -178,7 +178,7 @@ HALF_UP = told(links=[link("linked"), link("guest", up=False)])
         ),
     ],
 )
-def test_what_a_node_says_is_a_fault_where_the_box_needs_more(
+def test_the_nodes_status_is_judged_by_the_boxs_needs(
     own: World, topology: Topology, view: NodeView, status: str, text: str, remedy: str
 ) -> None:
     check = checked(place_of(own, topology, view))
@@ -197,7 +197,7 @@ def test_a_hub_that_is_trusted_since_the_node_read_its_peers_needs_only_a_reload
 
 
 @pytest.mark.parametrize("topology", [NO_TOPOLOGY, LINKED, HUB])
-def test_a_link_whose_ends_take_each_other_for_the_same_is_a_fault(own: World, topology: Topology) -> None:
+def test_a_link_with_clashing_roles_is_a_fault(own: World, topology: Topology) -> None:
     words = clash("linked", "linked")
     check = checked(place_of(own, topology, told(links=[link(), link("linked", clash=words)])))
     assert (check.status, check.text) == (FAULT, f"running (pid 77), link to root.linked: {words}")
@@ -317,9 +317,7 @@ def test_a_guest_whose_node_reaches_the_hub_has_no_fault(mounted: World) -> None
         ),
     ],
 )
-def test_a_guest_whose_node_does_not_reach_the_hub_is_told_what_would(
-    mounted: World, view: NodeView, remedy: str
-) -> None:
+def test_a_guest_that_cannot_reach_the_hub_gets_a_remedy(mounted: World, view: NodeView, remedy: str) -> None:
     check = checked(place_of(mounted, LINKED, view), "record-manager")
     assert check.status == FAULT
     assert check.text.endswith("so it cannot file mail directly; this box is a guest of hub")
@@ -327,7 +325,7 @@ def test_a_guest_whose_node_does_not_reach_the_hub_is_told_what_would(
     assert f"; or forward mail through this box's node: {remedy}" in check.remedy
 
 
-def test_the_hubs_own_record_is_not_made_good_by_a_link(own: World) -> None:
+def test_a_link_does_not_excuse_a_wrong_record_on_the_hub(own: World) -> None:
     Path(own.folder.manager_record).write_text(HUBS)
     for topology in (NO_TOPOLOGY, LINKED, HUB):
         assert checked(place_of(own, topology, told(links=[link()])), "record-manager").status == FAULT
@@ -379,7 +377,7 @@ def daemon(path: Path, answer: bytes | None) -> Iterator[None]:
 REFUSES = b'{"v":1,"id":1,"kind":"res","op":"sotbus.status","payload":{"error":"unknown op","code":"bad_request"}}\n'
 
 
-def test_the_daemon_at_the_hubs_address_is_as_good_for_sending(mounted: World, runtime: Path) -> None:
+def test_a_relay_daemon_is_enough_for_sending(mounted: World, runtime: Path) -> None:
     path = runtime / "relay" / "s.sock"
     relayed = Topology(relayed=True)
     with daemon(path, REFUSES):
@@ -395,9 +393,7 @@ def test_the_daemon_at_the_hubs_address_is_as_good_for_sending(mounted: World, r
     assert "ssh endpoints are not supported" in check.text
 
 
-def test_a_daemon_that_accepts_and_says_nothing_is_waited_for_within_the_bound(
-    own: World, runtime: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_silent_daemon_times_out(own: World, runtime: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node_view, "ASK_S", 0.2)
     path = runtime / "quiet" / "s.sock"
     with daemon(path, None):
@@ -405,7 +401,7 @@ def test_a_daemon_that_accepts_and_says_nothing_is_waited_for_within_the_bound(
     assert (check.status, check.text) == (FAULT, f"the daemon did not answer at unix:{path}")
 
 
-def test_the_socket_that_the_config_names_is_asked_and_the_variables_goes_before(own: World, runtime: Path) -> None:
+def test_the_socket_variable_overrides_the_configured_socket(own: World, runtime: Path) -> None:
     path = runtime / "other" / "s.sock"
     config = write_config(own, f'[node]\nsocket = "{path}"\n')
     with daemon(path, REFUSES):
@@ -414,7 +410,7 @@ def test_the_socket_that_the_config_names_is_asked_and_the_variables_goes_before
         assert checked(place).text == "no node is running; none is needed"
 
 
-def test_where_config_or_folder_cannot_be_used_it_is_not_judged(own: World, tmp_path: Path) -> None:
+def test_the_node_check_is_skipped_without_a_usable_config_or_folder(own: World, tmp_path: Path) -> None:
     check = checked(place_of(own, NO_TOPOLOGY, config_problem=ConfigError("x")))
     assert (check.status, check.text.endswith("(see config)")) == (SKIPPED, True)
     nowhere = World(tmp_path, tmp_path / "none")

@@ -28,7 +28,7 @@ from sotbus.doctor.check import FAULT, OK, SKIPPED, Check, NotProved
 from sotbus.doctor.place import Place
 from sotbus.doctor.prove import pair, peer, probe, proofs
 from sotbus.doctor.prove.contender import counted_lines, line
-from sotbus.doctor.prove.pair import PEER_FILES, Pair, Party
+from sotbus.doctor.prove.pair import PEER_FILES, BoxDescription, Pair
 from sotbus.doctor.prove.peer import party_here
 
 NFS4 = "21 1 0:2 / / rw,relatime - nfs4 srv:/x rw,vers=4.2,local_lock=none\n"
@@ -140,7 +140,7 @@ def test_two_boxes_whose_lock_excludes_may_share_the_folder(shared: World) -> No
     )
 
 
-def test_a_lock_that_does_not_exclude_is_found_by_the_holds_and_by_the_lines(shared: World) -> None:
+def test_a_non_exclusive_lock_fails_the_exclusion_and_append_probes(shared: World) -> None:
     checks, verdict = both(shared, {host: Apart("nfs4 srv:/x") for host in BOXES})
     assert faults(checks) == ["peer-exclusion", "peer-readers", "peer-append", "peer-death"]
     text = checks["peer-exclusion"].text
@@ -168,7 +168,7 @@ def test_a_lock_that_is_kept_from_a_second_reader_is_a_fault(shared: World, monk
         ("peer-append", "concurrent appends \\(18 lines, \\d+ writer changes\\)"),
     ],
 )
-def test_boxes_that_hardly_met_try_again_and_have_then_proved_nothing(
+def test_too_little_contention_is_retried_and_then_inconclusive(
     shared: World, monkeypatch: pytest.MonkeyPatch, name: str, text: str
 ) -> None:
     only(monkeypatch, name)
@@ -180,7 +180,7 @@ def test_boxes_that_hardly_met_try_again_and_have_then_proved_nothing(
     assert re.match(f"verdict: could not verify that \\S+ and \\S+ may share this folder: see {name}; try", verdict)
 
 
-def test_two_lock_managers_are_named_with_what_to_mount_though_the_lock_excludes(
+def test_different_lock_managers_are_a_fault_even_if_the_lock_works(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     only(monkeypatch)
@@ -192,9 +192,7 @@ def test_two_lock_managers_are_named_with_what_to_mount_though_the_lock_excludes
     assert "do NOT" in verdict
 
 
-def test_a_fault_of_one_boxs_own_that_bears_on_it_is_named_on_both(
-    shared: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_relevant_local_fault_is_reported_on_both_boxes(shared: World, monkeypatch: pytest.MonkeyPatch) -> None:
     only(monkeypatch)
     skew = Check("clock-skew", FAULT, "late", "ntp")
     open_ = Check("probe-append", FAULT, "inconclusive", "try again", proved=False)
@@ -247,7 +245,7 @@ def test_of_five_runs_that_come_at_once_four_are_in_two_pairs(shared: World) -> 
     assert left_in(shared) == []
 
 
-def test_what_killed_runs_left_is_no_partner_and_is_removed_after_a_day(shared: World) -> None:
+def test_files_of_killed_runs_are_ignored_and_removed_after_a_day(shared: World) -> None:
     left = [Path(f"{shared.folder.inboxes}/{PEER_FILES}{name}") for name in ("0~7", "00+", "000~1")]
     for path in left:
         (path / "proof" / "inbox").mkdir(parents=True)
@@ -259,7 +257,7 @@ def test_what_killed_runs_left_is_no_partner_and_is_removed_after_a_day(shared: 
 
 
 def test_another_version_of_sotbus_is_named(shared: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    def versioned(place: Place, own: Sequence[Check]) -> Party:
+    def versioned(place: Place, own: Sequence[Check]) -> BoxDescription:
         return replace(party_here(place, own), version="9.9" if place.box.declared_host == "box-b" else "1.0")
 
     monkeypatch.setattr(peer, "party_here", versioned)
@@ -329,7 +327,7 @@ def test_a_read_that_is_stale_is_a_fault(
         (errno.ESTALE, 1, "were visible immediately"),
     ],
 )
-def test_a_name_that_was_asked_for_before_must_be_found_and_a_stale_one_is_opened_again(
+def test_the_rename_probe_detects_cached_misses_and_retries_estale(
     shared: World, monkeypatch: pytest.MonkeyPatch, number: int, times: int, text: str
 ) -> None:
     failed: list[tuple[int, str]] = []
@@ -450,10 +448,10 @@ def test_boxes_that_have_one_name_are_told_what_to_change(
         ({}, "file mail into this folder from only one box until the locks of nfs4 srv:/x work"),
     ],
 )
-def test_the_remedy_says_what_to_mount_how(pair_of_two: Pair, change: dict[str, str], remedy: str) -> None:
+def test_the_remedy_gives_mount_instructions(pair_of_two: Pair, change: dict[str, str], remedy: str) -> None:
     first, second = pair_of_two.parties
     pair_of_two.parties = [first, replace(second, **change)]  # type: ignore[arg-type]
-    assert peer.mounting(pair_of_two.parties, pair_of_two.labels) == remedy
+    assert peer.mount_advice(pair_of_two.parties, pair_of_two.labels) == remedy
     assert peer.lock_managers(pair_of_two).status == (FAULT if change else OK)
 
 
@@ -527,7 +525,7 @@ def test_the_command_on_two_boxes_says_the_same_and_ends_with_the_verdict(joined
 
 
 @pytest.mark.slow
-def test_the_command_alone_is_exit_1_and_says_what_to_do(joined: World) -> None:
+def test_peer_without_a_partner_exits_1_with_a_remedy(joined: World) -> None:
     with started(joined, "box-a", "--peer", "--wait", "0.2") as process:
         shown, told = process.communicate(timeout=120)
     assert process.returncode == 1
@@ -579,7 +577,7 @@ def test_a_run_whose_other_side_is_killed_ends_with_no_verdict(joined: World, mo
     assert left_in(joined) == []
 
 
-def test_a_wait_for_nobody_is_a_usage_error(world: World) -> None:
+def test_wait_without_peer_is_a_usage_error(world: World) -> None:
     done = world.run("doctor", "--wait", "3", cwd=world.base)
     assert (done.returncode, done.stdout) == (2, "")
     assert "--wait" in done.stderr
