@@ -1,1 +1,1 @@
-"""The commands. :mod:`.main` finds one and imports its module; a module a command group, imports lazy."""
+"""The command line. Each module holds a group of commands, and :mod:`.main` imports only the one that runs."""

@@ -61,8 +61,8 @@ def run_service(given: Namespace) -> int:
         output.out(f"{answer.address}\n{answer.token}")
         return 0
     if given.action is None:
-        for one in node.call(ServiceRequest("list")).services:
-            output.out(f"{one.name:<32}  {'up' if one.up else 'down'}")
+        for service in node.call(ServiceRequest("list")).services:
+            output.out(f"{service.name:<32}  {'up' if service.up else 'down'}")
         return 0
     if given.action == "release":
         node.call(ServiceRequest("release", given.name))
@@ -81,15 +81,15 @@ def run_service(given: Namespace) -> int:
         )
     answer = node.call(ServiceRequest("register", given.name, pid, int(start)))
     if given.action == "run":
-        return _become(given.command, {**os.environ, SERVICE_VARIABLE: given.name})
+        return _exec(given.command, {**os.environ, SERVICE_VARIABLE: given.name})
     with own_record.Editing(client) as record:
         record.services[given.name.lower()] = service_claims.read(state_of(client)[0], given.name) or ""
     output.out(answer.address)
     return 0
 
 
-def _become(command: list[str], environ: Mapping[str, str]) -> int:
-    """Run a command in this process's place. Returns only where there is no such command."""
+def _exec(command: list[str], environ: Mapping[str, str]) -> int:
+    """Replace this process with a command. Return an exit status only if the command cannot be run."""
     import shlex
 
     watchdog.stop()
@@ -122,23 +122,25 @@ def run_recipients(given: Namespace) -> int:
 
 
 def _rows(found: list[Listed]) -> Iterator[str]:
-    """One line for each recipient. A session that holds a handle has one, with the handle beside its label."""
-    sessions = {one.address.partition("@")[0] for one in found if one.kind == "instance"}
-    rows = [one for one in found if one.instance not in sessions]
+    """Yield one line for each recipient. A session's handles appear on the session's line, beside its label."""
+    sessions = {item.address.partition("@")[0] for item in found if item.kind == "instance"}
+    rows = [item for item in found if item.instance not in sessions]
     handles: dict[str, list[Listed]] = {}
-    for one in found:
-        if one.instance in sessions:
-            handles.setdefault(one.instance, []).append(one)
-    width = max((len(one.address) for one in rows), default=0)
-    for one in rows:
-        held = handles.get(one.address.partition("@")[0], []) if one.kind == "instance" else []
+    for item in found:
+        if item.instance in sessions:
+            handles.setdefault(item.instance, []).append(item)
+    width = max((len(item.address) for item in rows), default=0)
+    for item in rows:
+        held = handles.get(item.address.partition("@")[0], []) if item.kind == "instance" else []
         names = [handle.address.partition("@")[0] for handle in held]
-        called = "  ".join([*([one.label] if one.label and one.label not in names else []), *(f"@{n}" for n in names)])
-        called = called or (one.project and f"(in {one.project})")
-        waiting = [box for box in (one, *held) if box.unread]
+        called = "  ".join(
+            [*([item.label] if item.label and item.label not in names else []), *(f"@{n}" for n in names)]
+        )
+        called = called or (item.project and f"(in {item.project})")
+        waiting = [box for box in (item, *held) if box.unread]
         since = min((box.unread_since for box in waiting), default="")
         waits = f"  ({sum(box.unread for box in waiting)} unread since {since})" if waiting else ""
-        yield f"{one.kind:<8}  {one.address:<{width}}  {status_of(one):<6}  {called}{waits}".rstrip()
+        yield f"{item.kind:<8}  {item.address:<{width}}  {status_of(item):<6}  {called}{waits}".rstrip()
 
 
 def run_resolve(given: Namespace) -> int:
@@ -172,6 +174,6 @@ def run_unmute(given: Namespace) -> int:
 
 
 def run_mutes(given: Namespace) -> int:
-    for one in node_of(open_client()).call(MuteRequest("list")).muted:
-        output.out(f"{one.address}  {'until ' + message.stamp(one.until) if one.until else 'until unmuted'}")
+    for mute in node_of(open_client()).call(MuteRequest("list")).muted:
+        output.out(f"{mute.address}  {'until ' + message.stamp(mute.until) if mute.until else 'until unmuted'}")
     return 0

@@ -1,6 +1,6 @@
-"""What the two parsers of the command tree share: how arguments are declared, and how free text is told from options.
+"""The base of the two command-line parsers: declaring arguments, and telling free text from options.
 
-:mod:`sotbus.cli.parser` completes it with argparse, and :mod:`sotbus.cli.shortcut` without.
+:mod:`sotbus.cli.parser` builds on it with argparse, and :mod:`sotbus.cli.shortcut` without.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ LITERAL = "\0"
 
 
 class BaseParser:
-    """One node of the tree. A subclass provides :meth:`parse`, :meth:`note` and argparse's ``add_argument``.
+    """The parser of one command. A subclass provides :meth:`parse`, :meth:`note` and argparse's ``add_argument``.
 
-    ``read`` turns the node's words into arguments. A command whose words argparse would misread replaces it with a
+    ``read`` turns the command's words into arguments. A command whose words argparse would misread replaces it with a
     function that marks or reorders them and then calls :meth:`parse`.
     """
 
     usage_status = EX_USAGE
-    """Exit status of a usage error. The sot-comm specification has 1 for ``send`` and ``leave``."""
+    """Exit status of a usage error. The sot-comm specification requires 1 for ``send`` and ``leave``."""
 
     prog: str
     epilog: str | None
@@ -34,18 +34,21 @@ class BaseParser:
     _option_string_actions: dict[str, Any]
 
     def parse(self, words: list[str]) -> Namespace:
-        """The arguments in words whose free text is marked with ``LITERAL``."""
+        """Parse words into arguments. Words of free text must be prefixed with ``LITERAL``."""
         raise NotImplementedError
 
     def note(self, text: str) -> None:
-        """Tell the user that a valid line may not mean what was intended."""
+        """Warn the user that a valid command line may not mean what was intended."""
         raise NotImplementedError
 
     def describe(self, description: str, examples: str) -> None:
         self.description, self.epilog = description, f"examples:\n{examples}"
 
     def add(self, name: str, help: str, complete: str = "", **settings: Any) -> None:
-        """Declare an argument. :param complete: what shells offer for it: ``file``, ``directory`` or ``handle``."""
+        """Declare an argument.
+
+        :param complete: the kind of shell completion: ``file``, ``directory`` or ``handle``.
+        """
         action = settings.pop("group", self).add_argument(name, help=help, **settings)
         if complete:
             action.complete = complete
@@ -60,12 +63,12 @@ class BaseParser:
             return None
 
     def option(self, word: str) -> str:
-        """The option of this command that a word names, or ``""``."""
+        """Return the name of the option in a word, or ``""`` if this command has no such option."""
         name = word.partition("=")[0]
         return name if name in self._option_string_actions else ""
 
     def split_options(self, words: list[str], *, until: str = "") -> tuple[list[str], list[str]]:
-        """The leading options, each as one word with its value, and the remaining words."""
+        """Split words into the leading options, each joined with its value as ``--name=value``, and the rest."""
         options, rest = [], list(words)
         while rest and rest[0] != until and self.option(rest[0]):
             word = rest.pop(0)

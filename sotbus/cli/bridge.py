@@ -1,4 +1,4 @@
-"""``sotbus bridge``: this box's node on standard input and output, for programs that reach it by starting a command."""
+"""``sotbus bridge``: a connection to this box's node over standard input and output, for use as a subprocess."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from sotbus.errors import EX_FAILED
 from sotbus.machine.box import Box
 
 LOOK_S = 1.0
-"""How long ``--print`` may take to find out where the node listens, in seconds."""
+"""Timeout in seconds of the test connection with which ``--print`` finds the node's socket."""
 
 
 def run_bridge(given: Namespace) -> int:
-    """Copy until either side ends. *Errors*: ConfigError, FolderError; what else fails is one line, and exit 1."""
+    """Copy data both ways until either side closes. Failing to connect exits 1. *Errors*: ConfigError, FolderError."""
     here = this_box()
     if given.host is not None and given.host.lower() != here.declared_host.lower():
         return _failed(f"this box is {here.declared_host}, not {given.host}")
@@ -46,14 +46,14 @@ def run_bridge(given: Namespace) -> int:
 
 
 def own_node(box: Box) -> NodeClient:
-    """Asks this box's node. *Errors*: ConfigError, FolderError."""
+    """Return a client for this box's node. *Errors*: ConfigError, FolderError."""
     config = configuration.load(configuration.find(os.environ, box.declared_host))
     home = Folder.of(os.environ, config.comm_home).root
     return NodeClient(os.environ, box.declared_host, socket=config.node_socket, comm_home=home)
 
 
 def _path(daemon: NodeClient) -> str:
-    """Where it listens, or would where it does not."""
+    """Return the path of the socket that the node listens on, or the default path if it is not running."""
     try:
         connection = daemon.connect(LOOK_S)
     except NoDaemonError:

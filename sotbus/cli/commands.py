@@ -32,7 +32,7 @@ EVERYDAY, MESSAGES, SESSIONS = "everyday commands", "messages", "sessions and ad
 ADMINISTRATION, FOR_PROGRAMS = "administration", "called by other programs"
 
 COMMANDS: dict[str, Namespace] = {}
-"""What :func:`command` has registered, in the order of ``sotbus --help``."""
+"""The commands that :func:`command` has registered, in the order of ``sotbus --help``."""
 
 COMM_COMMANDS = ("join", "leave", "send", "poll", "unread", "list", "whoami", "init", "status", "log", "watch", "prune")
 
@@ -47,7 +47,7 @@ def command(group: str, module: str, summary: str) -> Callable[[Declare], None]:
 
 
 def parse(words: list[str]) -> Namespace:
-    """The arguments of a command line. *Errors*: UsageError; SystemExit after the help or the version."""
+    """Parse a command line. *Errors*: UsageError; SystemExit after printing the help or the version."""
     try:
         return _root().parse_args(words)
     except InvalidArguments as error:
@@ -57,7 +57,7 @@ def parse(words: list[str]) -> Namespace:
 
 
 def whole_tree(*, brief: bool = False) -> tuple[Parser, dict[str, Parser]]:
-    """The root with every branch built, and the parser of each command.
+    """Build the complete command tree, and return the root parser and the parser of each command.
 
     :param brief: replace each description with its one-line summary, for completion menus.
     """
@@ -74,12 +74,15 @@ def _root() -> Parser:
 
     parser = Parser(prog="sotbus")
     parser.set_defaults(config=None, script=False)
-    _menu(parser, {name: one.group for name, one in COMMANDS.items()})
+    _menu(parser, {name: entry.group for name, entry in COMMANDS.items()})
     return parser
 
 
 def _menu(parser: Parser, groups: dict[str, str], notes: str = "") -> None:
-    """Declare a parser that selects a command. :param groups: the heading for each command."""
+    """Declare a parser that selects a command.
+
+    :param groups: the heading under which the help lists each command.
+    """
     listing = dict.fromkeys(groups.values(), "")
     for name, group in groups.items():
         listing[group] += f"\n  {name:<11} {COMMANDS[name].summary}"
@@ -122,7 +125,10 @@ def _add_branches(parent: Parser, names: Iterable[str]) -> dict[str, Parser]:
 
 
 def declare_branch(parser: Parser, name: str, *, script: bool) -> None:
-    """Make a new parser that of a command. :param script: whether it is called as ``sotbus comm NAME``."""
+    """Declare a command's arguments on a new parser.
+
+    :param script: whether the command is called as ``sotbus comm NAME``.
+    """
     parser.set_defaults(subcommand=name, module=COMMANDS[name].module)
     COMMANDS[name].declare(parser)
     if script:
@@ -146,7 +152,7 @@ def _unknown(name: str, program: str, names: list[str]) -> UsageError:
 
 
 def _checked(read: Callable[[str], object]) -> Callable[[str], object]:
-    """An argument type that shows the error message of ``read``."""
+    """Return an argument type that calls ``read`` and shows the message of its error."""
 
     def convert(text: str) -> object:
         try:
@@ -238,7 +244,7 @@ def _add_message(parser: Parser, target: str, about: str, complete: str = "") ->
 
 
 def _read_message(parser: Parser, words: list[str]) -> Namespace:
-    """``[OPTION ...] TARGET TEXT ...``, for ``ask`` and ``reply``."""
+    """Parse ``[OPTION ...] TARGET TEXT ...``, for ``ask`` and ``reply``."""
     options, rest = parser.split_options(parser.config_first(words))
     _check_target_first(parser, rest)
     if not rest or rest[0].startswith("-"):
@@ -248,7 +254,9 @@ def _read_message(parser: Parser, words: list[str]) -> Namespace:
 
 
 def _read_send(parser: Parser, words: list[str], *, script: bool = False) -> Namespace:
-    """The same, where the target may also be ``--broadcast``, or several recipients before ``--``.
+    """Parse the words of ``send``: options, a target and a text.
+
+    The target may also be ``--broadcast``, or several recipients before ``--``.
 
     :param script: the words come from :func:`_from_comm_send`, so the user did not type their ``--``.
     """
@@ -290,7 +298,7 @@ def _check_target_first(parser: Parser, words: list[str]) -> None:
 
 
 def _with_text(parser: Parser, options: list[str], to: list[str], text: list[str], *, strict: bool) -> Namespace:
-    """The arguments, with ``text`` as one string, or None for standard input.
+    """Parse a message's arguments. In the result, ``text`` is one string, or None for standard input.
 
     :param strict: refuse a text that begins with an option's name. sot-comm sends such a text.
     """
@@ -325,10 +333,10 @@ def _no_target(parser: Parser, words: list[str]) -> UsageError:
 
 
 def _read_note(parser: Parser, words: list[str]) -> Namespace:
-    """``WORD [TEXT ...]``, for ``status`` and ``ack``, where valid options may precede or follow any text."""
+    """Parse ``WORD [TEXT ...]``, for ``status`` and ``ack``. Valid options may precede or follow the text."""
     before, rest = parser.split_options(parser.config_first(words))
     between, text = parser.split_options(rest[1:])
-    mentions_help = any(map(is_help, text[: [*text, "--"].index("--")]))  # which is text, as for a message
+    mentions_help = any(map(is_help, text[: [*text, "--"].index("--")]))  # --help counts as text here, as in a message
     if not mentions_help and (given := parser.try_parse(words)):
         return given
     parser.parse([*before, *rest[:1], *between])  # reports an error that is not about the text
@@ -362,7 +370,7 @@ def _from_comm_send(words: list[str]) -> list[str]:
 
 
 def _read_comm_join(parser: Parser, words: list[str]) -> Namespace:
-    """As in sot-comm, the first word that is not an option is the default for ``--name``. Later ones are ignored."""
+    """Parse ``comm join`` as sot-comm does: the first non-option is the default for ``--name``; others are ignored."""
     options: list[str] = []
     names: list[str] = []
     rest = parser.config_first(words)
@@ -942,7 +950,7 @@ def _hooks(parser: Parser) -> None:
 
 
 def _peer_value(name: str) -> Callable[[str], object]:
-    """The argument type for a key of a peer's entry. Lists have commas; ``""`` stands for no value."""
+    """Return the argument type for a key of a peer's entry. Lists are comma-separated; ``""`` means no value."""
     from sotbus.config.peers import KEYS
 
     def read(text: str) -> object:
@@ -1164,7 +1172,7 @@ def _hook(parser: Parser) -> None:
         "SOT_COMM_HOOKS=off disables all hooks; SOT_COMM_HOOKS=quiet disables only the greeting at session start.\n"
         "exit status: 0, except for a wake; errors go to standard error and to state/hooks.log in the comm folder",
     )
-    parser.usage_status = 0  # Claude Code takes a hook's exit status 2 for a refusal
+    parser.usage_status = 0  # Claude Code treats a hook's exit status 2 as a refusal
     parser.add("event", f"one of {', '.join(BOUNDS_S)}, wait", metavar="EVENT")
     parser.add("--harness", "the calling agent, such as claude", metavar="NAME", required=True)
 

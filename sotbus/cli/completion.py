@@ -1,7 +1,7 @@
 """``sotbus completion``: a shell's completion script, which shtab generates from the command tree.
 
-Handles come from a file that others write, so ``completion handles`` prints only valid ones, which have no character
-that a shell would evaluate.
+Other programs can write to the registry, so ``completion handles`` prints only valid handles, which contain no
+character that a shell would evaluate.
 """
 
 from __future__ import annotations
@@ -49,7 +49,10 @@ def run_completion(given: Namespace) -> int:
 
 
 def _cached_script(shell: str) -> str:
-    """Every new shell asks for the script, and generating it takes three times as long as the rest of this command."""
+    """Return the completion script, from the cache if possible.
+
+    Every new shell asks for it, and generating it takes three times as long as the rest of this command.
+    """
     cache = DocumentCache(cache_folder(os.environ), f"completion.{shell}")
     installation = repr([__version__, *map(os.path.getctime, (__file__, commands.__file__))]).encode()
     if lines := (cache.read(installation) or {}).get("lines"):

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from sotbus.plugin.manager import Plugins
 
 HIDDEN = "(not shown)"
-"""Printed instead of the value of a key that has a secret's name."""
+"""The placeholder for the value of a key whose name suggests a secret."""
 
 _PASSWORD = re.compile(r"(://[^/@:\s]*):[^/@\s]*@")
 """The password of a URL (RFC 3986, 3.2.1)."""
@@ -45,18 +45,18 @@ VARIABLES = {
     "session.expertise": "SOT_COMM_EXPERTISE",
     "hub.endpoint": ENDPOINT,
 }
-"""Settings that only the environment has: a session's own, and the hub's address."""
+"""The environment variable of each setting that has no config key."""
 
 FILE, ENVIRONMENT, MACHINE, DEFAULT = "file", "environment", "machine", "default"
 
 
 @dataclass
-class Row:
+class SettingRow:
     """One setting as ``config show`` prints it.
 
     :param source: ``file``, ``environment``, ``machine`` (the system itself) or ``default``.
-    :param where: the file, the variable's name, what was read of the machine, or ``""``.
-    :param note: anything else, such as a source that was overridden; or ``""``.
+    :param where: the file's path, the variable's name, the system's source (such as /etc/machine-id), or ``""``.
+    :param note: an extra remark, such as which source was overridden, or ``""``.
     """
 
     setting: str
@@ -67,7 +67,7 @@ class Row:
     note: str = ""
 
     def as_json(self) -> dict[str, object]:
-        """The row as one object; file and line, or variable, are null where they do not apply."""
+        """Return the row for ``--json``. Fields that do not apply to its source are null."""
         return {
             "setting": self.setting,
             "value": self.value,
@@ -79,7 +79,7 @@ class Row:
         }
 
     def origin(self) -> str:
-        """The value's source in words."""
+        """Describe where the value comes from."""
         if self.source == FILE:
             return self.where if self.line is None else f"{self.where}:{self.line}"
         if self.source == ENVIRONMENT:
@@ -120,7 +120,7 @@ def _check(given: Namespace, here: Box) -> int:
 
 
 def _server(given: Namespace, here: Box) -> int:
-    """Print the servers' config for this node and the peers in some files. *Errors*: SotbusError."""
+    """Print the broker config for this node and the peers in the given peers files. *Errors*: SotbusError."""
     from sotbus.node.setup import read
 
     setup = read(os.environ, given.config, [])
@@ -140,7 +140,7 @@ def _server(given: Namespace, here: Box) -> int:
 
 
 def _problems(file: str) -> list[Problem]:
-    """Everything that is wrong with a file, its plugins and their tables. *Errors*: ConfigError if it is unreadable."""
+    """Return all problems of a config file and its plugins. *Errors*: ConfigError if it is unreadable."""
     from sotbus.plugin.manager import Plugins
 
     config, problems = configuration.read(file)
@@ -162,12 +162,14 @@ def _problems(file: str) -> list[Problem]:
 
 
 def _missing_extras(file: str, config: Config, plugins: Plugins) -> Iterator[Problem]:
-    """A problem for each extra that the config needs and that is not installed.
+    """Yield a problem for each optional dependency (extra) that the config needs but that is not installed.
 
-    A bundled plugin needs the extra of its own name, if there is one.
+    A bundled plugin needs the extra with the plugin's name, if there is one.
     """
     needs: list[tuple[str, str, tuple[str, ...]]] = [
-        (one.name, f"the plugin {one.name!r}", ("plugins",)) for one in plugins.loaded if one.distribution == "sotbus"
+        (item.name, f"the plugin {item.name!r}", ("plugins",))
+        for item in plugins.loaded
+        if item.distribution == "sotbus"
     ]
     if config.http_socket or config.http_listen:
         key = "socket" if config.http_socket else "listen"
@@ -180,7 +182,7 @@ def _missing_extras(file: str, config: Config, plugins: Plugins) -> Iterator[Pro
 
 
 def _show(given: Namespace, here: Box) -> int:
-    """Every setting. *Errors*: ConfigError for a file that cannot be used."""
+    """Print every setting with its value and source. *Errors*: ConfigError for an invalid file."""
     first = configuration.found(os.environ, here.declared_host, given.config)
     config = configuration.load(first[1] if first else None)
     rows = [*_file_rows(config, here), *_environment_rows(here)]
@@ -195,35 +197,37 @@ def _show(given: Namespace, here: Box) -> int:
     return 0
 
 
-def _file_rows(config: Config, here: Box) -> Iterator[Row]:
-    """The declared keys with their values, in the file's order; then the plugins' tables."""
+def _file_rows(config: Config, here: Box) -> Iterator[SettingRow]:
+    """Yield a row for each config key, then for each key in the plugins' tables."""
     for key in configuration.KEYS:
         path: tuple[str, ...] = (key.table, key.name) if key.table else (key.name,)
-        row = Row(key.path, getattr(config, key.attribute), DEFAULT)
+        row = SettingRow(key.path, getattr(config, key.attribute), DEFAULT)
         if key.attribute in config.given:
             path = path if path in config.lines else FORMER_NAMES.get(key.path, path)
             row.source, row.where, row.line = FILE, config.path or "", line_of(path, config.lines)
-        yield _in_use(row, config, here)
+        yield _with_effective_value(row, config, here)
     for plugin, table in config.plugin_tables.items():
         yield from _plugin_rows(config, (PLUGIN, plugin), table)
 
 
-def _over(row: Row, value: object, variable: str) -> Row:
-    """The row with an environment variable's value, which goes before the file's."""
+def _overridden(row: SettingRow, value: object, variable: str) -> SettingRow:
+    """Return the row with its value overridden by an environment variable."""
     note = f"overrides {row.origin()}" if row.source == FILE else ""
-    return Row(row.setting, value, ENVIRONMENT, variable, note=note)
+    return SettingRow(row.setting, value, ENVIRONMENT, variable, note=note)
 
 
-def _in_use(row: Row, config: Config, here: Box) -> Row:
-    """The row with the value in use, which for some settings depends on more than the file."""
+def _with_effective_value(row: SettingRow, config: Config, here: Box) -> SettingRow:
+    """Return the row with its effective value, which may also depend on the environment or the machine."""
     match row.setting:
-        case "topology.hub" if config.hub is not None:  # the note shows a misspelt name
+        case "topology.hub" if config.hub is not None:  # the note reveals a misspelt host name
             row.note = "this box" if Topology(config.hub).names(here.declared_host) else "another box"
         case "topology.folder":
             row.value = OWN if config.own_folder else None
         case "box.machine_id" if here.machine_id is not None:
             note = f"{row.origin()} is used only if the machine has no ID" if row.source == FILE else ""
-            return Row(row.setting, here.machine_id, MACHINE, "host UUID" if IS_MACOS else "/etc/machine-id", note=note)
+            return SettingRow(
+                row.setting, here.machine_id, MACHINE, "host UUID" if IS_MACOS else "/etc/machine-id", note=note
+            )
         case "box.machine_id" if config.machine_id is None:
             row.note = "this machine has no ID, so it cannot file mail; run 'sotbus init'"
         case "comm.home":
@@ -232,16 +236,16 @@ def _in_use(row: Row, config: Config, here: Box) -> Row:
             except FolderError as error:
                 row.value, row.note = None, str(error).removeprefix("FAILED: ")
             if os.environ.get("SOT_COMM_HOME"):
-                return _over(row, row.value, "SOT_COMM_HOME")
+                return _overridden(row, row.value, "SOT_COMM_HOME")
         case "comm.lock_wait_s" | "comm.inbox_lock_wait_s" | "comm.inbox_read_wait_s":
             variable = bounds.WAIT_VARIABLES[row.setting.removeprefix("comm.")]
             text = os.environ.get(variable, "")
             wait = bounds.seconds(text)
             if wait is not None:
-                return _over(row, wait, variable)
+                return _overridden(row, wait, variable)
             if text:
                 row.note = f"{variable} is {quoted(text)}, which is not a number of seconds, so it is ignored"
-        case "node.state":  # the folder that a node would use, also where that is the default
+        case "node.state":  # the folder that a node would use, even if it is the default
             from sotbus.node.store.database import state_folder
 
             try:
@@ -253,7 +257,7 @@ def _in_use(row: Row, config: Config, here: Box) -> Row:
             from sotbus.client.node import SOCKET, NodeClient
 
             if os.environ.get(SOCKET):
-                row = _over(row, None, SOCKET)
+                row = _overridden(row, None, SOCKET)
             try:
                 row.value = NodeClient(os.environ, here.declared_host, socket=config.node_socket).path
             except NoDaemonError as error:
@@ -263,24 +267,26 @@ def _in_use(row: Row, config: Config, here: Box) -> Row:
     return row
 
 
-def _plugin_rows(config: Config, path: tuple[str, ...], table: Mapping[str, Any]) -> Iterator[Row]:
-    """The keys of a plugin's table and of the tables in it, without secrets."""
+def _plugin_rows(config: Config, path: tuple[str, ...], table: Mapping[str, Any]) -> Iterator[SettingRow]:
+    """Yield a row for each key of a plugin's table and its nested tables, with secrets hidden."""
     for key, value in table.items():
         inner = (*path, key)
         if isinstance(value, dict) and value and not is_secret(key):
             yield from _plugin_rows(config, inner, value)
         else:
-            yield Row(".".join(inner), _plain(key, value), FILE, config.path or "", line=line_of(inner, config.lines))
+            yield SettingRow(
+                ".".join(inner), _redacted(key, value), FILE, config.path or "", line=line_of(inner, config.lines)
+            )
 
 
-def _plain(key: str, value: Any) -> object:
-    """A raw TOML value without secrets, as a value that JSON has: dates and times as text."""
+def _redacted(key: str, value: Any) -> object:
+    """Convert a TOML value for JSON: hide secrets, and turn dates and times into strings."""
     if is_secret(key):
         return HIDDEN
     if isinstance(value, dict):
-        return {name: _plain(name, one) for name, one in value.items()}
+        return {name: _redacted(name, item) for name, item in value.items()}
     if isinstance(value, list):
-        return [_plain("", one) for one in value]
+        return [_redacted("", item) for item in value]
     if isinstance(value, str):
         return _PASSWORD.sub(r"\1:***@", value)
     if isinstance(value, bool) or (isinstance(value, (int, float)) and abs(value) < 2**63):
@@ -288,20 +294,24 @@ def _plain(key: str, value: Any) -> object:
     return shown(value)
 
 
-def _environment_rows(here: Box) -> Iterator[Row]:
-    """The settings that only the environment or the machine has."""
+def _environment_rows(here: Box) -> Iterator[SettingRow]:
+    """Yield the settings that come only from the environment or the machine."""
     if os.environ.get("SOT_SELF_HOST"):
-        yield Row("box.host", here.declared_host, ENVIRONMENT, "SOT_SELF_HOST")
+        yield SettingRow("box.host", here.declared_host, ENVIRONMENT, "SOT_SELF_HOST")
     else:
-        yield Row("box.host", here.declared_host, MACHINE, "the host name")
+        yield SettingRow("box.host", here.declared_host, MACHINE, "the host name")
     named = (name for kind in harnesses.known() for name in kind.variables if os.environ.get(name))
     for setting, variable in {**VARIABLES, "session.id": next(named, "")}.items():
         text = os.environ.get(variable)
-        yield Row(setting, _plain("", text), ENVIRONMENT, variable) if text else Row(setting, None, DEFAULT)
+        yield (
+            SettingRow(setting, _redacted("", text), ENVIRONMENT, variable)
+            if text
+            else SettingRow(setting, None, DEFAULT)
+        )
 
 
 def _as_text(value: object) -> str:
-    """A value in the table."""
+    """Format a value for the table."""
     if value is None:
         return "-"
     if isinstance(value, str):
@@ -312,7 +322,7 @@ def _as_text(value: object) -> str:
 
 
 def _path(given: Namespace, here: Box) -> int:
-    """Print the file that is read; with ``--all`` every candidate. *Errors*: ConfigError."""
+    """Print the path of the config file in use, or every candidate with ``--all``. *Errors*: ConfigError."""
     environ = os.environ
     first = configuration.found(environ, here.declared_host, given.config)
     missing = first is not None and not configuration.is_there(first[1])
@@ -336,7 +346,11 @@ def _path(given: Namespace, here: Box) -> int:
 
 
 def _state(file: str | None, is_first: bool, missing: bool) -> str:
-    """``read``; ``missing``: named, so that commands fail; ``there``: after the one that is read; ``absent``; ``-``."""
+    """Return a candidate file's state for ``config path``.
+
+    The selected file is ``read`` or ``missing`` (commands then fail). Any other is ``there``, ``absent`` or
+    ``unknown``. A source that names no file gives ``-``.
+    """
     if file is None:
         return "-"
     if is_first:

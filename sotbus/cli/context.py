@@ -1,4 +1,4 @@
-"""What every command works with: its machine, its client, and whether it was called as ``sotbus comm``."""
+"""The context of the running command: its machine, its client, and whether it was called as ``sotbus comm``."""
 
 from __future__ import annotations
 
@@ -32,17 +32,17 @@ def _not_joined(client: Client) -> NotJoined:
 
 
 def sending_child(client: Client, named: str | None) -> str | None:
-    """The subagent that a command sends as. For a conversation that shares its process, the node finds it."""
+    """Return the subagent to send as, or None. If conversations share a process, the node detects the subagent."""
     return named or (None if client.session.conversation else client.session.subagent or None)
 
 
 def open_client(*, new_config: bool = False, environ: Mapping[str, str] = os.environ) -> Client:
-    """The client that a command works with: config, machine, folder and bounds, as the environment says.
+    """Build a command's client from the config and the environment, and check the comm folder's owner.
 
-    The file is the one that ``--config`` names, else found (:func:`sotbus.config.loader.found`).
+    The config file comes from ``--config``, or else from the usual search (:func:`sotbus.config.loader.found`).
 
-    :param environ: this process's, or what it is for a call that a server gets.
-    :param new_config: whether a file that is named may be missing, because it is to be written.
+    :param environ: the caller's environment; a server passes the one for the request that it is handling.
+    :param new_config: allow the named config file to be missing, because the command will create it.
 
     *Errors*: ConfigError, FolderError, PluginError.
     """

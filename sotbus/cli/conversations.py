@@ -1,4 +1,4 @@
-"""The commands for what follows a message: replies, acknowledgements, receipts and threads (docs/conversations.md)."""
+"""The commands for replies, acknowledgements, receipts and threads (docs/conversations.md)."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def run_ask(given: Namespace) -> int:
         sent = send_request(client, given, given.targets[0], read_text(client, given))
     except (SotbusError, OSError) as error:
         return Results(given).fail(error)
-    watchdog.stop()  # it would take the wait for a hung file system
+    watchdog.stop()  # it would mistake the wait for a hung file system
     line = waiting.reply_to(node_of(client), sent.id, given.wait or float("inf"))
     if line is None:
         late = Refused(f"no reply yet; run 'sotbus message {sent.id}' to check its status", "timeout")
@@ -77,7 +77,7 @@ def run_thread(given: Namespace) -> int:
 
 
 def _print(lines: list[str], given: Namespace, client: Client, *, bounded: bool = False) -> None:
-    """Messages as a poll shows them. One that was pruned is only said to have been there.
+    """Print messages in the format of ``poll``, with a placeholder for each pruned message.
 
     :param bounded: print only the first part of a long text, as an agent's poll does.
     """

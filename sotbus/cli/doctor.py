@@ -1,4 +1,4 @@
-"""``sotbus doctor``: one screen that says whether this box can do its job, and for each fault the remedy."""
+"""``sotbus doctor``: a report on whether sotbus works on this box, with a remedy for each fault."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from sotbus.machine.box import Box
 from sotbus.plugin.lock_managers import resolve
 
 LEAST_ROOM = 20
-"""Columns that a terminal needs beside the names, for the texts to be broken into them."""
+"""Minimum number of terminal columns beside the check names. With fewer, texts are not wrapped."""
 
 WARNING = "warning"
 """Shown in place of ``ok`` for a check that has a remedy."""
@@ -37,20 +37,20 @@ def run_doctor(given: Namespace) -> int:
     if given.wait is not None and not given.peer:
         raise UsageError("sotbus doctor: --wait requires --peer")
     place = place_here()
-    watchdog.stop()  # each check and each proof has a bound of its own, and waits for the other box are long
+    watchdog.stop()  # checks and probes have their own time limits, and waiting for the other box takes long
     checks = list(checkup.run(place))
     verdict = ""
     with signals.raised():
         if given.probe or given.peer:
             checks.append(round_trip.run(place))
-            checks += _made(probe.run(place))
+            checks += _run_probes(probe.run(place))
         if given.peer:
             wait_s = peer.WAIT_S if given.wait is None else given.wait
             _report(
                 f"waiting up to {wait_s:g}s for the other box; run 'sotbus doctor --probe --peer' there now, on "
                 "the same comm folder"
             )
-            proved = _made(peer.run(place, checks, wait_s))
+            proved = _run_probes(peer.run(place, checks, wait_s))
             verdict = peer.verdict(proved)
             checks += proved
     if given.json:
@@ -65,8 +65,8 @@ def run_doctor(given: Namespace) -> int:
     return EX_FAILED if any(check.status == FAULT for check in checks) else 0
 
 
-def _made(proofs: Generator[Check]) -> list[Check]:
-    """Every check of the proofs, with a line of progress on a terminal."""
+def _run_probes(proofs: Generator[Check]) -> list[Check]:
+    """Run the probes and return their results, showing progress on a terminal."""
     made = []
     try:
         with closing(proofs):
@@ -87,7 +87,7 @@ def _report(text: str) -> None:
 
 
 def _progress(text: str) -> None:
-    """Write over the last line of standard error, where that is a terminal."""
+    """Overwrite the progress line on standard error, if that is a terminal."""
     if sys.stderr is not None and sys.stderr.isatty():
         with suppress(OSError, ValueError):
             sys.stderr.write(f"\r\x1b[K{text}")
@@ -95,9 +95,9 @@ def _progress(text: str) -> None:
 
 
 def place_here(box: Box | None = None) -> Place:
-    """What the checks read, by the environment and the config. Never raises: a check reports what is wrong with them.
+    """Build the checks' input from the environment and the config. Never raises: the checks report any problem.
 
-    :param box: this machine, where it is not to be read.
+    :param box: this machine; detected by default.
     """
     environ = os.environ
     here = box or this_box()
@@ -110,10 +110,10 @@ def place_here(box: Box | None = None) -> Place:
     if here.machine_id is None:
         here.machine_id = config.machine_id
     try:
-        # Lock managers are asked again and again; the check of the plugins says once what one of them raised.
+        # Ignore errors here: lock managers are called repeatedly, and the plugins check reports an error once.
         here.lock_managers = resolve(config.plugins, lambda _error: None)
     except (SotbusError, ImportError):
-        here.lock_managers = ()  # the default rules then; the check of the plugins says what is wrong
+        here.lock_managers = ()  # use the default rules; the plugins check reports the error
     folder, why = None, ""
     if problem is not None and not environ.get("SOT_COMM_HOME"):
         why = "cannot locate the comm folder, because the config is invalid (see config)"
@@ -135,16 +135,16 @@ def place_here(box: Box | None = None) -> Place:
 
 
 def _print(place: Place, checks: Sequence[Check]) -> None:
-    """What is sound, then what is at fault with its remedy, then one line that sums it up."""
+    """Print the checks that passed, then warnings and faults with their remedies, then a summary line."""
     where = place.named_folder.root if place.named_folder is not None else "no comm folder"
     output.out(output.colour(output.shown(f"{where} on {place.box.declared_host}"), output.BOLD))
     width = max(len(check.name) for check in checks)
     indent = len(SKIPPED) + width + 6
     for check in sorted(checks, key=lambda check: (check.status == FAULT, _level(check) == WARNING)):
         status = output.colour(_level(check).ljust(len(SKIPPED)), COLOURS[_level(check)])
-        output.out(f"  {status}  {check.name:<{width}}  {_beside(output.shown(check.text), indent)}")
+        output.out(f"  {status}  {check.name:<{width}}  {_wrap_indented(output.shown(check.text), indent)}")
         if check.remedy:
-            output.out(f"{'':<{indent}}-> {_beside(output.shown(check.remedy), indent + 3)}")
+            output.out(f"{'':<{indent}}-> {_wrap_indented(output.shown(check.remedy), indent + 3)}")
     faults, skipped = (sum(check.status == status for check in checks) for status in (FAULT, SKIPPED))
     summary = counted(faults, "fault") if faults else "no faults"
     summary = output.colour(summary, output.RED if faults else output.GREEN)
@@ -157,7 +157,7 @@ def _level(check: Check) -> str:
     return WARNING if check.status == OK and check.remedy else check.status
 
 
-def _beside(text: str, indent: int) -> str:
-    """The text, broken into lines that fit the terminal to the right of ``indent`` columns."""
+def _wrap_indented(text: str, indent: int) -> str:
+    """Wrap text to fit the terminal to the right of column ``indent``."""
     room = output.width_of(1) - indent
     return layout.wrapped(text, room).replace("\n", "\n" + " " * indent) if room >= LEAST_ROOM else text

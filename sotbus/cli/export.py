@@ -1,4 +1,4 @@
-"""``sotbus export``: messages as a file, for people or for programs."""
+"""``sotbus export``: saving messages to a file, as Markdown or JSON lines."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ BACKSLASHED = re.compile(r"[\\`*\[\]{}#]|(?<![^\W_])_|_(?![^\W_])|^[-+]")
 """Markup that every dialect lets a backslash escape. An underscore inside a word is not markup."""
 
 AS_ENTITY = re.compile(r"[|~$^]|^[=:\s]")
-"""Tables, strikethrough, math, underlined headings and indented code: some dialects would show a backslash here."""
+"""Markup that is escaped as an HTML entity, because some dialects would show a backslash.
+
+It covers tables, strikethrough, math, underlined headings and indented code.
+"""
 
 LIST_NUMBER = re.compile(r"^\d+(?=[.)](\s|$))")
 
@@ -35,15 +38,15 @@ def run_export(given: Namespace) -> int:
         if given.thread is not None:
             lines: Iterable[bytes] = [line.encode() for line in node_of(client).thread(given.thread) if line]
         else:
-            lines = _own(client, opened)
+            lines = _own_messages(client, opened)
         parts = map(as_markdown, lines) if given.format == "md" else (line + b"\n" for line in lines)
         count = _write(given.file, parts)
     output.out(f"{count} message{'' if count == 1 else 's'} -> {output.shown(given.file)}")
     return 0
 
 
-def _own(client: Client, opened: ExitStack) -> Iterator[bytes]:
-    """Every message of this session, oldest first, as it is stored. *Errors*: InboxBusy, SotbusError."""
+def _own_messages(client: Client, opened: ExitStack) -> Iterator[bytes]:
+    """Return the stored lines of all this session's messages, oldest first. *Errors*: InboxBusy, SotbusError."""
     histories = own_mailboxes(client).histories(opened, output.err)
     several = [
         (line for line in history.forwards(0, history.end) if message.parse(line) is not None) for history in histories
@@ -52,7 +55,7 @@ def _own(client: Client, opened: ExitStack) -> Iterator[bytes]:
 
 
 def _write(path: str, parts: Iterable[bytes]) -> int:
-    """Write a new file; how many parts it has. *Durability*: synced. *Errors*: SotbusError; no file is there then."""
+    """Create and sync a file, and return the number of parts. *Errors*: SotbusError; a partial file is removed."""
     try:
         fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     except FileExistsError:
@@ -77,12 +80,12 @@ def _write(path: str, parts: Iterable[bytes]) -> int:
 
 
 def as_markdown(line: bytes) -> bytes:
-    """A stored message with its sender as a heading. The text is quoted, so it cannot look like another message."""
-    one = message_of(line, "")
-    assert one is not None
-    sender = message.attested_sender(one.raw) or f"{one.sender}:{one.repo}"
-    when = ", id ".join([one.ts, *filter(messages.is_token, messages.ids_of(dict(one.raw)))])
-    lines = message.shown(one.text, newlines=True).split("\n")
+    """Render a stored message as Markdown. The text is quoted, so that it cannot look like another message."""
+    parsed = message_of(line, "")
+    assert parsed is not None
+    sender = message.attested_sender(parsed.raw) or f"{parsed.sender}:{parsed.repo}"
+    when = ", id ".join([parsed.ts, *filter(messages.is_token, messages.ids_of(dict(parsed.raw)))])
+    lines = message.shown(parsed.text, newlines=True).split("\n")
     text = "\n".join(f"> {_escaped(part)}".rstrip() for part in lines)
     return f"### {_escaped(message.shown(sender))}\n\n{_escaped(message.shown(when))}\n\n{text}\n\n".encode()
 

@@ -1,4 +1,4 @@
-"""``sotbus hooks``: let the sessions of a coding agent take part by themselves."""
+"""``sotbus hooks``: installing, removing and inspecting the hooks that connect a coding agent to sotbus."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from sotbus.text import quoted
 
 def run_hooks(given: Namespace) -> int:
     known = known_installers()
-    watchdog.pause()  # the program takes its own time, and so does the person
+    watchdog.pause()  # the agent's program and the user may take long
     if given.harness is None:
         if given.action == "status":
             return _status(known.values())
@@ -38,7 +38,7 @@ def run_hooks(given: Namespace) -> int:
 
 
 def known_installers() -> dict[str, Installer]:
-    """Those of the bundled and the configured harnesses. A broken config must not prevent a removal."""
+    """Return the installers of bundled and configured harnesses. A broken config only warns, so removal works."""
     try:
         open_client()
     except SotbusError as error:
@@ -47,7 +47,7 @@ def known_installers() -> dict[str, Installer]:
 
 
 def chosen(known: Mapping[str, Installer], name: str) -> Installer:
-    """*Errors*: UsageError."""
+    """Return the installer for an agent's name. *Errors*: UsageError if it is unknown."""
     if name not in known:
         hint = f"choose from {', '.join(known)}, or add its plugin to 'plugins' in the config"
         raise UsageError(f"unknown agent {quoted(name)}", hint=hint)
@@ -55,7 +55,7 @@ def chosen(known: Mapping[str, Installer], name: str) -> Installer:
 
 
 def _install(installer: Installer, *, sure: bool) -> int:
-    """*Errors*: SotbusError."""
+    """Show the changes, ask unless ``sure``, and install the hooks in every profile. *Errors*: SotbusError."""
     title = installer.title
     if not installer.is_there():
         raise SotbusError(
@@ -90,7 +90,7 @@ def _install(installer: Installer, *, sure: bool) -> int:
 
 
 def _remove(installer: Installer) -> int:
-    """*Errors*: SotbusError."""
+    """Remove the hooks from every profile of an agent. *Errors*: SotbusError."""
     plan = SetupPlan()
     agent_steps.disconnect(plan, _record(), installer)
     if not plan.steps and not installer.remove():  # a plugin may keep no folder
@@ -103,16 +103,16 @@ def _remove(installer: Installer) -> int:
 
 
 def _record() -> SetupRecord:
-    """*Errors*: ConfigError."""
+    """Load this box's setup record. *Errors*: ConfigError."""
     return SetupRecord.load(loader.setup_record(os.environ, this_box().declared_host))
 
 
-def _status(several: Iterable[Installer]) -> int:
-    """For each agent: its version, whether the hooks are installed and allowed, and the last event."""
+def _status(agents: Iterable[Installer]) -> int:
+    """Print each agent's version, whether its hooks are installed and allowed, and its last hook event."""
     folder = open_client().folder
     watchdog.pause()
     record = _record()
-    for agent in several:
+    for agent in agents:
         profiles = agent_steps.profiles(agent, record)
         for installer in profiles:
             output.out(

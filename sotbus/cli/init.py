@@ -1,4 +1,4 @@
-"""``sotbus init``: make this box ready once, and print everything that was done."""
+"""``sotbus init``: creation of the config file, the comm folder and the wrapper scripts."""
 
 from __future__ import annotations
 
@@ -36,13 +36,13 @@ WRAPPED = ("join", "leave", "send", "poll", "unread", "list")
 
 MARK = "# Written by sotbus init."
 STAMP = "sotbus "
-"""The beginning of our wrappers' second line, and of our VERSION."""
+"""The prefix of a ``VERSION`` file that sotbus wrote."""
 
 SOTD_PATHS = (".local/share/sot/bin/sotd", ".cargo/bin/sotd", ".local/bin/sotd")
-"""Where clients of sot-comm 0.6 expect ``sotd`` in the home folder, after ``$SOTD_BIN`` and ``$PATH``."""
+"""Paths in the home folder at which sot-comm 0.6 clients look for ``sotd``, after ``$SOTD_BIN`` and ``$PATH``."""
 
 SHIM_PATH = SOTD_PATHS[-1]
-"""Those clients reach a daemon only by starting ``sotd``, so a script of that name runs ``sotbus bridge``."""
+"""Path of the script that runs ``sotbus bridge`` for sot-comm 0.6 clients, which reach a daemon only via ``sotd``."""
 
 SHIM = """\
 #!/bin/sh
@@ -80,9 +80,9 @@ def run_init(given: Namespace) -> int:
 
 
 def _rename(old: str) -> None:
-    """Move this machine's files from its old host name to the present one.
+    """Move this machine's files from its old host name to the current one.
 
-    *Errors*: BadRequest where nothing shows that this machine had that name; those of the renaming.
+    *Errors*: BadRequest if there is no record of the old name; any error from moving the files.
     """
     old_config = configuration.host_file(os.environ, old)  # it may name the comm folder
     default = {"SOTBUS_CONFIG": old_config} if os.path.lexists(old_config) else {}
@@ -101,9 +101,9 @@ def _rename(old: str) -> None:
 
 
 def _write_record(client: Client) -> int:
-    """Write the lock record where this box is the folder's hub; returns the exit status.
+    """Write ``inbox-lock-manager`` if this box is the folder's hub, and return the exit status.
 
-    A guest leaves it alone, and prints what the hub has to do, if anything.
+    A guest leaves the file alone, and prints what the hub has to do, if anything.
     """
     folder, box, topology = client.folder, client.box, client.topology
     try:
@@ -132,9 +132,9 @@ def _write_record(client: Client) -> int:
 
 
 def _write_config(client: Client) -> None:
-    """Write a missing config file, with a new machine id where this machine has no id.
+    """Create the config file if it is missing, and generate a machine ID if this machine has none.
 
-    A file that other boxes with this home may read too is kept as it is: an id goes into the file of this host alone.
+    The ID is written only to a file for this host, never to one that other boxes with the same home may read.
     """
     own = configuration.host_file(os.environ, client.box.declared_host)
     path = configuration.find(os.environ, client.box.declared_host) or own
@@ -163,13 +163,13 @@ def _write_config(client: Client) -> None:
 
 
 def _may_be_shared(path: str, own: str) -> bool:
-    """Whether other boxes with this home may read a file too: any in the config folder but the file of this host."""
+    """Return whether other boxes may read this config file too: it is in the config folder but is not this host's."""
     folder, leaf = os.path.split(os.path.abspath(path))
     return leaf != os.path.basename(own) and os.path.realpath(folder) == os.path.realpath(os.path.dirname(own))
 
 
 def _write_own(client: Client, new_id: str, path: str, own: str) -> None:
-    """The file of this host, a copy of the shared one with a new machine id in it, where it will be read."""
+    """Copy the shared config to this host's file with a new machine ID, or ask the user to if that would not work."""
     text = _with_machine_id(read_whole(path).decode("utf-8-sig"), new_id)
     if text is None or os.environ.get("SOTBUS_CONFIG") or os.path.lexists(own):
         _propose(new_id, f"other boxes may also read {path}, so add this to {own} and use that file on this box")
@@ -180,7 +180,7 @@ def _write_own(client: Client, new_id: str, path: str, own: str) -> None:
 
 
 def _with_machine_id(text: str, new_id: str) -> str | None:
-    """A config file's text with a machine id added and nothing else changed; None if its layout prevents that."""
+    """Return a config's text with a machine ID added and nothing else changed, or None if its layout prevents that."""
     from sotbus.config import documents
 
     try:
@@ -190,20 +190,20 @@ def _with_machine_id(text: str, new_id: str) -> str | None:
 
 
 def _propose(new_id: str, what: str) -> None:
-    """Ask the person to put an id into a file that is not init's to change."""
+    """Ask the user to add a machine ID to a file that init must not change."""
     output.err(
         f'hint: this machine has no machine ID, so no mail can be filed here; {what}:\n[box]\nmachine_id = "{new_id}"'
     )
 
 
 def _take_id(client: Client, new_id: str, path: str) -> None:
-    """Use an id that has just been written."""
+    """Start using a newly written machine ID, and report it."""
     client.box.machine_id = new_id
     output.answer(f"machine  this machine has no /etc/machine-id; generated {new_id} and saved it in {path}")
 
 
 def _write_new(path: str, text: str) -> None:
-    """A config file that is not there yet. *Errors*: ConfigError."""
+    """Create a config file without replacing an existing one. *Errors*: ConfigError."""
     try:
         os.makedirs(os.path.dirname(os.path.abspath(path)), 0o700, exist_ok=True)
         write_file(path, text, 0o600, replace=False)
@@ -212,7 +212,7 @@ def _write_new(path: str, text: str) -> None:
 
 
 def template(name: str) -> str:
-    """A file of ``conf/``: the installed copy, else the source tree's. *Errors*: FolderError where there is neither."""
+    """Read a file of ``conf/`` from the installation, or else the source tree. *Errors*: FolderError if missing."""
     for folder in (f"{FOLDER}/conf", f"{os.path.dirname(FOLDER)}/conf"):
         try:
             with open(f"{folder}/{name}", encoding="utf-8") as file:
@@ -223,7 +223,7 @@ def template(name: str) -> str:
 
 
 def write_wrappers(client: Client) -> None:
-    """``bin/comm-*.sh`` and ``VERSION``, unless another product's are there; a guest keeps those that its hub wrote."""
+    """Write ``bin/comm-*.sh`` and ``VERSION``, unless another program owns them. A guest keeps existing files."""
     folder = client.folder
     guest = manager_record.role_of(folder, client.box, client.topology) == GUEST
     theirs = _other_product(folder.bin, folder.root + "/VERSION")
@@ -246,7 +246,7 @@ def write_wrappers(client: Client) -> None:
 
 
 def _other_product(folder: str, version: str) -> str:
-    """The first wrapper or VERSION that is not ours, or ``""``."""
+    """Return the path of the first wrapper or ``VERSION`` file that another program wrote, or ``""``."""
     stamp = first_line(version)
     if stamp is not None and not stamp.startswith(STAMP):
         return version
@@ -261,7 +261,7 @@ def _other_product(folder: str, version: str) -> str:
 
 
 def _is_ours(path: str) -> bool:
-    """Whether a file bears the mark of what :func:`write_wrappers` and :func:`write_shim` write."""
+    """Return whether a file has the marker that :func:`write_wrappers` and :func:`write_shim` write."""
     try:
         return MARK.encode() in read_start(path)[:4096]
     except OSError:
@@ -269,11 +269,11 @@ def _is_ours(path: str) -> bool:
 
 
 def write_file(path: str, text: str, mode: int, *, replace: bool = True) -> None:
-    """A small file put in place whole, by a rename, or by a link that replaces nothing.
+    """Write a small file atomically. With ``replace`` false, fail if it exists.
 
-    *Errors*: OSError; an old file is kept then.
+    *Errors*: OSError; an existing file is then unchanged.
     """
-    temp = f"{path}.tmp.{os.getpid()}.{os.urandom(4).hex()}"  # other boxes have the same pids
+    temp = f"{path}.tmp.{os.getpid()}.{os.urandom(4).hex()}"  # a pid alone is not unique across boxes
     fd = create_file(temp)
     try:
         try:
@@ -293,7 +293,7 @@ def write_file(path: str, text: str, mode: int, *, replace: bool = True) -> None
 
 
 def write_shim(environ: Mapping[str, str]) -> None:
-    """``~/.local/bin/sotd``, unless there is another product's ``sotd``, or no home folder.
+    """Write ``~/.local/bin/sotd``, unless another program's ``sotd`` exists or there is no home folder.
 
     *Errors*: :class:`FolderError`.
     """
@@ -302,7 +302,7 @@ def write_shim(environ: Mapping[str, str]) -> None:
         return
     path = f"{home}/{SHIM_PATH}"
     named = (environ.get("SOTD_BIN", ""), shutil.which("sotd") or "", *(f"{home}/{path}" for path in SOTD_PATHS))
-    theirs = next((one for one in named if one and os.path.lexists(one) and not _is_ours(one)), "")
+    theirs = next((sotd for sotd in named if sotd and os.path.lexists(sotd) and not _is_ours(sotd)), "")
     if theirs:
         also = f"; remove {path}, which sotbus installed" if _is_ours(path) else ""
         output.answer(f"sotd     skipped: {output.shown(theirs)} belongs to another program{also}")

@@ -1,4 +1,4 @@
-"""When Ctrl-C interrupts a command: not while it prints a result."""
+"""Ctrl-C handling that never interrupts a command while it prints a result."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ if TYPE_CHECKING:
 
 
 class Interrupts:
-    """Defers SIGINT between :meth:`hold` and :meth:`allow`, and raises KeyboardInterrupt at other times.
+    """A SIGINT handler that raises KeyboardInterrupt, but defers it between :meth:`hold` and :meth:`allow`.
 
-    A second Ctrl-C is never deferred. Where SIGINT is ignored (``nohup``) or has another handler, it stays so.
+    A second Ctrl-C is never deferred. If SIGINT is ignored (``nohup``) or has another handler, that is left alone.
     """
 
     __slots__ = ("_held", "_ours", "after", "pending")
@@ -22,10 +22,10 @@ class Interrupts:
     def __init__(self) -> None:
         self._held = self._ours = self.pending = False
         self.after: Callable[[int, FrameType | None], object] | int = signal.default_int_handler
-        """SIGINT's handler after the command: ``SIG_IGN`` where the process ends with it, and its status is decided."""
+        """The SIGINT handler after the command. ``SIG_IGN`` protects the exit status of a process about to exit."""
 
     def begin(self) -> None:
-        """Handle SIGINT from now on. Not for a command that runs trio, which does so itself."""
+        """Install the handler. Do not call this in a command that runs trio, which handles SIGINT itself."""
         self._held = self.pending = False
         if self._is_pythons():
             try:
@@ -35,7 +35,7 @@ class Interrupts:
             self._ours = True
 
     def end(self) -> None:
-        """The command is over: from now on :attr:`after` handles SIGINT, where Python did before."""
+        """Install :attr:`after` as the SIGINT handler, unless a custom handler was in place before the command."""
         if self._ours or (self.after is not signal.default_int_handler and self._is_pythons()):
             self._ours = False
             signal.signal(signal.SIGINT, self.after)
@@ -45,11 +45,11 @@ class Interrupts:
         return signal.getsignal(signal.SIGINT) is signal.default_int_handler
 
     def hold(self) -> None:
-        """Defer Ctrl-C from now on; ``pending`` is true once one came."""
+        """Defer Ctrl-C from now on. ``pending`` becomes true when one arrives."""
         self._held = True
 
     def allow(self) -> None:
-        """Raise Ctrl-C again from now on. *Errors*: KeyboardInterrupt, for one that was deferred."""
+        """Stop deferring Ctrl-C. *Errors*: KeyboardInterrupt if one was deferred."""
         self._held = False
         if self.pending:
             self.pending = False
@@ -69,9 +69,9 @@ def _is_importing(frame: FrameType) -> bool:
 
 
 def _interrupt_importer(importing: FrameType) -> None:
-    """Raise KeyboardInterrupt where the import statement is, as soon as that is done.
+    """Raise KeyboardInterrupt in the importing code, as soon as the current import finishes.
 
-    In a callback of the import system, Python prints the exception and goes on (weakref, Weak Reference Objects).
+    Raising it now could lose it: the import system uses weakref callbacks, whose exceptions Python only prints.
     """
     frame: FrameType | None = importing
     while frame is not None and _is_importing(frame):
@@ -85,8 +85,8 @@ def _interrupt_importer(importing: FrameType) -> None:
 
     before = sys.gettrace()
     frame.f_trace = interrupt
-    sys.settrace(lambda *_: None)  # without one, no frame's own is called
+    sys.settrace(lambda *_: None)  # a frame's f_trace is called only if a global trace function is set
 
 
 interrupts = Interrupts()
-"""This process's: it runs one command at a time."""
+"""The process-wide instance; a process runs one command at a time."""

@@ -30,8 +30,8 @@ if TYPE_CHECKING:
     from sotbus.plugin.manager import Plugins
 
 
-class Here:
-    """This box's node, its config and its files. *Errors*: ConfigError where the config cannot be used."""
+class NodeKeyContext:
+    """The identity, config and key files of this box's node. *Errors*: ConfigError if the config is invalid."""
 
     def __init__(self, box: Box) -> None:
         path = configuration.find(os.environ, box.declared_host)
@@ -46,7 +46,7 @@ class Here:
         self._plugins: Plugins | None = None
 
     def trust_words(self, public_key: str) -> list[str]:
-        """The command with which another box trusts this node: by this key, or for ``""`` by its identity."""
+        """Return the command that makes another box trust this node: by this key, or by identity if it is ``""``."""
         words = ["sotbus", "keys", "trust", self.name, *filter(None, [public_key])]
         if self.name.count(".") > 1:
             words += ["--user", self.user]
@@ -59,12 +59,12 @@ class Here:
         return words
 
     def grant_words(self) -> list[str]:
-        """The options of that command without which no address crosses the link."""
+        """Return the ``keys trust`` options that grant the rights needed to use addresses over the link."""
         role = self.role() or PEER
         return ["--allow", ",".join(GRANTS[role]), *{HUB: ["--default-route"], PEER: ["--no-view"]}.get(role, [])]
 
     def plugins(self) -> Plugins:
-        """The plugins of the config, loaded at the first call. *Errors*: ConfigError, PluginError."""
+        """Return the configured plugins, loading them on the first call. *Errors*: ConfigError, PluginError."""
         from sotbus.plugin.manager import Plugins
 
         if self._plugins is None:
@@ -72,26 +72,26 @@ class Here:
         return self._plugins
 
     def dials(self) -> bool:
-        """Whether the config names a plugin that dials other nodes. *Errors*: as :meth:`plugins`."""
+        """Return whether a configured plugin can connect to other nodes. *Errors*: see :meth:`plugins`."""
         return bool(self.plugins().addresses(self.host))
 
     def address(self) -> str | None:
-        """The address at which others dial this node, None where it does not listen. *Errors*: as :meth:`plugins`."""
-        return next((one.own for one in self.plugins().addresses(self.host).values() if one.own is not None), None)
+        """Return the address at which peers reach this node, if it listens. *Errors*: see :meth:`plugins`."""
+        return next((way.own for way in self.plugins().addresses(self.host).values() if way.own is not None), None)
 
     def address_problem(self, address: str) -> str:
-        """Why a peer's address is invalid, or ``""``. *Errors*: as :meth:`plugins`."""
+        """Return why a peer's address is invalid, or ``""`` if it is valid. *Errors*: see :meth:`plugins`."""
         from sotbus.plugin.manager import Plugins
 
         plugins = self.plugins() if self.dials() else Plugins.load([DEFAULT], output.report)
         return plugins.address_problem(self.host, address)
 
     def is_identity(self, address: str | None) -> bool:
-        """Whether an address names an identity, so that its peer needs no key. *Errors*: as :meth:`plugins`."""
+        """Return whether an address names an identity, so its peer needs no key. *Errors*: see :meth:`plugins`."""
         return self.plugins().identify(self.host, address) is not None
 
     def role(self) -> str | None:
-        """This box's role in its topology, by its folder's mount; None without a topology or a usable folder."""
+        """Return this box's role, judged by its folder's mount, or None without a topology or a usable folder."""
         config, box = self.config, self.box
         topology = Topology.of(os.environ, config.hub, config.own_folder)
         if not topology.configured:
@@ -109,22 +109,22 @@ class Here:
 
 def run_keys(given: Namespace) -> int:
     run = {"new": _new, "show": _show, "trust": _trust}[given.action]
-    here = Here(this_box())
-    if run is not _show:  # refuse root in another user's home, who could not open the files that root makes
+    here = NodeKeyContext(this_box())
+    if run is not _show:  # refuse root in another user's home: that user could not open root's files
         Folder.of(os.environ, here.config.comm_home, here.config.trust_owner).check_owner()
     return run(given, here)
 
 
-def _new(given: Namespace, here: Here) -> int:
-    """Make a key pair. *Errors*: KeyFileError."""
+def _new(given: Namespace, here: NodeKeyContext) -> int:
+    """Generate and show a key pair. *Errors*: KeyFileError."""
     aside = key_file.create(here.key_file, key_file.KeyPair.new, replace=given.replace)
     if aside is not None:
         output.answer(f"old key     {output.shown(aside)} (kept; every peer must be given the new public key)")
     return _show(given, here)
 
 
-def _show(given: Namespace, here: Here) -> int:
-    """Print what others need. *Errors*: KeyFileError, ConfigError."""
+def _show(given: Namespace, here: NodeKeyContext) -> int:
+    """Print what another box needs in order to trust this node. *Errors*: KeyFileError, ConfigError."""
     say = output.answer if given.action == "new" else output.out
     identity = here.own.identity
     public = "" if identity and not os.path.lexists(here.key_file) else key_file.load_key_pair(here.key_file).public
@@ -172,8 +172,8 @@ def _show(given: Namespace, here: Here) -> int:
     return 0
 
 
-def _hint(here: Here) -> None:
-    """Print what else a link needs."""
+def _hint(here: NodeKeyContext) -> None:
+    """Print hints about anything else that prevents linking: a missing plugin or an invalid host name."""
     if not here.dials():
         output.err(f"hint: links need \"{DEFAULT}\" in the 'plugins' list of {here.config.path or 'a config file'}")
     try:
@@ -182,8 +182,8 @@ def _hint(here: Here) -> None:
         output.err(f"hint: {output.shown(str(error))}; set SOT_SELF_HOST to a plain host name")
 
 
-def _trust(given: Namespace, here: Here) -> int:
-    """Change the peers file. *Errors*: BadRequest, ConfigError."""
+def _trust(given: Namespace, here: NodeKeyContext) -> int:
+    """Add, change or remove a peer in the peers file. *Errors*: BadRequest, ConfigError."""
     values = {key: value for key in peers.KEYS if key != "user" and (value := getattr(given, key)) is not None}
     if given.remove:
         if given.replace or any(value != "" for value in values.values()):
@@ -193,7 +193,7 @@ def _trust(given: Namespace, here: Here) -> int:
             raise BadRequest(f"{given.name} is not in {here.peers_file}; nothing was changed")
         output.answer(f"removed     {old.name}")
         return _done(here, servers=not old.public_key)
-    old, peer = _wanted(given, here, values)
+    old, peer = _build_peer(given, here, values)
     peers_edit.put(here.peers_file, peer)
     way = f"at {peer.address}" if peer.address else "it connects to this box"
     output.answer(f"trusted     {peer.name} ({peer.role}; {way})")
@@ -215,8 +215,8 @@ def _trust(given: Namespace, here: Here) -> int:
     return _done(here, servers=not peer.public_key and (old is None or old.address != peer.address))
 
 
-def _wanted(given: Namespace, here: Here, values: dict[str, Any]) -> tuple[Peer | None, Peer]:
-    """The present peer of this name, if any, and the new one. *Errors*: BadRequest, ConfigError."""
+def _build_peer(given: Namespace, here: NodeKeyContext, values: dict[str, Any]) -> tuple[Peer | None, Peer]:
+    """Validate the options, and return the existing peer (or None) and the new. *Errors*: BadRequest, ConfigError."""
     key = given.public_key
     if key is not None and not peers.is_public_key(key):
         raise BadRequest(f"invalid public key; expected {peers.EXPECTED_KEY}", hint="put the key in single quotes")
@@ -256,8 +256,8 @@ def _wanted(given: Namespace, here: Here, values: dict[str, Any]) -> tuple[Peer 
     return old, peer
 
 
-def _own_public(here: Here) -> str | None:
-    """This node's public key, None where it has no usable key."""
+def _own_public(here: NodeKeyContext) -> str | None:
+    """Return this node's public key, or None if it has no usable key."""
     try:
         return key_file.load_key_pair(here.key_file).public
     except key_file.KeyFileError:
@@ -268,8 +268,8 @@ def _fingerprint(peer: Peer) -> str:
     return key_file.fingerprint(peer.public_key)
 
 
-def _done(here: Here, *, servers: bool) -> int:
-    """Print which file was changed, and how a running node reads it."""
+def _done(here: NodeKeyContext, *, servers: bool) -> int:
+    """Print which file was changed, and how to make a running node reload it."""
     output.answer(f"peers file  {output.shown(here.peers_file)}")
     if servers:
         output.answer("servers     to update their access lists, reload them with the output of 'sotbus config server'")
@@ -279,8 +279,8 @@ def _done(here: Here, *, servers: bool) -> int:
     return 0
 
 
-def _node_pid(here: Here) -> int | None:
-    """The process ID of this box's node, None where none runs."""
+def _node_pid(here: NodeKeyContext) -> int | None:
+    """Return the process ID of this box's node, or None if it is not running."""
     from sotbus.cli.bridge import own_node
 
     try:
@@ -288,7 +288,7 @@ def _node_pid(here: Here) -> int | None:
     except SotbusError:
         return None
     if not sockets:
-        return None  # the usual case on a box without a node, without the import
+        return None  # the usual case without a node, which avoids the import below
     from sotbus.node.checking import running_node
 
     return next((node.pid for path in sockets if (node := running_node(path)) is not None), None)

@@ -1,4 +1,4 @@
-"""Text that fits a terminal: lines wrapped between words, and columns that allow for wide characters."""
+"""Text layout for terminals: word wrapping, and columns that allow for wide characters."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 FEW = 10
-"""A list for people includes the entries that are not live only if there are at most this many."""
+"""Maximum number of entries that are not live for a human-readable list to show them by default."""
 
 _WORD = r"\s*(?:'[^']*'\S*|\S+)"
-"""A word with the spaces before it; a command in quotes is one, so that it can be copied from one line."""
+"""Pattern for a word with its leading spaces. A quoted command counts as one word, so that it is never split."""
 
 _HEAD = r" *(?:(?:hint|note|warning): |\S.*? {2,}(?=\S))?"
-"""A line's indentation, and its label or first column: wrapped lines are indented as far."""
+"""Pattern for a line's indentation and its label or first column. Continuation lines are indented that far."""
 
 
 def cells(text: str) -> int:
-    """How many columns of a terminal a text without controls takes."""
+    """Return the width in terminal columns of a text without control characters."""
     if text.isascii():
         return len(text)
     return sum(
@@ -29,26 +29,26 @@ def cells(text: str) -> int:
 
 
 def padded(text: str, width: int) -> str:
-    """The text with spaces after it, up to ``width`` columns."""
+    """Pad a text with trailing spaces to ``width`` columns."""
     return text + " " * (width - cells(text))
 
 
 def columns(rows: Sequence[Sequence[str]], least: Sequence[int] = (0, 0, 0, 0)) -> list[list[str]]:
-    """The rows with each cell padded to the widest of its column. :param least: the columns' least widths."""
+    """Pad each cell to the width of its column's widest cell.
+
+    :param least: the minimum width of each column.
+    """
     widths = [max(width, *map(cells, column)) for width, column in zip(least, zip(*rows, strict=True), strict=False)]
     return [[padded(cell, width) for cell, width in zip(row, widths, strict=True)] for row in rows]
 
 
 def omitted_note(count: int, status: str) -> str:
-    """The last line of a list whose status filter left some entries out."""
+    """Return the note that ends a list whose status filter left out some entries."""
     return f"({count} more not {status}: search with --name TEXT, or list all with --status all)"
 
 
 def wrapped(text: str, width: int) -> str:
-    """The text in lines of at most ``width`` columns; wrapped lines begin below the line's text.
-
-    A word that is longer is left whole.
-    """
+    """Wrap a text to ``width`` columns, with a hanging indent. A longer word is not broken."""
     return "\n".join(line if cells(line) <= width else _broken(line, width) for line in text.split("\n"))
 
 

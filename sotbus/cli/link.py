@@ -34,7 +34,9 @@ def run_link(given: Namespace) -> int:
         _prepare()
         ssh.serve(this_box())
         return 0
-    options = Options(**{one.name: value for one in fields(Options) if (value := getattr(given, one.name)) is not None})
+    options = Options(
+        **{field.name: value for field in fields(Options) if (value := getattr(given, field.name)) is not None}
+    )
     with _pairing(given) as pairing:
         if given.invite:
             pairing.invite(options)
@@ -52,7 +54,7 @@ def run_unlink(given: Namespace) -> int:
 
 
 def _prepare() -> None:
-    watchdog.stop()  # ssh and the user take their own time
+    watchdog.stop()  # ssh and the user may take long
     for number in (signal.SIGTERM, signal.SIGHUP):  # exit through the code that undoes the changes
         if signal.getsignal(number) is signal.SIG_DFL:
             signal.signal(number, lambda received, _: sys.exit(128 + received))

@@ -19,20 +19,20 @@ if TYPE_CHECKING:
     from sotbus.machine.box import Box
 
 UNBOUNDED = ("serve", "bridge", "hook", "mcp")
-"""Commands that go on for ever, or have a deadline of their own; ``watch`` is bounded until it begins to."""
+"""Commands without the watchdog: they run indefinitely or have their own deadline. ``watch`` stops it itself."""
 
 BRIEF = ("send", "poll", "hook")
-"""Modules whose commands end before garbage is worth collecting; they enable the collector if they go on to wait."""
+"""Modules of short commands, which run without the garbage collector. They enable it before a long wait."""
 
 LOCK_WAITS = {"send": "inbox_lock_wait_s", **dict.fromkeys(("poll", "unread", "inbox"), "inbox_read_wait_s")}
-"""The longest wait for a lock that belongs to a command; of every other one it is the registry's."""
+"""The setting that limits each command's wait for a lock. Other commands use the registry's ``lock_wait_s``."""
 
 
 def main(argv: Sequence[str] | None = None, box: Box | None = None) -> int:
-    """Run one command; returns the exit status.
+    """Run one command, and return its exit status.
 
-    :param argv: the arguments, without the program's name; the process's own by default.
-    :param box: this machine, where it is not to be read (tests that lay a folder on an unusual mount).
+    :param argv: the arguments, without the program's name; by default those of this process.
+    :param box: this machine; detected by default. Tests pass one to simulate an unusual mount.
     """
     os.umask(0o077)
     words = list(sys.argv[1:] if argv is None else argv)
@@ -44,8 +44,8 @@ def main(argv: Sequence[str] | None = None, box: Box | None = None) -> int:
         return _run(given, box, as_json=as_json)
     except (SotbusError, OSError) as error:
         status = _failed(name, error, as_json=as_json, is_script=is_script)
-        return 0 if name == "hook" else status  # Claude Code takes a hook's exit status 2 for a refusal
-    except SystemExit as stop:  # argparse's, after the help
+        return 0 if name == "hook" else status  # Claude Code treats a hook's exit status 2 as a refusal
+    except SystemExit as stop:  # raised by argparse after printing help
         return stop.code if isinstance(stop.code, int) else 0
     except KeyboardInterrupt:
         return 130
@@ -63,7 +63,7 @@ def _run(given: Namespace, box: Box | None, *, as_json: bool) -> int:
         watchdog.start(LOCK_WAITS.get(name, "lock_wait_s"))
     try:
         context.box, context.is_script = box, given.script
-        if given.config and name != "config":  # which shows how the file was found
+        if given.config and name != "config":  # "config" reads the option itself, to show how the file was found
             os.environ["SOTBUS_CONFIG"] = os.path.abspath(given.config)
         if name == "doctor":
             from sotbus.cli import sandbox
@@ -86,7 +86,7 @@ def _run(given: Namespace, box: Box | None, *, as_json: bool) -> int:
 
 
 def _failed(name: str, error: SotbusError | OSError, *, as_json: bool, is_script: bool) -> int:
-    """Report the error that ended the command, unless it is a closed pipe; returns the exit status."""
+    """Report the error that ended a command, unless it is a broken pipe, and return the exit status."""
     from sotbus.cli import output, sandbox
 
     shown = error if isinstance(error, SotbusError) else FolderError(f"sotbus {name}: {output.reason_of(error)}")

@@ -17,7 +17,7 @@ def run_mcp(given: Namespace) -> int:
     if given.action == "config":
         output.out(snippet(given.program or "json", reply_only=given.reply_only))
         return 0
-    gc.disable()  # the SDK makes thousands of classes, and looking for garbage among them takes a fifth of its import
+    gc.disable()  # the SDK creates thousands of classes; collecting meanwhile would take a fifth of the import time
     try:
         import trio
 
@@ -28,13 +28,13 @@ def run_mcp(given: Namespace) -> int:
         raise SotbusError(f"sotbus mcp needs the Python package {missing.name}", hint=install_hint("mcp")) from missing
     gc.freeze()
     gc.enable()
-    signal.signal(signal.SIGINT, signal.SIG_DFL)  # the thread that reads standard input could not be interrupted
+    signal.signal(signal.SIGINT, signal.SIG_DFL)  # KeyboardInterrupt could not stop the thread that reads stdin
     trio.run(lambda: serve(lambda environ: open_client(environ=environ), reply_only=given.reply_only))
     return 0
 
 
 def snippet(program: str, *, reply_only: bool = False) -> str:
-    """The settings that make an agent's program start this server."""
+    """Return the settings that make an agent start this MCP server."""
     from sotbus.cli.hooks import chosen, known_installers
     from sotbus.plugin.installer import Installer
 

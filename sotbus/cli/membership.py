@@ -26,9 +26,11 @@ def run_join(given: Namespace) -> int:
     if joined.beside:
         output.err(f"note: @{joined.beside} is held by another session in this folder; this one is @{joined.handle}")
     for left, unread in joined.left.items():
-        output.err(f"note: released this session's previous handle @{output.shown(left)}; {_staying(unread)}")
+        output.err(
+            f"note: released this session's previous handle @{output.shown(left)}; {_describe_left_mail(unread)}"
+        )
     if joined.waiting:
-        output.err(output.shown(_waiting(joined, fresh=given.fresh)))
+        output.err(output.shown(_describe_inherited_mail(joined, fresh=given.fresh)))
         if not given.fresh:
             output.err("hint: run 'sotbus poll' to read them, or 'sotbus join --fresh' to skip them")
     repo = output.shown(client.project.repo)
@@ -38,8 +40,8 @@ def run_join(given: Namespace) -> int:
     return 0
 
 
-def _staying(unread: int | None) -> str:
-    """What a mailbox that is left behind holds."""
+def _describe_left_mail(unread: int | None) -> str:
+    """Describe the unread mail in the mailbox of a handle that was released."""
     if unread is None:
         return "its unread messages could not be counted"
     if unread == 0:
@@ -47,8 +49,8 @@ def _staying(unread: int | None) -> str:
     return f"its mailbox still has {unread} unread message{'s' if unread > 1 else ''}"
 
 
-def _waiting(joined: membership.Joined, *, fresh: bool) -> str:
-    """The note about unread mail that a new owner of a mailbox finds in it."""
+def _describe_inherited_mail(joined: membership.Joined, *, fresh: bool) -> str:
+    """Return the note about unread mail that a session finds when it takes over a mailbox."""
     names = list(dict.fromkeys(f"@{name}" for name in joined.waiting))
     of = ", ".join(names[:3]) + (f" and {len(names) - 3} more" if len(names) > 3 else "")
     lines = f"{len(joined.waiting)} unread message{'s' if len(joined.waiting) > 1 else ''} from {of}"
@@ -85,7 +87,7 @@ def run_leave(given: Namespace) -> int:
 
 
 def _is_own(client: Client, name: str) -> bool:
-    """Whether a handle is this session's, whose leave removes its self files too."""
+    """Return whether a handle is this session's own. Leaving that one also removes the session's self files."""
     try:
         return client.identity().handle == name.removeprefix("@")
     except SotbusError:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 def run_node(given: Namespace) -> int:
-    """Print the node's state. Exit 1 where no node responds."""
+    """Print the node's status, or stop or restart the node. Exit with 1 if no node responds."""
     box = this_box()
     if given.action:
         if given.json:
@@ -78,7 +78,7 @@ def _control(action: str, box: Box) -> int:
 
 
 def lines_of(status: NodeStatus) -> list[str]:
-    """The screen."""
+    """Format the node's status as lines for the terminal."""
     shown = output.shown
     mail = status.mailboxes
     lines = [
@@ -117,9 +117,9 @@ def lines_of(status: NodeStatus) -> list[str]:
 
 
 def _delivery_lines(status: NodeStatus) -> list[str]:
-    """For each delivery: where it listens or is connected, its fault, how often it was restarted, and what it refused.
+    """Format a line for each delivery: its address or server, its fault, its restarts and its refusals.
 
-    Its statistics are the plugin's own, so they may have any form.
+    The statistics come from plugins, so their types are checked before use.
     """
     lines = []
     restarts, statistics = status.restarts, status.deliveries
@@ -146,9 +146,9 @@ def _delivery_lines(status: NodeStatus) -> list[str]:
         if isinstance(keys, dict):
             parts += [f"refused key {output.shown(str(key))} from {output.shown(str(keys[key]))}" for key in keys]
         parts += [
-            f"{one['malformed']} malformed from {output.shown(str(one.get('name')))}"
-            for one in (peers if isinstance(peers, (list, tuple)) else ())
-            if isinstance(one, dict) and one.get("malformed")
+            f"{peer['malformed']} malformed from {output.shown(str(peer.get('name')))}"
+            for peer in (peers if isinstance(peers, (list, tuple)) else ())
+            if isinstance(peer, dict) and peer.get("malformed")
         ]
         if parts or own.get("malformed"):
             lines.append(f"delivery  {output.shown(name)}: {'; '.join(parts) or 'running'}{_malformed(own)}")
@@ -156,13 +156,13 @@ def _delivery_lines(status: NodeStatus) -> list[str]:
 
 
 def _trouble(status: NodeStatus) -> str:
-    """What is wrong with the folder, and how many requests wait meanwhile; ``""`` for nothing."""
+    """Format the comm folder's problem and the number of waiting requests, or return ``""`` if there is none."""
     trouble = output.shown(status.folder_trouble)
     return trouble and f": {output.colour(trouble, output.RED)}; {status.under_way} requests in progress"
 
 
 def _malformed(counts: dict[str, Any]) -> str:
-    """How many requests or frames were malformed; ``""`` for none."""
+    """Format the number of malformed requests or frames, or return ``""`` if it is zero."""
     return f", {counts['malformed']} malformed" if counts.get("malformed") else ""
 
 
@@ -171,7 +171,7 @@ def _counts(counts: dict[str, int]) -> str:
 
 
 def _rate(per_s: float) -> str:
-    """A rate a second, or a minute where it is below one a second."""
+    """Format a rate per second, or per minute if it is below one per second."""
     return f"{per_s:.1f}/s" if per_s >= 1 or per_s == 0 else f"{per_s * 60:.1f}/min"
 
 

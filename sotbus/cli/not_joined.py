@@ -1,4 +1,4 @@
-"""The error of a session without a handle: its project folder, and what to do."""
+"""The "Not joined" error, with a hint that fits the session's situation."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ NAMED_AT_MOST = 3
 
 
 def explain(client: Client) -> NotJoined:
-    """The error for a session that has no handle in its project folder."""
+    """Build the error for a session that has no handle in its project folder."""
     session = client.session
     text = f"Not joined: this session has no handle in the project folder {client.project.root}"
     if not (session.guarded or session.ancestry.terminal or session.harness):
@@ -39,7 +39,7 @@ def explain(client: Client) -> NotJoined:
             text,
             hint=f"this machine has files under its former name {former}; run 'sotbus init --rename {former}'",
         )
-    elsewhere = ", ".join(f"@{one.handle} in {one.root}" for one in _elsewhere(client)[:NAMED_AT_MOST])
+    elsewhere = ", ".join(f"@{file.handle} in {file.root}" for file in _elsewhere(client)[:NAMED_AT_MOST])
     return NotJoined(
         text,
         hint=f"this session is {elsewhere}; run 'sotbus join' to take a handle here too"
@@ -49,7 +49,7 @@ def explain(client: Client) -> NotJoined:
 
 
 def _elsewhere(client: Client) -> list[SelfFile]:
-    """The handles that this very session has in other project folders."""
+    """Return this session's self files for other project folders, if their handles are still registered."""
     session, folder = client.session, client.folder.selves
     if session.guarded or session.own_path.endswith(self_file.NOPANE):
         return []
@@ -63,9 +63,9 @@ def _elsewhere(client: Client) -> list[SelfFile]:
     for name in names:
         if name.startswith(start) and len(name) == len(start) + ROOT_SUFFIX - 1:
             try:
-                one = self_file.read(f"{folder}/{name}")
+                file = self_file.read(f"{folder}/{name}")
             except FolderError:
                 continue
-            if one is not None and one.handle in agents:
-                found.append(one)
+            if file is not None and file.handle in agents:
+                found.append(file)
     return found

@@ -1,4 +1,4 @@
-"""What a command prints: on which stream, in which width, and with colour where that is wanted."""
+"""Output of commands: printing to standard output and error, wrapping, colour, and error reports."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ GREEN, YELLOW, RED, DIM, BOLD = "32", "33", "31", "2", "1"
 
 
 def out(text: str) -> None:
-    """Print a line on standard output; a file name that is not UTF-8 as its own bytes. *Errors*: OSError."""
+    """Print a line on standard output. A file name that is not UTF-8 keeps its bytes. *Errors*: OSError."""
     try:
         data = text.encode("utf-8", "surrogateescape")
     except UnicodeEncodeError:
@@ -35,14 +35,14 @@ def out_lines(data: bytes) -> None:
 
 
 def flush() -> None:
-    """Write what was printed so far. *Errors*: OSError."""
+    """Flush standard output. *Errors*: OSError."""
     watchdog.pause()
     _stdout().buffer.flush()
     watchdog.progress()
 
 
 def answer(text: str) -> None:
-    """Print a result at once. Where that fails, the exit status stays that of the work, which is done."""
+    """Print and flush a result. Write errors are ignored, so that the exit status reflects the completed work."""
     try:
         out(text)
         flush()
@@ -51,7 +51,7 @@ def answer(text: str) -> None:
 
 
 def _stdout() -> TextIO:
-    """Standard output. *Errors*: OSError where the process was started without one."""
+    """Return standard output. *Errors*: OSError if the process was started without one."""
     if sys.stdout is None:
         raise OSError(errno.EBADF, "standard output is closed")
     return sys.stdout
@@ -84,7 +84,7 @@ def err(text: str) -> None:
 
 
 def prompt(question: str, command: str) -> str:
-    """Ask the user; returns the answer in lower case. *Errors*: UsageError without a terminal."""
+    """Ask the user a question, and return the answer in lower case. *Errors*: UsageError without a terminal."""
     if sys.stdin is None or not sys.stdin.isatty():
         raise UsageError(
             f"sotbus {command}: cannot ask for confirmation without a terminal; nothing was changed",
@@ -97,7 +97,7 @@ def prompt(question: str, command: str) -> str:
 
 
 def width_of(stream: int) -> int:
-    """The width of the terminal on standard output (1) or error (2), in columns; 0 where there is no terminal."""
+    """Return the width of the terminal on standard output (1) or error (2), or 0 if it is not a terminal."""
     try:
         return os.get_terminal_size(stream).columns
     except OSError:
@@ -105,7 +105,7 @@ def width_of(stream: int) -> int:
 
 
 def fitted(text: str, stream: int) -> str:
-    """The text wrapped to the terminal on a stream; unchanged where there is none."""
+    """Wrap a text to the width of the terminal on a stream. Without a terminal, return it unchanged."""
     width = width_of(stream)
     if not width or len(text) * 2 <= width:
         return text
@@ -115,13 +115,13 @@ def fitted(text: str, stream: int) -> str:
 
 
 def reason_of(error: OSError) -> str:
-    """The system's reason, and the file where the error names one."""
+    """Format an OSError as its message, followed by the file name if it has one."""
     why = error.strerror or str(error)
     return f"{why}: {os.fsdecode(error.filename)}" if isinstance(error.filename, (str, bytes)) else why
 
 
 def report(error: SotbusError, prefix: str = "") -> int:
-    """Print an error and its hint on standard error; returns the exit status."""
+    """Print an error and its hint on standard error, and return its exit status."""
     err(prefix + shown(str(error).removeprefix("FAILED: ") if prefix else str(error)))
     if error.hint:
         err(f"hint: {shown(error.hint)}")
@@ -129,7 +129,7 @@ def report(error: SotbusError, prefix: str = "") -> int:
 
 
 def error_fields(error: SotbusError) -> dict[str, object]:
-    """An error as ``--json`` shows it."""
+    """Return the fields of an error for ``--json``."""
     names = ("candidates", "nodes", "hint", "outcome_unknown")
     more = {name: value for name in names if (value := getattr(error, name, None))}
     return {"error": error.code, "detail": str(error), **more}
@@ -143,7 +143,7 @@ def json_error(error: SotbusError, **more: object) -> None:
 
 
 def _coloured() -> bool:
-    """Whether standard output is a terminal that shows colour, and NO_COLOR is not set (no-color.org)."""
+    """Return whether standard output is a colour terminal and NO_COLOR is not set (no-color.org)."""
     return (
         sys.stdout is not None
         and sys.stdout.isatty()
@@ -153,5 +153,5 @@ def _coloured() -> bool:
 
 
 def colour(text: str, code: str) -> str:
-    """The text in a colour, where colour is shown."""
+    """Wrap a text in an ANSI colour code if standard output shows colour."""
     return f"\x1b[{code}m{text}\x1b[0m" if _coloured() else text

@@ -1,4 +1,4 @@
-"""The parser class of the command tree: argparse with free text, examples, and errors that are exceptions."""
+"""The argparse-based parser, extended with free text and examples. It raises errors instead of exiting."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Formatter(argparse.RawDescriptionHelpFormatter):
 
 
 class Parser(BaseParser, argparse.ArgumentParser):
-    """One node of the tree. Every node accepts ``--config``, and the last one on the line counts."""
+    """The parser of one command. Every command accepts ``--config``; the last one on the line wins."""
 
     def __init__(self, *, allow_abbrev: bool = False, **settings: Any) -> None:
         super().__init__(formatter_class=Formatter, allow_abbrev=allow_abbrev, **settings)
@@ -53,7 +53,7 @@ class Parser(BaseParser, argparse.ArgumentParser):
         output.err(f"note: {text}")
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> tuple[Any, list[str]]:  # noqa: ARG002
-        """Called by argparse with the words after this command's name."""
+        """Parse the words after this command's name with ``read``. argparse calls this for a subcommand."""
         return self.read(self, list(args)), []
 
     def error(self, message: str) -> NoReturn:

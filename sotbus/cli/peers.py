@@ -1,4 +1,4 @@
-"""``sotbus peers``: the linked nodes, as this box's node finds them now."""
+"""``sotbus peers``: the current state of each linked node."""
 
 from __future__ import annotations
 
@@ -23,29 +23,32 @@ def run_peers(given: Namespace) -> int:
     peers = node.call(PeersRequest(given.node)).peers
     if not peers and not given.json:
         output.out("no peers; run 'sotbus link HOST' to link another box")
-    for one in peers:
-        for line in [json.dumps(one)] if given.json else _lines(one):
+    for peer in peers:
+        for line in [json.dumps(peer)] if given.json else _lines(peer):
             output.out(output.shown(line))
     return 0
 
 
-def _lines(one: PeerStatus) -> Iterator[str]:
-    state = [one.state]
-    if one.round_trip_s is not None:
-        state += [f"sotbus {one.version}" if one.version else "an older release", f"{one.round_trip_s * 1000:.1f} ms"]
-    yield f"{one.node}{f' ({one.nickname})' if one.nickname else ''}: {', '.join(state)}"
-    marks = {"same user": one.same_user, "default route": one.default_route}
-    rows = {"role": ", ".join([one.role, *filter(marks.get, marks)])}
-    if one.allow is None:
+def _lines(peer: PeerStatus) -> Iterator[str]:
+    state = [peer.state]
+    if peer.round_trip_s is not None:
+        state += [
+            f"sotbus {peer.version}" if peer.version else "an older release",
+            f"{peer.round_trip_s * 1000:.1f} ms",
+        ]
+    yield f"{peer.node}{f' ({peer.nickname})' if peer.nickname else ''}: {', '.join(state)}"
+    marks = {"same user": peer.same_user, "default route": peer.default_route}
+    rows = {"role": ", ".join([peer.role, *filter(marks.get, marks)])}
+    if peer.allow is None:
         rows["addresses"] = "not enabled on this link; run 'sotbus link' to enable them"
     else:
-        only = "" if one.targets is None else f"; only for {', '.join(one.targets) or 'nobody'}"
-        rows["its rights"] = (", ".join(one.allow) or "nothing") + only
-        rows["our rights"] = "unknown" if one.state == "down" else ", ".join(one.granted or ()) or "nothing"
-        rows["bare names"] = "looked up there" if one.in_view else "not looked up there"
-    if one.blocks_bare_names:
-        why = "it is down" if one.state == "down" else "it does not grant the 'list' right"
+        only = "" if peer.targets is None else f"; only for {', '.join(peer.targets) or 'nobody'}"
+        rows["its rights"] = (", ".join(peer.allow) or "nothing") + only
+        rows["our rights"] = "unknown" if peer.state == "down" else ", ".join(peer.granted or ()) or "nothing"
+        rows["bare names"] = "looked up there" if peer.in_view else "not looked up there"
+    if peer.blocks_bare_names:
+        why = "it is down" if peer.state == "down" else "it does not grant the 'list' right"
         rows["bare names"] = f"BLOCKED, because {why}; add @node to addresses, or set view = false for it"
-    if one.detail:
-        rows["problem"] = one.detail
+    if peer.detail:
+        rows["problem"] = peer.detail
     yield from (f"  {title:<11} {text}" for title, text in rows.items())

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 def _row(name: str, distribution: str = "", version: str = "", module: str = "") -> dict[str, Any]:
-    """One plugin as ``--json`` prints it. ``hooks`` is null where it was not imported, ``error`` where it can be."""
+    """Return a plugin's row for ``--json``. The caller fills in ``hooks`` if it loads, and ``error`` if it fails."""
     return {
         "name": name,
         "loaded": False,
@@ -37,7 +37,7 @@ def _row(name: str, distribution: str = "", version: str = "", module: str = "")
 def run_plugins(given: Namespace) -> int:
     here = this_box()
     config = configuration.load(configuration.find(os.environ, here.declared_host))
-    rows, errors = _named(config)
+    rows, errors = _load_configured(config)
     if given.all:
         rows += [row for row in _installed() if row["name"] not in config.plugins]
     if given.json:
@@ -50,8 +50,8 @@ def run_plugins(given: Namespace) -> int:
     return EX_FAILED if errors else 0
 
 
-def _named(config: configuration.Config) -> tuple[list[dict[str, Any]], list[SotbusError]]:
-    """A row for each plugin of the config, and what is wrong with them."""
+def _load_configured(config: configuration.Config) -> tuple[list[dict[str, Any]], list[SotbusError]]:
+    """Load the configured plugins, and return a row for each and all their errors."""
     rows: dict[str, dict[str, Any]] = {}
     errors: list[SotbusError] = []
     plugins = Plugins(errors.append)
@@ -63,33 +63,36 @@ def _named(config: configuration.Config) -> tuple[list[dict[str, Any]], list[Sot
             offers = [row for row in _installed() if row["name"] == name]
             rows[name] = (offers[0] if len(offers) == 1 else _row(name)) | {"error": str(error)}
         else:
-            one = plugins.loaded[-1]
-            rows[name] = _row(name, one.distribution, one.version, one.module) | {"loaded": True, "hooks": _hooks(one)}
+            plugin = plugins.loaded[-1]
+            rows[name] = _row(name, plugin.distribution, plugin.version, plugin.module) | {
+                "loaded": True,
+                "hooks": _hooks(plugin),
+            }
     for name, problems in plugins.read_settings(config).items():
         errors += [ConfigError(str(problem)) for problem in problems]
         rows[name]["error"] = str(problems[0])
     return list(rows.values()), errors
 
 
-def _hooks(one: Loaded) -> list[str]:
-    """A plugin's hooks; its lock manager's may be in another module, which commands load."""
-    declared = offers(one.name, LOCK_GROUP, entry_points())
-    return sorted({*one.hooks, *([LOCK_MANAGER_HOOK] if declared else [])})
+def _hooks(plugin: Loaded) -> list[str]:
+    """Return a plugin's hook names, including a lock manager hook that has its own entry point."""
+    declared = offers(plugin.name, LOCK_GROUP, entry_points())
+    return sorted({*plugin.hooks, *([LOCK_MANAGER_HOOK] if declared else [])})
 
 
 def _installed() -> list[dict[str, Any]]:
-    """Every plugin that a distribution offers, by name, without importing any."""
+    """Return a row for every installed plugin, sorted by name, without importing any."""
     rows = []
     installed = entry_points()
     for point in installed:
         if point.group != GROUP and offers(point.name, GROUP, installed):
-            continue  # its other entry point has the row
+            continue  # the plugin is listed under its main entry point
         rows.append(_row(point.name, point.distribution, point.version, point.value))
     return sorted(rows, key=lambda row: str(row["name"]))
 
 
 def _table(rows: Sequence[dict[str, Any]]) -> None:
-    """Name, distribution and version, module, and the hooks or why there are none; columns fit their widest value."""
+    """Print each plugin's name, distribution and version, module, and its hooks or why it is not loaded."""
     if not rows:
         output.out("  (none)")
         return

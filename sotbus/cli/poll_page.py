@@ -1,7 +1,7 @@
-"""The bounded output of an agent's ``poll``.
+"""The size limit on the output of an agent's ``poll``.
 
-Agents' programs shorten long output: Claude Code shows the model only the first 2 KB of more than 30,000 characters.
-Mail beyond the bound therefore stays unread, and a longer text is printed in parts.
+Harnesses truncate long output: above 30,000 characters, Claude Code shows the model only the first 2 KB. Mail beyond
+the limit therefore stays unread, and a longer text is printed in parts.
 """
 
 from __future__ import annotations
@@ -20,29 +20,29 @@ if TYPE_CHECKING:
     Render = Callable[[dict[str, Any]], str]
 
 MAX_BYTES = 16_000
-"""The most that one poll prints."""
+"""Maximum size of one poll's output."""
 
 MESSAGE_BYTES = MAX_BYTES - 500
-"""The part of that for messages. The rest is for notes."""
+"""Maximum size of the messages in one poll. The rest of ``MAX_BYTES`` is reserved for notes."""
 
 
-def first_page(several: Sequence[Snapshot], render: Render) -> tuple[list[Snapshot], int]:
+def first_page(snapshots: Sequence[Snapshot], render: Render) -> tuple[list[Snapshot], int]:
     """Shorten snapshots to the oldest messages that fit, at least one. Also return how many lines with mail remain."""
-    taken: list[list[bytes]] = [[] for _ in several]
+    taken: list[list[bytes]] = [[] for _ in snapshots]
     used = 0
-    for index, line, value in _in_order(several):
+    for index, line, value in _in_order(snapshots):
         size = 0 if value is None else _size(render(value))
         if size and used and used + size > MESSAGE_BYTES:
-            page = [seen.head(lines) for seen, lines in zip(several, taken, strict=True)]
-            return page, _count_lines(several) - _count_lines(page)
+            page = [seen.head(lines) for seen, lines in zip(snapshots, taken, strict=True)]
+            return page, _count_lines(snapshots) - _count_lines(page)
         used += size
         taken[index].append(line)
-    return list(several), 0
+    return list(snapshots), 0
 
 
-def _in_order(several: Sequence[Snapshot]) -> Iterator[tuple[int, bytes, dict[str, Any] | None]]:
+def _in_order(snapshots: Sequence[Snapshot]) -> Iterator[tuple[int, bytes, dict[str, Any] | None]]:
     """Yield each line with its snapshot's index, and its value if it is to be shown."""
-    new = [_parsed(index, seen) for index, seen in enumerate(several) if seen.has_lines]
+    new = [_parsed(index, seen) for index, seen in enumerate(snapshots) if seen.has_lines]
     if len(new) > 1:
         yield from merged(new, lambda item: item[2] or {})
     elif new:  # the usual case, which need not import heapq
@@ -53,8 +53,8 @@ def _parsed(index: int, seen: Snapshot) -> Iterator[tuple[int, bytes, dict[str, 
     return ((index, line, None if seen.was_shown(line) else message.parse(line)) for line in seen.each_line())
 
 
-def _count_lines(several: Sequence[Snapshot]) -> int:
-    return sum(sum(map(bool, block.split(b"\n"))) for seen in several for block in seen.new_blocks())
+def _count_lines(snapshots: Sequence[Snapshot]) -> int:
+    return sum(sum(map(bool, block.split(b"\n"))) for seen in snapshots for block in seen.new_blocks())
 
 
 def _size(text: str) -> int:
@@ -82,7 +82,7 @@ def render_part(whole: Message, start: int, render: Render) -> str:
 
     text = whole.text[start:]
     head = {"ts": whole.ts[:MAX_FIELD], "from": whole.sender[:MAX_FIELD], "repo": whole.repo[:MAX_FIELD]}
-    if _size(render({**whole.raw, **head, "msg": ""})) < MESSAGE_BYTES // 2:  # else its origin leaves no room
+    if _size(render({**whole.raw, **head, "msg": ""})) < MESSAGE_BYTES // 2:  # otherwise the metadata leaves no room
         head = {**whole.raw, **head}
 
     def part(length: int) -> str:

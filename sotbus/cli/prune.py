@@ -1,4 +1,4 @@
-"""``sotbus prune``: read messages out of mailboxes, and rows that nobody uses out of the registry."""
+"""``sotbus prune``: removal of read messages from mailboxes, and of unused entries from the registry."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 DAY_S = 86_400
 
 PROGRESS_AFTER_S = 0.5
-"""Shorter work reports no progress."""
+"""Delay before progress is first shown, so that short work shows none."""
 
 PROGRESS_EVERY_S = 0.1
 
@@ -112,7 +112,7 @@ def _prune_one(client: Client, message_id: str, *, yes: bool, as_json: bool) -> 
 
 
 def _files(client: Client) -> list[str]:
-    """The names in the folder of inboxes. *Errors*: OSError where it cannot be listed."""
+    """Return the file names in ``inbox/``, or none if it is missing. *Errors*: OSError."""
     try:
         return os.listdir(client.folder.inboxes)
     except FileNotFoundError:
@@ -120,7 +120,7 @@ def _files(client: Client) -> list[str]:
 
 
 def _row(plan: Plan) -> dict[str, Any]:
-    """One inbox as ``--json`` prints it; ``pruned_lines`` and ``freed_bytes`` went, or would go unless ``done``."""
+    """Return an inbox's row for ``--json``. Unless ``done`` is true, the pruned and freed amounts are a preview."""
     return {
         "handle": plan.handle,
         "done": plan.done,
@@ -152,7 +152,7 @@ def _sentence(plan: Plan) -> str:
 
 
 class Progress:
-    """The progress of long work, in one line on standard error that is overwritten, where that is a terminal."""
+    """A progress line on standard error that overwrites itself. It is shown only on a terminal."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
@@ -161,7 +161,7 @@ class Progress:
         self._width = 0
 
     def __call__(self, handle: str, done: int, total: int) -> None:
-        """Show that ``done`` of ``total`` bytes of a handle's inbox are done, but not too often."""
+        """Show that ``done`` of an inbox's ``total`` bytes are processed. Updates are rate-limited."""
         if self._is_shown and self._clock() >= self._next:
             self._next = self._clock() + PROGRESS_EVERY_S
             self._write(f"@{handle}: {done * 100 // max(total, 1)}% of {total} bytes")
@@ -182,7 +182,7 @@ class Progress:
 
 
 def prune_rows(client: Client, older_days: float, *, yes: bool, as_json: bool) -> int:
-    """Report which rows would go, or remove them. *Errors*: the registry's; nothing was removed."""
+    """List old registry entries, and remove them if ``yes``. *Errors*: the registry's; nothing is removed then."""
     older_s = older_days * DAY_S
     report = output.answer if yes else output.out
     agents = client.entries()

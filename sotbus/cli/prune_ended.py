@@ -1,4 +1,4 @@
-"""``sotbus prune --ended``: has the node remove what ended sessions left behind, or does that in its place."""
+"""``sotbus prune --ended``: removal of ended sessions' data, by the node or, if none runs, by this command."""
 
 from __future__ import annotations
 
@@ -22,20 +22,20 @@ if TYPE_CHECKING:
     from sotbus.wire.results import Pruned, PrunedMailbox
 
 PAGE_WAIT_S = 65.0
-"""How long a page may take; the node gives it 60 s."""
+"""Timeout of the request for one page of results. The node's own limit is 60 s."""
 
 NODE_WAIT_S = 20.0
-"""How long a node that has its store open may take to listen, or to exit."""
+"""How long to wait for a node that holds the store to start listening or to exit."""
 
 PAUSE_S = 0.05
-"""How long the store stays free between two pages, so that a starting node gets it."""
+"""Pause before each offline page, during which a starting node can take the store."""
 
 
 def prune_ended(client: Client, older_days: float, *, unread: bool, yes: bool, as_json: bool) -> int:
-    """Report what would go, or remove it. *Errors*: SotbusError; what was removed until then is reported first."""
+    """List ended sessions' data, and remove it if ``yes``. *Errors*: SotbusError, after reporting the progress."""
     if not HAS_NODE:
         raise SotbusError("FAILED: prune --ended is not supported on this system; nothing was pruned")
-    watchdog.stop()  # the disk may be busy for long
+    watchdog.stop()  # the disk work may take long
     report = output.answer if yes else output.out
     request = PruneRequest(client.folder.root, older_days * 86_400, yes, unread)
     counts: Counter[str] = Counter()
@@ -45,10 +45,10 @@ def prune_ended(client: Client, older_days: float, *, unread: bool, yes: bool, a
             page = _page(client, request)
             counts.update(page.counts)
             mailboxes += page.mailboxes
-            for one in page.mailboxes if not as_json else ():
-                if one.removed:  # at once, in case this command is interrupted
+            for box in page.mailboxes if not as_json else ():
+                if box.removed:  # at once, in case this command is interrupted
                     report(
-                        f"  {_name(one)}: {counted(one.unread, 'unread message')} "
+                        f"  {_name(box)}: {counted(box.unread, 'unread message')} "
                         f"{'removed' if yes else 'would be removed'}"
                     )
                     output.flush()
@@ -61,10 +61,10 @@ def prune_ended(client: Client, older_days: float, *, unread: bool, yes: bool, a
         if as_json:
             report(json.dumps({"done": yes, "counts": counts, "mailboxes": mailboxes}))
         elif counts or mailboxes:
-            _summary(report, counts, [one for one in mailboxes if not one.removed], yes=yes)
+            _summary(report, counts, [box for box in mailboxes if not box.removed], yes=yes)
     if not (as_json or counts or mailboxes):
         report(f"Nothing to remove for sessions that ended more than {older_days:g} days ago.")
-    return EX_FAILED if any(one.problem for one in mailboxes) else 0
+    return EX_FAILED if any(box.problem for box in mailboxes) else 0
 
 
 def _page(client: Client, request: PruneRequest) -> Pruned:
@@ -89,19 +89,19 @@ def _summary(report: Callable[[str], None], counts: Counter[str], kept: list[Pru
         report("Removed:" if yes else "Would remove:")
     for kind, count in counts.items():
         report(f"{count:>9}  {kind}")
-    for one in kept:
-        if one.problem:
-            report(f"Skipped {_name(one)}: {output.shown(one.problem)}")
-    if unread := [one for one in kept if not one.problem]:
-        total = counted(sum(one.unread for one in unread), "unread message")
+    for box in kept:
+        if box.problem:
+            report(f"Skipped {_name(box)}: {output.shown(box.problem)}")
+    if unread := [box for box in kept if not box.problem]:
+        total = counted(sum(box.unread for box in unread), "unread message")
         report(f"Kept because of {total} (--unread removes these too):")
-        for one in unread[: layout.FEW]:
-            report(f"{one.unread:>9}  {_name(one)}")
+        for box in unread[: layout.FEW]:
+            report(f"{box.unread:>9}  {_name(box)}")
         if len(unread) > layout.FEW:
             report(f"           and {len(unread) - layout.FEW} more; --json lists all")
     if counts and not yes:
         report("Nothing was changed; add --yes to prune.")
 
 
-def _name(one: PrunedMailbox) -> str:
-    return output.shown({"handle": "@", "subagent": "subagent mailbox "}.get(one.kind, "") + one.key)
+def _name(box: PrunedMailbox) -> str:
+    return output.shown({"handle": "@", "subagent": "subagent mailbox "}.get(box.kind, "") + box.key)

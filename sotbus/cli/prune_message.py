@@ -29,7 +29,9 @@ if TYPE_CHECKING:
 def prune_message(
     client: Client, message_id: str, progress: Progress, *, yes: bool
 ) -> tuple[list[Plan], SotbusError | None]:
-    """The plan for each mailbox, carried out if ``yes``, and why the message stays readable, if it does.
+    """Find every copy of a message, and remove the copies if ``yes``.
+
+    Return the plan for each mailbox, and an error if a copy would remain readable.
 
     *Errors*: SotbusError if a mailbox cannot be read or replaced; running it again removes the remaining copies.
     """
@@ -38,8 +40,8 @@ def prune_message(
     children = subagent_mailboxes(client, own)
     known = _copies_at_node(client, message_id)
     boxes = [*own[:1], *(box for box in own[1:] if os.path.lexists(box.path)), *children]
-    if known is None:  # otherwise the node has settled the spelling
-        message_id = canonical_id(message_id, lambda one: any(_holds(box, one) for box in boxes))
+    if known is None:  # otherwise the node has already matched the ID's case
+        message_id = canonical_id(message_id, lambda spelling: any(_holds(box, spelling) for box in boxes))
     ids = {message_id, *(known or ()), *_both_ids(client, children, message_id)}
     surveyed = {box: pruning.survey(box.client, box.key, progress, ids) for box in boxes}
     plans = {box: plan for box, plan in surveyed.items() if plan.found or box in own}
@@ -56,7 +58,7 @@ def _holds(box: Mailbox, message_id: str) -> bool:
 
 
 def _copies_at_node(client: Client, message_id: str) -> dict[str, str] | None:
-    """The location of each readable copy by its ID; None if no node knows the message.
+    """Ask the node for the location of each readable copy, by ID. Return None if no node knows the message.
 
     Asking also makes the node index the message, so that receipts and replies work after its line is gone.
     """
@@ -67,12 +69,12 @@ def _copies_at_node(client: Client, message_id: str) -> dict[str, str] | None:
 
 
 def _both_ids(client: Client, children: Mailboxes, message_id: str) -> tuple[str, ...]:
-    """Given either ID of a message to a subagent, both; nothing for any other message."""
+    """Return both IDs of a message to a subagent, given either one. Return none for any other message."""
     with ExitStack() as opened:
         for history in children.histories(opened, client.notify):
             for line in history.forwards(0, history.end):
-                one = message_of(line, "")
-                if one and one.id and message_id in (both := (one.id, moved_id(history.handle, line))):
+                parsed = message_of(line, "")
+                if parsed and parsed.id and message_id in (both := (parsed.id, moved_id(history.handle, line))):
                     return both
     return ()
 

@@ -1,8 +1,8 @@
-"""Recognises a command inside its agent's sandbox, and corrects the errors that the sandbox causes.
+"""Detection of an agent's sandbox, and correction of the misleading errors that it causes.
 
-There the comm folder is read-only, sockets are blocked or the agent's process is hidden, which looks like a session
-that has not joined or a node that is down. The MCP server runs outside, so its tools work. Some sandboxes allow some
-commands, so the test is made only after a failure.
+In a sandbox the comm folder is read-only, sockets are blocked or the agent's process is hidden, which looks like a
+session that has not joined or a node that is down. The MCP server runs outside, so its tools work. Some sandboxes allow
+some commands, so detection runs only after a failure.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def refuse_diagnosis() -> None:
 
 
 def is_sandboxed() -> bool:
-    """Whether an agent started this process, and has cut it off from sockets or from the agent's own process."""
+    """Return whether this process runs under an agent that blocks its sockets or hides the agent's process."""
     try:
         client = context.load_client(notify=lambda _: None)
         named = {kind.conversation(client.environ).lower() for kind in harnesses.known() if kind.variables} - {""}
@@ -68,7 +68,7 @@ def _was_denied(error: BaseException | None) -> bool:
 
 
 def _blocks_sockets() -> bool:
-    """Whether a system call filter forbids Unix sockets. Without one, connecting to an empty address is invalid."""
+    """Return whether a system call filter forbids Unix sockets: a dummy connect then fails with EPERM."""
     try:
         with socket.socket(socket.AF_UNIX) as probe:
             probe.connect("")
@@ -78,7 +78,7 @@ def _blocks_sockets() -> bool:
 
 
 def _hides_agent(client: Client, conversations: set[str]) -> bool:
-    """Whether no agent is visible, and the hooks of one of these conversations run in another pid namespace."""
+    """Return whether no agent process is visible, while one of these conversations runs in another pid namespace."""
     session = client.session
     if session.ancestry.layers():
         return False

@@ -28,21 +28,24 @@ if TYPE_CHECKING:
     from sotbus.wire.results import SendResult
 
 UNKNOWN = "the outcome is unknown"
-"""The result of a line that was handed over and for which no response came."""
+"""The wording for a message that was submitted but got no response."""
 
 NOTHING_SENT = "nothing was sent"
 
 NAMED_AT_MOST = 20
-"""Rows that a broadcast left out, in the line that names them."""
+"""Maximum number of skipped handles that a broadcast's note lists."""
 
 READ_BYTES = 1 << 16
 
 COUNT_AT_MOST = 1 << 26
-"""Where the count of an endless standard input ends; the refusal then has "more than"."""
+"""Number of bytes after which oversized standard input is no longer counted, since it may be endless."""
 
 
 def run_send(given: Namespace) -> int:
-    """Verify the sender, file, report, and only then touch. Nothing after the results changes the exit status."""
+    """Send to each recipient, print the results, and only then refresh the sender's ``last_seen``.
+
+    Nothing that happens after the results are printed changes the exit status.
+    """
     with Results(given) as results:
         client = open_client()
         if given.subcommand == "reply" or not given.broadcast:
@@ -60,7 +63,8 @@ def run_send(given: Namespace) -> int:
             return _append(outbox, given, to, text)
 
         if _is_direct(given, given.targets[0]):
-            outbox = _open_outbox(client, given)  # before the hand-over, while an interrupt means "nothing was sent"
+            # before attempt(), so that an interrupt still means "nothing was sent"
+            outbox = _open_outbox(client, given)
         if outbox and given.broadcast:
             _broadcast(outbox, results, send, as_json=given.json)
         else:
@@ -76,12 +80,12 @@ run_reply = run_send
 
 
 def _is_for_handle(given: Namespace, to: str) -> bool:
-    """Whether the result is printed as sot-comm specifies: ``filed``, or ``FAILED`` on standard error."""
+    """Return whether this is a send to a handle, whose result is printed as sot-comm specifies."""
     return given.subcommand == "send" and (given.broadcast or to.startswith("@"))
 
 
 def _is_direct(given: Namespace, to: str) -> bool:
-    """Whether sot-comm's own filing can carry this message."""
+    """Return whether the message can be filed without the node: it is for a handle and uses no node-only option."""
     return _is_for_handle(given, to) and not given.quiet and {given.key, given.child, given.expires} == {None}
 
 
@@ -104,7 +108,7 @@ def _append(outbox: Outbox, given: Namespace, to: str, text: str) -> str:
         if isinstance(error, NeedsNode):
             error.hint = error.hint or "run 'sotbus serve' to start the node and send again, or omit --id"
         elif error.code == NotHere.code and not given.broadcast:
-            error.hint = error.hint or _close_to(to[1:], outbox)
+            error.hint = error.hint or _suggest_handles(to[1:], outbox)
         raise
     if given.json:
         return dumps({"id": given.id, "outcome": "delivered", "to": {"kind": "handle", "address": to, "live": True}})
@@ -139,7 +143,7 @@ def send_request(client: Client, given: Namespace, to: str, text: str) -> SendRe
 
 
 def _check_recipients(client: Client, given: Namespace) -> None:
-    """Send nothing unless every recipient exists: they may be the first words of an unquoted text with ``--`` in it."""
+    """Check that every recipient exists, so that an unquoted text containing ``--`` is not taken for recipients."""
     from sotbus.comm.own_daemon import node_of
     from sotbus.wire.operations import ResolveRequest
 
@@ -152,8 +156,8 @@ def _check_recipients(client: Client, given: Namespace) -> None:
             raise Refused(f"{found.detail}, so nothing was sent to any recipient", found.error, hint=hint)
 
 
-def _close_to(to: str, outbox: Outbox) -> str:
-    """The hint for an unknown handle."""
+def _suggest_handles(to: str, outbox: Outbox) -> str:
+    """Return the hint for an unknown handle, suggesting similar handles if there are any."""
     from difflib import get_close_matches
 
     close = get_close_matches(to, outbox.agents, n=3)
@@ -163,7 +167,7 @@ def _close_to(to: str, outbox: Outbox) -> str:
 
 
 def _broadcast(outbox: Outbox, results: Results, send: Callable[[str], str], *, as_json: bool) -> None:
-    """Send a copy to each live handle. The others are named, and are no failure."""
+    """Send a copy to each live handle. Other handles are listed in a note, and do not count as failures."""
     others = outbox.others()
     recipients = list(filter(outbox.expects, others))
     live = set(recipients)
@@ -180,7 +184,7 @@ def _broadcast(outbox: Outbox, results: Results, send: Callable[[str], str], *, 
 
 
 def read_text(client: Client, given: Namespace) -> str:
-    """The validated text, from the arguments or from standard input. *Errors*: BadRequest, TooLarge."""
+    """Return the validated message text, from the arguments or standard input. *Errors*: BadRequest, TooLarge."""
     max_bytes = client.settings.max_text_bytes
     text: str | None = given.text
     if text is None and given.script:  # sot-comm sends "-" as text, so it means standard input only if there is some
@@ -192,9 +196,9 @@ def read_text(client: Client, given: Namespace) -> str:
 
 
 def _from_stdin(max_bytes: int) -> str:
-    """Standard input, byte for byte.
+    """Read standard input unchanged, keeping at most ``max_bytes`` in memory.
 
-    *Errors*: BadRequest for bytes that are not UTF-8; TooLarge, before more than the bound is kept in memory.
+    *Errors*: BadRequest if it is not UTF-8; TooLarge.
     """
     parts: list[bytes] = []
     size = 0
@@ -228,10 +232,10 @@ class Interrupted(SotbusError):
 
 
 class Results:
-    """The recipients of one send in their order, each with at most one result line.
+    """The reporter of one send's results, which prints at most one line for each recipient, in order.
 
-    As a context manager around the whole send it reports an interrupt or an error for each recipient without a result.
-    From its end on Ctrl-C is deferred until the command is over. ``status`` is the exit status of all results together.
+    Use it as a context manager around the whole send: it reports an interrupt or error for each recipient that has no
+    result yet. After the block, Ctrl-C is deferred until the command ends. ``status`` is the combined exit status.
     """
 
     def __init__(self, given: Namespace) -> None:
@@ -259,7 +263,7 @@ class Results:
                     self.fail(error)
             elif error is not None:
                 return False
-        except KeyboardInterrupt:  # the second one, while a line could not be written; the status is right without it
+        except KeyboardInterrupt:  # a second Ctrl-C, during a blocked write; the exit status is already set
             output.silence()
         return True
 
@@ -284,7 +288,7 @@ class Results:
             interrupts.allow()
 
     def fail(self, error: SotbusError | OSError) -> int:
-        """Report the next recipient as failed; returns the exit status. An OSError means nothing was sent."""
+        """Report the next recipient as failed, and return the exit status. An OSError means that nothing was sent."""
         from sotbus.cli import sandbox
 
         cause = error
@@ -307,7 +311,7 @@ class Results:
         return status
 
     def _retry_hint(self) -> str:
-        """Advice on sending again after an unknown outcome. A broadcast cannot have a key."""
+        """Return advice on retrying after an unknown outcome. A broadcast gets none, since it cannot have a key."""
         if self._given.id is not None or self._given.key is not None:
             return "it is safe to run the same command again: the message is filed only once"
         if getattr(self._given, "broadcast", False):
@@ -315,7 +319,7 @@ class Results:
         return "sending again may file a second copy; to make a retry safe, pass --key KEY on the first attempt"
 
     def _next(self) -> str:
-        """Take the next recipient out before its line is written, so that it never gets a second one."""
+        """Remove and return the next recipient. Call this before printing its result, so that it never gets two."""
         to = self._open.pop(0)
         self._handed_over = False
         self._expect()

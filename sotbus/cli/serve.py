@@ -18,14 +18,14 @@ if TYPE_CHECKING:
 
 
 GC_OBJECTS = 20_000
-"""New objects between two runs of Python's garbage collector (gc, set_threshold).
+"""The garbage collector's threshold: the number of new objects between two collections.
 
 The default, 700, took a fifth of the node's time under load, and found nothing to collect.
 """
 
 
 def run_serve(given: Namespace) -> int:
-    """Serve until a signal ends it. *Errors*: SotbusError: it did not start."""
+    """Run the node until a signal stops it. *Errors*: SotbusError if it cannot start."""
     if not HAS_NODE:
         raise SotbusError(NO_NODE)
     if given.check:
@@ -78,7 +78,7 @@ def _serve(setup: Setup, sink: Sink | None, level: str, notifier: Notifier) -> i
 
 
 def _allow_open_files() -> None:
-    """As many as this process may have at all: each client and each link takes one (setrlimit(2), RLIMIT_NOFILE)."""
+    """Raise the open-file limit (RLIMIT_NOFILE) to its maximum, since each client and link needs a descriptor."""
     import resource
 
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -89,7 +89,7 @@ def _allow_open_files() -> None:
 
 
 def _check() -> int:
-    """Every part that a start would need, a line each; nothing is written and nothing listens."""
+    """Print a line for each precondition of starting the node, without writing files or listening."""
     from sotbus.node.checking import FAULT, check
 
     status = 0

@@ -30,7 +30,7 @@ def run_setup(given: Namespace) -> int:
     node, plan = NodeControl(this_box()), SetupPlan()
     record = node.record
     node.client.folder.check_owner()
-    watchdog.stop()  # the agents' programs and the user take their own time
+    watchdog.stop()  # the agents' programs and the user may take long
     if given.remove:
         node_steps.remove(plan, node)
         agent_steps.remove(plan, record)
@@ -67,9 +67,9 @@ def run_setup(given: Namespace) -> int:
 
 
 def apply(plan: SetupPlan) -> list[str]:
-    """Run and report the steps; return the topics that failed. *Errors*: those of a step without a group.
+    """Run and report the steps, and return the topics that failed. *Errors*: those of a step without a group.
 
-    After a change that is left to the user, its group continues, so that one run shows all such changes.
+    A failure skips the rest of its group, unless it asks for a manual edit: one run should show all such edits.
     """
     failed: list[str] = []
     skipped: set[str] = set()
@@ -126,7 +126,7 @@ def _line(topic: str, text: str) -> None:
 
 
 def _confirm(record: SetupRecord, *, has_rules: bool) -> bool:
-    """*Errors*: UsageError without a terminal."""
+    """Ask whether to apply the plan; the user may decline the permission rules. *Errors*: UsageError without a tty."""
     choices = "[y]es, yes but [w]ithout the permission rules, [N]o:" if has_rules else "[y/N]"
     answer = output.prompt(f"Continue? {choices} ", "setup")
     if has_rules and answer in ("w", "without"):

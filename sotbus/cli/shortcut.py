@@ -1,4 +1,4 @@
-"""Parse a well-formed command line without importing argparse (docs/adr/0002-cold-start.md).
+"""A fast parser for well-formed command lines that avoids importing argparse (docs/adr/0002-cold-start.md).
 
 It runs the declarations and readers of :mod:`sotbus.cli.commands`, so the result equals that of
 :func:`sotbus.cli.commands.parse`. That function gets every line with an error, a note or help to print, and every line
@@ -23,7 +23,7 @@ else:
 
 
 def parse(words: list[str]) -> Namespace | None:
-    """The arguments, or None if the line needs argparse. Prints nothing."""
+    """Return the parsed arguments, or None if the line needs argparse. Print nothing."""
     parser: Any = LeanParser()
     try:
         options, rest = parser.split_options(words)
@@ -40,10 +40,10 @@ def parse(words: list[str]) -> Namespace | None:
 
 
 class NeedsArgparse(Exception):
-    """The line or the command's declaration is beyond :class:`LeanParser`."""
+    """Raised if :class:`LeanParser` cannot handle a command line or a command's declaration."""
 
 
-class Argument:
+class LeanArgument:
     """An option or a positional argument, with the settings of argparse's ``add_argument``."""
 
     def __init__(
@@ -72,7 +72,7 @@ class Argument:
         if isinstance(self.default, str) and type is not str:  # argparse would convert it
             raise NeedsArgparse
 
-    def value_of(self, word: str) -> object:
+    def convert(self, word: str) -> object:
         try:
             value = self.type(word.removeprefix(LITERAL))
         except Exception:  # argparse reports it
@@ -83,35 +83,35 @@ class Argument:
 
 
 class Group:
-    """Arguments that exclude each other."""
+    """A group of mutually exclusive arguments."""
 
     def __init__(self, parser: LeanParser) -> None:
         self._parser = parser
 
-    def add_argument(self, name: str, **settings: Any) -> Argument:
+    def add_argument(self, name: str, **settings: Any) -> LeanArgument:
         argument = self._parser.add_argument(name, **settings)
         argument.group = self
         return argument
 
 
 class LeanParser(BaseParser):
-    """Reads options before and after one run of positional arguments. Raises NeedsArgparse for anything else."""
+    """A parser for options before and after one run of positional arguments. Anything else raises NeedsArgparse."""
 
     prog = "sotbus"
 
     def __init__(self) -> None:
         self.read = LeanParser.parse
         self._defaults: dict[str, object] = {}
-        self._arguments: list[Argument] = []
-        self._positionals: list[Argument] = []
-        self._option_string_actions = {name: Argument(name, action="store_true") for name in ("-h", "--help")}
+        self._arguments: list[LeanArgument] = []
+        self._positionals: list[LeanArgument] = []
+        self._option_string_actions = {name: LeanArgument(name, action="store_true") for name in ("-h", "--help")}
         self.add_argument("--config")
 
     def set_defaults(self, **defaults: object) -> None:
         self._defaults |= defaults
 
-    def add_argument(self, name: str, **settings: Any) -> Argument:
-        argument = Argument(name, **settings)
+    def add_argument(self, name: str, **settings: Any) -> LeanArgument:
+        argument = LeanArgument(name, **settings)
         self._arguments.append(argument)
         if name[0] == "-":
             self._option_string_actions[name] = argument
@@ -137,12 +137,12 @@ class LeanParser(BaseParser):
         found += self._take_options(rest)
         given = {argument for argument, _ in found}
         groups = [argument.group for argument in given if argument.group]
-        if rest or len(groups) > len(set(groups)) or any(one.required and one not in given for one in self._arguments):
+        if rest or len(groups) > len(set(groups)) or any(arg.required and arg not in given for arg in self._arguments):
             raise NeedsArgparse
         defaults = {argument.dest: argument.default for argument in self._arguments} | self._defaults
         return Namespace(**defaults | {argument.dest: value for argument, value in found})
 
-    def _take_options(self, rest: list[str]) -> list[tuple[Argument, object]]:
+    def _take_options(self, rest: list[str]) -> list[tuple[LeanArgument, object]]:
         found = []
         while rest and rest[0].startswith("-"):
             name, equals, word = rest.pop(0).partition("=")
@@ -156,16 +156,16 @@ class LeanParser(BaseParser):
                 word = rest.pop(0)
             if not word or option.nargs == "*":
                 raise NeedsArgparse
-            found.append((option, option.value_of(word)))
+            found.append((option, option.convert(word)))
         return found
 
-    def _take_positionals(self, rest: list[str]) -> list[tuple[Argument, object]]:
+    def _take_positionals(self, rest: list[str]) -> list[tuple[LeanArgument, object]]:
         end = next((at for at, word in enumerate(rest) if word.startswith("-")), len(rest))
-        found: list[tuple[Argument, object]] = []
+        found: list[tuple[LeanArgument, object]] = []
         for at, argument in enumerate(self._positionals[:end]):
             if argument.nargs and any(later.nargs != "?" for later in self._positionals[at + 1 :]):
                 raise NeedsArgparse  # argparse would leave words for the later ones
-            values = [argument.value_of(rest.pop(0)) for _ in range(end - at if argument.nargs == "*" else 1)]
+            values = [argument.convert(rest.pop(0)) for _ in range(end - at if argument.nargs == "*" else 1)]
             found.append((argument, values if argument.nargs == "*" else values[0]))
             if argument.nargs == "*":
                 break

@@ -17,10 +17,10 @@ from sotbus.machine import harnesses, terminals
 from sotbus.wire.operations import StatusRequest
 
 START_S = 1.0
-"""A program that exits within this many seconds has failed to start."""
+"""Time in seconds within which a program's exit counts as a failed start."""
 
 AGENT_START_S = 10.0
-"""The same for a coding agent that has not joined yet, since agents load slowly."""
+"""Time within which a coding agent's exit counts as a failed start, unless it has joined. Agents load slowly."""
 
 OUTPUT_LINES = 40
 """How many lines of a failed program's output are shown."""
@@ -51,7 +51,7 @@ def run_spawn(given: Namespace) -> int:
 
 
 def _start(client: Client, spawn: Spawn, program: str, command: list[str], folder: str, *, has_task: bool) -> None:
-    """Run the command in a new terminal. *Errors*: SotbusError, OSError; the program is not running then."""
+    """Run the command in a new terminal. *Errors*: SotbusError, OSError; the program is then not running."""
     agent = harnesses.named(harnesses.harness_of(command[:1]))
     if agent:
         command = list(agent.harness.spawn_command(command, has_task=has_task, has_node=_has_node(client)))
@@ -85,7 +85,7 @@ def _start(client: Client, spawn: Spawn, program: str, command: list[str], folde
 
 
 def _check_exit(terminal: terminals.Terminal, spawn: Spawn, name: str) -> None:
-    """Report an early exit, unless it is of a short script that joined and succeeded. *Errors*: SotbusError."""
+    """Fail after an early exit, unless the program joined and then exited successfully. *Errors*: SotbusError."""
     terminals.wait_until(lambda: terminal.status() is not None, terminals.REPORT_S)
     status = terminal.status()
     if not status and spawn.has_joined():

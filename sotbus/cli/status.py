@@ -1,4 +1,4 @@
-"""``sotbus status``: what this session is doing."""
+"""``sotbus status``: declaring what this session is doing."""
 
 from __future__ import annotations
 

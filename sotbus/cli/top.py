@@ -36,9 +36,9 @@ def run_top(given: Namespace) -> int:
     return 0
 
 
-def _print_unread(one: Message) -> None:
-    """Flushed at once, since the message is marked as read afterwards."""
-    output.out(output.shown(f"unread, from {one.sender}: {one.text}"))
+def _print_unread(message: Message) -> None:
+    """Print an unread message and flush it, because it is marked as read right afterwards."""
+    output.out(output.shown(f"unread, from {message.sender}: {message.text}"))
     output.flush()
 
 

@@ -43,7 +43,7 @@ def run_watch(given: Namespace) -> int:
 
 
 async def _print(boxes: Sequence[Mailbox], *, unread: bool, raw: bool, as_json: bool, nicknames: Nicknames) -> None:
-    """*Errors*: as :func:`follow`'s; OSError where nothing can be printed."""
+    """Print messages as they arrive. *Errors*: those of :func:`follow`; OSError if printing fails."""
 
     def show(line: bytes) -> None:
         value = message.parse(line)
@@ -77,7 +77,7 @@ async def report_silence(client: Client, worker: Worker) -> None:
 
 
 def _check_reader() -> None:
-    """Notice that nobody reads the pipe any more before there is something to print. *Errors*: BrokenPipeError."""
+    """Raise BrokenPipeError if standard output is a pipe whose reader has gone, without waiting for a write."""
     try:
         fd = sys.stdout.fileno()
         piped = stat.S_ISFIFO(os.fstat(fd).st_mode)
@@ -91,15 +91,15 @@ def _check_reader() -> None:
 
 
 def first_mail(boxes: Sequence[Mailbox], wait_s: float) -> list[Snapshot] | None:
-    """Wait for a message that a poll would show, and return what was in each mailbox then; the cursors stay.
+    """Wait for a message that a poll would show, and return a snapshot of each mailbox. No cursor moves.
 
     The handle is kept live meanwhile, so that mail can reach it.
 
-    :param wait_s: the longest wait, in seconds; may be infinite. After it, the result is None.
+    :param wait_s: the timeout in seconds, which may be infinite. After a timeout the result is None.
 
-    *Errors*: NotJoined where the session has another handle by now; MountHung.
+    *Errors*: NotJoined if the session's handle changes meanwhile; MountHung.
     """
-    watchdog.stop()  # it would take the wait for a hung file system; the work below has deadlines of its own
+    watchdog.stop()  # it would mistake the wait for a hung file system; the work below has its own deadlines
     client = boxes[0].client
     seen = trio.run(partial(wait_for_mail, boxes, wait_s))
     watchdog.start("inbox_read_wait_s")
@@ -108,7 +108,7 @@ def first_mail(boxes: Sequence[Mailbox], wait_s: float) -> list[Snapshot] | None
 
 
 async def wait_for_mail(boxes: Sequence[Mailbox], wait_s: float = math.inf) -> list[Snapshot] | None:
-    """As :func:`first_mail`. *Cancellation*: leaves nothing behind."""
+    """Wait for mail asynchronously; see :func:`first_mail`. *Cancellation*: safe; the watch is closed."""
     client, handle = boxes[0].client, boxes[0].owner
     with trio.move_on_after(wait_s):
         settings = client.settings
@@ -124,7 +124,7 @@ async def wait_for_mail(boxes: Sequence[Mailbox], wait_s: float = math.inf) -> l
                 with trio.move_on_after(HEARTBEAT_S):
                     while True:
                         await watch.wait()
-                        read = [await read_when_free(worker, client, one.key, one.read) for one in readers]
+                        read = [await read_when_free(worker, client, reader.key, reader.read) for reader in readers]
                         if any(next(parts(seen, ""), None) for seen, _ in read):
                             return [seen for seen, _ in read]
         finally:

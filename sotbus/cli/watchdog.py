@@ -1,11 +1,11 @@
-"""Ends a command whose file system does not respond within a deadline.
+"""The watchdog that ends a command if its file system stops responding.
 
-A call into a hard mount whose server is gone lasts until the server is back or a fatal signal ends the process (nfs(5),
-hard; signal(7)), so the thread that made it cannot give up. A second thread watches it, and past the deadline reports
-the mount and ends the process. Only time within one call counts (:class:`BlockedCall`).
+A call into a hard mount whose server is gone blocks until the server returns or a fatal signal ends the process
+(nfs(5), signal(7)), so the calling thread cannot time out. A second thread watches it, and after the deadline reports
+the mount and exits. Only time spent within a single call counts (:class:`BlockedCall`).
 
-Ctrl-C does not reach the thread in such a call either: the signal stays pending. The second thread sees that, and ends
-the command at once.
+Ctrl-C does not interrupt such a call either: the signal stays pending. The second thread detects that, and exits at
+once.
 """
 
 from __future__ import annotations
@@ -29,27 +29,27 @@ if TYPE_CHECKING:
 
 
 INTERRUPTED_SAMPLES = 3
-"""How many samples in a row find Ctrl-C pending before the command ends: half a second, more than a disk takes."""
+"""Number of consecutive samples with SIGINT pending before exiting: 0.5 s, longer than a normal disk wait."""
 
 EX_INTERRUPTED = 128 + signal.SIGINT
 
 USUAL_PREFIX = "FAILED: "
-"""How the line of a command begins that prints no results by recipient; Ctrl-C ends it with the usual exit status."""
+"""The default prefix of the watchdog's message. With it, Ctrl-C exits with ``EX_INTERRUPTED``, not a send's status."""
 
 SAMPLE_S = 0.25
-"""Interval of samples, in seconds."""
+"""Interval between samples, in seconds."""
 
 WAITING_STATES = (b"D", b"S")
-"""Inside a system call and not on a processor: an uninterruptible or killable wait, and an interruptible one."""
+"""The states in /proc of a thread that sleeps in a system call: uninterruptibly or killably (D), or not (S)."""
 
 WAITING_MODULES = ("threading", "sotbus.client.connection")
-"""Code that waits in a lock's queue or for the node, with a deadline of its own. That is no call into a file system."""
+"""Modules in which blocking is ignored: they wait for a lock or the node, with their own deadline."""
 
 HINT = "the disk is overloaded or the mount is hung; for a network mount, check that its server is reachable"
 
 
 class BlockedCall:
-    """How long the constructing thread has been inside one system call, as another thread samples it.
+    """A timer for how long the thread that created it has been blocked in one system call. Another thread samples it.
 
     Between two samples the thread has made progress if its Python frame has moved, or if its user time, its state or
     its count of reads and writes has changed (proc(5), /proc/[pid]/task/[tid]/stat and io).
@@ -66,13 +66,13 @@ class BlockedCall:
         self._blocked_s = 0.0
 
     def forget(self) -> None:
-        """Begin at 0 with the next sample."""
+        """Restart the timer at the next sample."""
         self._last = None
 
     def sample(self) -> float:
-        """Take a sample, every :data:`SAMPLE_S`; returns for how many seconds the thread has been in one call.
+        """Take a sample, and return how many seconds the thread has been in one call. Call it every :data:`SAMPLE_S`.
 
-        Two samples count for at most twice their interval, since the process may have been stopped between them.
+        A gap between samples counts for at most two intervals, because the process may have been suspended.
         """
         now = self._clock()
         elapsed_s, self._at = now - self._at, now
@@ -85,16 +85,16 @@ class BlockedCall:
         return self._blocked_s
 
     def still(self) -> bool:
-        """Whether the thread is in the very call of the last sample."""
+        """Return whether the thread is still in the same call as at the last sample."""
         return self._last is not None and self._mark() == self._last
 
     def _mark(self) -> Hashable:
-        """What changes when the thread does anything; None while it runs, or waits for something other than a file."""
+        """Return a value that changes whenever the thread makes progress; None if it runs or waits for no file."""
         frame = sys._current_frames().get(self._ident)
         if frame is not None and frame.f_globals.get("__name__") in WAITING_MODULES:
             return None
         position = (id(frame), frame.f_lasti) if frame is not None else (0, 0)
-        del frame  # which keeps its locals alive
+        del frame  # a reference would keep the frame's locals alive
         fields = _read(f"{self._task}/stat").rpartition(b")")[2].split()
         if len(fields) < 12:
             return position  # no proc file system
@@ -104,7 +104,7 @@ class BlockedCall:
 
 
 def _read(path: str) -> bytes:
-    """A small file of the kernel's, or nothing."""
+    """Read a small file in /proc, or return ``b""`` if that fails."""
     try:
         with open(path, "rb", buffering=0) as file:
             return file.read(4096)
@@ -113,10 +113,10 @@ def _read(path: str) -> bytes:
 
 
 class Watchdog:
-    """Watches one command's calls into the file system.
+    """A monitor that exits the process if one of the command's file system calls hangs.
 
-    As a context manager it is the lock under which a result is printed: either the command prints it, or the watchdog
-    does and ends the process. So no recipient has two. ``on_timeout`` gets the error just before a failed exit.
+    Use it as a context manager while printing a result. That takes a lock, so either the command or the watchdog prints
+    a recipient's result, never both. ``on_timeout`` is called with the error just before a failed exit.
     """
 
     def __init__(self) -> None:
@@ -135,9 +135,9 @@ class Watchdog:
         self._printing.release()
 
     def start(self, lock_wait: str) -> None:
-        """Watch this thread from now on. Where the system has no thread left, the command runs without a deadline.
+        """Start watching the calling thread. If no thread can be started, the command runs without a deadline.
 
-        :param lock_wait: the setting with the longest time that this command waits for a lock.
+        :param lock_wait: the name of the setting that limits this command's wait for a lock.
         """
         self._lock_wait = lock_wait
         self._bound_s = MOUNT_WAIT_S
@@ -146,8 +146,8 @@ class Watchdog:
         self.expect("the operation may or may not have completed")
         stopped = _thread.allocate_lock()
         stopped.acquire()
-        # A thread begins with the mask of the one that starts it. With SIGINT blocked from its first instruction on, it
-        # receives no Ctrl-C itself, and sigpending(2) shows it one that this thread cannot receive.
+        # A new thread inherits the signal mask. With SIGINT blocked from its start, the watchdog never receives Ctrl-C
+        # itself, so sigpending(2) shows it a signal that the blocked thread cannot receive.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
         try:
             _thread.start_new_thread(self._watch, (stopped, BlockedCall()))
@@ -158,33 +158,32 @@ class Watchdog:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
     def stop(self) -> None:
-        """The command is over."""
+        """Stop watching."""
         stopped, self._stopped = self._stopped, None
         if stopped is not None:
             stopped.release()
 
     def bound(self, settings: Settings, folder: str) -> None:
-        """Take the deadline from the settings, and the comm folder for the message."""
+        """Set the deadline from the settings, and the comm folder to name in the timeout message."""
         if self._stopped is not None:
             wait_s: float = getattr(settings, self._lock_wait)
             self._bound_s, self._folder = wait_s + settings.touch_wait_s + settings.mount_wait_s, folder
 
     def expect(self, outcome: str, prefix: str = USUAL_PREFIX, status: int = EX_FAILED, hint: str = "") -> None:
-        """Set the message for a deadline exceeded from now on.
+        """Set the message and the exit status to use if the deadline passes from now on.
 
-        :param outcome: what became of the work.
-        :param status: the exit status.
+        :param outcome: what the user should assume about the command's work.
         :param hint: advice to add to the usual hint.
         """
         self._outcome, self._prefix, self._status = outcome, prefix, status
         self._hint = f"{HINT}; {hint}" if hint else HINT
 
     def pause(self) -> None:
-        """Stop the clock until :meth:`progress`: the command waits for a person or another program."""
+        """Suspend the deadline until :meth:`progress`, while the command waits for the user or another program."""
         self._paused = True
 
     def progress(self) -> None:
-        """Run the clock again."""
+        """Resume the deadline after :meth:`pause`."""
         self._paused = False
 
     def _watch(self, stopped: _thread.LockType, call: BlockedCall) -> None:
@@ -207,7 +206,7 @@ class Watchdog:
                     self._printing.release()
 
     def _end(self, *, interrupted: bool = False) -> None:
-        """Report the mount, and end the process."""
+        """Report the unresponsive file system, and exit the process."""
         try:
             if sys.stdout is not None:
                 sys.stdout.buffer.flush()
@@ -232,4 +231,4 @@ class Watchdog:
 
 
 watchdog = Watchdog()
-"""This process's: it runs one command at a time."""
+"""The process-wide instance; a process runs one command at a time."""
