@@ -24,6 +24,8 @@ from sotbus.plugin.assembly import assemble
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from sotbus.comm.registry_entry import Entry
+
 
 class ProgramSession(Session):
     """The session of a named program. It belongs to this process, and inherits no identity from the environment.
@@ -36,13 +38,13 @@ class ProgramSession(Session):
 
     @property
     def slot(self) -> str:
-        return f"{os.path.basename(self.own_path)}-{self.process[0]}-{self.process[1]}"
+        return f"{os.path.basename(self.own_path)}-{self.process.pid}-{self.process.start}"
 
     @property
     def guarded(self) -> bool:
         return False
 
-    def is_process_of(self, entry: Mapping[str, Any]) -> bool:
+    def is_process_of(self, entry: Entry) -> bool:
         return self.recorded_by(entry)
 
 

@@ -6,8 +6,7 @@ import json
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
-from sotbus.comm.registry import entry_of, text_of
-from sotbus.comm.registry_entry import age_s, is_live
+from sotbus.comm.registry_entry import Entry, age_s
 from sotbus.errors import BadRequest
 from sotbus.wire import message
 
@@ -140,20 +139,17 @@ def as_data(one: Message, now: str, nickname: Callable[[str], str] = str) -> dic
 
 def agent_of(handle: str, agents: Mapping[str, Any], now_s: float) -> Agent:
     """A registry entry as of ``now_s`` (seconds since the epoch); one that is no object has nothing but its handle."""
-    entry = entry_of(agents, handle)
-    last_seen = entry.get("last_seen") if entry else None
-    expertise = entry.get("expertise") if entry else None
-    words = expertise if isinstance(expertise, list) else []
+    entry = Entry.find_or_empty(agents, handle)
     return Agent(
         handle,
-        text_of(entry, "host"),
-        text_of(entry, "repo"),
-        text_of(entry, "root"),
-        is_live(last_seen, now_s),
-        age_s(last_seen, now_s),
-        text_of(entry, "state") or "idle",
-        text_of(entry, "summary"),
-        tuple(word for word in words if isinstance(word, str)),
+        entry.host,
+        entry.repo,
+        entry.root,
+        entry.is_live(now_s),
+        age_s(entry.last_seen, now_s),
+        entry.state or "idle",
+        entry.summary,
+        tuple(entry.expertise),
     )
 
 

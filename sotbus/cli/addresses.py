@@ -71,15 +71,15 @@ def run_service(given: Namespace) -> int:
         output.out(f"released {given.name}")
         return 0
     client.session.check_named()
-    pid, start = client.session.running_in
+    pid, start = client.session.running_in.pid, client.session.running_in.start
     if given.action == "run":  # the command has the pid of this process
-        pid, start = os.getpid(), start_ticks(os.getpid(), client.box.proc) or "0"
+        pid, start = os.getpid(), int(start_ticks(os.getpid(), client.box.proc) or 0)
     elif not pid:
         raise SotbusError(
             "cannot tie the service to a process: the parent of this command has exited or is not visible",
             hint=f"start the service with 'sotbus service run {shlex.quote(given.name)} -- COMMAND'",
         )
-    answer = node.call(ServiceRequest("register", given.name, pid, int(start)))
+    answer = node.call(ServiceRequest("register", given.name, pid, start))
     if given.action == "run":
         return _exec(given.command, {**os.environ, SERVICE_VARIABLE: given.name})
     with own_record.Editing(client) as record:

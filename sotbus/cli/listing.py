@@ -6,8 +6,7 @@ from sotbus.cli import layout, output
 from sotbus.cli.context import open_client
 from sotbus.comm import own_record
 from sotbus.comm.own_mail import own_mailboxes
-from sotbus.comm.registry import entry_of, text_of
-from sotbus.comm.registry_entry import age_s, is_live
+from sotbus.comm.registry_entry import Entry, age_s
 from sotbus.comm.session.selection import select
 from sotbus.errors import NotJoined, RegistryUnreadable, SotbusError
 from sotbus.lean_json import dumps
@@ -59,25 +58,23 @@ def _me(client: Client, agents: dict[str, Any]) -> str:
 
 def _row(client: Client, name: str, agents: dict[str, Any], me: str) -> dict[str, Any]:
     """One handle's facts, as ``--json`` prints them. Ages are in whole seconds, null where there is no stamp."""
-    entry = entry_of(agents, name)
+    entry = Entry.find_or_empty(agents, name)
     now = client.clock()
-    last_seen = entry.get("last_seen") if entry else None
-    age = age_s(last_seen, now)
-    expertise = entry.get("expertise") if entry else None
+    age = age_s(entry.last_seen, now)
     return {
         "handle": name,
-        "host": text_of(entry, "host"),
-        "repo": text_of(entry, "repo"),
-        "root": text_of(entry, "root"),
-        "live": is_live(last_seen, now),
-        "last_seen": text_of(entry, "last_seen"),
+        "host": entry.host,
+        "repo": entry.repo,
+        "root": entry.root,
+        "live": entry.is_live(now),
+        "last_seen": entry.last_seen,
         "age_s": age,
         "ahead_s": -age if age is not None and age < 0 else 0,
-        "status": text_of(entry, "status"),
-        "state": text_of(entry, "state"),
-        "summary": text_of(entry, "summary"),
-        "state_age_s": age_s(entry.get("status_at") if entry else None, now),
-        "expertise": [word for word in expertise if isinstance(word, str)] if isinstance(expertise, list) else [],
+        "status": entry.status,
+        "state": entry.state,
+        "summary": entry.summary,
+        "state_age_s": age_s(entry.status_at, now),
+        "expertise": entry.expertise,
         "me": name == me,
     }
 
@@ -136,8 +133,8 @@ def _own_facts(client: Client) -> dict[str, Any]:
     handle = client.identity().handle
     facts: dict[str, Any] = {"handle": handle, "inbox": client.folder.inbox(handle)}
     try:
-        entry = entry_of(client.registry.agents(), handle)
-        facts["live"] = is_live(entry.get("last_seen"), client.clock()) if entry else False
+        entry = Entry.find(client.registry.agents(), handle)
+        facts["live"] = entry.is_live(client.clock()) if entry else False
         facts["listed"] = entry is not None
     except RegistryUnreadable as error:
         output.err(f"note: {output.shown(str(error))}")

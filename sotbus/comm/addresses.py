@@ -6,7 +6,7 @@ import os
 
 from sotbus.comm import own_record
 from sotbus.comm.own_daemon import WAIT_S, has_socket, node_of
-from sotbus.comm.registry import entry_of
+from sotbus.comm.registry_entry import Entry
 from sotbus.errors import GateRefused, NeedsNode, NotJoined, SotbusError
 from sotbus.wire.message import shown
 
@@ -25,14 +25,13 @@ def _registration(client: Client, handle: str, conversation: str) -> RegisterReq
 
     session = client.session
     session.check_named()
-    pid, start = session.running_in
     return RegisterRequest(
         session.harness,
         "" if session.conversation else conversation,  # the node reads it from the call's environment
         handle=handle or None,
         cwd=client.project.root,
-        pid=pid,
-        start=int(start) if pid else 0,
+        pid=session.running_in.pid,
+        start=session.running_in.start,
     )
 
 
@@ -111,11 +110,11 @@ def _keep_id(client: Client, record: Record, instance: str, handle: str, convers
     record.left.pop(client.project.root, None)
 
     def change(document: dict[str, Any]) -> bool:
-        entries = ((name, entry_of(document["agents"], name)) for name in record.handles.values())
+        entries = ((name, Entry.find(document["agents"], name)) for name in record.handles.values())
         own = [entry for name, entry in entries if entry and (name == handle or client.session.has_joined_as(entry))]
-        outdated = [entry for entry in own if entry.get("instance") != instance]
+        outdated = [entry for entry in own if entry.instance != instance]
         for entry in outdated:
-            entry["instance"] = instance
+            entry.instance = instance
         return bool(outdated)
 
     was_pending, record.pending = record.pending, True

@@ -8,11 +8,12 @@ from __future__ import annotations
 import os
 import time
 
+from sotbus.comm.context import Context, on_first_use
 from sotbus.comm.session import self_file
 from sotbus.comm.session.key import session_here
 from sotbus.comm.session.project import Project, project_here
 from sotbus.comm.session.self_file import SelfFile
-from sotbus.comm.session.session import PROCESS_FIELDS, Session, process_text, same_process
+from sotbus.comm.session.session import Session
 from sotbus.comm.topology import NO_TOPOLOGY
 from sotbus.errors import FolderError, NotJoined, RegistryUnreadable, SotbusError
 from sotbus.files import is_there
@@ -21,47 +22,21 @@ from sotbus.machine import harnesses
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
-    from typing import Any, TypeVar
+    from typing import Any
 
     from sotbus.comm.folder import Folder
-    from sotbus.comm.lock.manager_record import WriterGate
     from sotbus.comm.registry import Registry
+    from sotbus.comm.registry_entry import Entry
     from sotbus.comm.session.record import Record
     from sotbus.comm.settings import Settings
     from sotbus.comm.topology import Topology
     from sotbus.machine.box import Box
 
-    T = TypeVar("T")
 
-
-class _OnFirstUse:
-    """As ``functools.cached_property``, which is slow to import. Threads that race get the same value."""
-
-    def __init__(self, make: Callable[[Client], object]) -> None:
-        self._make = make
-
-    def __set_name__(self, _owner: type, name: str) -> None:
-        self._name = name
-
-    def __get__(self, client: Client | None, _owner: type) -> object:
-        return self if client is None else vars(client).setdefault(self._name, self._make(client))
-
-
-def _on_first_use(make: Callable[[Client], T]) -> T:
-    declared: Any = _OnFirstUse(make)
-    return declared  # type: ignore[no-any-return]
-
-
-def _registry(client: Client) -> Registry:
+def _make_registry(context: Context) -> Registry:
     from sotbus.comm.registry import Registry
 
-    return Registry(client.folder, client.box)
-
-
-def _writer_gate(client: Client) -> WriterGate:
-    from sotbus.comm.lock.manager_record import WriterGate
-
-    return WriterGate(client.folder, client.box, client.topology)
+    return Registry(context.folder, context.box)
 
 
 def _not_joined(_client: Client) -> NotJoined:
@@ -69,8 +44,8 @@ def _not_joined(_client: Client) -> NotJoined:
     return NotJoined("Not joined — run comm-join.sh first.", hint="run 'sotbus join'")
 
 
-class Client:
-    """A comm folder with its settings and the calling session, shared by the operations of one command.
+class Client(Context):
+    """A comm folder with its settings, its registry and the calling session, shared by the operations of one command.
 
     :param notify: receives notes and warnings for the user.
     :param topology: who owns the comm folder; without one this box acts as its hub.
@@ -78,8 +53,7 @@ class Client:
     :param has_others: whether this box's node could ask other boxes; called only if no node is running.
     """
 
-    registry = _on_first_use(_registry)
-    writer_gate = _on_first_use(_writer_gate)
+    registry = on_first_use(_make_registry)
 
     def __init__(
         self,
@@ -94,13 +68,7 @@ class Client:
         registry: Registry | None = None,
         has_others: Callable[[], bool] = lambda: False,
     ) -> None:
-        self.folder = folder
-        self.box = box
-        self.environ = environ
-        self.settings = settings
-        self.notify = notify
-        self.topology = topology
-        self.clock = clock
+        super().__init__(folder, box, environ, settings, notify=notify, topology=topology, clock=clock)
         self.has_others = has_others
         if registry is not None:
             self.registry = registry
@@ -126,12 +94,12 @@ class Client:
 
     def _session_in(self, root: str) -> Session:
         session = session_here(self.folder, self.box, self.environ, root)
-        if session.conversation and session.shared[0] and (parent := self._parent_of(session)):
+        if session.conversation and session.shared.pid and (parent := self._parent_of(session)):
             subagent, session = session.conversation, session_here(self.folder, self.box, self.environ, root, parent)
             session.subagent = subagent
         elif kind := harnesses.named(session.harness):
             session.subagent = kind.subagent(self.environ)
-        if session.conversation and session.shared[0] and not session.guarded and self._is_fork(session):
+        if session.conversation and session.shared.pid and not session.guarded and self._is_fork(session):
             session.become_fork()
         elif session.guarded and session.harness and self._is_script(session):
             session.become_script()
@@ -144,7 +112,7 @@ class Client:
         from sotbus.comm.session.record import Records
 
         for one in Records(self.folder, self.box).live():
-            if one.process == session.shared and session.conversation in one.running | one.finished:
+            if one.process.matches(session.shared) and session.conversation in one.running | one.finished:
                 return one.native
         return ""
 
@@ -153,7 +121,7 @@ class Client:
         from sotbus.comm.session import record
 
         def is_agents(one: record.Record | None) -> bool:
-            if one is None or not one.activity or one.process != session.running_in:
+            if one is None or not one.activity or not one.process.matches(session.running_in):
                 return False
             return session.conversation.lower() in ("", one.conversation)
 
@@ -166,12 +134,12 @@ class Client:
             return True
         usual = self_file.read(session.own_path)
         try:
-            entry = self.registry.entry(usual.handle) if usual else None
+            entry = self.registry.find(usual.handle) if usual else None
         except RegistryUnreadable:
             return False
-        if entry is None or "shared_pid" not in entry or same_process(entry, session.shared):
+        if entry is None or not entry.is_conversation or entry.process is None or entry.process.matches(session.shared):
             return False
-        return session.recorded_by(entry) and session.lives_here(entry)
+        return session.recorded_by(entry) and entry.may_be_alive(session)
 
     @property
     def project(self) -> Project:
@@ -198,7 +166,7 @@ class Client:
         before, self._session = self._session, session
         record = own_record.load(self)
         self._session = before
-        if session.guarded and not (record.activity and record.process == session.running_in):
+        if session.guarded and not (record.activity and record.process.matches(session.running_in)):
             return False  # the pin of a script that the agent runs is valid in one project only
         for root in filter(None, (record.root_for(folder), *record.handles)):
             there = self._session_in(root)
@@ -240,7 +208,7 @@ class Client:
 
         *Errors*: :class:`NotJoined`; :class:`GateRefused`.
         """
-        from sotbus.comm.registry import entry_of
+        from sotbus.comm.registry_entry import Entry
 
         if agents is None:
             try:
@@ -251,7 +219,7 @@ class Client:
         session.check_named()
         own = self_file.read(session.own_path)
         if own is not None and own.root == root:
-            entry = entry_of(agents, own.handle) if agents is not None else None
+            entry = Entry.find(agents, own.handle) if agents is not None else None
             session.check_gate(entry)
             if check:
                 self._check_still_ours(own, entry, reads)
@@ -264,16 +232,15 @@ class Client:
             self.notify(f"note: ignoring {session.own_path}: it has no valid root= line")
         shared = self._shared()
         if shared is not None and shared.root == root and agents is not None:
-            entry = entry_of(agents, shared.handle)
+            entry = Entry.find(agents, shared.handle)
             if entry is not None and session.may_adopt(entry):
                 self._check_still_ours(shared, entry)
-                if "slot" not in entry or session.recorded_by(entry) or not adopt or self._adopt(shared):
+                if not entry.has_slot or session.recorded_by(entry) or not adopt or self._adopt(shared):
                     return shared
-        if session.retired and os.path.lexists(session.retired):
-            self.notify(
-                f"note: {session.retired} was shared by all conversations of this {session.harness}, so it is no "
-                "longer used; each conversation must join separately"
-            )
+        if session.retired:
+            from sotbus.comm.session import legacy
+
+            legacy.warn_of_shared_self_file(session, self.notify)
         raise self.not_joined(self)
 
     def _shared(self) -> SelfFile | None:
@@ -286,11 +253,9 @@ class Client:
             self.notify(f"note: {error}")
             return None
 
-    def _check_still_ours(self, identity: SelfFile, entry: Mapping[str, Any] | None, reads: bool = False) -> None:
+    def _check_still_ours(self, identity: SelfFile, entry: Entry | None, reads: bool = False) -> None:
         """Refuse a handle that another project, or another live session of this box, has taken since."""
-        from sotbus.comm.registry import text_of
-
-        root = text_of(entry, "root")
+        root = entry.root if entry else ""
         elsewhere = root not in ("", identity.root)
         if elsewhere and not reads:
             raise NotJoined(
@@ -300,7 +265,7 @@ class Client:
             )
         if entry is not None and self.session.taken_by_another(entry):
             raise NotJoined(
-                f"@{identity.handle} has been taken by another session ({process_text(entry)}), so this session "
+                f"@{identity.handle} has been taken by another session ({entry.describe_process()}), so this session "
                 "cannot use it",
                 hint="run 'sotbus join' to take another handle",
             )
@@ -313,25 +278,23 @@ class Client:
     def _adopt(self, shared: SelfFile) -> bool:
         """Take over a dead session's handle: write this process into its entry, and an own self file."""
         from sotbus.comm.own_record import harness_instance
-        from sotbus.comm.registry import text_of
+        from sotbus.comm.registry_entry import PROCESS_FIELDS
 
         session = self.session
         adopted: list[bool] = []
 
-        def change(entry: dict[str, Any]) -> bool:
-            if text_of(entry, "root") != shared.root or session.taken_by_another(entry):
+        def change(entry: Entry) -> bool:
+            if entry.root != shared.root or session.taken_by_another(entry):
                 return False
-            for field in PROCESS_FIELDS:
-                entry.pop(field, None)
-            if "harness" in entry and entry.get("instance") != harness_instance(self):
-                del entry["harness"]
-                entry.pop("instance", None)  # the ID and its mail stay with the agent's conversation
-            entry.update(session.entry_fields())
+            entry.remove(*PROCESS_FIELDS)
+            if entry.harness and (not entry.instance or entry.instance != harness_instance(self)):
+                entry.remove("harness", "instance")  # the ID and its mail stay with the agent's conversation
+            entry.fields.update(session.entry_fields())
             adopted.append(True)
             return True
 
         try:
-            self.registry.update_entry(shared.handle, change, self.settings.touch_wait_s)
+            self.registry.edit(shared.handle, change, self.settings.touch_wait_s)
             if adopted:
                 self_file.write(session.own_path, shared)
         except (SotbusError, OSError):

@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 
 from sotbus.comm import own_record, reading, service_claims
-from sotbus.comm.registry import text_of
 from sotbus.comm.session import record as records
 from sotbus.comm.session.mailboxes import HANDLE, INSTANCE, list_mailboxes
 from sotbus.comm.snapshot import Position, Snapshot
@@ -26,6 +25,7 @@ if TYPE_CHECKING:
     from sotbus.comm.client import Client
     from sotbus.comm.offset_hint import Hint
     from sotbus.comm.reading import History
+    from sotbus.comm.registry_entry import Entry
 
     T = TypeVar("T")
 
@@ -204,12 +204,12 @@ def _service_mailbox(client: Client, state: str, name: str, claim: str) -> Mailb
 def _borrowed_id(client: Client, handle: str) -> str:
     """The ID that comes with a handle from the shared self file. An agent's ID stays with its conversation."""
     entry = _entry(client, handle)
-    return "" if text_of(entry, "harness") else text_of(entry, "instance")
+    return "" if entry is None or entry.harness else entry.instance
 
 
-def _entry(client: Client, handle: str) -> dict[str, Any] | None:
+def _entry(client: Client, handle: str) -> Entry | None:
     try:
-        return client.registry.entry(handle) if handle else None
+        return client.registry.find(handle) if handle else None
     except RegistryUnreadable:
         return None
 

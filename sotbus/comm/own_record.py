@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import os
 
-from sotbus.comm.registry import entry_of, text_of
+from sotbus.comm.registry_entry import Entry
 from sotbus.comm.session import record as records
 from sotbus.comm.session.conversation import named_in, uuid4_of, uuid_of
 from sotbus.comm.session.record import Record, Records
-from sotbus.comm.session.session import same_process
 from sotbus.comm.state_mail import state_of
 from sotbus.errors import RegistryUnreadable
-from sotbus.files import read_whole
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -78,47 +76,42 @@ class Editing:
 
 def _derived(client: Caller) -> Record:
     """The record of a session that has none on disk, from its registry entries and the notes of release 0.1.0."""
-    session, record = client.session, Record()
+    from sotbus.comm.session import legacy
+
+    session, record, state = client.session, Record(), state_of(client)[0]
     describe_process(client, record)
     try:
         agents = client.registry.agents()
     except RegistryUnreadable:
         agents = {}
-    own = [(handle, entry) for handle in agents if (entry := entry_of(agents, handle)) and session.has_joined_as(entry)]
-    for handle, entry in sorted(own, key=lambda one: text_of(one[1], "joined")):
-        record.handle = record.handles[text_of(entry, "root")] = handle
-        record.instance = text_of(entry, "instance")
-        if not same_process(entry, session.running_in):
+    own = [(handle, entry) for handle, entry in Entry.items(agents) if session.has_joined_as(entry)]
+    for handle, entry in sorted(own, key=lambda item: item[1].joined):
+        record.handle = record.handles[entry.root] = handle
+        record.instance = entry.instance
+        if not entry.has_process(session.running_in.pid, session.running_in.start):
             record.pid = record.start = 0
-    record.instance = record.instance or _old_note(client, "id")
-    record.services = dict.fromkeys(_old_note(client, "services").split(), "")
+    record.instance = record.instance or legacy.read_id(state, session)
+    record.services = dict.fromkeys(legacy.read_services(state, session), "")
     record.conversation = session.conversation.lower() or record.instance.partition("~")[0]
     return record
-
-
-def _old_note(client: Caller, what: str) -> str:
-    try:
-        return read_whole(f"{state_of(client)[0]}/mail/self/{client.session.slot}.{what}").decode()
-    except (OSError, UnicodeDecodeError):
-        return ""
 
 
 def describe_process(client: Caller, record: Record) -> None:
     """Put the session's process into a record. What the hooks of another process reported no longer applies."""
     session = client.session
-    pid, start = session.running_in
-    if session.harness and record.process != (pid, start):
+    process = session.running_in
+    if session.harness and not record.process.matches(process):
         record.activity, record.tick, record.running = "", 0, {}
-    record.harness, record.pid, record.start = session.harness, pid, int(start or 0)
+    record.harness, record.pid, record.start = session.harness, process.pid, process.start
     record.native = session.conversation
-    record.pidns, record.boot = session.pidns, client.box.boot_id or ""
-    record.shared = bool(client.bus_name or (pid and not session.process[0]))
+    record.pidns, record.boot = process.pidns, process.boot
+    record.shared = bool(client.bus_name or (process.pid and not session.process.pid))
 
 
 def conversation_of(client: Caller) -> str:
     """The harness's ID of the session's conversation, ``""`` where it names none."""
     session = client.session
-    return session.conversation or ("" if session.shared[0] else named_in(session.harness, client.environ))
+    return session.conversation or ("" if session.shared.pid else named_in(session.harness, client.environ))
 
 
 def harness_instance(client: Caller) -> str:
@@ -130,7 +123,7 @@ def harness_instance(client: Caller) -> str:
 def is_current(client: Caller, record: Record) -> bool:
     """Whether a record's ID belongs to the conversation and the process that are calling."""
     session = client.session
-    if not record.instance or record.ended or (session.harness and record.process != session.running_in):
+    if not record.instance or record.ended or (session.harness and not record.process.matches(session.running_in)):
         return False
     return conversation_of(client).lower() in ("", record.conversation, record.instance.partition("~")[0])
 
@@ -156,18 +149,22 @@ def choose_id(client: Caller, agents: dict[str, Any]) -> str:
     record = client.edited or records.read(path_of(client))
     if record is not None and is_current(client, record):
         return record.instance
-    entries = [entry for entry in (entry_of(agents, handle) for handle in agents) if entry is not None]
+    entries, process = [entry for _, entry in Entry.items(agents)], session.running_in
     for entry in entries:
-        kept = text_of(entry, "instance")
-        if named and kept.partition("~")[0] == named and same_process(entry, session.running_in):
+        kept = entry.instance
+        if named and kept.partition("~")[0] == named and entry.has_process(process.pid, process.start):
             return kept
         if not named and kept and session.is_process_of(entry):
             return kept
     if named:
-        others = (one for one in Records(client.folder, client.box).live() if one.process != session.running_in)
-        listed = (entry for entry in entries if text_of(entry, "instance") == named)
+        live = Records(client.folder, client.box).live()
+        others = (one for one in live if not one.process.matches(process))
+        listed = (entry for entry in entries if entry.instance == named)
         if all(one.instance != named for one in others) and not any(map(session.taken_by_another, listed)):
             return named
-    elif registered := record.instance if record else _old_note(client, "id"):
-        return registered
+    else:
+        from sotbus.comm.session import legacy
+
+        if registered := record.instance if record else legacy.read_id(state_of(client)[0], session):
+            return registered
     return uuid4_of(os.urandom(16).hex())

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection
     from contextlib import AbstractContextManager
 
-    from sotbus.comm.client import Client
+    from sotbus.comm.context import Context
 
     Progress = Callable[[str, int, int], object]
     """Called with a handle, and how many of how many bytes of its inbox are done."""
@@ -102,7 +102,7 @@ class Plan:
         self._blanks, self._position = 0, end
 
 
-def plan_of(client: Client, history: History, progress: Progress | None, ids: Collection[str] = ()) -> Plan:
+def plan_of(context: Context, history: History, progress: Progress | None, ids: Collection[str] = ()) -> Plan:
     """Decide about each shown line of an open inbox.
 
     :param ids: of the messages that go, however new they are; by default all go that are old enough.
@@ -110,7 +110,7 @@ def plan_of(client: Client, history: History, progress: Progress | None, ids: Co
     *Errors*: FolderError.
     """
     plan = Plan(history.handle)
-    oldest = message.stamp(client.clock() - KEPT_S)
+    oldest = message.stamp(context.clock() - KEPT_S)
     try:
         plan.size = os.fstat(history.fd).st_size
         if history.cursor.stamp:
@@ -122,7 +122,7 @@ def plan_of(client: Client, history: History, progress: Progress | None, ids: Co
             return plan
         done = 0
         plan.last_start, last = line_before(history.fd, history.new_from)
-        if client.folder.own_manager is not None and _id_of(last) in ids:
+        if context.folder.own_manager is not None and _id_of(last) in ids:
             # Only sotbus reads the state folder's cursors, and a finished subagent never reads another message.
             plan.last_start, plan.blanks_last = history.new_from, True
         for block in whole_lines_between(history.fd, 0, plan.last_start):
@@ -212,13 +212,13 @@ def _goes(plan: Plan, line: bytes, oldest: str) -> bool:
     return False
 
 
-def check_manager(client: Client) -> None:
+def check_manager(context: Context) -> None:
     """Refuse where an inbox may not be replaced. *Errors*: :class:`FolderError`; nothing was changed."""
-    if client.folder.own_manager is not None:
+    if context.folder.own_manager is not None:
         return
-    own = manager_record.own_identity(client.folder, client.box)
+    own = manager_record.own_identity(context.folder, context.box)
     if own is None or own == NONE:
-        why = manager_record.refusal(client.folder, client.box, own, None)
+        why = manager_record.refusal(context.folder, context.box, own, None)
         raise FolderError(f"FAILED: {why}; nothing was pruned")
     if not file_systems.of_lock(own).own_disk:
         raise FolderError(
@@ -226,18 +226,18 @@ def check_manager(client: Client) -> None:
             "to a replaced file and lose mail; nothing was pruned"
         )
     try:
-        record = manager_record.read(client.folder)
+        record = manager_record.read(context.folder)
     except OSError as error:
         raise FolderError(
-            f"FAILED: the inbox lock record at {client.folder.manager_record} cannot be read "
+            f"FAILED: the inbox lock record at {context.folder.manager_record} cannot be read "
             f"({reason_of(error)}); nothing was pruned"
         ) from error
     if record is not None and not manager_record.allows(record, own):
-        why = manager_record.refusal(client.folder, client.box, own, record)
+        why = manager_record.refusal(context.folder, context.box, own, record)
         raise FolderError(f"FAILED: {why}; nothing was pruned")
 
 
-def survey(client: Client, handle: str, progress: Progress | None = None, ids: Collection[str] = ()) -> Plan:
+def survey(context: Context, handle: str, progress: Progress | None = None, ids: Collection[str] = ()) -> Plan:
     """What a prune would do now.
 
     :param ids: as of :func:`plan_of`.
@@ -245,19 +245,19 @@ def survey(client: Client, handle: str, progress: Progress | None = None, ids: C
     *Errors*: :class:`InboxBusy`; :class:`FolderError`.
     """
     if not ids:  # an inbox on NFS must not prevent removing a message that is elsewhere
-        check_manager(client)
-    history = open_history(client, handle)
+        check_manager(context)
+    history = open_history(context, handle)
     if history is None:
         return Plan(handle)
     with history:
-        plan = plan_of(client, history, progress, ids)
+        plan = plan_of(context, history, progress, ids)
     if plan.found:
-        check_manager(client)
+        check_manager(context)
     return plan
 
 
 def prune(
-    client: Client, handle: str, progress: Progress | None = None, ids: Collection[str] = (), *, sweep: bool = True
+    context: Context, handle: str, progress: Progress | None = None, ids: Collection[str] = (), *, sweep: bool = True
 ) -> Plan:
     """Prune an inbox; answers what was done.
 
@@ -270,19 +270,19 @@ def prune(
     :class:`FolderError`. The inbox is what it was, unless the text says otherwise.
     *Cancellation*: an exception that arrives meanwhile (KeyboardInterrupt) leaves the inbox as it was, or pruned.
     """
-    check_manager(client)
+    check_manager(context)
     if sweep:
-        _sweep(client, handle)
+        _sweep(context, handle)
     for _ in range(TRIES):
-        history = open_history(client, handle)
+        history = open_history(context, handle)
         if history is None:
             return Plan(handle)
         with history:
-            plan = plan_of(client, history, progress, ids)
+            plan = plan_of(context, history, progress, ids)
             if plan.skipped or not plan.freed:
                 return plan
             try:
-                _carry_out(client, plan, history, progress)
+                _carry_out(context, plan, history, progress)
             except ChangedError:
                 continue
             return plan
@@ -292,12 +292,12 @@ def prune(
     )
 
 
-def _carry_out(client: Client, plan: Plan, history: History, progress: Progress | None) -> None:
+def _carry_out(context: Context, plan: Plan, history: History, progress: Progress | None) -> None:
     """Write the new inbox beside the old one, sync it, and put it in place under the lock.
 
     *Errors*: ChangedError, InboxBusy, FolderError; the temp file is removed.
     """
-    path = client.folder.inbox(plan.handle)
+    path = context.folder.inbox(plan.handle)
     temp = f"{path}.prune.{os.getpid()}.{int.from_bytes(os.urandom(4), 'big')}"
     try:
         fd = create_file(temp, os.O_RDWR)
@@ -305,8 +305,8 @@ def _carry_out(client: Client, plan: Plan, history: History, progress: Progress 
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)  # tells a sweep that this process is alive
             _write(fd, plan, history, progress)
             sync_file(fd)
-            with _locked(client, plan.handle, history.fd):
-                _replace(client, plan, history, fd, temp)
+            with _locked(context, plan.handle, history.fd):
+                _replace(context, plan, history, fd, temp)
                 unfence(fd)  # whoever appends next locks it
         finally:
             remove_quietly(temp)
@@ -338,15 +338,15 @@ def _write(fd: int, plan: Plan, history: History, progress: Progress | None) -> 
     write_whole(fd, bytes(buffer))
 
 
-def _replace(client: Client, plan: Plan, history: History, fd: int, temp: str) -> None:
+def _replace(context: Context, plan: Plan, history: History, fd: int, temp: str) -> None:
     """What is done under the lock: check the plan, copy what was filed since, sync, rename, sync the folder.
 
     The old inbox has a second name meanwhile. *Errors*: ChangedError; OSError: the old inbox is in place; FolderError
     where it could not be put back.
     """
-    folder = client.folder
+    folder = context.folder
     path = folder.inbox(plan.handle)
-    size = _check(client, plan, history, path, fd)
+    size = _check(context, plan, history, path, fd)
     if size > history.end:  # filed since, and a torn tail, which is the next writer's to cut
         for block in blocks_between(history.fd, history.end, size):
             write_whole(fd, block)
@@ -365,7 +365,7 @@ def _replace(client: Client, plan: Plan, history: History, fd: int, temp: str) -
     plan.done = True
     if plan.blanks_last:
         with suppress(SotbusError):  # with the old hash a reader steps back onto the blank line, and loses nothing
-            reading.advance(client, plan.handle, Snapshot(Position(plan.shown - 1, 0), b"\n"))
+            reading.advance(context, plan.handle, Snapshot(Position(plan.shown - 1, 0), b"\n"))
 
 
 def _put_back(handle: str, old: str, path: str, folder: str, error: BaseException) -> None:
@@ -384,7 +384,7 @@ def _put_back(handle: str, old: str, path: str, folder: str, error: BaseExceptio
         return  # the caller reports the first error
 
 
-def _check(client: Client, plan: Plan, history: History, path: str, fd: int) -> int:
+def _check(context: Context, plan: Plan, history: History, path: str, fd: int) -> int:
     """Check that the inbox is still the file that was read, and its cursor not further back; answers the inbox's size.
 
     *Errors*: ChangedError, OSError.
@@ -392,7 +392,7 @@ def _check(client: Client, plan: Plan, history: History, path: str, fd: int) -> 
     now = os.lstat(path)
     if not os.path.samestat(now, os.fstat(history.fd)) or now.st_size < history.end:
         raise ChangedError
-    cursor = cursors.read(client.folder.cursor(plan.handle))
+    cursor = cursors.read(context.folder.cursor(plan.handle))
     if cursor != history.cursor and not (cursor.hash and plan.shown <= (cursor.count or 0)):
         raise ChangedError
     last = min(blocks.BLOCK_BYTES, history.end - plan.last_start)
@@ -401,20 +401,20 @@ def _check(client: Client, plan: Plan, history: History, path: str, fd: int) -> 
     return now.st_size
 
 
-def _locked(client: Client, handle: str, inbox_fd: int | None = None) -> AbstractContextManager[object]:
+def _locked(context: Context, handle: str, inbox_fd: int | None = None) -> AbstractContextManager[object]:
     """Take the inbox's exclusive lock, and lock the open inbox too.
 
     *Errors*: InboxBusy, FolderError, OSError.
     """
-    manager = client.writer_gate.manager()
+    manager = context.writer_gate.manager()
     if not file_systems.of_lock(manager.identity).own_disk:
         raise FolderError(f"FAILED: the inboxes' lock manager changed to {manager.identity}; nothing was pruned")
     held = ExitStack()
     try:
-        held.enter_context(manager.hold(client.folder.inbox_lock(handle), True, client.settings.inbox_lock_wait_s))
+        held.enter_context(manager.hold(context.folder.inbox_lock(handle), True, context.settings.inbox_lock_wait_s))
         if inbox_fd is not None:
             held.callback(unfence, inbox_fd)
-            fence(inbox_fd, client.settings.inbox_lock_wait_s)
+            fence(inbox_fd, context.settings.inbox_lock_wait_s)
     except LockTimeoutError:
         held.close()
         raise InboxBusy(
@@ -426,13 +426,13 @@ def _locked(client: Client, handle: str, inbox_fd: int | None = None) -> Abstrac
     return held
 
 
-def _sweep(client: Client, handle: str) -> None:
+def _sweep(context: Context, handle: str) -> None:
     """Remove what a killed prune of this inbox left. *Errors*: InboxBusy, FolderError."""
     try:
-        if not _left_over(client, handle):
+        if not _left_over(context, handle):
             return
-        with _locked(client, handle):
-            for path in _left_over(client, handle):
+        with _locked(context, handle):
+            for path in _left_over(context, handle):
                 try:
                     fd = open_regular(path)
                 except FileNotFoundError:
@@ -452,12 +452,12 @@ def _sweep(client: Client, handle: str) -> None:
         ) from error
 
 
-def _left_over(client: Client, handle: str) -> list[str]:
+def _left_over(context: Context, handle: str) -> list[str]:
     """Temp files and second names of this inbox, ``<inbox>.prune.<pid>.<n>`` and the same with ``.old``."""
     start = f"{handle}.jsonl.prune."
     found = []
-    for name in os.listdir(client.folder.inboxes):
+    for name in os.listdir(context.folder.inboxes):
         words = name.removeprefix(start).removesuffix(".old").split(".") if name.startswith(start) else []
         if len(words) == 2 and all(word.isascii() and word.isdigit() for word in words):
-            found.append(f"{client.folder.inboxes}/{name}")
+            found.append(f"{context.folder.inboxes}/{name}")
     return found

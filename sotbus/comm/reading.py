@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
     from typing import Any
 
-    from sotbus.comm.client import Client
+    from sotbus.comm.context import Context
     from sotbus.comm.cursor import Cursor
     from sotbus.comm.offset_hint import Hint
 
@@ -38,20 +38,22 @@ class ReadLock:
     for an OSError of the caller's block.
     """
 
-    def __init__(self, client: Client, handle: str, warn: Callable[[str], None] | None, *, waits: bool = True) -> None:
-        self._client, self._handle, self._warn = client, handle, warn
-        self._wait_s = client.settings.inbox_read_wait_s if waits else 0
+    def __init__(
+        self, context: Context, handle: str, warn: Callable[[str], None] | None, *, waits: bool = True
+    ) -> None:
+        self._context, self._handle, self._warn = context, handle, warn
+        self._wait_s = context.settings.inbox_read_wait_s if waits else 0
         self._held: AbstractContextManager[object] | None = None
 
     def __enter__(self) -> None:
-        client, folder, handle = self._client, self._client.folder, self._handle
+        context, folder, handle = self._context, self._context.folder, self._handle
         refresh_folder(folder.inboxes)
         try:
             there = is_there(folder.inbox(handle))
         except OSError as error:
             raise _unreadable(handle, error) from error
         try:
-            manager = folder.own_manager or reads_under_lock(folder, client.box) if there else None
+            manager = folder.own_manager or reads_under_lock(folder, context.box) if there else None
             if manager is not None:
                 held = Inbox(folder, handle, manager).locked_for_reading(self._wait_s)
                 held.__enter__()
@@ -79,7 +81,7 @@ def _unreadable(handle: str, error: OSError) -> FolderError:
 
 
 def look_at(
-    client: Client, handle: str, warn: Callable[[str], None], *, waits: bool = True, after: Hint | None = None
+    client: Context, handle: str, warn: Callable[[str], None], *, waits: bool = True, after: Hint | None = None
 ) -> Snapshot:
     """Count and read an inbox from its cursor on. Other parameters and *Errors* as for :class:`ReadLock`.
 
@@ -101,7 +103,7 @@ def look_at(
     return seen
 
 
-def advance(client: Client, handle: str, seen: Snapshot) -> None:
+def advance(client: Context, handle: str, seen: Snapshot) -> None:
     """Move the cursor past a snapshot's lines. A poll does so after it has shown them.
 
     Without new lines only a cursor in the old timestamp form is replaced, which could hide later mail with an earlier
@@ -133,15 +135,15 @@ def unread(seen: Snapshot, handle: str) -> int:
     return sum(plain_lines.count_unread(block, handle) for block in seen.new_blocks())
 
 
-def waiting(client: Client, handle: str, *, pass_over: bool) -> list[str]:
+def waiting(context: Context, handle: str, *, pass_over: bool) -> list[str]:
     """The sender of each unread line in the mailbox that a join has taken; none where it cannot be read.
 
     :param pass_over: move the cursor past them. *Errors*: FolderError where that fails.
     """
     try:
-        seen = look_at(client, handle, client.notify)
+        seen = look_at(context, handle, context.notify)
         if pass_over:
-            advance(client, handle, seen)
+            advance(context, handle, seen)
     except SotbusError as error:
         if pass_over:
             raise FolderError(
@@ -153,10 +155,10 @@ def waiting(client: Client, handle: str, *, pass_over: bool) -> list[str]:
     return [str(value.get("from", "")) for value in found if value is not None]
 
 
-def unread_of(client: Client, handle: str) -> int | None:
+def unread_of(context: Context, handle: str) -> int | None:
     """How many unread lines are in a handle's mailbox, or None where they cannot be counted now."""
     try:
-        return unread(look_at(client, handle, client.notify), handle)
+        return unread(look_at(context, handle, context.notify), handle)
     except SotbusError:
         return None
 
@@ -216,7 +218,7 @@ class History:
         yield 0, b"".join(reversed(parts))
 
 
-def open_history(client: Client, handle: str, warn: Callable[[str], None] | None = None) -> History | None:
+def open_history(context: Context, handle: str, warn: Callable[[str], None] | None = None) -> History | None:
     """Open an inbox and find its cursor's position, under the shared lock; None where there is no inbox.
 
     :param warn: as of :class:`ReadLock`.
@@ -224,9 +226,9 @@ def open_history(client: Client, handle: str, warn: Callable[[str], None] | None
     *Errors*: :class:`sotbus.errors.InboxBusy` where the lock is held past ``settings.inbox_read_wait_s`` seconds;
     :class:`sotbus.errors.FolderError` where the inbox cannot be read.
     """
-    folder = client.folder
+    folder = context.folder
     path = folder.inbox(handle)
-    with locked_for_reading(client, handle, warn):
+    with locked_for_reading(context, handle, warn):
         refresh_folder(folder.cursors)
         before = cursor.of(folder, handle)
         try:

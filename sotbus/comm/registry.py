@@ -20,6 +20,7 @@ from sotbus.comm.folder import (
 )
 from sotbus.comm.lock.boots import REMEDY
 from sotbus.comm.lock.registry_lock import RegistryLock
+from sotbus.comm.registry_entry import Entry
 from sotbus.comm.session.handles import check, is_handle
 from sotbus.errors import RegistryUnreadable, RegistryWriteFailed
 from sotbus.files import is_there, reason_of
@@ -133,15 +134,20 @@ class Registry:
         return text
 
     def agents(self) -> dict[str, Any]:
-        """The entries by handle. A value may be anything that the file has, so use :func:`entry_of`."""
+        """The entries by handle. A value may be anything that the file has, so use :meth:`Entry.find`."""
         agents: dict[str, Any] = self.read()["agents"]
         return agents
 
-    def entry(self, handle: str) -> dict[str, Any] | None:
-        """A handle's entry, or None where its value is no object. *Errors*: as :meth:`read`."""
+    def find(self, handle: str) -> Entry | None:
+        """Return a handle's entry, or None if it is missing or not a JSON object. *Errors*: see :meth:`read`."""
         text = self._load()
         found = text.find(handle)
-        return found.entry if found else entry_of(text.document()["agents"], handle)
+        return Entry(found.entry) if found else Entry.find(text.document()["agents"], handle)
+
+    def entry(self, handle: str) -> dict[str, Any] | None:
+        """Like :meth:`find`, but return the JSON object. Programs use it through ``Client.registry``."""
+        entry = self.find(handle)
+        return entry.fields if entry else None
 
     def key_of(self, name: str) -> str:
         """The key for a handle, with or without its ``@``, or for an invalid name as ``sotbus list`` shows it.
@@ -205,7 +211,11 @@ class Registry:
             return self._change(self._fresh(), change)
 
     def update_entry(self, handle: str, change: Callable[[dict[str, Any]], bool], bound_s: float) -> bool:
-        """As :meth:`update`, where only one entry changes; False where it is not there or no object.
+        """Like :meth:`edit`, but pass ``change`` the JSON object. Programs use it through ``Client.registry``."""
+        return self.edit(handle, lambda entry: change(entry.fields), bound_s)
+
+    def edit(self, handle: str, change: Callable[[Entry], bool], bound_s: float) -> bool:
+        """Like :meth:`update`, but change only one entry; return False if it is missing or not a JSON object.
 
         It takes a fraction of the time, the more so where the file is still what this object read or wrote last.
         """
@@ -214,7 +224,7 @@ class Registry:
             found = text.find(handle)
             if found is None:
                 return self._change(text, lambda document: _change_entry(document["agents"], handle, change))
-            if not change(found.entry):
+            if not change(Entry(found.entry)):
                 return False
             self._replace(found.put)
             return True
@@ -330,18 +340,6 @@ def _was_moved_aside(folder: Folder, box: Box, since_s: float) -> bool:
         )
 
 
-def _change_entry(agents: Mapping[str, Any], handle: str, change: Callable[[dict[str, Any]], bool]) -> bool:
-    entry = entry_of(agents, handle)
+def _change_entry(agents: Mapping[str, Any], handle: str, change: Callable[[Entry], bool]) -> bool:
+    entry = Entry.find(agents, handle)
     return entry is not None and change(entry)
-
-
-def entry_of(agents: Mapping[str, Any], handle: str) -> dict[str, Any] | None:
-    """A handle's entry, or None where its value is no object."""
-    entry = agents.get(handle)
-    return entry if isinstance(entry, dict) else None
-
-
-def text_of(entry: Mapping[str, Any] | None, field: str) -> str:
-    """A field of an entry where it is a string, else ``""``."""
-    value = entry.get(field) if entry else None
-    return value if isinstance(value, str) else ""

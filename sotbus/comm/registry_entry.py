@@ -118,6 +118,12 @@ class Entry:
         return ((handle, cls(fields)) for handle, fields in agents.items() if isinstance(fields, dict))
 
     @property
+    def expertise(self) -> list[str]:
+        """The topics that the session named when it joined."""
+        words = self.fields.get("expertise")
+        return [word for word in words if isinstance(word, str)] if isinstance(words, list) else []
+
+    @property
     def has_slot(self) -> bool:
         """Whether the entry names a self file. The entries of other sot-comm programs do not."""
         return "slot" in self.fields
@@ -158,12 +164,26 @@ class Entry:
         process = self.process
         return process is not None and process.pid == pid and str(process.start) == str(start)
 
+    @property
+    def own_pid(self) -> int | None:
+        """The PID of the session's process, unless it shares that with other conversations."""
+        pid = self.fields.get("pid")
+        return pid if type(pid) is int else None
+
     def describe_process(self) -> str:
         """Format the session's process or conversation for an error message."""
         fields = self.fields
         if self.is_conversation:
             return f"conversation {shown(str(fields.get('conversation', '?')))[:64]} of pid {fields.get('shared_pid')}"
         return f"pid {fields.get('pid')}"
+
+    def copy(self) -> Entry:
+        """Return a shallow copy, on which a change can be tried without affecting the registry's cache."""
+        return Entry(dict(self.fields))
+
+    def set_state(self, state: str, now: str) -> None:
+        """Set the work state, and its time and ``last_seen`` to the timestamp ``now``."""
+        self.state, self.status_at, self.last_seen = state, now, now
 
     def remove(self, *names: str) -> None:
         """Remove these fields, if they are present."""

@@ -8,7 +8,7 @@ from sotbus.comm.folder import fresh_stat
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from sotbus.comm.client import Client
+    from sotbus.comm.context import Context
 
     Signature = tuple[int, int, int, int, int] | None
 
@@ -19,8 +19,8 @@ RACY_S = 0.1
 class RegistryFile:
     """Whether registry.json is still the file that it was."""
 
-    def __init__(self, client: Client) -> None:
-        self._path = client.folder.registry
+    def __init__(self, context: Context) -> None:
+        self._path = context.folder.registry
         self._known: Signature = None
 
     def changed(self) -> bool:

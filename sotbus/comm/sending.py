@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from sotbus.comm.inbox import Inbox
-from sotbus.comm.registry import entry_of, text_of
-from sotbus.comm.registry_entry import is_live
+from sotbus.comm.registry_entry import Entry
 from sotbus.comm.session import handles
 from sotbus.errors import (
     CannotAppend,
@@ -106,15 +105,14 @@ class Outbox:
         message.check_text(text, client.settings.max_text_bytes)
         if message_id is not None:
             return lambda: NeedsNode("sending with a message ID needs the node", hint="" if HAS_NODE else NO_NODE)
-        entry = entry_of(self.agents, to)
-        if not text_of(entry, "host"):
+        entry = Entry.find_or_empty(self.agents, to)
+        if not entry.host:
             if broadcast:
                 raise NotHere(f"no such handle: {to}")
             return lambda: self._not_listed(to)
-        assert entry is not None
         clock_s = client.clock()
-        if not is_live(entry.get("last_seen"), clock_s):
-            seen = message.shown(text_of(entry, "last_seen") or "an unknown time")
+        if not entry.is_live(clock_s):
+            seen = message.shown(entry.last_seen or "an unknown time")
             raise NoLiveSession(
                 f"no live session holds @{to}",
                 hint=f"@{to} was last seen at {seen}, and this box's clock says {message.stamp(clock_s)}; a session "
@@ -174,8 +172,8 @@ class Outbox:
 
     def expects(self, to: str) -> bool:
         """Whether a broadcast counts a handle among its recipients: it is live, by this reader's clock."""
-        entry = entry_of(self.agents, to)
-        return entry is not None and is_live(entry.get("last_seen"), self.client.clock())
+        entry = Entry.find(self.agents, to)
+        return entry is not None and entry.is_live(self.client.clock())
 
     def others(self) -> list[str]:
         """The candidates for a broadcast: every handle except the sender's."""
@@ -189,15 +187,15 @@ def touch(client: Client, handle: str, agents: Mapping[str, Any] | None = None) 
     """
     now = message.stamp(client.clock())
 
-    def change(entry: dict[str, Any]) -> bool:
-        if entry.get("last_seen") == now:
+    def change(entry: Entry) -> bool:
+        if entry.last_seen == now:
             return False
-        entry["last_seen"] = now
+        entry.last_seen = now
         return True
 
     try:
-        entry = client.registry.entry(handle) if agents is None else entry_of(agents, handle)
-        if entry is not None and entry.get("last_seen") != now:
-            client.registry.update_entry(handle, change, client.settings.touch_wait_s)
+        entry = client.registry.find(handle) if agents is None else Entry.find(agents, handle)
+        if entry is not None and entry.last_seen != now:
+            client.registry.edit(handle, change, client.settings.touch_wait_s)
     except (SotbusError, OSError):
         return

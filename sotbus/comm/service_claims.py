@@ -43,5 +43,5 @@ def holds(session: Session, state: str, name: str, claim: str) -> bool:
     if current is None or claim:
         return current in (None, claim)
     pid, start, *_ = [*current.split(), "", ""]
-    own = (os.getpid(), session.process[0], *(one.pid for one in session.ancestry.chain))
+    own = (os.getpid(), session.process.pid, *(one.pid for one in session.ancestry.chain))
     return pid in map(str, own) and is_alive(int(pid), start, session.box.proc)

@@ -14,12 +14,11 @@ from sotbus.comm.addresses import register_session
 from sotbus.comm.folder import make_folder, read_file, remove_quietly, replace_file
 from sotbus.comm.inbox import Inbox
 from sotbus.comm.own_daemon import node_of
-from sotbus.comm.registry import entry_of, text_of
+from sotbus.comm.registry_entry import SPAWNING, Entry
 from sotbus.comm.sending import Outbox
 from sotbus.comm.session import handles, self_file
 from sotbus.comm.session.claim import check_spelling, forget_unborn, other_spelling
 from sotbus.comm.session.self_file import SelfFile
-from sotbus.comm.session.session import SPAWNING
 from sotbus.errors import GateRefused, NeedsNode, NotHere, NotJoined, SlotTaken, SotbusError
 from sotbus.machine.processes import is_alive
 from sotbus.wire import message
@@ -28,7 +27,6 @@ from sotbus.wire.operations import SendRequest
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
     from typing import Any
 
     from sotbus.comm.client import Client
@@ -73,7 +71,7 @@ class Spawn:
             agents: dict[str, Any] = document["agents"]
             now = client.clock()
             forget_unborn(agents, now)
-            for handle in [one for one in agents if _exited_before_joining(client, one, entry_of(agents, one))]:
+            for handle in [key for key, entry in Entry.items(agents) if _exited_before_joining(client, key, entry)]:
                 del agents[handle]
             if name is not None and name in agents:
                 raise SlotTaken(
@@ -139,7 +137,8 @@ class Spawn:
 
     def has_joined(self) -> bool:
         """Whether the session has replaced its provisional entry. *Errors*: RegistryUnreadable."""
-        return text_of(self._client.registry.entry(self.handle), "nonce") != self._nonce
+        entry = self._client.registry.find(self.handle)
+        return entry is None or entry.nonce != self._nonce
 
     @property
     def _slot(self) -> str:
@@ -189,7 +188,7 @@ def _release(client: Client, handle: str, slot: str, own_file: str) -> None:
 
     def drop(document: dict[str, Any]) -> bool:
         agents: dict[str, Any] = document["agents"]
-        if text_of(entry_of(agents, handle), "slot") != slot:
+        if Entry.find_or_empty(agents, handle).slot != slot:
             return False
         del agents[handle]
         return True
@@ -210,11 +209,11 @@ def _drop_record(client: Client, handle: str) -> None:
     remove_quietly(_record_of(client, handle))
 
 
-def _exited_before_joining(client: Client, handle: str, entry: Mapping[str, Any] | None) -> bool:
-    if text_of(entry, "status") != SPAWNING or text_of(entry, "host") != client.box.declared_host:
+def _exited_before_joining(client: Client, handle: str, entry: Entry) -> bool:
+    if entry.status != SPAWNING or not entry.is_on(client.box.declared_host):
         return False
     record = _read_record(client, handle)
-    if record.get("slot") != text_of(entry, "slot") or not record.get("pid"):
+    if record.get("slot") != entry.slot or not record.get("pid"):
         return False
     return not is_alive(record["pid"], record.get("start"), client.box.proc)
 

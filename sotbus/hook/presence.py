@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from sotbus.comm.folder import make_folders, remove_quietly, replace_file
-from sotbus.comm.registry import text_of
+from sotbus.comm.registry_entry import Entry
 from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
 from sotbus.config.loader import cache_folder
 from sotbus.errors import SotbusError
@@ -14,7 +14,6 @@ from sotbus.wire import message
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
-    from typing import Any
 
     from sotbus.comm.client import Client
 
@@ -59,14 +58,14 @@ class Presence:
         if not was_blocked:
             self._note(noted)
 
-        def change(entry: dict[str, Any], now: str) -> bool:
-            if was_blocked and entry.get("state") == BLOCKED:
-                entry.update(state=WORKING, status_at=now, last_seen=now)
+        def change(entry: Entry, now: str) -> bool:
+            if was_blocked and entry.state == BLOCKED:
+                entry.set_state(WORKING, now)
                 return True
-            last = text_of(entry, "last_seen")
+            last = entry.last_seen
             if message.is_stamp(last) and last > message.stamp(self._clock() - KEPT_S):
                 return False
-            entry["last_seen"] = now
+            entry.last_seen = now
             return True
 
         changed = self._change(client, change, BLOCKED_WAIT_S if was_blocked else 0)
@@ -76,7 +75,7 @@ class Presence:
     def block(self, client: Client) -> None:
         """Say that the session waits for a person, until it works again. Its summary stays. *Errors*: NotJoined."""
         # a state that the agent itself declared is not ours to end
-        if self._enter(client, BLOCKED, lambda entry: entry.get("state") != BLOCKED):
+        if self._enter(client, BLOCKED, lambda entry: entry.state != BLOCKED):
             self._note(BLOCKED)
 
     def work(self, client: Client) -> None:
@@ -84,7 +83,7 @@ class Presence:
 
         What the agent has declared stays. *Errors*: NotJoined.
         """
-        if self._enter(client, WORKING, lambda entry: entry.get("state") in (None, "", IDLE)):
+        if self._enter(client, WORKING, lambda entry: entry.state in ("", IDLE)):
             self._note(WORKING)
 
     def rest(self, client: Client) -> None:
@@ -94,8 +93,8 @@ class Presence:
         """
         noted = self._noted()
 
-        def is_ours(entry: dict[str, Any]) -> bool:
-            return entry.get("state") == noted and not (noted == WORKING and entry.get("summary"))
+        def is_ours(entry: Entry) -> bool:
+            return entry.state == noted and not (noted == WORKING and entry.summary)
 
         if noted and self._enter(client, IDLE, is_ours) is not None:
             self._note()
@@ -125,25 +124,25 @@ class Presence:
         except OSError:
             return
 
-    def _enter(self, client: Client, state: str, applies: Callable[[dict[str, Any]], bool]) -> bool | None:
+    def _enter(self, client: Client, state: str, applies: Callable[[Entry], bool]) -> bool | None:
         """Set the state if ``applies`` accepts the entry. Returns as :meth:`_change`."""
 
-        def change(entry: dict[str, Any], now: str) -> bool:
+        def change(entry: Entry, now: str) -> bool:
             if not applies(entry):
                 return False
-            entry.update(state=state, status_at=now, last_seen=now)
+            entry.set_state(state, now)
             return True
 
         return self._change(client, change, BLOCKED_WAIT_S)
 
-    def _change(self, client: Client, change: Callable[[dict[str, Any], str], bool], wait_s: float) -> bool | None:
+    def _change(self, client: Client, change: Callable[[Entry, str], bool], wait_s: float) -> bool | None:
         """Whether the session's entry was changed; None where it could not be. *Errors*: NotJoined."""
         handle = client.identity(reads=True).handle
         now = message.stamp(self._clock())
         try:
-            entry = client.registry.entry(handle)
-            if entry is None or not change(dict(entry), now):
+            entry = client.registry.find(handle)
+            if entry is None or not change(entry.copy(), now):
                 return False  # the usual case, without the lock
-            return client.registry.update_entry(handle, lambda entry: change(entry, now), wait_s)
+            return client.registry.edit(handle, lambda entry: change(entry, now), wait_s)
         except (SotbusError, OSError):
             return None

@@ -43,7 +43,7 @@ def report(event: str, call: HookCall, client: Client) -> None:
         call.restart()
     with own_record.Editing(client) as record:
         is_current = own_record.is_current(client, record)
-        is_late = record.process == client.session.running_in and tick < record.tick
+        is_late = record.process.matches(client.session.running_in) and tick < record.tick
         if record.instance and not is_current and (is_late or agent_id):
             return  # it belongs to a conversation that the session has left
         was_pending, subagents = record.pending, _copy_subagents(record)

@@ -6,9 +6,9 @@ import os
 
 from sotbus.comm import addresses, joining, own_record
 from sotbus.comm.autostart import ensure_node
+from sotbus.comm.registry_entry import SPAWNING
 from sotbus.comm.session import membership
 from sotbus.comm.session.record import Records
-from sotbus.comm.session.session import SPAWNING
 from sotbus.config import loader
 from sotbus.config.loader import cache_folder
 from sotbus.errors import NotJoined, SlotTaken
@@ -50,10 +50,10 @@ def _own_handle(client: Client) -> str:
         handle = client.identity(reads=True).handle
     except NotJoined:
         return ""
-    entry, session = client.registry.entry(handle), client.session
-    if entry is None or entry.get("status") == SPAWNING or not os.path.lexists(session.own_path):
+    entry, session = client.registry.find(handle), client.session
+    if entry is None or entry.status == SPAWNING or not os.path.lexists(session.own_path):
         return ""
-    return handle if "slot" not in entry or not session.harness or session.lives_here(entry) else ""
+    return handle if not entry.has_slot or not session.harness or entry.may_be_alive(session) else ""
 
 
 def start(call: HookCall, client: Client) -> str:

@@ -6,6 +6,7 @@ from sotbus.comm import own_record
 from sotbus.comm.attention import READS, has_news, line_counts
 from sotbus.comm.offset_hint import Hint
 from sotbus.comm.own_mail import own_mailboxes
+from sotbus.comm.registry_entry import Entry
 from sotbus.errors import InboxBusy, NotJoined, RegistryUnreadable, SotbusError
 from sotbus.hook.tick import Tick
 from sotbus.wire import message
@@ -13,7 +14,6 @@ from sotbus.wire import message
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from typing import Any
 
     from sotbus.comm.client import Client
     from sotbus.comm.own_mail import Mailbox, Mailboxes
@@ -62,26 +62,26 @@ class TurnEnd:
 
     def _is_listed(self, handle: str) -> bool:
         try:
-            return self._client.registry.entry(handle) is not None
+            return self._client.registry.find(handle) is not None
         except RegistryUnreadable:
             return True
 
     def _set_stop_at(self, handle: str | None, *, is_ending: bool) -> None:
         """Set or remove the registry entry's ``stop_at``, which keeps wakers from typing. Errors are ignored."""
-        at = message.stamp(self._client.clock()) if is_ending else None
+        at = message.stamp(self._client.clock()) if is_ending else ""
 
-        def change(entry: dict[str, Any]) -> bool:
-            if entry.get("stop_at") == at:
+        def change(entry: Entry) -> bool:
+            if entry.stop_at == at:
                 return False
-            if at is None:
-                del entry["stop_at"]
+            if at:
+                entry.stop_at = at
             else:
-                entry["stop_at"] = at
+                entry.remove("stop_at")
             return True
 
         try:
-            if handle is not None and change(dict(self._client.registry.entry(handle) or {})):
-                self._client.registry.update_entry(handle, change, MARK_WAIT_S)
+            if handle is not None and (entry := self._client.registry.find(handle)) and change(entry.copy()):
+                self._client.registry.edit(handle, change, MARK_WAIT_S)
         except (SotbusError, OSError):
             return
 

@@ -57,6 +57,10 @@ class ProcessId(tuple[int, int, str, str]):
         """The kernel's boot ID; ``""`` if it is unknown."""
         return self[3]
 
+    def matches(self, other: ProcessId) -> bool:
+        """Check whether both have the same PID and start tick. Unlike ``==``, it needs no namespace or boot ID."""
+        return self.pid > 0 and self.pid == other.pid and self.start == other.start
+
 
 class Process:
     """A process: pid, parent's pid, start in clock ticks since boot (proc_pid_stat(5) field 22), harness or "".

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import os
-
 from sotbus.comm.own_record import harness_instance
-from sotbus.comm.registry import entry_of, text_of
-from sotbus.comm.registry_entry import LIVE_S, is_live
+from sotbus.comm.registry_entry import LIVE_S, Entry
 from sotbus.comm.session import handles, self_file
-from sotbus.comm.session.session import PROCESS_FIELDS, SPAWNING, process_text
 from sotbus.errors import SlotTaken
 from sotbus.machine import IS_MACOS
 from sotbus.wire.message import shown, stamp
@@ -32,10 +28,10 @@ def choose(
     session, project = client.session, client.project
 
     def held(handle: str) -> bool:
-        return session.taken_by_another(entry_of(agents, handle)) and not superseded(agents, handle)
+        return session.taken_by_another(Entry.find(agents, handle)) and not superseded(agents, handle)
 
     def free(handle: str) -> bool:
-        root = text_of(entry_of(agents, handle), "root")
+        root = Entry.find_or_empty(agents, handle).root
         if rows.get(handle) or other_spelling(agents, handle):
             return False
         return handle not in agents or (root == project.root and not held(handle))
@@ -43,17 +39,17 @@ def choose(
     if wanted is not None:
         check_spelling(agents, wanted)
         if held(wanted) and not repin:
-            entry = entry_of(agents, wanted) or {}
+            entry = Entry.find_or_empty(agents, wanted)
             raise SlotTaken(
-                f"@{wanted} is held by another live session on this box ({process_text(entry)}, in "
-                f"{shown(text_of(entry, 'root'))}); nothing was written",
+                f"@{wanted} is held by another live session on this box ({entry.describe_process()}, in "
+                f"{shown(entry.root)}); nothing was written",
                 hint="choose another name, or take this one with --repin",
             )
         return wanted, ""
     if handles.is_handle(previous) and not (rows.get(previous) or held(previous) or other_spelling(agents, previous)):
-        last = entry_of(agents, previous)
-        is_same = text_of(last, "root") == project.root or text_of(last, "instance") == harness_instance(client)
-        if last is None or (is_same and "slot" in last and last.get("host") == client.box.declared_host):
+        last = Entry.find(agents, previous)
+        is_same = last is not None and (last.root == project.root or last.instance == harness_instance(client))
+        if last is None or (is_same and last.has_slot and last.is_on(session.host)):
             return previous, ""
     own = self_file.read(session.own_path)
     if own is not None and own.root == project.root and free(own.handle):
@@ -61,8 +57,8 @@ def choose(
     if session.shared_path is not None and not session.conversation:
         shared = self_file.read(session.shared_path)
         if shared is not None and shared.root == project.root and free(shared.handle):
-            listed = entry_of(agents, shared.handle)
-            if listed is not None and session.may_adopt(listed) and not (session.harness and "harness" in listed):
+            listed = Entry.find(agents, shared.handle)
+            if listed is not None and session.may_adopt(listed) and not (session.harness and listed.harness):
                 return shared.handle, ""
     derived = handles.derive(project.root, client.box.raw_host, agents)
     handle = handles.beside(derived, free)
@@ -87,7 +83,7 @@ def check_spelling(agents: Mapping[str, Any], handle: str) -> None:
 
 def owner_before(client: Client, agents: Mapping[str, Any], handle: str) -> str | None:
     """Who had a handle before this join: its project's root, ``""`` where it is not known; None for this project."""
-    own, root = self_file.read(client.session.own_path), text_of(entry_of(agents, handle), "root")
+    own, root = self_file.read(client.session.own_path), Entry.find_or_empty(agents, handle).root
     if root == client.project.root or (own is not None and (own.handle, own.root) == (handle, client.project.root)):
         return None
     return root
@@ -101,16 +97,16 @@ def leave_others(client: Client, agents: dict[str, Any], kept: str) -> list[str]
     session, own = client.session, self_file.read(client.session.own_path)
     host, root, guarded = client.box.declared_host, client.project.root, session.guarded
     left: list[str] = []
-    for handle, entry in agents.items():
-        if not isinstance(entry, dict) or handle == kept or entry.get("host") != host:
+    for handle, entry in Entry.items(agents):
+        if handle == kept or not entry.is_on(host):
             continue
-        if not guarded and text_of(entry, "root") != root:
+        if not guarded and entry.root != root:
             continue
-        if "slot" in entry:
+        if entry.has_slot:
             is_own = session.recorded_by(entry)
         else:  # another program wrote it
-            row = text_of(entry, "workspace_id")
-            named = own is not None and (own.handle, own.root) == (handle, text_of(entry, "root"))
+            row = entry.workspace_id
+            named = own is not None and (own.handle, own.root) == (handle, entry.root)
             is_own = (named or (row != "" and row == session.row)) and not session.taken_by_another(entry)
         if is_own:
             left.append(handle)
@@ -121,7 +117,7 @@ def leave_others(client: Client, agents: dict[str, Any], kept: str) -> list[str]
 
 def superseded(agents: Mapping[str, Any], handle: str) -> bool:
     """Whether the row of an entry has moved on to another handle (:func:`moved_rows`)."""
-    entry = entry_of(agents, handle)
+    entry = Entry.find(agents, handle)
     return entry is not None and has_moved(entry, moved_rows(agents))
 
 
@@ -135,59 +131,47 @@ def moved_rows(agents: Mapping[str, Any]) -> dict[Row, str]:
     sotbus removes that entry when a session takes another handle. The other programs' entries have no ``slot``.
     """
     found: dict[Row, str] = {}
-    for handle in agents:
-        entry = entry_of(agents, handle)
-        if entry is not None and "slot" not in entry and text_of(entry, "workspace_id"):
+    for _, entry in Entry.items(agents):
+        if not entry.has_slot and entry.workspace_id:
             row = _row_of(entry)
-            found[row] = max(found.get(row, ""), text_of(entry, "joined"))
+            found[row] = max(found.get(row, ""), entry.joined)
     return found
 
 
-def has_moved(entry: Mapping[str, Any], moved: Mapping[Row, str]) -> bool:
+def has_moved(entry: Entry, moved: Mapping[Row, str]) -> bool:
     """Whether the row of this entry, which sotbus wrote, has another handle since. :param moved: of moved_rows."""
-    return "slot" in entry and moved.get(_row_of(entry), "") >= (text_of(entry, "joined") or "0")
+    return entry.has_slot and moved.get(_row_of(entry), "") >= (entry.joined or "0")
 
 
-def _row_of(entry: Mapping[str, Any]) -> Row:
-    return text_of(entry, "workspace_id"), text_of(entry, "host"), text_of(entry, "root")
+def _row_of(entry: Entry) -> Row:
+    return entry.workspace_id, entry.host, entry.root
 
 
 def live_bare_name(client: Client, agents: dict[str, Any], handle: str) -> str:
     """The unqualified name, where a live session of another project has it and this one was qualified; else ``""``."""
     bare = next(handles.tiers(client.project.root, client.box.raw_host))
-    entry = entry_of(agents, bare)
-    if entry is None or handle == bare or text_of(entry, "root") == client.project.root:
+    entry = Entry.find(agents, bare)
+    if entry is None or handle == bare or entry.root == client.project.root:
         return ""
-    return bare if is_live(entry.get("last_seen"), client.clock()) else ""
+    return bare if entry.is_live(client.clock()) else ""
 
 
 def warn_of_live_owner(client: Client, agents: dict[str, Any], wanted: str) -> None:
     """Warn where a live session of another project has the name until now: a name is taken word for word."""
-    entry = entry_of(agents, wanted)
-    root = text_of(entry, "root")
-    if entry is None or root in ("", client.project.root) or client.session.recorded_by(entry):
+    entry = Entry.find_or_empty(agents, wanted)
+    root = entry.root
+    if root in ("", client.project.root) or client.session.recorded_by(entry):
         return
-    if is_live(entry.get("last_seen"), client.clock()):
+    if entry.is_live(client.clock()):
         client.notify(
             f"WARNING: @{wanted} was taken over from a live session in {shown(root)} on "
-            f"{shown(text_of(entry, 'host'))}; its mail now goes to this session"
+            f"{shown(entry.host)}; its mail now goes to this session"
         )
 
 
 def forget_unborn(agents: dict[str, Any], now_s: float) -> None:
     """Remove the entries of sessions that ``sotbus spawn`` has started and that did not join; their mail stays."""
     before = stamp(now_s - LIVE_S)
-    for handle in list(agents):
-        entry = entry_of(agents, handle)
-        if text_of(entry, "status") == SPAWNING and "slot" in (entry or {}) and text_of(entry, "last_seen") < before:
+    for handle, entry in list(Entry.items(agents)):
+        if entry.is_spawning and entry.last_seen < before:
             del agents[handle]
-
-
-def release_shared(client: Client, agents: dict[str, Any]) -> None:
-    """Remove the process from an entry that all its conversations shared: it keeps none of them live."""
-    retired = client.session.retired
-    for handle in agents if retired else ():
-        entry = entry_of(agents, handle)
-        if entry is not None and entry.get("slot") == os.path.basename(retired):
-            for field in ("slot", *PROCESS_FIELDS):
-                entry.pop(field, None)

@@ -6,13 +6,10 @@ They are found by the machine id, or because they are on this machine's own disk
 from __future__ import annotations
 
 import os
-from functools import partial
 
 from sotbus.comm.folder import read_file
 from sotbus.comm.lock.boots import PREFIX, Boots
-from sotbus.comm.registry import entry_of, text_of
-from sotbus.comm.registry_entry import is_live
-from sotbus.comm.session.session import PROCESS_FIELDS
+from sotbus.comm.registry_entry import PROCESS_FIELDS, Entry
 from sotbus.files import is_there
 from sotbus.machine import file_systems
 from sotbus.machine.processes import pid_namespace
@@ -45,14 +42,14 @@ def former_hosts(folder: Folder, box: Box, config_folder: str, agents: dict[str,
 
     :param agents: the registry's entries.
     """
-    own_pids = pid_namespace(os.getpid(), box.proc)
+    own_pids = pid_namespace(os.getpid(), box.proc) or ""
     own_disk = _is_own_disk(folder.root, box)
     found, live = set(), set()
-    for entry in filter(None, (entry_of(agents, handle) for handle in agents)):
-        host, here = text_of(entry, "host"), entry.get("pidns") == own_pids
-        if is_live(entry.get("last_seen")) and not (here and own_disk):
+    for _, entry in Entry.items(agents):
+        host, here = entry.host, entry.pidns == own_pids
+        if entry.is_live() and not (here and own_disk):
             live.add(host)
-        elif here and own_disk and text_of(entry, "slot").startswith(host + MARK):
+        elif here and own_disk and entry.slot.startswith(host + MARK):
             found.add(host)
     if _is_own_disk(config_folder, box):
         found |= set(_of_config_files(config_folder, box.machine_id))
@@ -78,17 +75,16 @@ def move(folder: Folder, registry: Registry, box: Box, config_folder: str, old: 
     new = box.declared_host
 
     def change(document: dict[str, Any]) -> bool:
-        entries = [entry for entry in map(partial(entry_of, document["agents"]), document["agents"]) if entry]
-        taken = {text_of(entry, "slot") for entry in entries}
-        moved = [entry for entry in entries if entry.get("host") == old]
+        entries = [entry for _, entry in Entry.items(document["agents"])]
+        taken = {entry.slot for entry in entries}
+        moved = [entry for entry in entries if entry.host == old]
         for entry in moved:
-            entry["host"] = new
-            slot = text_of(entry, "slot")
+            entry.host = new
+            slot = entry.slot
             if slot.startswith(old + MARK):
-                entry["slot"] = new + slot[len(old) :]
-                if entry["slot"] in taken:  # the session has joined again, and reads another handle's mail
-                    for field in ("slot", *PROCESS_FIELDS):
-                        entry.pop(field, None)
+                entry.slot = new + slot[len(old) :]
+                if entry.slot in taken:  # the session has joined again, and reads another handle's mail
+                    entry.remove("slot", *PROCESS_FIELDS)
         return bool(moved)
 
     listed = is_there(folder.registry)

@@ -77,9 +77,10 @@ def derive(root: str, raw_host: str, agents: dict[str, object]) -> str:
 
     *Errors*: :class:`SotbusError` where all three are another root's; a name must be given then.
     """
+    from sotbus.comm.registry_entry import Entry  # a send through the node checks handles, but reads no entries
+
     for name in tiers(root, raw_host):
-        entry = agents.get(name)
-        if name not in agents or (isinstance(entry, dict) and entry.get("root") == root):
+        if name not in agents or Entry.find_or_empty(agents, name).root == root:
             return name
     raise SotbusError(
         f"every name derived from {root} is held by another project; nothing was written",

@@ -5,14 +5,11 @@ A session reads, is woken for, and may answer the mail of the same mailboxes.
 
 from __future__ import annotations
 
-from sotbus.comm.registry import text_of
-from sotbus.comm.session.session import same_process
-
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
-    from typing import Any
+    from collections.abc import Callable, Iterable
 
+    from sotbus.comm.registry_entry import Entry
     from sotbus.comm.session.record import Record
 
 HANDLE, INSTANCE, SERVICE = "handle", "instance", "service"
@@ -23,7 +20,7 @@ def list_mailboxes(
     record: Record,
     handles: Iterable[str],
     services: Iterable[str],
-    find_entry: Callable[[str], Mapping[str, Any] | None] | None,
+    find_entry: Callable[[str], Entry | None] | None,
 ) -> list[tuple[str, str]]:
     """Return the kind and key of each mailbox of a session: its handles first, then its IDs, then its services.
 
@@ -39,20 +36,16 @@ def list_mailboxes(
     ]
 
 
-def _has_handle(record: Record, handle: str, entry: Mapping[str, Any] | None) -> bool:
+def _has_handle(record: Record, handle: str, entry: Entry | None) -> bool:
     if entry is not None:
         return is_entry_of(record, entry)
     # The entry was pruned or removed by another session. As in sot-comm, the self file still names the inbox.
     return not record.ended and any(name == handle != record.left.get(root) for root, name in record.handles.items())
 
 
-def is_entry_of(record: Record, entry: Mapping[str, Any]) -> bool:
+def is_entry_of(record: Record, entry: Entry) -> bool:
     """Check whether a registry entry belongs to a session."""
-    instance = text_of(entry, "instance")
-    if not instance and "slot" not in entry:  # another sot-comm program wrote it, and named only the project
-        return text_of(entry, "root") in ("", *record.handles)
-    if instance and instance == record.instance:
-        return True
-    # After a /clear on a full disk, the entry still has the process's previous ID.
-    is_same_conversation = text_of(entry, "conversation") == record.native
-    return bool(record.harness) and is_same_conversation and same_process(entry, record.process)
+    if not entry.instance and not entry.has_slot:  # another sot-comm program wrote it, and named only the project
+        return entry.root in ("", *record.handles)
+    process = record.process if record.harness else None
+    return bool(entry.belongs_to(instance=record.instance, process=process, conversation=record.native))

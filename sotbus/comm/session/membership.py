@@ -7,9 +7,9 @@ from contextlib import suppress
 
 from sotbus.comm import own_record, reading
 from sotbus.comm.folder import open_regular, sync_folder
-from sotbus.comm.registry import entry_of, text_of
+from sotbus.comm.registry_entry import Entry
 from sotbus.comm.registry_json import PROTOCOL_VERSION
-from sotbus.comm.session import claim, handles, self_file
+from sotbus.comm.session import claim, handles, legacy, self_file
 from sotbus.comm.session.record import Records
 from sotbus.comm.session.self_file import SelfFile
 from sotbus.errors import (
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from sotbus.comm.client import Client
+    from sotbus.machine.processes import ProcessId
 
 OURS, OTHERS_HANDLE, ABSENT = "removed", "another's", "absent"
 """What a leave found in the registry."""
@@ -109,15 +110,15 @@ def join(
     own, entry = self_file.read(session.own_path), None
     if own is not None:
         with suppress(RegistryUnreadable):
-            entry = client.registry.entry(own.handle)
+            entry = client.registry.find(own.handle)
     session.check_gate(entry, repin=repin)
     if pid is not None:
         session.process = _process(client, pid)
     client.ensure()
     if session.row or (wanted is not None and repin):
         ask = None
-    if watch is not None and not session.row and session.process[0]:
-        session.row = watch(session.process)
+    if watch is not None and not session.row and session.process.pid:
+        session.row = watch((session.process.pid, str(session.process.start)))
     warning = client.folder.tighten()
     if warning:
         client.notify(warning)
@@ -127,9 +128,9 @@ def join(
 
     def choose(agents: dict[str, Any]) -> tuple[str, str]:
         """The handle, and the derived one that another session keeps; notes where the daemon must be asked first."""
-        claim.release_shared(client, agents)
+        legacy.release_shared_entry(session, agents)
         handle, beside = claim.choose(client, agents, wanted, repin, asked, previous)
-        if ask is not None and handle not in asked and not session.recorded_by(entry_of(agents, handle)):
+        if ask is not None and handle not in asked and not session.recorded_by(Entry.find(agents, handle)):
             taken["ask"] = handle
         return handle, beside
 
@@ -182,7 +183,7 @@ def join(
     _write_identity(client, identity)
     with suppress(FilingFailed):  # the join is valid; a send reports why this box may not append
         client.writer_gate.manager()
-    _remove_retired(client)
+    legacy.remove_shared_self_file(session, client.notify)
     left = {handle: reading.unread_of(client, handle) for handle in taken["left"]}
     before = taken["before"]
     waiting = reading.waiting(client, identity.handle, pass_over=fresh) if fresh or before is not None else []
@@ -197,25 +198,6 @@ def _update(client: Client, change: Callable[[dict[str, Any]], bool], unreadable
         if unreadable and isinstance(error.__cause__, RegistryUnreadable):
             raise RegistryWriteFailed(unreadable, hint=error.hint) from error
         raise
-
-
-def _remove_retired(client: Client) -> None:
-    """Remove the self file that all conversations of this harness process shared, with a note."""
-    session = client.session
-    try:
-        shared = self_file.read(session.retired) if session.retired else None
-        if shared is None:
-            return
-        os.unlink(session.retired)
-    except FileNotFoundError:
-        return  # another conversation removed it
-    except (OSError, FolderError) as error:
-        client.notify(f"note: the old self file {session.retired} could not be removed ({error})")
-        return
-    client.notify(
-        f"note: {session.retired} was shared by all conversations of this {session.harness} (as @{shared.handle}) and "
-        "was removed; the other conversations must join separately"
-    )
 
 
 def _entry(client: Client, agents: dict[str, Any], now: str, expertise: Sequence[str]) -> dict[str, Any]:
@@ -237,7 +219,7 @@ def _entry(client: Client, agents: dict[str, Any], now: str, expertise: Sequence
     return entry | session.entry_fields()
 
 
-def _process(client: Client, pid: int) -> tuple[int, str]:
+def _process(client: Client, pid: int) -> ProcessId:
     """The process to record. *Errors*: FolderError where it runs nowhere here."""
     try:
         start = start_ticks(pid, client.box.proc)
@@ -245,7 +227,7 @@ def _process(client: Client, pid: int) -> tuple[int, str]:
         start = None
     if start is None:
         raise FolderError(f"FAILED: process {pid} does not exist on this machine, so nothing was written")
-    return pid, start
+    return client.session.identify(pid, start)
 
 
 def _check_slot(client: Client, repin: bool) -> None:
@@ -315,11 +297,11 @@ def leave(client: Client, name: str | None = None) -> tuple[str, str]:
         if handle not in agents:
             found.append(ABSENT)
             return False
-        entry = entry_of(agents, handle)
+        entry = Entry.find_or_empty(agents, handle)
         if identity is not None and (
-            text_of(entry, "root") not in ("", identity.root)
+            entry.root not in ("", identity.root)
             or client.session.taken_by_another(entry)
-            or (text_of(entry, "host") not in ("", client.box.declared_host) and not client.session.recorded_by(entry))
+            or (entry.host and not entry.is_on(client.box.declared_host) and not client.session.recorded_by(entry))
         ):
             found.append(OTHERS_HANDLE)
             return False

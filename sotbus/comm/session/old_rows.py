@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from sotbus.comm.registry import entry_of
-from sotbus.comm.registry_entry import age_s, is_live
+from sotbus.comm.registry_entry import Entry, age_s
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -22,11 +21,9 @@ def find(client: Client, agents: Mapping[str, Any], older_s: float) -> dict[str,
     """
     now, session = client.clock(), client.session
     found = {}
-    for handle in agents:
-        entry = entry_of(agents, handle)
-        last_seen = entry.get("last_seen") if entry else None
-        age = age_s(last_seen, now)
-        if age is None or age < older_s or is_live(last_seen, now):
+    for handle, entry in Entry.items(agents):
+        age = age_s(entry.last_seen, now)
+        if age is None or age < older_s or entry.is_live(now):
             continue
         if not session.recorded_by(entry) and not session.taken_by_another(entry):
             found[handle] = age

@@ -12,7 +12,7 @@ import time
 from sotbus.comm.folder import make_folders, open_regular, read_file, remove_quietly, replace_file
 from sotbus.comm.lock import flock
 from sotbus.lean_json import Decoder, dumps
-from sotbus.machine.processes import is_alive, pid_namespace
+from sotbus.machine.processes import ProcessId, is_alive, pid_namespace
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -96,8 +96,9 @@ class Record:
         return copied
 
     @property
-    def process(self) -> tuple[int, str]:
-        return self.pid, str(self.start)
+    def process(self) -> ProcessId:
+        """The session's process; the PID is 0 if it is not known."""
+        return ProcessId(self.pid, self.start, self.pidns, self.boot)
 
     def root_for(self, folder: str) -> str:
         """The project whose handle applies in a folder: the nearest one that contains it, else the first one."""

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from sotbus.comm.registry import entry_of, text_of
-from sotbus.comm.registry_entry import is_live
+from sotbus.comm.registry_entry import Entry
 from sotbus.errors import BadRequest
 from sotbus.text import quoted
 
@@ -27,9 +26,9 @@ def select(agents: Mapping[str, Any], now_s: float, status: str, name: str) -> t
     wanted = name.removeprefix("@").casefold()
     found: dict[str, list[str]] = {"live": [], "stale": []}
     for handle in agents:
-        entry = entry_of(agents, handle)
-        if wanted in handle.casefold() or wanted in text_of(entry, "repo").casefold():
-            found["live" if is_live(text_of(entry, "last_seen"), now_s) else "stale"].append(handle)
+        entry = Entry.find_or_empty(agents, handle)
+        if wanted in handle.casefold() or wanted in entry.repo.casefold():
+            found["live" if entry.is_live(now_s) else "stale"].append(handle)
     everybody = found["live"] + found["stale"]
     selected = found.get(status, everybody)
     return selected, len(everybody) - len(selected)

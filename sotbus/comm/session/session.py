@@ -8,30 +8,23 @@ from __future__ import annotations
 
 import os
 
-from sotbus.comm.registry_entry import is_live
 from sotbus.comm.session.self_file import NOPANE, TEMP_BYTES
 from sotbus.errors import FolderError, GateRefused
 from sotbus.machine.box import MAX_LEAF_BYTES
-from sotbus.machine.processes import Ancestry, is_alive, pid_namespace, start_ticks
+from sotbus.machine.processes import Ancestry, ProcessId, is_alive, pid_namespace, start_ticks
 from sotbus.wire.message import shown, unicode_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
     from typing import Any
 
+    from sotbus.comm.registry_entry import Entry
     from sotbus.machine.box import Box
 
 REPIN_HINT = "unset SOT_COMM_SELF_FILE and SOT_WORKSPACE_ID, then run 'sotbus join'"
 
-SPAWNING = "spawning"
-"""The status of an entry whose session has not joined yet."""
-
 ROOT_SUFFIX = len("-01234567.txt")
 """Length of the end of a self file's name that tells one session's projects apart."""
-
-PROCESS_FIELDS = ("conversation", "pid", "pidns", "shared_pid", "shared_start", "start")
-"""The fields of an entry about its session's process."""
 
 
 class Session:
@@ -73,20 +66,36 @@ class Session:
         self.ancestry = ancestors
         self.box = box
         self.pidns = pid_namespace(os.getpid(), box.proc) or ""
-        self.process = process
+        self.process = self.identify(*process)
+        """Its own process; the PID is 0 if it has none."""
         self.conversation = conversation
-        self.shared = shared
+        self.shared = self.identify(*shared)
+        """The process that it shares with other conversations; the PID is 0 if there is none."""
         self.retired = retired
         self.subagent = ""
         """The ID of the subagent that calls, where the harness gives it a conversation ID of its own."""
         self._agent_key = ""
         if harness and not self.guarded:
-            self._agent_key = "-".join(filter(None, (harness, *map(str, self.running_in), conversation)))
+            pid, start = process if process[0] else shared
+            self._agent_key = "-".join(filter(None, (harness, str(pid), start, conversation)))
 
     @property
-    def running_in(self) -> tuple[int, str]:
-        """Pid and start tick of its process, shared with other conversations or not."""
-        return self.process if self.process[0] else self.shared
+    def host(self) -> str:
+        """The host name in its registry entry."""
+        return self.box.declared_host
+
+    def identify(self, pid: int, start: str) -> ProcessId:
+        """Return the identity of a process in this PID namespace, given its start tick as /proc shows it."""
+        return ProcessId(pid, int(start or 0), self.pidns, self.box.boot_id or "")
+
+    def is_alive(self, pid: int, start: int) -> bool:
+        """Check whether a process runs in this PID namespace, for :meth:`Entry.is_alive`."""
+        return is_alive(pid, start, self.box.proc)
+
+    @property
+    def running_in(self) -> ProcessId:
+        """Its process, whether or not other conversations share it."""
+        return self.process if self.process.pid else self.shared
 
     @property
     def key(self) -> str:
@@ -96,15 +105,15 @@ class Session:
     @property
     def fork_path(self) -> str:
         """Its self file if another process runs the same conversation, and has the usual file."""
-        return f"{self.own_path[:-ROOT_SUFFIX]}-{self.shared[0]}-{self.shared[1]}{self.own_path[-ROOT_SUFFIX:]}"
+        return f"{self.own_path[:-ROOT_SUFFIX]}-{self.shared.pid}-{self.shared.start}{self.own_path[-ROOT_SUFFIX:]}"
 
     def become_script(self) -> None:
         """Act as a script that lives as long as the harness's tool call, and not as the agent."""
         chain = self.ancestry.chain
         below = chain[: chain.index(self.ancestry.layers()[0])]
         pid = below[-1].pid if below else os.getpid()
-        self.process = pid, start_ticks(pid, self.box.proc) or "0"
-        self.harness, self.conversation, self.shared = "", "", (0, "")
+        self.process = self.identify(pid, start_ticks(pid, self.box.proc) or "")
+        self.harness, self.conversation, self.shared = "", "", self.identify(0, "")
 
     def become_fork(self) -> None:
         self.own_path = self.fork_path
@@ -135,77 +144,51 @@ class Session:
         fields: dict[str, Any] = {"slot": self.slot}
         if self.conversation:
             fields["conversation"] = self.conversation
-        if self.process[0]:
-            fields |= {"pid": self.process[0], "start": int(self.process[1])}
-        elif self.shared[0]:
-            fields |= {"shared_pid": self.shared[0], "shared_start": int(self.shared[1])}
+        if self.process.pid:
+            fields |= {"pid": self.process.pid, "start": self.process.start}
+        elif self.shared.pid:
+            fields |= {"shared_pid": self.shared.pid, "shared_start": self.shared.start}
         if len(fields) > 1 and self.pidns:
             fields["pidns"] = self.pidns
         return fields
 
-    def recorded_by(self, entry: Mapping[str, Any] | None) -> bool:
-        """Whether a registry entry is this very session's."""
-        if entry is None:
-            return False
-        slot = entry.get("slot")
-        if isinstance(slot, str) and slot:
-            return slot.startswith(self._leaf) and slot == self.slot  # which asks the file system
-        return self.process[0] > 0 and same_process(entry, self.process)
+    def recorded_by(self, entry: Entry | None) -> bool:
+        """Check whether a registry entry is this session's in this project."""
+        if entry is None or (entry.slot and not entry.slot.startswith(self._leaf)):
+            return False  # without reading self.slot, which may ask the file system
+        return bool(entry.belongs_to(slot=self.slot, process=self.process))
 
-    def has_joined_as(self, entry: Mapping[str, Any]) -> bool:
-        """Whether a registry entry is this session's; for an agent, in any project."""
+    def has_joined_as(self, entry: Entry) -> bool:
+        """Check whether a registry entry is this session's; for an agent, in any project."""
         if self.recorded_by(entry):
             return True
-        if not self._agent_key or not same_process(entry, self.running_in):
+        if not self._agent_key or not entry.has_process(self.running_in.pid, self.running_in.start):
             return False
-        return str(entry.get("slot"))[:-ROOT_SUFFIX] == self._leaf[:-ROOT_SUFFIX]
+        return entry.slot[:-ROOT_SUFFIX] == self._leaf[:-ROOT_SUFFIX]
 
-    def is_process_of(self, entry: Mapping[str, Any]) -> bool:
-        """Whether a registry entry is of this session or its process, in whatever project."""
-        if self.recorded_by(entry):
-            return True
-        here = self.process[0] > 0 and entry.get("host") == self.box.declared_host
-        return here and same_process(entry, self.process)
+    def is_process_of(self, entry: Entry) -> bool:
+        """Check whether a registry entry is this session's, or records its process, in any project."""
+        return self.recorded_by(entry) or (entry.is_on(self.host) and bool(entry.belongs_to(process=self.process)))
 
-    def taken_by_another(self, entry: Mapping[str, Any] | None) -> bool:
-        """Whether another session of this box holds a registry entry, and may be alive."""
-        return entry is not None and not self.recorded_by(entry) and self.lives_here(entry)
+    def taken_by_another(self, entry: Entry | None) -> bool:
+        """Check whether another session of this box holds a registry entry, and may be alive."""
+        return entry is not None and not self.recorded_by(entry) and entry.may_be_alive(self)
 
-    def lives_here(self, entry: Mapping[str, Any]) -> bool:
-        """Whether an entry's session may be alive on this box.
+    def may_adopt(self, entry: Entry) -> bool:
+        """Check whether this session may use an entry that only the box's shared self file names.
 
-        Processes in another pid namespace are invisible here, so there the entry's stamp decides. A conversation is
-        alive until it leaves or its process ends.
+        It never may use a conversation's, which can be resumed at any time and has a self file of its own.
         """
-        if entry.get("host") != self.box.declared_host:
-            return False
-        if entry.get("status") == SPAWNING and "slot" in entry:  # without a slot, its session is known by its name only
-            return is_live(entry.get("last_seen"))
-        pidns = entry.get("pidns")
-        if isinstance(pidns, str) and pidns and self.pidns and pidns != self.pidns:
-            return is_live(entry.get("last_seen"))
-        if is_conversation(entry):
-            shared = entry.get("shared_pid")
-            if shared is None:
-                return is_live(entry.get("last_seen"))
-            return is_alive(shared, entry.get("shared_start"), self.box.proc)
-        return is_alive(entry.get("pid"), entry.get("start"), self.box.proc)
-
-    def may_adopt(self, entry: Mapping[str, Any]) -> bool:
-        """Whether this session may act by an entry that only the box's shared self file names.
-
-        Never by one of a conversation, which may be resumed at any time and has a self file of its own.
-        """
-        return not is_conversation(entry) and not self.taken_by_another(entry)
+        return not entry.is_conversation and not self.taken_by_another(entry)
 
     def check_named(self) -> None:
         """Refuse a call whose harness runs several conversations and does not name this one. *Errors*: GateRefused."""
         if not self.own_path:
             from sotbus.comm.session.conversation import unnamed
 
-            raise unnamed(self.harness, self.shared[0])
+            raise unnamed(self.harness, self.shared.pid)
 
-    def check_gate(self, entry: Mapping[str, Any] | None, *, repin: bool = False) -> None:
+    def check_gate(self, entry: Entry | None, *, repin: bool = False) -> None:
         """Refuse a pin or a row that a nested agent or another conversation merely inherited.
 
         At most one harness may lie between this process and the one that joined, that one included; where no joined
@@ -225,7 +208,7 @@ class Session:
                 hint=REPIN_HINT,
             )
         chain = self.ancestry.chain
-        joined = next((one for one in chain if entry is not None and same_process(entry, (one.pid, one.start))), None)
+        joined = next((one for one in chain if entry is not None and entry.has_process(one.pid, one.start)), None)
         below = chain[: chain.index(joined) + 1] if joined is not None else chain
         layers = Ancestry(below, readable=True, complete=True).layers()
         if len(layers) > 1:
@@ -234,12 +217,12 @@ class Session:
                 "that owns this identity, so this process may not use it; nothing was written",
                 hint=REPIN_HINT,
             )
-        other = entry.get("conversation") if entry is not None else None
+        other = entry.conversation if entry is not None else ""
         if entry is None or repin or not self.conversation or not other or other == self.conversation:
             return
-        if self.lives_here(entry):
+        if entry.may_be_alive(self):
             raise GateRefused(
-                f"another conversation of {self.harness} holds this identity ({shown(str(other))[:64]}), so this "
+                f"another conversation of {self.harness} holds this identity ({shown(other)[:64]}), so this "
                 "conversation may not use it; nothing was written",
                 hint="unset SOT_COMM_SELF_FILE and SOT_WORKSPACE_ID, or run 'sotbus join --repin' to take it over",
             )
@@ -251,29 +234,3 @@ class Session:
                 f"FAILED: the self file's name is too long ({self.own_path}); nothing was written",
                 hint="use a shorter SOT_SELF_HOST, SOT_WORKSPACE_ID or SOT_COMM_SELF_FILE",
             )
-
-
-def process_of(entry: Mapping[str, Any]) -> tuple[Any, Any]:
-    """The pid and start tick in a registry entry, unvalidated: of its own process, else of the one that it shares."""
-    prefix = "" if "pid" in entry else "shared_"
-    return entry.get(f"{prefix}pid"), entry.get(f"{prefix}start")
-
-
-def same_process(entry: Mapping[str, Any], process: tuple[int, str]) -> bool:
-    """Whether a registry entry records this process, by pid and start tick: as its own, or as one that it shares."""
-    return process in (
-        (entry.get("pid"), str(entry.get("start"))),
-        (entry.get("shared_pid"), str(entry.get("shared_start"))),
-    )
-
-
-def process_text(entry: Mapping[str, Any]) -> str:
-    """The process, or the conversation, of an entry's session, as a message names it."""
-    if is_conversation(entry):
-        return f"conversation {shown(str(entry.get('conversation', '?')))[:64]} of pid {entry.get('shared_pid')}"
-    return f"pid {entry.get('pid')}"
-
-
-def is_conversation(entry: Mapping[str, Any]) -> bool:
-    """Whether a registry entry's session has no process of its own, but shares one with other conversations."""
-    return "pid" not in entry and ("conversation" in entry or "shared_pid" in entry)

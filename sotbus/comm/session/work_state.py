@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from sotbus.comm.registry import text_of
+from sotbus.comm.registry_entry import Entry
 from sotbus.errors import BadRequest, NotJoined, TooLarge
 from sotbus.wire import message
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from sotbus.comm.client import Client
 
 STATES = ("working", "blocked", "idle", "done")
@@ -64,20 +62,19 @@ def declare(client: Client, state: str, summary: str = "") -> dict[str, str]:
     text = check_summary(summary)
     me = client.identity(adopt=True)
     now = message.stamp(client.clock())
-    fields = {"state": state, "summary": text, "status_at": now}
 
-    def change(entry: dict[str, Any]) -> bool:
-        if text_of(entry, "root") not in ("", me.root) or client.session.taken_by_another(entry):
+    def change(entry: Entry) -> bool:
+        if entry.root not in ("", me.root) or client.session.taken_by_another(entry):
             raise NotJoined(
                 f"@{me.handle} has been taken by another session; nothing was written",
                 hint="run 'sotbus join' to take another handle",
             )
-        entry.update(fields, last_seen=now)
+        entry.state, entry.summary, entry.status_at, entry.last_seen = state, text, now, now
         return True
 
-    if not client.registry.update_entry(me.handle, change, client.settings.lock_wait_s):
+    if not client.registry.edit(me.handle, change, client.settings.lock_wait_s):
         raise NotJoined(
             f"your identity @{me.handle} has no registry row; nothing was written",
             hint=f"run 'sotbus join --name {me.handle}'",
         )
-    return {"handle": me.handle, **fields}
+    return {"handle": me.handle, "state": state, "summary": text, "status_at": now}

@@ -6,7 +6,7 @@ import os
 from typing import TYPE_CHECKING
 
 from sotbus.comm.client import Client
-from sotbus.comm.registry import entry_of, text_of
+from sotbus.comm.registry_entry import Entry
 from sotbus.comm.session.conversation import environ_at_start
 from sotbus.comm.session.record import Record, Records
 from sotbus.comm.session.unprompted import unprompted
@@ -111,13 +111,13 @@ def _ask_node(place: Place) -> dict[str, WakeCheck]:
 
 
 def _of_record(place: Place, record: Record, rows: Mapping[str, object]) -> Iterator[Problem]:
-    name, entry = _name(record.handle, record.instance), entry_of(place.agents, record.handle) or {}
+    name, entry = _name(record.handle, record.instance), Entry.find_or_empty(place.agents, record.handle)
     if record.instance not in rows:
         yield (
             f"the node does not know {name}",
             f"see {place.folder.state}/hooks.log, then run 'sotbus join' in that session",
         )
-    elif text_of(entry, "instance") not in ("", record.instance) and entry.get("pid") != record.pid:
+    elif entry.instance not in ("", record.instance) and entry.own_pid != record.pid:
         yield f"{record.instance} has lost {name} to another session", "run 'sotbus join' in that session"
 
 
@@ -140,7 +140,7 @@ def _of_row(place: Place, row: WakeCheck) -> Iterator[Problem]:
 
 def _not_joined(place: Place, recorded: set[int]) -> Iterator[Problem]:
     """The sessions that a harness with installed hooks shows, and sotbus has never heard of."""
-    listed = [(entry_of(place.agents, handle) or {}).get("pid") for handle in place.agents]
+    listed = [entry.own_pid for _, entry in Entry.items(place.agents)]
     for name, installer in place.installers.items():
         for one in sessions_in_all_profiles(harness_named(name), place.environ) if installer.is_installed() else ():
             environ = environ_at_start(one.pid, place.box.proc)

@@ -8,8 +8,7 @@ import stat
 
 from sotbus.comm import registry_json
 from sotbus.comm.folder import read_file
-from sotbus.comm.registry import entry_of, text_of
-from sotbus.comm.registry_entry import age_s, is_live
+from sotbus.comm.registry_entry import Entry, age_s
 from sotbus.comm.session.handles import is_handle
 from sotbus.doctor.check import Check, NotChecked, counted, fault, ok, some
 from sotbus.doctor.checks.access import unreadable
@@ -69,7 +68,7 @@ def registry_entries(place: Place) -> Check:
     if strange:
         removals = " && ".join(f"sotbus leave {shlex.quote('--name=@' + shown(name))}" for name in strange)
         return fault(f"invalid handles: {some([repr(name) for name in strange])}", f"run: {removals}")
-    broken = [name for name in place.agents if entry_of(place.agents, name) is None]
+    broken = [name for name in place.agents if Entry.find(place.agents, name) is None]
     if broken:
         return fault(
             f"entries that are not JSON objects: {some(['@' + name for name in broken])}",
@@ -77,7 +76,7 @@ def registry_entries(place: Place) -> Check:
             "those sessions",
         )
     now = place.clock()
-    live = sum(is_live(text_of(entry_of(place.agents, name), "last_seen"), now) for name in place.agents)
+    live = sum(entry.is_live(now) for _, entry in Entry.items(place.agents))
     return ok(f"{counted(len(place.agents), 'handle')}, {live} live")
 
 
@@ -93,13 +92,12 @@ def clock_skew(place: Place) -> Check:
     except OSError as error:
         raise NotChecked("the registry cannot be read (see registry)") from error
     found: dict[str, tuple[int, str]] = {}
-    for name in agents:
-        entry = entry_of(agents, name)
-        for field in STAMPS if entry else ():
+    for name, entry in Entry.items(agents):
+        for field in STAMPS:
             for clock, whose in ((now, "this box's clock"), (written, "the registry's modification time")):
-                age = age_s(text_of(entry, field), clock)
+                age = age_s(getattr(entry, field), clock)
                 if age is not None and -age > SKEW_S and -age > found.get(name, (0, ""))[0]:
-                    host = text_of(entry, "host")
+                    host = entry.host
                     where = f" (host {host})" if host else ""
                     found[name] = -age, f"the {field} of @{name}{where} is {-age}s ahead of {whose}"
     texts = [text for _, text in sorted(found.values(), reverse=True)]

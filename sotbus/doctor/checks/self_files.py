@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 
-from sotbus.comm.registry import entry_of, text_of
+from sotbus.comm.registry_entry import Entry
 from sotbus.comm.session import self_file
 from sotbus.comm.session.self_file import NOPANE
 from sotbus.doctor.check import Check, counted, fault, ok, some
@@ -72,7 +72,7 @@ def shared_sessions(place: Place) -> Check:
 
     A join removes the file and what its entry says of the process.
     """
-    slots = {handle: text_of(entry_of(place.agents, handle), "slot") for handle in place.agents}
+    slots = {handle: Entry.find_or_empty(place.agents, handle).slot for handle in place.agents}
     shared: dict[str, str] = {}
     for name in sorted({*_names(place), *slots.values()}):
         match = SHARED.search(name)

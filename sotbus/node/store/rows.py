@@ -181,7 +181,7 @@ class Rows:
         }
         moved = moved_rows(agents)
         for handle, entry in Entry.items(agents):
-            if handle not in found and entry.is_alive(self._processes) and not has_moved(entry.fields, moved):
+            if handle not in found and entry.is_alive(self._processes) and not has_moved(entry, moved):
                 found.add(handle)
         return frozenset(found)
 

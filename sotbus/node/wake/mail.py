@@ -92,7 +92,7 @@ class SessionMail:
             record = _describe(session)
         held = self._services.all_held_by(session.process)
         services = [name for name in held if not session.shared or name in record.services]
-        find_entry = None if agents is None else partial(_find_fields, agents)
+        find_entry = None if agents is None else partial(Entry.find, agents)
         return list_mailboxes(record, (session.handle, *handles), services, find_entry)
 
     def version(self) -> object:
@@ -136,11 +136,6 @@ class SessionMail:
         return found
 
 
-def _find_fields(agents: Mapping[str, Any], handle: str) -> Mapping[str, Any] | None:
-    entry = Entry.find(agents, handle)
-    return None if entry is None else entry.fields
-
-
 def _describe(session: RegisteredSession) -> Record:
     """Build a record from the node's own knowledge, for a session that has none."""
     record = Record()
@@ -155,7 +150,7 @@ def _describe(session: RegisteredSession) -> Record:
 def holds(session: RegisteredSession, handle: str, agents: Mapping[str, Any]) -> bool:
     """Check whether the registry lists a handle as a session's."""
     entry = Entry.find(agents, handle)
-    return entry is not None and is_entry_of(_describe(session), entry.fields)
+    return entry is not None and is_entry_of(_describe(session), entry)
 
 
 def request_notice(record: Record, waiting: Waiting) -> None:

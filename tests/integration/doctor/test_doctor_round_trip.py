@@ -102,7 +102,7 @@ from sotbus.machine.processes import start_ticks
 from sotbus.wire.operations import SendRequest
 client = open_client()
 if {is_own_process}:
-    client.session.process = os.getpid(), start_ticks(os.getpid())
+    client.session.process = client.session.identify(os.getpid(), start_ticks(os.getpid()))
 joining.join(client, name="me")
 address, node = addresses.register_session(client), addresses.node_of(client)
 node.call(SendRequest(address, "mine"))

@@ -23,7 +23,8 @@ from support.world import EXT4, World, until
 from sotbus.comm import registry as module
 from sotbus.comm import registry_json
 from sotbus.comm.folder import read_file
-from sotbus.comm.registry import Registry, entry_of, text_of
+from sotbus.comm.registry import Registry
+from sotbus.comm.registry_entry import Entry
 from sotbus.comm.sending import touch
 from sotbus.errors import RegistryUnreadable, RegistryWriteFailed
 
@@ -297,9 +298,8 @@ def test_an_empty_file_a_folder_or_a_fifo_is_unreadable_and_never_absent(
 def test_an_entry_is_an_object_and_a_field_is_a_string() -> None:
     agents: dict[str, Any] = {"null": None, "five": 5, "list": [], "good": {"host": "vm", "n": 5}}
     assert "null" in agents
-    assert [entry_of(agents, name) for name in ("null", "five", "list", "none")] == [None] * 4
-    assert [text_of(entry_of(agents, "good"), field) for field in ("host", "n", "none")] == ["vm", "", ""]
-    assert text_of(None, "host") == ""
+    assert [Entry.find(agents, name) for name in ("null", "five", "list", "none")] == [None] * 4
+    assert Entry.find(agents, "good").host == "vm"
 
 
 # ---- what a write keeps

@@ -20,6 +20,7 @@ from support.world import MACHINE, World, entries, files
 
 from sotbus.comm.client import Client
 from sotbus.comm.registry import Registry
+from sotbus.comm.registry_entry import Entry
 from sotbus.comm.session import membership
 from sotbus.comm.session.project import project_of
 from sotbus.comm.session.session import Session
@@ -360,10 +361,10 @@ def test_a_shell_from_outside_of_the_pid_namespace_is_a_session(
     proc.add(600, 0, "sh", start=6000)
     proc.chain(["make"], above=600)
     session = client_in(world, proc).session
-    assert (session.process, "sotbus-leader-600-6000" in session.own_path) == ((600, "6000"), True)
+    assert (session.process[:2], "sotbus-leader-600-6000" in session.own_path) == ((600, 6000), True)
     proc.add(1, 0, "init", session=1)  # what its parent left behind is no part of the session of init
     proc.add(600, 1, "sh", start=6000)
-    assert client_in(world, proc).session.process == (600, "6000")
+    assert client_in(world, proc).session.process[:2] == (600, 6000)
 
 
 @pytest.mark.parametrize(
@@ -801,10 +802,10 @@ def test_a_conversation_is_live_while_its_harness_lives(world: World, proc: Proc
     assert (entry["shared_pid"], entry["shared_start"], entry["conversation"]) == (1000, 10000, "thread-a")
     assert {"pid", "start"}.isdisjoint(entry)
     other = client_in(world, proc, TWO).session
-    assert other.taken_by_another(entry)
-    assert other.taken_by_another({**entry, "last_seen": "2020-01-01T00:00:00Z"})
+    assert other.taken_by_another(Entry(entry))
+    assert other.taken_by_another(Entry({**entry, "last_seen": "2020-01-01T00:00:00Z"}))
     proc.end(1000)
-    assert not other.taken_by_another(entry)
+    assert not other.taken_by_another(Entry(entry))
 
 
 def test_nobody_takes_up_a_conversations_handle_by_the_shared_file(world: World, proc: Proc) -> None:

@@ -1,0 +1,77 @@
+"""Support for the session files of release 0.1.0.
+
+That release had no session records, and kept a session's ID and services in the node's state folder. Earlier releases
+also gave one self file, and so one handle, to all conversations of a harness process (``Session.retired``).
+"""
+
+from __future__ import annotations
+
+import os
+
+from sotbus.comm.registry_entry import PROCESS_FIELDS, Entry
+from sotbus.comm.session import self_file
+from sotbus.errors import FolderError
+from sotbus.files import read_whole
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+    from typing import Any
+
+    from sotbus.comm.session.session import Session
+
+
+def read_id(state: str, session: Session) -> str:
+    """Return the session's ID from the state folder, or ``""``."""
+    return _read_note(state, session, "id")
+
+
+def read_services(state: str, session: Session) -> list[str]:
+    """Return the names of the session's services from the state folder."""
+    return _read_note(state, session, "services").split()
+
+
+def _read_note(state: str, session: Session, suffix: str) -> str:
+    try:
+        return read_whole(f"{state}/mail/self/{session.slot}.{suffix}").decode()
+    except (OSError, UnicodeDecodeError):
+        return ""
+
+
+def release_shared_entry(session: Session, agents: Mapping[str, Any]) -> None:
+    """Remove the process from the entry that all its conversations shared, so that it no longer keeps the handle live.
+
+    :param agents: the registry's entries, which are changed in place.
+    """
+    if not session.retired:
+        return
+    for _, entry in Entry.items(agents):
+        if entry.slot == os.path.basename(session.retired):
+            entry.remove("slot", *PROCESS_FIELDS)
+
+
+def warn_of_shared_self_file(session: Session, notify: Callable[[str], None]) -> None:
+    """Tell the user that the self file of all conversations is ignored, if there is one."""
+    if session.retired and os.path.lexists(session.retired):
+        notify(
+            f"note: {session.retired} was shared by all conversations of this {session.harness}, so it is no "
+            "longer used; each conversation must join separately"
+        )
+
+
+def remove_shared_self_file(session: Session, notify: Callable[[str], None]) -> None:
+    """Remove the self file of all conversations, if there is one, and tell the user."""
+    try:
+        shared = self_file.read(session.retired) if session.retired else None
+        if shared is None:
+            return
+        os.unlink(session.retired)
+    except FileNotFoundError:
+        return  # another conversation removed it
+    except (OSError, FolderError) as error:
+        notify(f"note: the old self file {session.retired} could not be removed ({error})")
+        return
+    notify(
+        f"note: {session.retired} was shared by all conversations of this {session.harness} (as @{shared.handle}) and "
+        "was removed; the other conversations must join separately"
+    )
