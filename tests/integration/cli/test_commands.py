@@ -121,13 +121,13 @@ def test_the_limit_comes_from_the_config(two: World, tmp_path: Path) -> None:
     assert done.stderr == "FAILED -> @b-vm: too_large: the text has 6 bytes and the limit is 5; nothing was sent\n"
 
 
-def test_an_argument_that_is_no_unicode_is_refused(two: World) -> None:
+def test_an_argument_with_invalid_unicode_is_refused(two: World) -> None:
     done = two.sotbus("a", "send", "@b-vm", os.fsdecode(b"\xff"))
     assert done.returncode == 1
     assert "not valid Unicode at character 1" in done.stderr
 
 
-def test_a_handle_that_nobody_knows_is_answered_with_the_closest_ones(two: World) -> None:
+def test_an_unknown_handle_gets_suggestions(two: World) -> None:
     done = two.sotbus("a", "send", "@b-mv", "x")
     assert done.stderr == (
         "FAILED -> @b-mv: no box knows that handle: b-mv\nhint: did you mean @b-vm? Run 'sotbus list' to list handles\n"
@@ -137,7 +137,7 @@ def test_a_handle_that_nobody_knows_is_answered_with_the_closest_ones(two: World
 
 
 @pytest.mark.spec("S18", "S19")
-def test_a_stale_handle_is_told_at_once_and_one_just_under_600_s_is_live(two: World) -> None:
+def test_a_stale_handle_fails_at_once_and_one_just_under_600_s_is_live(two: World) -> None:
     amend(two, "b-vm", last_seen="2026-01-01T00:00:00Z")
     done = two.sotbus("a", "send", "@b-vm", "hello")
     assert done.returncode == 1
@@ -153,7 +153,7 @@ def test_a_send_of_a_session_that_has_not_joined_says_what_to_do(world: World) -
     assert done.stderr == "FAILED -> @b-vm: Not joined — run comm-join.sh first.\nhint: run 'sotbus join'\n"
 
 
-def test_a_send_whose_own_row_is_gone_or_anothers_is_refused_with_the_remedy(two: World) -> None:
+def test_a_sender_that_lost_its_registry_entry_is_refused_with_a_remedy(two: World) -> None:
     amend(two, "a-vm", root="/elsewhere")
     done = two.sotbus("a", "send", "@b-vm", "x")
     assert "your sot-comm identity '@a-vm' is registered to a DIFFERENT project's root ('/elsewhere')" in done.stderr
@@ -219,7 +219,7 @@ def test_a_file_that_the_system_refuses_is_named(two: World) -> None:
     assert (done.returncode, done.stderr) == (1, f"sotbus prune: Not a directory: {two.folder.inboxes}\n")
 
 
-def test_a_broadcast_names_and_skips_the_rows_that_nobody_runs_and_is_exit_0(two: World) -> None:
+def test_a_broadcast_lists_and_skips_stale_handles_and_exits_0(two: World) -> None:
     put(
         two,
         entries(two)
@@ -351,7 +351,7 @@ def watched(world: World) -> str:
             process.stdout.close()
 
 
-def test_what_is_no_message_is_passed_over_and_still_moves_the_cursor(two: World) -> None:
+def test_invalid_lines_are_skipped_and_still_move_the_cursor(two: World) -> None:
     two.inbox("b-vm").write_bytes(b'\n[]\n"x"\nnot json\n{"msg":"only msg"}\n{"text":{"a":1}}\n{"message":7}\n{}\n')
     done = two.sotbus("b", "poll")
     assert done.stdout == '[] [:] only msg\n[] [:] {\n      "a": 1\n    }\n[] [:] 7\n[] [:] \n'
@@ -387,7 +387,7 @@ def test_files_that_an_editor_gave_a_byte_order_mark_are_read(two: World) -> Non
 
 
 @pytest.mark.parametrize("words", [("poll",), ("unread",), ("log",), ("log", "@a-vm"), ("prune",), ("prune", "--all")])
-def test_an_inbox_that_cannot_be_looked_at_is_not_called_empty(two: World, words: tuple[str, ...]) -> None:
+def test_an_inaccessible_inbox_is_not_reported_as_empty(two: World, words: tuple[str, ...]) -> None:
     """A folder that leads back to itself cannot be searched by anybody, root included."""
     os.rename(two.folder.inboxes, two.base / "aside")
     os.symlink("inbox", two.folder.inboxes)
@@ -412,7 +412,7 @@ def test_unread_prints_total_and_unread_and_moves_nothing(two: World) -> None:
     assert two.sotbus("b", "unread").stdout == "1 0\n"
 
 
-def test_unread_of_what_is_no_handle_prints_nothing(two: World) -> None:
+def test_unread_prints_nothing_for_a_bad_handle(two: World) -> None:
     done = two.sotbus("b", "unread", "../x")
     assert (done.returncode, done.stdout) == (1, "")
     assert done.stderr.startswith('not a handle: "../x"\n')
@@ -483,7 +483,7 @@ def test_whoami_says_handle_folder_and_unread_and_is_exit_1_where_not_joined(two
 
 
 @pytest.mark.parametrize("words", [["list"], ["prune", "--rows"], ["prune", "--rows", "--yes"], ["whoami"], ["doctor"]])
-def test_a_command_that_only_looks_makes_nothing_in_a_fresh_home(world: World, words: list[str]) -> None:
+def test_a_read_only_command_creates_nothing_in_a_fresh_home(world: World, words: list[str]) -> None:
     done = world.sotbus("a", *words)
     assert not world.home.exists()
     if words == ["list"]:
@@ -570,7 +570,7 @@ def listed(help_text: str) -> list[str]:
     return [line.split()[0] for line in block.splitlines()]
 
 
-def test_the_help_of_comm_lists_what_comm_takes_and_the_help_of_all_lists_all(world: World) -> None:
+def test_comm_help_lists_its_own_commands_and_the_main_help_lists_all(world: World) -> None:
     for words in (["comm", "--help"], ["comm", "help"], ["help", "comm"]):
         done = world.run(*words, cwd=world.base)
         assert (done.returncode, done.stderr) == (0, "")

@@ -96,14 +96,14 @@ def test_without_a_terminal_nothing_is_installed_unasked(home: Home) -> None:
     assert not home.folder.exists()
 
 
-def test_an_old_program_is_told_by_what_to_paste(home: Home) -> None:
+def test_an_old_agent_gets_settings_to_paste(home: Home) -> None:
     done = home.run("install", home.harness, "--yes", NO_PLUGINS="1")
     assert done.returncode == 1
     assert f"hook turn-end --harness {home.harness}" in done.stdout
     assert "does not support plugins. Add this to /" in done.stderr
 
 
-def test_what_the_program_says_is_passed_on(home: Home) -> None:
+def test_the_agent_programs_message_is_passed_on(home: Home) -> None:
     done = home.run("install", home.harness, "--yes", FAILS="sotbus@sotbus")
     assert done.returncode == 1
     assert "failed: no such command" in done.stderr

@@ -106,7 +106,7 @@ def test_a_machine_id_never_goes_into_the_common_file_but_into_a_copy_for_this_h
     assert home.record.read_text() == f"local {made['one']}\n{made['one']}\n"
 
 
-def test_the_copy_is_said_to_go_before_the_common_file_and_is_read_from_then_on(home: Home) -> None:
+def test_the_hosts_copy_of_the_config_replaces_the_common_file(home: Home) -> None:
     common = home.write("config.toml", "[message]\nmax_bytes = 5\n")
     done = home.init(machine="")
     own = home.config / "vm.toml"

@@ -48,7 +48,7 @@ def test_the_last_twenty_messages_are_shown_newest_last_and_nothing_is_written(w
     assert files(world.home) == before
 
 
-def test_unread_mail_and_what_is_merely_new_are_marked_apart(world: World, inbox: Path) -> None:
+def test_unread_mail_and_other_new_lines_get_different_marks(world: World, inbox: Path) -> None:
     inbox.write_bytes(line("old"))
     assert world.sotbus("a", "poll").returncode == 0
     with open(inbox, "ab") as file:

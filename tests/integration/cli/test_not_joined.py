@@ -31,7 +31,7 @@ def client_of(world: World, *, terminal: int, harness: str = "") -> Client:
 
 
 @pytest.mark.parametrize("words", [["poll"], ["unread"], ["status", "idle"], ["whoami"], ["send", "@b", "x"]])
-def test_the_project_folder_that_was_looked_at_is_named(world: World, words: list[str]) -> None:
+def test_the_error_names_the_project_folder(world: World, words: list[str]) -> None:
     done = world.sotbus("a", *words)
     said = (
         f"Not joined: this session has no handle in the project folder {world.project('a')}\nhint: run 'sotbus join'\n"
@@ -54,7 +54,7 @@ def test_the_handles_of_the_same_session_in_other_folders_are_named(world: World
 
 
 @pytest.mark.parametrize(("terminal", "harness", "pin"), [(0, "", True), (1, "", False), (0, "claude", False)])
-def test_a_session_that_nothing_shows_is_told_to_name_its_file(
+def test_an_unidentifiable_session_is_told_to_set_a_self_file(
     world: World, terminal: int, harness: str, pin: bool
 ) -> None:
     hint = explain(client_of(world, terminal=terminal, harness=harness)).hint

@@ -74,7 +74,7 @@ async def when_waiting(
     return found[0]
 
 
-async def test_a_wait_ends_with_the_first_message_and_not_with_lines_that_are_none(
+async def test_a_wait_ends_at_the_first_message_and_ignores_invalid_lines(
     world: World, sender: Outbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def file() -> None:
@@ -123,7 +123,7 @@ async def test_a_wait_ends_at_its_bound_without_a_message(
     assert await when_waiting(monkeypatch, world, lambda: trio.from_thread.run_sync(mock_clock.jump, 61), 60) is None
 
 
-def test_the_command_shows_what_came_and_moves_the_cursor(world: World, sender: Outbox) -> None:
+def test_poll_wait_shows_the_new_mail_and_moves_the_cursor(world: World, sender: Outbox) -> None:
     last_seen(world, OLD)
     process = fork_server.Popen(
         [sys.executable, str(ENTRY), "poll", "--wait", "--json"],
@@ -147,7 +147,7 @@ def test_the_command_is_exit_75_where_nothing_came(world: World, sender: Outbox,
 
 
 @pytest.mark.parametrize("given", ["0", "soon", "-1", "inf"])
-def test_a_wait_that_is_no_number_of_seconds_is_refused(world: World, given: str) -> None:
+def test_an_invalid_wait_duration_is_refused(world: World, given: str) -> None:
     done = world.sotbus("b", "poll", f"--wait={given}")
     assert done.returncode == 2
     assert f'"{given}" is not a positive duration' in done.stderr

@@ -90,7 +90,7 @@ def test_a_call_that_returned_counts_from_0_again_though_the_next_one_is_the_sam
     watched.end()
 
 
-def test_work_of_the_thread_itself_is_no_call() -> None:
+def test_a_busy_thread_does_not_count_as_blocked() -> None:
     watched = Watched(lambda: sum(range(1000)))
     for _ in range(20):
         before = watched.rounds
@@ -208,12 +208,12 @@ wait = lambda: connection.exchange(FileRequest("a", "b", "c", False, None), b"{}
 
 
 @pytest.mark.parametrize("waits", [IN_LOCK_QUEUE, FOR_SILENT_NODE], ids=["lock", "node"])
-def test_a_long_wait_for_another_process_is_no_hung_mount(waits: str, tmp_path: Path) -> None:
+def test_a_long_wait_for_another_process_is_not_a_hung_mount(waits: str, tmp_path: Path) -> None:
     process, _ = start(tmp_path, f"{waits}try:\n    wait()\nexcept Expected:\n    print('own deadline')")
     assert process.communicate(timeout=60) == (b"own deadline\n", b"")
 
 
-def test_a_result_that_is_being_said_is_not_cut_short_and_none_is_said_by_a_command_that_is_ended(
+def test_the_watchdog_and_the_command_never_both_print_a_result(
     tmp_path: Path,
 ) -> None:
     process, _ = start(tmp_path, "with watchdog:\n    time.sleep(1.2)\n    os.write(1, b'said')\nblocks()")

@@ -106,7 +106,7 @@ def test_a_key_goes_where_the_config_says_whatever_the_transport(
     assert key_file.load_key_pair(f"{tmp_path}/other/node.key")
 
 
-def test_a_config_that_cannot_be_used_is_said_before_anything_is_made(folder: Path, capsys: Out) -> None:
+def test_an_invalid_config_is_reported_before_any_file_is_created(folder: Path, capsys: Out) -> None:
     folder.mkdir()
     (folder / "vm.toml").write_text('[node]\nkey_file = "node.key"\n')
     assert run("new") == 1
@@ -179,7 +179,7 @@ def test_a_key_that_is_looser_is_not_mended_by_replace_alone(folder: Path) -> No
     assert key_file.load_key_pair(str(folder / "vm.key"))
 
 
-def test_show_says_what_to_run_on_the_other_box_and_that_runs(folder: Path, capsys: Out) -> None:
+def test_show_prints_a_working_trust_command(folder: Path, capsys: Out) -> None:
     run("new")
     capsys.readouterr()
     assert run("show") == 0
@@ -224,7 +224,7 @@ NFS = "21 1 254:2 / / rw - ext4 /dev/vda2 rw\n22 21 0:50 / %s rw - nfs filer:/ex
         ('hub = "far"', True, "guest"),
     ],
 )
-def test_show_names_what_this_box_is_to_the_other(
+def test_show_includes_this_boxs_role(
     folder: Path, capsys: Out, monkeypatch: pytest.MonkeyPatch, topology: str, on_nfs: bool, role: str
 ) -> None:
     run("new")
@@ -288,9 +288,7 @@ def test_trust_takes_a_role_and_an_address_and_later_changes_only_what_is_named(
     assert trusted(folder) == (Peer("bob", "box2", ONE, GUEST, None),)
 
 
-def test_trusting_a_linked_box_says_what_its_other_end_is_to_be_where_this_box_is_no_hub(
-    folder: Path, capsys: Out
-) -> None:
+def test_trusting_a_linked_box_from_a_non_hub_hints_at_the_other_ends_role(folder: Path, capsys: Out) -> None:
     assert run("trust", "bob.box2", ONE, "--role", "linked") == 0
     assert f"hint: {peers.BOTH_LINKED}\n" in capsys.readouterr().err
     (folder / "vm.toml").write_text('[topology]\nhub = "vm"\n')
@@ -316,7 +314,7 @@ def test_trust_sets_and_clears_the_federation_keys(folder):
     assert trusted(folder) == (Peer("bob", "box2", ONE, allow=("send", "reply")),)
 
 
-def test_a_key_that_begins_with_a_hyphen_is_no_option(folder: Path) -> None:
+def test_a_key_that_begins_with_a_hyphen_is_not_an_option(folder: Path) -> None:
     assert run("trust", "bob.box2", HYPHEN) == 0
     assert trusted(folder)[0].public_key == HYPHEN
 
@@ -357,7 +355,7 @@ def test_a_name_with_several_dots_needs_its_user_once(folder: Path, capsys: Out)
         (("carl.box9", ONE, "--role", "hub"), "only one hub is allowed"),
     ],
 )
-def test_what_may_not_be_trusted_is_refused_and_nothing_changes(
+def test_an_invalid_peer_is_refused_and_nothing_changes(
     folder: Path, capsys: Out, words: tuple[str, ...], said: str
 ) -> None:
     run("trust", "eve.box3", TWO, "--role", "hub")
@@ -368,7 +366,7 @@ def test_what_may_not_be_trusted_is_refused_and_nothing_changes(
     assert (folder / "vm.peers.toml").read_bytes() == before
 
 
-def test_this_nodes_own_key_is_nobody_elses(folder: Path, capsys: Out) -> None:
+def test_this_nodes_own_key_cannot_be_a_peers(folder: Path, capsys: Out) -> None:
     run("new")
     assert run("trust", "bob.box2", key_file.load_key_pair(str(folder / "vm.key")).public) == 1
     assert "that is this node's own public key, not bob.box2's" in capsys.readouterr().err
