@@ -1,7 +1,8 @@
-"""The text that names a recipient, and the line that shows a sender (docs/addressing.md).
+"""The syntax of addresses (docs/addressing.md).
 
-An address is ``<recipient>[@<node>]``. :func:`parse` reads one, ``str()`` of what it returns writes the one canonical
-form. No I/O; only the standard library. Which recipient an address reaches is decided in :mod:`sotbus.resolve`.
+An address is ``<recipient>[@<node>]``. :func:`parse` reads one, and ``str()`` of the result gives its canonical form.
+This module does no I/O and uses only the standard library. :mod:`sotbus.resolve` decides which recipient an address
+reaches.
 """
 
 from __future__ import annotations
@@ -14,16 +15,16 @@ from sotbus.text import SEPARATOR as SEPARATOR
 from sotbus.text import is_control, quoted
 
 MAX_SERVICE = 32
-"""Longest name of a service, in characters."""
+"""Maximum length of a service's name, in characters."""
 
 MAX_CHILD_BYTES = 128
-"""Longest child of a sub-address, in bytes of UTF-8."""
+"""Maximum size of the subagent part of an address, in bytes of UTF-8."""
 
 MAX_NAME = 1024
-"""Longest name that is read at all, in characters: no label is longer than 64, and an error repeats no more."""
+"""Maximum length of a name that is parsed, in characters. Labels, and names quoted in errors, have at most 64."""
 
 RESERVED = frozenset({"anon", "sotbus", "xmsg"})
-"""Names that no service has, in any case: ``anon@node`` is how an anonymous sender is shown."""
+"""Names that a service cannot have, ignoring case. An anonymous sender is shown as ``anon@node``."""
 
 PREFIXES = frozenset(
     [
@@ -31,8 +32,9 @@ PREFIXES = frozenset(
         *("opencode", "pi", "plugin", "service", "session", "svc"),
     ]
 )
-"""Words that other programs put before a colon to say a recipient's kind. Addresses have no
-kinds, so a text with one is refused: as a name it could be taken by a session whose label it is."""
+"""Prefixes that other programs put before a colon to give a recipient's kind. sotbus rejects them: treated as a name,
+such an address could be captured by a session that uses it as its label.
+"""
 
 UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}", re.ASCII | re.IGNORECASE)
 FORK = re.compile(r"[2-9]|[1-9][0-9]{1,17}", re.ASCII)
@@ -44,7 +46,10 @@ NODE = re.compile(r"[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*", re.ASCII)
 
 @dataclass(frozen=True, order=True)
 class Instance:
-    """One session of an agent: its conversation's UUID in lower case, and which of its live processes (1 is plain)."""
+    """The ID of an agent session: its conversation's UUID in lower case, and a fork number.
+
+    ``fork`` distinguishes live processes of the same conversation. Fork 1 is written without a suffix.
+    """
 
     uuid: str
     fork: int = 1
@@ -55,7 +60,7 @@ class Instance:
 
 @dataclass(frozen=True, order=True)
 class Subagent:
-    """A delegated subagent: its parent, and its bound name, its ``agent_id`` or its own session's ID."""
+    """The address of a subagent: its parent, and its bound name, its ``agent_id`` or its own session ID."""
 
     parent: Instance
     child: str
@@ -66,7 +71,7 @@ class Subagent:
 
 @dataclass(frozen=True, order=True)
 class Name:
-    """A name: a service's, a handle or a session's label. Which of them is known only where it is resolved."""
+    """A service's name, a handle or a session's label. Only resolving it shows which."""
 
     text: str
 
@@ -79,7 +84,7 @@ Recipient = Instance | Subagent | Name
 
 @dataclass(frozen=True)
 class Address:
-    """A recipient, and the node that it is on: a canonical name, a nickname or a host; ``""`` for none."""
+    """A recipient and its node. ``node`` is a canonical name, a nickname or a host, or ``""`` if none is given."""
 
     recipient: Recipient
     node: str = ""
@@ -90,7 +95,7 @@ class Address:
 
 @dataclass(frozen=True)
 class AtHandle:
-    """``@name``: a handle on any linked box, routed by sot-comm's rules. Whoever routes it validates the name."""
+    """A handle on any linked box, written ``@name`` and routed by sot-comm's rules. The router validates the name."""
 
     name: str
 
@@ -107,7 +112,7 @@ def parse_target(text: str) -> Target:
 
 
 def without_label(text: str) -> str:
-    """The address in a pasted ``label · id@node``, with or without ``poll``'s brackets; other text is unchanged."""
+    """Extract the address from a pasted ``label · id@node``, with or without brackets. Other text is unchanged."""
     label, separator, address = text.partition(SEPARATOR)
     if not separator and "@" in text and text.startswith("[") and text.endswith("]"):  # a sender without a label
         return text[1:-1].replace("\\]", "]")
@@ -118,65 +123,67 @@ def without_label(text: str) -> str:
 
 
 def parse(text: str) -> Address:
-    """The address that a text is. Nothing is trimmed, decoded or normalised, so no text can be read in two ways.
+    """Parse an address. Nothing is trimmed, decoded or normalized, so no text has two interpretations.
 
-    *Errors*: BadRequest that names what is wrong.
+    *Errors*: BadRequest, which says what is wrong.
     """
     if text.startswith("@"):
-        raise _bad(
+        raise _invalid(
             text,
             "it begins with @",
             "an address is NAME or NAME@NODE; to send to a handle, run 'sotbus send @name TEXT'",
         )
     if text.count("@") > 1:
-        raise _bad(text, "it has more than one @", "an address is NAME, ID, NAME@NODE or ID@NODE")
+        raise _invalid(text, "it has more than one @", "an address is NAME, ID, NAME@NODE or ID@NODE")
     name, at, node = text.partition("@")
     if at and not NODE.fullmatch(node):
-        raise _bad(text, f"{quoted(node)} is not a valid node name", "a node is <user>.<host>, a host or a nickname")
+        raise _invalid(
+            text, f"{quoted(node)} is not a valid node name", "a node is <user>.<host>, a host or a nickname"
+        )
     return Address(_recipient(text, name), node)
 
 
 def _recipient(text: str, name: str) -> Recipient:
     if not name.strip():
-        raise _bad(text, "the name is empty")
+        raise _invalid(text, "the name is empty")
     if name != name.strip() or has_controls(name):
-        raise _bad(text, "it has leading or trailing whitespace, or control characters")
+        raise _invalid(text, "it has leading or trailing whitespace, or control characters")
     if len(name) > MAX_NAME:
-        raise _bad(text, f"it is longer than {MAX_NAME} characters")
+        raise _invalid(text, f"it is longer than {MAX_NAME} characters")
     uuid = UUID.match(name)
     if uuid is not None and (uuid.end() == len(name) or name[uuid.end()] in "~/"):
-        return _by_id(text, name)
+        return _parse_id(text, name)
     kind, colon, _ = name.partition(":")
     if colon and kind.lower() in PREFIXES:
-        raise _bad(text, f"the prefix {kind}: is not allowed", "give the ID or name without a prefix")
+        raise _invalid(text, f"the prefix {kind}: is not allowed", "give the ID or name without a prefix")
     if name.startswith("/"):
-        raise _bad(text, "a subagent's address must begin with its parent's ID")
+        raise _invalid(text, "a subagent's address must begin with its parent's ID")
     return Name(name)
 
 
-def _by_id(text: str, name: str) -> Instance | Subagent:
-    """An instance or a subagent: the text begins with a UUID that a ``~``, a ``/`` or nothing follows."""
+def _parse_id(text: str, name: str) -> Instance | Subagent:
+    """Parse a name that begins with a UUID, followed by ``~``, ``/`` or nothing, as an instance or a subagent."""
     parent, slash, child = name.partition("/")
     uuid, tilde, number = parent.partition("~")
     if tilde and not FORK.fullmatch(number):
-        raise _bad(text, f"{quoted(number)} is not a valid fork number", "forks of a session are ID~2, ID~3, ...")
+        raise _invalid(text, f"{quoted(number)} is not a valid fork number", "forks of a session are ID~2, ID~3, ...")
     instance = Instance(uuid.lower(), int(number) if tilde else 1)
     if not slash:
         return instance
     if not is_child(child):
-        raise _bad(text, f"{quoted(child)} is not a valid subagent name or ID", "a subagent's address is ID/NAME")
+        raise _invalid(text, f"{quoted(child)} is not a valid subagent name or ID", "a subagent's address is ID/NAME")
     return Subagent(instance, child)
 
 
 def is_child(text: str) -> bool:
-    """Whether a text may name a subagent below its parent: 1 to 128 bytes of UTF-8 without controls, ``/``, ``@``."""
+    """Return whether text is a valid subagent name: 1 to 128 bytes of UTF-8 without controls, ``/`` or ``@``."""
     if not text or "/" in text or "@" in text or text != text.strip() or has_controls(text):
         return False
     return len(text.encode(errors="surrogatepass")) <= MAX_CHILD_BYTES
 
 
 def is_service(text: str) -> bool:
-    """Whether a service may have this name: 1 to 32 of ``A-Za-z0-9_-``, not reserved, and not like a UUID."""
+    """Return whether text is a valid service name: 1 to 32 of ``A-Za-z0-9_-``, not reserved and not like a UUID."""
     return (
         SERVICE.fullmatch(text) is not None
         and text.lower() not in RESERVED
@@ -186,11 +193,11 @@ def is_service(text: str) -> bool:
 
 
 def has_controls(text: str) -> bool:
-    """Whether a text has control characters, line separators or lone surrogates, which no name has."""
+    """Return whether text contains control characters, line separators or lone surrogates, which no name may have."""
     if text.isascii() and text.isprintable():
         return False
     return any(is_control(character) or "\ud800" <= character <= "\udfff" for character in text)
 
 
-def _bad(text: str, why: str, hint: str = "") -> BadRequest:
+def _invalid(text: str, why: str, hint: str = "") -> BadRequest:
     return BadRequest(f"not an address: {quoted(text)}: {why}", hint=hint)

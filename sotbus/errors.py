@@ -12,7 +12,7 @@ EX_TRY_AGAIN = 75  # sysexits.h EX_TEMPFAIL
 
 
 class SotbusError(Exception):
-    """Base of every error that sotbus raises on purpose.
+    """The base class of every error that sotbus raises deliberately.
 
     ``code`` is for programs and does not change; ``hint`` is a remedy or ``""``. With ``outcome_unknown`` the request
     may have been carried out despite the error.
@@ -43,7 +43,7 @@ class BadRequest(SotbusError):
 
 
 class BadHandle(SotbusError):
-    """A name breaks the handle rule (sot-comm v1, Handles)."""
+    """A name is not a valid handle (sot-comm v1, Handles)."""
 
     code = "bad_handle"
 
@@ -121,7 +121,7 @@ class FilingFailed(SotbusError):
 
 
 class CannotAppend(FilingFailed):
-    """This process may not append to the folder's mailboxes itself: the folder's lock record names another manager."""
+    """This process may not append to mailboxes directly: the folder's lock record names another lock manager."""
 
 
 class Conflict(SotbusError):
@@ -131,7 +131,7 @@ class Conflict(SotbusError):
 
     @classmethod
     def of(cls, message_id: str) -> Conflict:
-        """The error for a reuse of this ID."""
+        """Build the error for a reused message ID."""
         return cls(
             f"the message ID {message_id} is already used by a message with a different sender, text or mailbox; "
             "nothing was filed"

@@ -1,7 +1,8 @@
-"""Opening a file whose name others may have given to something else; reading and syncing a file; and who owns a file.
+"""Helpers for safely opening, reading and syncing files, and for their ownership.
 
-The open of a FIFO blocks, and a terminal can become this process's own. So a file is opened non-blocking, and its
-descriptor is checked before anything is read or written (open(2), fifo(7)).
+Another process may have put a special file at a path. Opening a FIFO blocks, and opening a terminal can make it the
+controlling terminal. So files are opened non-blocking, and the descriptor is checked before any read or write (open(2),
+fifo(7)).
 """
 
 from __future__ import annotations
@@ -17,8 +18,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 LEASE_S = 2.0
-"""How long an open waits for the end of another process's lease, in seconds. A non-blocking open fails until then. An
-NFS server takes leases for its clients (fcntl(2), Leases; RFC 8881, 10.4)."""
+"""How long an open is retried while another process holds a lease, in seconds. A non-blocking open fails until the
+lease ends. An NFS server takes leases for its clients (fcntl(2), Leases; RFC 8881, 10.4).
+"""
 
 LEASE_PAUSE_S = 0.01
 
@@ -37,9 +39,9 @@ _KINDS = (
 
 
 def is_there(path: str) -> bool:
-    """Whether anything has this name, a link that leads nowhere included.
+    """Return whether a path exists. A dangling symbolic link counts.
 
-    *Errors*: OSError where that is not known; ``os.path.exists`` would answer False.
+    *Errors*: OSError if that cannot be determined, where ``os.path.exists`` would return False.
     """
     try:
         os.lstat(path)
@@ -56,16 +58,17 @@ def open_regular(
     follow: bool = False,
     opener: Callable[[str, int, int], int] | None = None,
 ) -> int:
-    """A descriptor of a regular file. One that root makes is the folder's owner's (:func:`give_away`).
+    """Open a regular file and return its descriptor.
 
-    :param flags: of open(2); those that keep it from blocking are added.
-    :param mode: the permissions of a file that is made.
-    :param follow: whether the name may be a symbolic link. The folders above it may be in any case.
+    A file that root creates is given to the folder's owner (:func:`give_away`). If another process holds a lease on the
+    file, the call waits up to ``LEASE_S``.
+
+    :param flags: the flags for open(2); those that prevent blocking are added.
+    :param mode: the permissions of a newly created file.
+    :param follow: whether the file may be a symbolic link. Links among its parent folders are always followed.
     :param opener: makes the system call; ``os.open`` by default.
 
-    Waits ``LEASE_S`` at most where another process holds a lease on the file.
-
-    *Errors*: OSError; ELOOP for a link and EINVAL for anything else that is no regular file, with the kind in its text.
+    *Errors*: OSError; ELOOP for a link and EINVAL for any other non-regular file, with the file type in the message.
     """
     return open_with_status(path, flags, opener or os.open, mode, follow)[0]
 
@@ -73,7 +76,7 @@ def open_regular(
 def open_with_status(
     path: str, flags: int, opener: Callable[[str, int, int], int], mode: int = 0o600, follow: bool = False
 ) -> tuple[int, os.stat_result]:
-    """:func:`open_regular`, and the file's fstat(2), which saves the caller another."""
+    """Open a file as :func:`open_regular` does, and also return its fstat(2), which saves the caller a call."""
     flags |= os.O_NONBLOCK | os.O_NOCTTY | (0 if follow else os.O_NOFOLLOW)
     try:
         try:
@@ -83,13 +86,13 @@ def open_with_status(
     except OSError as error:
         if error.errno == errno.ELOOP and not follow and os.path.islink(path):
             raise OSError(errno.ELOOP, "it is a symbolic link") from error
-        if error.errno in (errno.ENXIO, errno.ENODEV):  # nobody reads the FIFO, or a socket's name
-            _check(os.stat(path, follow_symlinks=follow).st_mode)
+        if error.errno in (errno.ENXIO, errno.ENODEV):  # a FIFO without a reader, or a socket
+            _check_regular(os.stat(path, follow_symlinks=follow).st_mode)
         raise
     try:
         found = os.fstat(fd)
         if not stat.S_ISREG(found.st_mode):
-            _check(found.st_mode)
+            _check_regular(found.st_mode)
         if flags & os.O_CREAT and found.st_uid == 0 and found.st_size == 0 and give_away(fd, path, found):
             found = os.fstat(fd)
     except BaseException:
@@ -161,12 +164,12 @@ def sync_file(fd: int, *, data_only: bool = False) -> None:
 
 
 def give_away(fd: int, path: str, made: os.stat_result | None = None) -> bool:
-    """As root, give a new file or folder to the owner of the folder that it is in, who could not open it otherwise.
+    """When running as root, give a new file or folder to its parent folder's owner, who could not otherwise open it.
 
-    A file with content or a second name is not new: it can be a secret of root's that somebody linked here.
-    Returns whether the owner changed.
+    A file with content or a second hard link is left alone: it may be a secret of root's that someone linked here.
+    Return whether the owner changed.
 
-    :param made: what fstat(2) says of it, where that is known.
+    :param made: the file's fstat(2), if the caller already has it.
     """
     if os.geteuid() != 0:
         return False
@@ -184,7 +187,7 @@ def give_away(fd: int, path: str, made: os.stat_result | None = None) -> bool:
 
 
 def name_of(uid: int) -> str:
-    """A user for a message: ``jane (uid 1000)``, or the number alone where the user has no name here."""
+    """Format a user for a message: ``jane (uid 1000)``, or ``uid 1000`` if the user has no name here."""
     import pwd
 
     try:
@@ -194,7 +197,7 @@ def name_of(uid: int) -> str:
 
 
 def reason_of(error: OSError) -> str:
-    """The system's reason for an error, and the owner where a file or folder of another user caused it."""
+    """Describe an OSError. If another user's file or folder caused a permission error, name its owner."""
     text = error.strerror or str(error)
     path = error.filename
     if error.errno not in (errno.EACCES, errno.EPERM) or not isinstance(path, str):
@@ -203,7 +206,7 @@ def reason_of(error: OSError) -> str:
         try:
             owner = os.lstat(path).st_uid
             break
-        except OSError:  # it is not there, or hidden by a folder above it
+        except OSError:  # missing, or inside an inaccessible folder
             if path == os.path.dirname(path):
                 return text
             path = os.path.dirname(path)
@@ -211,7 +214,7 @@ def reason_of(error: OSError) -> str:
 
 
 def _open_after_lease(path: str, flags: int, mode: int, opener: Callable[[str, int, int], int]) -> int:
-    """Open again and again while a lease is being given back. *Errors*: OSError."""
+    """Retry an open until another process releases its lease, for up to ``LEASE_S``. *Errors*: OSError."""
     deadline = time.monotonic() + LEASE_S
     while True:
         time.sleep(LEASE_PAUSE_S)
@@ -225,8 +228,8 @@ def _open_after_lease(path: str, flags: int, mode: int, opener: Callable[[str, i
                 ) from error
 
 
-def _check(mode: int) -> None:
-    """*Errors*: OSError with the kind of file, unless it is a regular one."""
+def _check_regular(mode: int) -> None:
+    """Check that a mode is that of a regular file. *Errors*: OSError, which names the file type."""
     if stat.S_ISREG(mode):
         return
     what = next((name for is_kind, name in _KINDS if is_kind(mode)), "a special file")

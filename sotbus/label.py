@@ -1,7 +1,7 @@
-"""What senders call themselves, made safe to show beside the part that is attested (docs/addressing.md).
+"""Cleaning of the labels that senders choose, so that they cannot imitate an attested address (docs/addressing.md).
 
-A sender is shown as ``label · id@node``. The label is the sender's own text, the rest is what the node knows; since no
-label has ``@`` or ``·``, what follows the last ``·`` is always the attested part.
+A sender is shown as ``label · id@node``. The sender chooses the label, and the node attests the rest. No label contains
+``@`` or ``·``, so the text after the last ``·`` is always the attested part.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 MAX_LABEL = 64
-"""Longest label, in characters. The attested part after it is never cut."""
+"""Maximum length of a label, in characters. The attested address after it is never truncated."""
 
 REMOVED = frozenset("\"'`<>")
 IMITATING = frozenset("@·")
@@ -24,15 +24,16 @@ ANONYMOUS = "anon"
 
 
 class BadSender(SotbusError):
-    """An anonymous sender's name could be taken for an attested one, or nothing of it is left."""
+    """An anonymous sender's name could be mistaken for an attested one, or is empty after cleaning."""
 
     code = "bad_sender"
 
 
 def clean(raw: object) -> str | None:
-    """A label as it is shown, listed and matched; None for a session without one.
+    """Return a label in the form in which it is shown, listed and matched, or None if no usable label remains.
 
-    One with ``@`` or ``·`` is dropped whole, as it stands in the raw text: mapping first would hide the ``·``.
+    A label with ``@`` or ``·`` is rejected entirely. That is checked first, since replacing non-ASCII characters would
+    hide the ``·``.
     """
     if not isinstance(raw, str) or not IMITATING.isdisjoint(raw):
         return None
@@ -42,7 +43,7 @@ def clean(raw: object) -> str | None:
 
 
 def clean_from(raw: str) -> str:
-    """The name that an anonymous sender gives itself. *Errors*: :class:`BadSender`; the caller can choose another."""
+    """Clean the name that an anonymous sender gives. *Errors*: :class:`BadSender`; the caller can choose another."""
     label = clean(raw)
     if label is None or ":" in raw or "/" in raw:
         raise BadSender(f"invalid sender name: {quoted(raw)}", hint="use letters, digits and spaces")
@@ -50,21 +51,21 @@ def clean_from(raw: str) -> str:
 
 
 def shown(label: str | None, attested: str) -> str:
-    """A sender as a reader sees it.
+    """Format a sender for display as ``label · address``, or as the address alone without a label.
 
-    :param label: as :func:`clean` returned it.
-    :param attested: the address of the sender, never cut: ``id@node``, ``name@node``, ``anon@node``.
+    :param label: a result of :func:`clean`.
+    :param attested: the sender's address, which is never truncated: ``id@node``, ``name@node`` or ``anon@node``.
     """
     return f"{label}{SEPARATOR}{attested}" if label else attested
 
 
 def is_from(line: Mapping[str, Any], named: str) -> bool:
-    """Whether a parsed mailbox line is from a sender that is named in any form that sotbus prints.
+    """Return whether a parsed mailbox line is from the sender ``named``, in any form that sotbus prints.
 
     These are a handle (also ``@handle`` and ``handle:repo``), a label, an ID, a service, ``name@node`` and
     ``label · id@node``. A line without an origin names no node, so it matches ``handle@node`` for any node.
     """
-    from sotbus.address import without_label  # slow to import, and a poll does without
+    from sotbus.address import without_label  # slow to import, and a plain poll does not need it
 
     more = line.get("sotbus")
     origin = more.get("origin") if isinstance(more, dict) else None

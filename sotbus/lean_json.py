@@ -1,4 +1,4 @@
-"""JSON by the interpreter's own C code: importing the ``json`` package takes longer than starting the interpreter.
+"""JSON through the interpreter's C module: importing the ``json`` package takes longer than starting Python.
 
 See docs/adr/0002-cold-start.md.
 """
@@ -7,7 +7,7 @@ from __future__ import annotations
 
 try:
     from _json import encode_basestring as encode_string
-except ImportError:  # an interpreter without that code
+except ImportError:  # an interpreter without this C module
     from json.encoder import encode_basestring as encode_string
 
 TYPE_CHECKING = False
@@ -21,11 +21,14 @@ WHITESPACE = " \t\n\r"
 
 
 def encode(value: object) -> str:
-    """Compact JSON, with non-ASCII text as it is. *Errors*: ValueError for NaN and infinity; TypeError."""
+    """Encode a value as compact JSON, without escaping non-ASCII text.
+
+    *Errors*: ValueError for NaN and infinity; TypeError.
+    """
     if isinstance(value, str):
         return encode_string(value)
     if isinstance(value, dict):
-        return "{" + ",".join([f"{encode_string(key)}:{encode(one)}" for key, one in value.items()]) + "}"
+        return "{" + ",".join([f"{encode_string(key)}:{encode(item)}" for key, item in value.items()]) + "}"
     if value is None or isinstance(value, bool):
         return "null" if value is None else "true" if value else "false"
     if isinstance(value, list):
@@ -38,11 +41,11 @@ def encode(value: object) -> str:
 
 
 encode_json = encode
-"""Its name in :mod:`sotbus.api`."""
+"""The name of :func:`encode` in :mod:`sotbus.api`."""
 
 
 def dumps(value: object) -> str:
-    """The same text as :func:`json.dumps` with its default settings."""
+    """Encode a value exactly as :func:`json.dumps` does with its default settings."""
     try:
         from _json import encode_basestring_ascii, make_encoder
 
@@ -56,9 +59,9 @@ def dumps(value: object) -> str:
 
 
 class Decoder:
-    """As :class:`json.JSONDecoder`, with the same values and errors.
+    """A replacement for :class:`json.JSONDecoder`, with the same values and errors.
 
-    :param parse_constant: takes ``NaN``, ``Infinity`` and ``-Infinity``.
+    :param parse_constant: called for ``NaN``, ``Infinity`` and ``-Infinity``.
     """
 
     strict = True
@@ -77,7 +80,7 @@ class Decoder:
         self._scan: Callable[[str, int], tuple[Any, int]] = _scanner(self)
 
     def decode(self, text: str) -> Any:
-        """The value of one JSON document. *Errors*: json.JSONDecodeError, and those of the hooks; RecursionError."""
+        """Parse one JSON document. *Errors*: json.JSONDecodeError, RecursionError, and any that the hooks raise."""
         start = len(text) - len(text.lstrip(WHITESPACE))
         try:
             value, end = self._scan_whole(text, start)
@@ -95,7 +98,7 @@ class Decoder:
     def _scan_whole(self, text: str, start: int) -> tuple[Any, int]:
         try:
             return self._scan(text, start)
-        except SystemError:  # CPython 3.11's C code looks for the class of its error among the imported modules only
+        except SystemError:  # CPython 3.11's C scanner finds JSONDecodeError only if its module is imported
             import json.decoder  # noqa: F401
 
             return self._scan(text, start)

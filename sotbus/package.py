@@ -43,10 +43,12 @@ def bundled_plugins(*hooks: str) -> tuple[str, ...]:
 def public_names(
     package: str, homes: "dict[str, str]"
 ) -> "tuple[list[str], Callable[[str], object], Callable[[], list[str]]]":
-    """A package's ``__all__``, ``__getattr__`` and ``__dir__`` (PEP 562). A name is imported when it is first used, so
-    that a command starts fast.
+    """Return a package's ``__all__``, ``__getattr__`` and ``__dir__`` for lazy exports (PEP 562).
 
-    :param homes: names with blanks between them, by the module that defines them; the package itself for its modules.
+    Each name is imported on first use, so that commands start quickly.
+
+    :param homes: maps each module to the space-separated names that it defines. The package's own entry lists its
+        submodules.
     """
     home_of = {name: home for home, names in homes.items() for name in names.split()}
 

@@ -1,47 +1,47 @@
-"""Text from outside this process in an error or an event: quoted, bounded, and safe on a terminal.
+"""Formatting of untrusted text for errors and events: quoted, truncated and safe for a terminal.
 
-An error could otherwise be longer than its frame, or overwrite a terminal with control characters.
+Otherwise an error could exceed the frame size limit, or overwrite a terminal with control characters.
 """
 
 from __future__ import annotations
 
 MAX_QUOTED = 64
-"""The most characters of a value that an error repeats, with its escapes: as long as the longest handle."""
+"""Maximum length of a value quoted in an error, including escapes. It fits the longest handle."""
 
 SEPARATOR = " · "
-"""Between a sender's label and its address."""
+"""The separator between a sender's label and its address."""
 
 
 def quoted(value: object) -> str:
-    """A value in double quotes; one that is no string is shown as the JSON that it is, without quotes.
+    """Format a string in double quotes, or any other value as JSON.
 
-    A longer value ends with ``...`` after its quote. Characters that are not printable (controls, bidi and other format
-    characters, line separators, lone surrogates) are shown as escapes, and so are the quote and the backslash.
+    A truncated value is followed by ``...``. Quotes, backslashes and non-printable characters (controls, bidi and other
+    format characters, line separators, lone surrogates) are escaped.
     """
     if not isinstance(value, str):
         return bounded(_as_json(value))
-    shown, whole = _cut(value, '"\\')
+    shown, whole = _truncate(value, '"\\')
     return f'"{shown}"' if whole else f'"{shown}"...'
 
 
 def bounded(text: str) -> str:
-    """A text without quotes, such as another node's own words; a longer one ends with ``...``. Escapes as above."""
-    shown, whole = _cut(text, "")
+    """Truncate text and escape its non-printable characters like :func:`quoted`, but without adding quotes."""
+    shown, whole = _truncate(text, "")
     return shown if whole else f"{shown}..."
 
 
 def is_control(character: str) -> bool:
-    """Whether it is a control character (C0, DEL, C1) or a line or paragraph separator."""
+    """Return whether a character is a control character (C0, DEL, C1) or a line or paragraph separator."""
     return character < " " or "\x7f" <= character <= "\x9f" or character in "\u2028\u2029"
 
 
 def seconds(length_s: float) -> str:
-    """A length of time for a person: ``4.6s`` for 4.599983."""
+    """Format a duration for display: ``4.6s`` for 4.599983."""
     return f"{round(length_s, 1 if length_s >= 1 else 2):g}s"
 
 
 def ago(length_s: int) -> str:
-    """How long ago something was, for a person."""
+    """Format an age in seconds for display, such as ``5m ago``."""
     if length_s < 60:
         return "just now"
     if length_s < 3600:
@@ -51,10 +51,10 @@ def ago(length_s: int) -> str:
     return f"{length_s // 86400}d ago"
 
 
-def _cut(text: str, marked: str) -> tuple[str, bool]:
-    """The beginning of a text as ``MAX_QUOTED`` characters at most, and whether it is all of it.
+def _truncate(text: str, marked: str) -> tuple[str, bool]:
+    """Escape text and truncate it to ``MAX_QUOTED`` characters. Return the result and whether it is complete.
 
-    :param marked: printable characters that get a backslash before them.
+    :param marked: printable characters to escape with a backslash.
     """
     parts: list[str] = []
     left = MAX_QUOTED
@@ -71,7 +71,7 @@ def _cut(text: str, marked: str) -> tuple[str, bool]:
 
 
 def _as_json(value: object) -> str:
-    """A value as JSON, or its type where it has no JSON."""
+    """Format a value as JSON, or name its type if it cannot be encoded."""
     import json
 
     try:

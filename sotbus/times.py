@@ -23,10 +23,10 @@ UNITS = {
 """Seconds per unit. Lower case only, because ``1M`` is a month elsewhere."""
 
 MAX_WHOLE_S = 10**9 * DAY_S
-"""Longest duration that is sent to a node, which stores it in 64 bits."""
+"""The longest duration that can be sent to a node, which stores it in 64 bits."""
 
 MAX_LENGTH = 400
-"""Longer text is not matched against the patterns."""
+"""Maximum length of a text that is matched against the duration patterns."""
 
 LAST_S = 253402300799
 """The end of the year 9999: timestamps have four digits for the year."""
@@ -34,13 +34,13 @@ LAST_S = 253402300799
 _PART = r"(\d+(?:\.\d+)?|\.\d+) *([a-z]+) *"
 _DATE = r"(\d{4}-\d\d-\d\d|(?:19|20)\d{6})(?:[T ](\d[\d:.,]*) ?(Z|[+-][\d:]+)?)?"
 _DATE_LIKE = r"\d{10,}|\d+\.\d+|0\d{5}|([0-3]\d[0-3]\d)?20[23]\d|20[23]\d(0[1-9]|1[0-2])"
-"""Numbers that hardly mean seconds ago: Unix time, 5.1, 050127, 05012027, 2027 and 202701."""
+"""Numbers that are more likely a date than seconds ago: Unix time, 5.1, 050127, 05012027, 2027 and 202701."""
 
 
 def duration_s(text: str, bare_s: int = 1) -> float:
-    """The seconds of a positive duration: ``90``, ``0.5``, ``10m``, ``1h30m``, ``2 days``. *Errors*: ValueError.
+    """Parse a positive duration into seconds: ``90``, ``0.5``, ``10m``, ``1h30m``, ``2 days``. *Errors*: ValueError.
 
-    :param bare_s: the unit of a number that has none, in seconds.
+    :param bare_s: the unit of a bare number, in seconds.
     """
     try:
         length_s = float(text) * bare_s
@@ -52,7 +52,7 @@ def duration_s(text: str, bare_s: int = 1) -> float:
 
 
 def _parts(text: str) -> list[tuple[str, str]]:
-    """The numbers of a duration with their units; none if it has another form."""
+    """Split a duration into ``(number, unit)`` pairs. Return ``[]`` if it has another form."""
     if len(text) > MAX_LENGTH:
         return []
     if text[:-1].isdecimal():  # the usual form, without the slow import
@@ -63,7 +63,7 @@ def _parts(text: str) -> list[tuple[str, str]]:
 
 
 def whole_seconds(text: str) -> int:
-    """A duration, rounded up to whole seconds. *Errors*: ValueError."""
+    """Parse a duration and round it up to whole seconds. *Errors*: ValueError."""
     length_s = duration_s(text)
     if length_s > MAX_WHOLE_S:
         raise ValueError(f"{quoted(text)} is too long; omit the duration for no limit")
@@ -71,7 +71,7 @@ def whole_seconds(text: str) -> int:
 
 
 def time_s(text: str, now_s: float) -> float:
-    """A point in time, in seconds since the epoch and not before it. *Errors*: ValueError.
+    """Parse a point in time into Unix time, clamped to the years 1970 to 9999. *Errors*: ValueError.
 
     Accepts an ISO 8601 date with an optional time (local unless it has an offset), ``today``, ``yesterday``,
     ``@SECONDS`` since the epoch, and a duration before ``now_s``.

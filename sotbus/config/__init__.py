@@ -1,1 +1,1 @@
-"""The config file and the peers file, read into typed values."""
+"""Reading and editing of the config file, the peers file, the key file and other programs' settings files."""

@@ -1,4 +1,7 @@
-"""The empty parts of a settings file, which look like leftovers of our own once we have filled and emptied them."""
+"""A record of the empty values in a settings file before sotbus edits it, so that undoing the edit restores them.
+
+Without it, they would look like leftovers of sotbus's own entries.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ from sotbus.config.syntax.patch import EMPTY, Keys, plain
 class Baseline:
     """The state of one file before sotbus added to it. It holds none of the user's values.
 
-    :param empty: the empty value (``{}``, ``[]`` or None) of each key that was filled, by its keys as a JSON array.
+    :param empty: the original value (``{}``, ``[]`` or None) of each key that was filled, by key path as a JSON array.
     :param file: ``"blank"`` for a file without data, ``"empty"`` for one with an empty table, otherwise ``""``.
     """
 
@@ -32,7 +35,7 @@ class Baseline:
         return cls()
 
     def keep(self, old: Any, new: Any) -> None:
-        """Note the empty values of ``old`` that ``new`` fills, and put back into ``new`` those that it has deleted."""
+        """Record the empty values of ``old`` that ``new`` fills, and restore recorded ones that ``new`` deletes."""
         for keys, value in _values(old):
             name = json.dumps(keys, default=str)
             if value in EMPTY and _get(new, keys) not in EMPTY:

@@ -1,6 +1,6 @@
-"""The document of a config file, kept as JSON from one command to the next: a TOML parser is slow to import.
+"""A cache of the parsed config file as JSON, which saves each command the slow import of a TOML parser.
 
-See docs/adr/0002-cold-start.md. A kept document has a digest of the file's bytes, so an edit is never missed.
+See docs/adr/0002-cold-start.md. The cache holds a digest of the file's bytes, so an edit is never missed.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from sotbus.wire import message
 
 try:
     from _blake2 import blake2b
-except ImportError:  # an interpreter without that code
+except ImportError:  # an interpreter without this C module
     from hashlib import blake2b
 
 TYPE_CHECKING = False
@@ -24,10 +24,10 @@ if TYPE_CHECKING:
 
 
 class DocumentCache:
-    """Keeps the document of one config file. Best effort: without it the file is parsed.
+    """A best-effort cache of one parsed config file. On a miss, the caller parses the file.
 
-    :param folder: where it is kept. It is made, but not the folder above.
-    :param name: the config file's name. Files of one name in several folders replace each other's document.
+    :param folder: the cache folder. It is created if needed, but its parent is not.
+    :param name: the config file's name. Files with the same name in different folders share one cache entry.
     """
 
     def __init__(self, folder: str, name: str) -> None:
@@ -35,7 +35,7 @@ class DocumentCache:
         self._path = f"{folder}/{name}.json"
 
     def read(self, data: bytes) -> dict[str, Any] | None:
-        """The document of a file with these bytes; None where it is not kept, or others could have written it."""
+        """Return the cached document for a file with these bytes, or None if it is absent or writable by others."""
         try:
             fd = open_regular(self._path)
             try:
@@ -53,9 +53,9 @@ class DocumentCache:
         return document if isinstance(document, dict) else None
 
     def write(self, data: bytes, document: Mapping[str, Any], is_secret: Callable[[str], bool]) -> None:
-        """Keep a document, unless it has a secret, or a value that JSON has no form for (a date, ``nan``).
+        """Cache a document, unless it contains a secret or a value that JSON cannot represent (a date, ``nan``).
 
-        :param is_secret: whether a key's value is a secret.
+        :param is_secret: returns whether a key holds a secret.
         """
         try:
             above = os.path.dirname(self._folder)
@@ -80,9 +80,9 @@ def _digest(data: bytes) -> str:
 
 
 def _has_secret(value: object, is_secret: Callable[[str], bool]) -> bool:
-    """Whether a value has a key with a secret in it, or a URL that may have a password."""
+    """Return whether a value contains a secret key, or a URL that may include a password."""
     if isinstance(value, dict):
-        return any(is_secret(key) or _has_secret(one, is_secret) for key, one in value.items())
+        return any(is_secret(key) or _has_secret(item, is_secret) for key, item in value.items())
     if isinstance(value, list):
-        return any(_has_secret(one, is_secret) for one in value)
+        return any(_has_secret(item, is_secret) for item in value)
     return isinstance(value, str) and "://" in value and "@" in value

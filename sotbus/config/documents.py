@@ -1,4 +1,4 @@
-"""Edit a JSON, TOML or YAML settings file, keeping the rest of its text, its mode and any link to it."""
+"""Editing of a JSON, TOML or YAML settings file that preserves the rest of its text, its mode and any link to it."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""A key of a TOML table, declared once, and the readers of values.
+"""The declaration of a TOML key, and the functions that validate values.
 
-A reader returns the value, or raises ValueError with what was expected. Every command imports this module, so it needs
-no slow one.
+Each validator returns the value, or raises ValueError with a description of what was expected. Every command imports
+this module, so it avoids slow imports.
 """
 
 from __future__ import annotations
@@ -19,23 +19,23 @@ if TYPE_CHECKING:
 MAX_WAIT_S = 86400
 
 MAX_SHOWN = 60
-"""Characters of a wrong value that a message repeats."""
+"""Maximum number of characters of an invalid value that an error message quotes."""
 
 OWN = "own"
 
 NAME_CHARACTERS = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._-"
-"""A plugin's name is 1 to 64 of these: it is also part of table headers and messages."""
+"""The characters allowed in a plugin's name (1 to 64 of them), which also appears in table headers and messages."""
 
 WORD = NAME_CHARACTERS.replace(".", "")
-"""The words of a node's name consist of these, with dots between them."""
+"""The characters allowed in each dot-separated part of a node's name."""
 
 
 class Key:
-    """One key: what reads its value, whether it must be there, and its description.
+    """The declaration of one key: its validator (``read``), its description, and whether it is required.
 
-    :param path: table and key, ``comm.home``; a key above the first table has no table.
+    As a class attribute it is a descriptor, which gives the default until a value from the file is assigned.
 
-    As a class attribute it is the setting's default until a file's value is put in its place.
+    :param path: the table and the key, such as ``comm.home``. A top-level key has no table.
     """
 
     __slots__ = ("about", "attribute", "default", "name", "path", "read", "required", "table")
@@ -59,7 +59,7 @@ class Key:
 
 
 def setting(path: str, read: Callable[[Any], Value], default: Default, about: str) -> Value | Default:
-    """Declare an attribute of a class as the value of a key. The type is what ``read`` returns, or the default's."""
+    """Declare a class attribute that holds a key's value. Its type is that of ``read``'s result or of the default."""
     declared: Any = Key(path, read, about, default=default)
     return declared  # type: ignore[no-any-return]
 
@@ -120,7 +120,7 @@ def user(value: Any) -> str | int:
 
 
 def is_dotted(name: str) -> bool:
-    """Whether a text can be a node's name or a part of one: words of ``WORD`` with dots between them."""
+    """Return whether text consists of dot-separated words of ``WORD`` characters, as a node's name does."""
     return all(word and not word.strip(WORD) for word in name.split("."))
 
 
@@ -137,7 +137,7 @@ def flag(value: Any) -> bool:
 
 
 def tcp_address(value: Any) -> tuple[str, int]:
-    """``host:port``, an IPv6 address in brackets."""
+    """Parse ``IP:port``. An IPv6 address must be in brackets."""
     expected = 'an address and a port in quotes, such as "127.0.0.1:8765" or "[::1]:8765"'
     from ipaddress import ip_address
 

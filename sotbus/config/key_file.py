@@ -1,7 +1,7 @@
-"""The file with this node's key pair, which proves the node over any transport. The secret is never shown.
+"""The file with this node's key pair, which authenticates the node on any transport. The secret is never shown.
 
-A file that another user could have read or replaced is refused, as ssh refuses such a key (ssh(1), Files). Only making
-a new pair imports ZeroMQ.
+Like ssh, sotbus rejects a key file that another user could have read or replaced (ssh(1), Files). ZeroMQ is imported
+only to generate a new pair.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from typing import Self
 
 MAX_FILE_BYTES = 4096
-"""A key file has some 200 bytes."""
+"""Maximum size of a key file. A real one has about 200 bytes."""
 
 OTHERS = 0o077
 OTHERS_WRITE = 0o022
@@ -33,7 +33,7 @@ NEW = "run 'sotbus keys new' to create one"
 
 
 class KeyFileError(BadRequest):
-    """A key file cannot be made or used. The text repeats nothing of the file's content."""
+    """A key file cannot be created or used. The message never quotes the file's content."""
 
 
 class KeyPair:
@@ -53,7 +53,7 @@ class KeyPair:
 
     @classmethod
     def new(cls) -> Self:
-        """A new pair. *Errors*: KeyFileError if libzmq was built without CURVE."""
+        """Generate a new key pair. *Errors*: KeyFileError if libzmq was built without CURVE."""
         import zmq
 
         if not zmq.has("curve"):
@@ -63,12 +63,12 @@ class KeyPair:
 
 
 def key_path(configured: str | None, config_folder: str, host: str) -> str:
-    """A node's key file: the configured one, else one for this host alone, since boxes may share a home."""
+    """Return the key file's path: the configured one, or else one named after the host, as boxes may share a home."""
     return configured or f"{config_folder}/{host.replace('/', '_')}.key"
 
 
 def fingerprint(public: str) -> str:
-    """A key's fingerprint, for manual comparison: SHA-256 of its Z85 text, in groups of four hex digits."""
+    """Return a key's fingerprint for manual comparison: half the SHA-256 of its Z85 text, in groups of four digits."""
     digest = hashlib.sha256(public.encode("ascii")).hexdigest()[:32]
     return " ".join(digest[at : at + 4] for at in range(0, len(digest), 4))
 
@@ -100,7 +100,7 @@ def load_key_pair(path: str) -> KeyPair:
 
 
 def _check_folder(path: str) -> None:
-    """Refuse a folder in which others can replace the key file. Opening the file reports a missing folder."""
+    """Check that other users cannot replace the key file in its folder. A missing folder is reported on opening."""
     folder = os.path.dirname(os.path.abspath(path))
     try:
         found = os.stat(folder)
@@ -127,7 +127,7 @@ def _check_file(path: str, found: os.stat_result) -> None:
 
 
 def _parse(path: str, data: bytes) -> KeyPair:
-    """The two keys. *Errors*: KeyFileError, which repeats nothing of the content."""
+    """Parse a key file. *Errors*: KeyFileError, which never quotes the content."""
     keys: dict[str, str] = {}
     try:
         lines = data.removeprefix(BOM_UTF8).decode("ascii").splitlines()
@@ -152,15 +152,15 @@ def _parse(path: str, data: bytes) -> KeyPair:
 
 
 def create(path: str, make: Callable[[], KeyPair], *, replace: bool = False) -> str | None:
-    """Write a key file, mode 0600, in a folder of mode 0700 where there is none yet.
+    """Write a key file with mode 0600, creating its folder with mode 0700 if needed.
 
-    :param make: makes the pair; called only where one is written.
-    :param replace: replace an existing file, which is kept under another name; else it is an error.
+    Return the path of the old file's backup, or None if there was no old file.
 
-    Returns the new path of the old file, or None where there was none.
+    :param make: generates the pair; it is called only if the file will be written.
+    :param replace: back up and replace an existing file, instead of raising an error.
 
-    *Durability*: file and folder are synced; a crash leaves the old file or the new one, whole.
-    *Errors*: :class:`KeyFileError`; nothing was changed then.
+    *Durability*: the file and its folder are synced; a crash leaves the old file or the new one intact.
+    *Errors*: :class:`KeyFileError`; nothing was changed.
     """
     folder = os.path.dirname(os.path.abspath(path))
     temp = f"{path}.tmp.{os.getpid()}.{os.urandom(4).hex()}"
@@ -171,7 +171,7 @@ def create(path: str, make: Callable[[], KeyPair], *, replace: bool = False) -> 
             raise FileExistsError
         write_synced(temp, _text(make()))
         try:
-            aside = _put(temp, path, replace=replace)
+            aside = _move_into_place(temp, path, replace=replace)
         finally:
             remove_quietly(temp)
         sync_folder(folder)
@@ -186,8 +186,11 @@ def create(path: str, make: Callable[[], KeyPair], *, replace: bool = False) -> 
     return aside
 
 
-def _put(temp: str, path: str, *, replace: bool) -> str | None:
-    """Give the file its name. *Errors*: FileExistsError where one is there and is not to be replaced; OSError."""
+def _move_into_place(temp: str, path: str, *, replace: bool) -> str | None:
+    """Move ``temp`` to ``path``, and return the path of the old file's backup, if any.
+
+    *Errors*: FileExistsError if ``path`` exists and ``replace`` is false; OSError.
+    """
     if not replace or not os.path.lexists(path):
         os.link(temp, path)
         return None

@@ -1,7 +1,7 @@
-"""The configuration file: its keys, each declared once in :class:`Config`, where it is found, and its settings.
+"""Finding and loading the config file. Each of its keys is declared once, in :class:`Config`.
 
-A file without any key (comments and bare headers, as ``sotbus init`` writes it) is read without a TOML parser, because
-every command reads it first. :mod:`sotbus.config.schema` validates what is in a file.
+Every command reads the file first, so a file without keys (only comments and bare headers, as ``sotbus init`` writes
+it) is read without a TOML parser. :mod:`sotbus.config.schema` validates the content.
 """
 
 from __future__ import annotations
@@ -23,26 +23,26 @@ if TYPE_CHECKING:
     from sotbus.config.table import Lines, Problem
 
 DEFAULT_PLUGINS = bundled_plugins("lock_manager", "harness")
-"""Folders on this box's own disk, and on an NFS v4 mount; the sessions of the supported coding agents."""
+"""The plugins loaded by default: those for local disks, NFS v4 mounts and the supported coding agents."""
 
 OPTION, VARIABLE, HOST_FILE, COMMON_FILE = "--config", "$SOTBUS_CONFIG", "file of this host", "common file"
-"""How a file is found, in this order."""
+"""The sources of the config file's path, in order of precedence."""
 
 COMMON_LEAF = "config.toml"
-"""The name of the common file, which every box with this home reads that has no file of its own."""
+"""The name of the common config file, read by every box that shares this home and has no file of its own."""
 
 MAX_UNREAD, MAX_UNREAD_BYTES = 10_000, 64 << 20
 """Limits of a mailbox in the state folder, so that mail for a parked conversation cannot fill the disk."""
 
 _TEXT = bytes([0x09, 0x0A, *range(0x20, 0x7F), *range(0x80, 0x100)])
-"""The bytes that may be in a TOML comment, and newline."""
+"""The bytes allowed in a TOML comment, plus newline."""
 
 
 class Config:
-    """Typed settings of one box: a key of the file each, and its default where the file does not have it.
+    """The typed settings of one box. Each attribute holds the value of a key in the file, or its default.
 
-    ``path`` is the file that was read, or None for defaults alone; ``plugin_tables`` has each ``[plugin.NAME]`` by
-    name, as it is in the file; ``given`` names the settings that are in it.
+    ``path`` is the file that was read, or None if there is none. ``plugin_tables`` maps each plugin's name to its raw
+    ``[plugin.NAME]`` table. ``given`` names the settings that the file sets.
     """
 
     plugins = setting("plugins", key.plugin_names, DEFAULT_PLUGINS, "plugins to load, in order")
@@ -144,7 +144,7 @@ class Config:
 
     @property
     def lines(self) -> Lines:
-        """The lines of the file's tables and keys, found at the first use: a command whose file is valid needs none."""
+        """The line number of each table and key. They are computed on first use, since only errors need them."""
         if self._lines is None:
             from sotbus.config.toml_lines import lines_of
 
@@ -155,28 +155,28 @@ class Config:
 KEYS = tuple(found for found in vars(Config).values() if isinstance(found, Key))
 
 TABLES = tuple(dict.fromkeys(found.table for found in KEYS if found.table))
-"""The tables that a file may have, but for the plugins' own."""
+"""The tables that a config file may have, apart from ``[plugin.NAME]``."""
 
 
 def config_folder(environ: Mapping[str, str]) -> str:
-    """``$XDG_CONFIG_HOME/sotbus``, by default ``~/.config/sotbus``; a relative variable is ignored (XDG base dirs)."""
+    """Return ``$XDG_CONFIG_HOME/sotbus``, or ``~/.config/sotbus`` if that is unset or relative (XDG base dirs)."""
     base = environ.get("XDG_CONFIG_HOME", "")
     return (base if os.path.isabs(base) else os.path.expanduser("~/.config")) + "/sotbus"
 
 
 def peers_file(config_folder: str, declared_host: str) -> str:
-    """The peers file of one box."""
+    """Return the path of a box's peers file."""
     return f"{config_folder}/{declared_host.replace('/', '_')}.peers.toml"
 
 
 def cache_folder(environ: Mapping[str, str]) -> str:
-    """``$XDG_CACHE_HOME/sotbus``, by default ``~/.cache/sotbus``."""
+    """Return ``$XDG_CACHE_HOME/sotbus``, or ``~/.cache/sotbus`` if that is unset or relative."""
     base = environ.get("XDG_CACHE_HOME", "")
     return (base if os.path.isabs(base) else os.path.expanduser("~/.cache")) + "/sotbus"
 
 
 def is_there(path: str) -> bool:
-    """Whether a file is there. *Errors*: ConfigError where that is unknown: settings are never ignored silently."""
+    """Return whether a file exists. *Errors*: ConfigError if unknown, so that settings are never silently ignored."""
     try:
         os.lstat(path)
     except (FileNotFoundError, NotADirectoryError):
@@ -187,19 +187,19 @@ def is_there(path: str) -> bool:
 
 
 def host_file(environ: Mapping[str, str], declared_host: str) -> str:
-    """The file that is one box's alone, also where several boxes mount one home."""
+    """Return the path of a box's own config file. It is named after the host, since boxes may share a home."""
     return f"{config_folder(environ)}/{declared_host.replace('/', '_')}.toml"
 
 
 def setup_record(environ: Mapping[str, str], declared_host: str) -> str:
-    """The file in which ``sotbus setup`` records what it did on this box, and how the node is started."""
+    """Return the path of the file that records what ``sotbus setup`` did on this box, and how to start the node."""
     return host_file(environ, declared_host).removesuffix(".toml") + ".setup.json"
 
 
 def candidates(
     environ: Mapping[str, str], declared_host: str, option: str | None = None
 ) -> tuple[tuple[str, str | None], ...]:
-    """Every way to a file, in order, and the file's path; None for a way that names none."""
+    """Return ``(source, path)`` for each source of a config file, by precedence. The path is None if it gives none."""
     folder = config_folder(environ)
     at_home = os.path.isabs(folder)
     return (
@@ -211,9 +211,11 @@ def candidates(
 
 
 def found(environ: Mapping[str, str], declared_host: str, option: str | None = None) -> tuple[str, str] | None:
-    """How the file to read is found, and its path: the first that is named, or that is there. None for defaults alone.
+    """Return the source and the path of the config file to read, or None if there is none.
 
-    A file that is named need not be there: reading it is an error then. *Errors*: ConfigError.
+    A file named by the option or the variable is returned even if it is missing; reading it then fails.
+
+    *Errors*: ConfigError.
     """
     for way, path in candidates(environ, declared_host, option):
         if path is not None and (way in (OPTION, VARIABLE) or is_there(path)):
@@ -222,15 +224,20 @@ def found(environ: Mapping[str, str], declared_host: str, option: str | None = N
 
 
 def find(environ: Mapping[str, str], declared_host: str, option: str | None = None) -> str | None:
-    """The path of the file to read, as :func:`found` tells it; None for defaults alone. *Errors*: ConfigError."""
+    """Return the path of the config file that :func:`found` selects, or None if there is none.
+
+    *Errors*: ConfigError.
+    """
     first = found(environ, declared_host, option)
     return first[1] if first else None
 
 
 def load(path: str | None, cache: str | None = None) -> Config:
-    """Read a file, or the defaults for None. *Errors*: :class:`ConfigError` for the first thing that is wrong.
+    """Load a config file, or the defaults if ``path`` is None.
 
-    :param cache: as of :func:`read`.
+    :param cache: see :func:`read`.
+
+    *Errors*: :class:`ConfigError` for the first problem in the file.
     """
     config, problems = read(path, cache)
     if problems:
@@ -239,11 +246,11 @@ def load(path: str | None, cache: str | None = None) -> Config:
 
 
 def read(path: str | None, cache: str | None = None) -> tuple[Config, list[Problem]]:
-    """A file's valid settings, and everything that is wrong with the file's text, by line.
+    """Read a config file, and return its valid settings and all of its problems, in line order.
 
-    :param cache: a folder that keeps the parsed file (:mod:`sotbus.config.document_cache`); None to parse it each time.
+    :param cache: the cache folder (:mod:`sotbus.config.document_cache`), or None to parse the file each time.
 
-    *Errors*: :class:`ConfigError` where the file cannot be read at all.
+    *Errors*: :class:`ConfigError` if the file cannot be read at all.
     """
     config = Config(path)
     if path is None:
@@ -274,7 +281,7 @@ def read(path: str | None, cache: str | None = None) -> tuple[Config, list[Probl
 
 
 def has_no_key(data: bytes) -> bool:
-    """Whether a file is valid TOML without a key: blank lines, comments, and headers of known tables, each once."""
+    """Return whether a file is valid TOML with only blank lines, comments and distinct headers of known tables."""
     data = data.replace(b"\r\n", b"\n")
     lines = [text for line in data.split(b"\n") if (text := line.strip(b" \t")) and text[:1] != b"#"]
     if len({f"[{table}]".encode() for table in TABLES}.intersection(lines)) < len(lines):

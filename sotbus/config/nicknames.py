@@ -1,4 +1,7 @@
-"""What the reader of mail calls other nodes. Lines keep canonical names, so a changed nickname never misleads."""
+"""Nicknames of other nodes, applied when mail is read.
+
+Stored lines keep canonical names, so changing a nickname never misattributes old mail.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class Nicknames:
-    """The nicknames in the peers file of a client's box, as it is at each call. An invalid file has none."""
+    """The nicknames in a box's peers file, which is re-read when it changes. An invalid file has none."""
 
     def __init__(self, client: Client) -> None:
         self._path = peers_file(config_folder(client.environ), client.box.declared_host)
@@ -21,11 +24,11 @@ class Nicknames:
         self._by_node: dict[str, str] = {}
 
     def of(self, node: str) -> str:
-        """A node's nickname, else its name."""
+        """Return a node's nickname, or its name if it has none."""
         return self._read().get(node, node)
 
     def expand(self, address: str) -> str:
-        """An address, also a pasted one, with the node's name in place of its nickname."""
+        """Replace a nickname in an address with the node's name. The address may be pasted from ``poll``'s output."""
         head, at, selector = address.rpartition("@")
         bare = selector.removesuffix("]")
         node = next((node for node, nickname in self._read().items() if nickname.lower() == bare.lower()), "")
@@ -39,7 +42,7 @@ class Nicknames:
 
                 self._version, self._by_node = version, {}
                 if b"nickname" in peers.read_bytes(self._path):
-                    self._by_node = {one.name: one.nickname for one in peers.read(self._path) if one.nickname}
+                    self._by_node = {peer.name: peer.nickname for peer in peers.read(self._path) if peer.nickname}
         except (OSError, ConfigError):
             return {}
         return self._by_node

@@ -1,4 +1,4 @@
-"""The user in this node's name."""
+"""The user part of this node's name."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ NO_CONFIG = "the config, which 'sotbus init' creates"
 
 
 def check_hub(config: Config, host: str) -> None:
-    """*Errors*: ConfigError if the config names this box as the hub by its full name: it would be its own guest."""
+    """Check that the config does not give this box's fully qualified name as the hub.
+
+    The box would not recognize the name, and would become its own guest. *Errors*: ConfigError.
+    """
     hub = config.hub or ""
     if "." in hub and "." not in host and hub.partition(".")[0].lower() == host.lower():
         raise ConfigError(
@@ -29,11 +32,11 @@ def check_hub(config: Config, host: str) -> None:
 
 
 def own_user(config: Config, host: str) -> str:
-    """The user in the name of a node without an identity: the configured one, else the operating system's.
+    """Return the user part of the name of a node without an identity: ``node.user``, or else the login name.
 
     :param host: this box's declared host.
 
-    *Errors*: ConfigError where that user has no name, or one that cannot be part of a node's; as of :func:`check_hub`.
+    *Errors*: ConfigError if the user has no name or one that is invalid in a node name, or if :func:`check_hub` fails.
     """
     check_hub(config, host)
     if config.node_user is not None:

@@ -3,9 +3,9 @@
     [peers."ann.labhost"]                 # the node's name, <user>.<host>, in quotes
     user = "ann"                          # which part of the name is the user; may be left out where there is one dot
     public_key = "..."                    # 40 characters; not needed with an address that names an identity
-    role = "hub"                          # hub: the hub of ours; linked, guest: a box or guest of ours; peer: a peer
-    address = "tcp://labhost:7710"        # of a form that a plugin dials; absent: it dials us
-    allow = ["send", "reply", "list"]     # what it may do here; absent: addresses do not cross this link
+    role = "hub"                          # hub: our hub; linked or guest: we are its hub; peer: an equal
+    address = "tcp://labhost:7710"        # an address that a plugin can dial; omit it if the peer dials us
+    allow = ["send", "reply", "list"]     # its rights here; without it, the link carries only handle mail
 
 ``sotbus link`` and ``sotbus keys trust`` write it (:mod:`.peers_edit`), and a person may edit it. Each box has its own
 file, also where several boxes share a home. docs/federation.md describes the other keys.
@@ -36,29 +36,30 @@ if TYPE_CHECKING:
 TABLE = "peers"
 
 ROLES = (HUB, LINKED, GUEST, PEER)
-"""What a peer is to this node: its hub, a linked box, a guest of its folder, or an equal."""
+"""The roles that a peer can have for this node: its hub, a linked box, a guest of its folder, or an equal."""
 
 COUNTERPARTS = {HUB: (LINKED, GUEST), LINKED: (HUB,), GUEST: (HUB,), PEER: (PEER,)}
-"""The roles that a node of each role may have this node in."""
+"""For each role that this node gives a peer, the roles that the peer may give this node in return."""
 
 SEND, REPLY, LIST, FORWARD, RELAYED = RIGHTS = ("send", "reply", "list", "forward", "relayed")
-"""What ``allow`` may grant a peer: to send; to reply and acknowledge; to list recipients; to have this node forward its
-mail to a third node; to bring mail from a third node."""
+"""The rights that ``allow`` can grant a peer: to send, to reply and acknowledge, to list recipients, to have this node
+forward its mail to a third node, and to relay mail from a third node.
+"""
 
 BOTH_LINKED = "a linked box must trust its hub with --role hub; otherwise neither node is the hub"
 
 KEY_CHARACTERS = 40
-"""A CURVE key of 32 bytes in Z85 (ZeroMQ RFC 32)."""
+"""The length of a 32-byte CURVE key in Z85 (ZeroMQ RFC 32)."""
 
 Z85 = "0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ.-:+=^!/*?&<>()[]{}@%$#"
 
 MAX_NAME = 255
-"""Longest name of a node, as long as a host's full name may be (RFC 1035, 2.3.4)."""
+"""Maximum length of a node's name, the same as for a fully qualified host name (RFC 1035, 2.3.4)."""
 
 MAX_NICKNAME = 64
 
 MAX_ADDRESS = 1024
-"""Longest address, in characters."""
+"""Maximum length of a peer's network address, in characters."""
 
 OTHERS_WRITE = 0o022
 
@@ -93,13 +94,13 @@ def _nickname(value: Any) -> str:
 
 
 def _rights(value: Any) -> tuple[str, ...]:
-    if isinstance(value, list) and all(one in RIGHTS for one in value):
+    if isinstance(value, list) and all(item in RIGHTS for item in value):
         return tuple(right for right in RIGHTS if right in value)
     raise ValueError(f"a list of any of {', '.join(map(quoted, RIGHTS))}")
 
 
 def _targets(value: Any) -> tuple[str, ...]:
-    if isinstance(value, list) and all(isinstance(one, str) and _is_target(one) for one in value):
+    if isinstance(value, list) and all(isinstance(item, str) and _is_target(item) for item in value):
         return tuple(value)
     raise ValueError('a list of service names, session IDs and @handles, such as ["guard", "@reviewer"]')
 
@@ -123,7 +124,10 @@ def _flag(value: Any) -> bool:
 
 
 def _key(read: Callable[[Any], object], about: str) -> dict[str, object]:
-    """Declare a field of Peer as a key of its table. :param about: the help of its option of ``sotbus keys trust``."""
+    """Return the metadata that makes a field of :class:`Peer` a key of its table.
+
+    :param about: the help text of the matching ``sotbus keys trust`` option.
+    """
     return {"read": read, "about": about}
 
 
@@ -154,7 +158,8 @@ class Peer:
     view: bool = field(default=True, metadata=_key(_flag, "also look up bare names and IDs on the peer"))
     default_route: bool = field(default=False, metadata=_key(_flag, "route mail for unknown nodes through the peer"))
     owner: str = ""
-    """From the identity that its address names: equal for the nodes of one user. ``""`` for a node known by its key."""
+    """The user identity in the peer's address, shared by all nodes of one user; ``""`` for a peer trusted by its key.
+    """
 
     @property
     def name(self) -> str:
@@ -163,7 +168,7 @@ class Peer:
 
     @property
     def is_federated(self) -> bool:
-        """Whether addresses cross this link. Without ``allow`` it carries mail for handles only."""
+        """Whether the link carries messages to addresses. Without ``allow``, it carries only mail for handles."""
         return self.allow is not None
 
     @property
@@ -172,26 +177,29 @@ class Peer:
         return self.is_federated and self.view
 
     def may(self, right: str) -> bool:
-        """Whether this node grants the peer one of ``RIGHTS``."""
+        """Return whether this node grants the peer the given one of ``RIGHTS``."""
         return right in (self.allow or ())
 
     def is_called(self, node: str) -> bool:
-        """Whether this is the node's name. Case matters in the user, and not in the host."""
+        """Return whether ``node`` is this peer's name. The user part is case-sensitive and the host part is not."""
         return node.startswith(f"{self.user}.") and node[len(self.user) + 1 :].lower() == self.host.lower()
 
 
 KEYS = {"user": Key("user", text, "the user part of NAME, if NAME has more than one dot")} | {
-    one.name: Key(one.name, one.metadata["read"], one.metadata["about"]) for one in fields(Peer) if one.metadata
+    key.name: Key(key.name, key.metadata["read"], key.metadata["about"]) for key in fields(Peer) if key.metadata
 }
 """The keys of a peer's table, in the order in which they are written."""
 
 
 NEED_ALLOW = ("targets", "default_route")
-"""Keys that would mislead in an entry that carries no addresses."""
+"""The keys that have no effect without ``allow``, and so are rejected there."""
 
 
 def clash(role: str, called: str) -> str:
-    """Why a node of this role here cannot have this one as ``called``; ``""`` where the two fit or one is unknown."""
+    """Describe the conflict between a peer's ``role`` here and the role that it gives this node (``called``).
+
+    Return ``""`` if the roles are compatible or either is unknown.
+    """
     if called not in ROLES or role not in ROLES or called in COUNTERPARTS[role]:
         return ""
     if role == called == LINKED:
@@ -202,11 +210,11 @@ def clash(role: str, called: str) -> str:
 
 
 def name_of(node: str, user: str | None = None) -> tuple[str, str]:
-    """User and host of a node's name.
+    """Split a node's name into its user and its host.
 
-    :param user: which part is the user; needed where the name has more than one dot.
+    :param user: the user part; required if the name has more than one dot.
 
-    *Errors*: BadRequest with what was expected.
+    *Errors*: BadRequest, which says what was expected.
     """
     if not is_dotted(node) or "." not in node or len(node) > MAX_NAME:
         raise BadRequest(
@@ -228,7 +236,7 @@ def name_of(node: str, user: str | None = None) -> tuple[str, str]:
 
 
 def is_public_key(text: str) -> bool:
-    """Whether a text is 40 characters of Z85 that encode 32 bytes, five for each four (RFC 32)."""
+    """Return whether text is 40 characters of Z85 that encode 32 bytes, five for every four (RFC 32)."""
     if len(text) != KEY_CHARACTERS or text.strip(Z85):
         return False
     for at in range(0, KEY_CHARACTERS, 5):
@@ -241,7 +249,10 @@ def is_public_key(text: str) -> bool:
 
 
 def is_address(text: str) -> bool:
-    """Whether a text is ``SCHEME:REST`` (RFC 3986, 3.1, in lower case). The plugin that dials it validates the rest."""
+    """Return whether text has the form ``SCHEME:REST`` with a lower-case scheme (RFC 3986, 3.1).
+
+    The plugin that dials the address validates the rest.
+    """
     scheme, _, rest = text.partition(":")
     good_scheme = scheme[:1].isalpha() and not scheme.strip("abcdefghijklmnopqrstuvwxyz0123456789+.-")
     good_rest = rest != "" and text.isprintable() and not set(text) & set(' "\\')
@@ -249,11 +260,12 @@ def is_address(text: str) -> bool:
 
 
 def read(path: str, problem: Callable[[Peer], str] = lambda _: "") -> tuple[Peer, ...]:
-    """The peers of a file, in its order; none where there is no file.
+    """Return the peers in a peers file, in file order. A missing file has none.
 
-    :param problem: what the loaded plugins find wrong with a peer that has an address, or ``""``.
+    :param problem: returns the loaded plugins' objection to a peer that has an address, or ``""``.
 
-    *Errors*: :class:`ConfigError` for the first thing that is wrong, with file and line: no peer of such a file counts.
+    *Errors*: :class:`ConfigError` for the first problem, with its file and line. One problem invalidates the whole
+    file.
     """
     data = read_bytes(path)
     peers, problems = validate(path, data, problem) if data else ((), [])
@@ -263,7 +275,7 @@ def read(path: str, problem: Callable[[Peer], str] = lambda _: "") -> tuple[Peer
 
 
 def read_bytes(path: str) -> bytes:
-    """The file's bytes, none where there is no file. *Errors*: ConfigError, also where others may write the file."""
+    """Read a peers file, or return ``b""`` if it is missing. *Errors*: ConfigError, also if others can write to it."""
     try:
         with open(open_regular(path, follow=True), "rb") as file:
             found = os.fstat(file.fileno())
@@ -282,7 +294,7 @@ def read_bytes(path: str) -> bytes:
 def validate(
     path: str, data: bytes, problem: Callable[[Peer], str] = lambda _: ""
 ) -> tuple[tuple[Peer, ...], list[Problem]]:
-    """The peers in a file's bytes, or none of them and everything that is wrong, by line."""
+    """Parse a peers file's bytes. Return the peers and the problems in line order; any problem means no peers."""
     parsed = parse(path, data)
     if isinstance(parsed, Problem):
         return (), [parsed]
@@ -312,12 +324,12 @@ def validate(
 
 
 def header(name: str) -> str:
-    """The header of a peer's table."""
+    """Return the TOML header of a peer's table."""
     return f'[{TABLE}."{name}"]' if is_dotted(name) else f"[{TABLE}.{quoted(name)}]"
 
 
 def _peer(name: str, table: Any, reader: Reader) -> Peer | None:
-    """One table as a peer, or None where something in it is wrong."""
+    """Convert one table to a peer. Return None if it is invalid."""
     at = (TABLE, name)
     if isinstance(table, dict) and "." not in name and any(isinstance(value, dict) for value in table.values()):
         reader.wrong(at, f'{header(name)} contains nested tables; quote the whole name: [{TABLE}."{name}.HOST"]')
@@ -339,7 +351,7 @@ def _peer(name: str, table: Any, reader: Reader) -> Peer | None:
 
 
 def _validate_together(peers: list[Peer], reader: Reader) -> None:
-    """What is wrong between two peers."""
+    """Record conflicts between peers: a shared name, key or nickname, or a second default route or hub."""
     for place, peer in enumerate(peers):
         at = (TABLE, peer.name)
         for other in peers[:place]:

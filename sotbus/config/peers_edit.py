@@ -1,4 +1,4 @@
-"""Changes the peers file: adds, changes or removes one peer, and leaves everything else in the file as it is."""
+"""Editing of the peers file: adding, changing or removing one peer while preserving the rest of the file."""
 
 from __future__ import annotations
 
@@ -12,21 +12,21 @@ from sotbus.config.peers import KEYS, TABLE, Peer, read_bytes, validate
 from sotbus.errors import ConfigError
 
 LOCK_WAIT_S = 5.0
-"""How long a change of the file waits for another one, which takes milliseconds."""
+"""How long an edit waits for the file's lock, in seconds. Another edit holds it for milliseconds."""
 
 
 def put(path: str, peer: Peer) -> Peer | None:
-    """Add a peer, or replace the one with its name, which is returned. Comments are kept.
+    """Add a peer, or replace the one with the same name and return the old one. Comments are preserved.
 
-    *Durability*: file and folder are synced; a crash leaves the old file or the new one, whole.
-    *Errors*: :class:`ConfigError`, also for a peer that could not be read again, and a file that is invalid already;
-    the old file is unchanged then.
+    *Durability*: the file and its folder are synced; a crash leaves the old file or the new one intact.
+    *Errors*: :class:`ConfigError`, also if the file is already invalid or the new peer would make it so. The file is
+    then unchanged.
     """
     return _replace(path, peer.name, peer)
 
 
 def remove(path: str, name: str) -> Peer | None:
-    """Remove a peer and return it; None where it is not there. Otherwise as :func:`put`."""
+    """Remove a peer and return it, or None if it is not listed. See :func:`put` for durability and errors."""
     return _replace(path, name, None)
 
 
@@ -36,7 +36,7 @@ def _replace(path: str, name: str, new: Peer | None) -> Peer | None:
         peers, problems = validate(path, data)
         if problems:
             raise ConfigError(str(problems[0]), hint="fix the file first; nothing was changed")
-        old = next((one for one in peers if one.is_called(name)), None)
+        old = next((peer for peer in peers if peer.is_called(name)), None)
         if old is None and new is None:
             return None
         try:
@@ -63,7 +63,7 @@ def _edited(text: str, old: Peer | None, new: Peer | None) -> str:
 
 
 def table_of(peer: Peer) -> dict[str, Any]:
-    """A peer's table. Optional keys at their default are left out, so that earlier releases can read a plain entry."""
+    """Return a peer's TOML table. Optional keys at their default are omitted, so that older releases can read it."""
     given = {key: getattr(peer, key) for key in KEYS}
     return {
         key: list(value) if isinstance(value, tuple) else value
@@ -73,7 +73,7 @@ def table_of(peer: Peer) -> dict[str, Any]:
 
 
 def _locked(path: str) -> FileLock:
-    """The lock of whoever changes the file. *Errors*: ConfigError, also past LOCK_WAIT_S."""
+    """Acquire the lock for editing the peers file. *Errors*: ConfigError, also after waiting ``LOCK_WAIT_S``."""
     try:
         os.makedirs(os.path.dirname(os.path.abspath(path)), 0o700, exist_ok=True)
         return acquire(f"{path}.lock", exclusive=True, bound_s=LOCK_WAIT_S, polling=True)

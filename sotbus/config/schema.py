@@ -1,6 +1,6 @@
-"""A parsed config file as settings: its tables by their declared keys, and which tables may be there at all.
+"""Validation of a parsed config file against the declared tables and keys.
 
-Imported only where a file has a key; a command without settings does without it.
+This module is imported only if the file has a key, so that a command without settings starts faster.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ if TYPE_CHECKING:
     from sotbus.config.table import Lines, Problem
 
 PLUGIN = "plugin"
-"""The table of the plugins' own tables, ``[plugin.NAME]``."""
+"""The parent table of the plugins' tables, ``[plugin.NAME]``."""
 
 FORMER_NAMES = {"node.key_file": (PLUGIN, "zmq", "key_file")}
-"""Where earlier releases had a key. Both places are read."""
+"""The locations of keys in earlier releases. Both the old and the new location are read."""
 
 
 def validate(
     file: str, document: Mapping[str, Any], lines: Callable[[], Lines], keys: Sequence[Key]
 ) -> tuple[dict[str, Any], list[Problem]]:
-    """A document as values by their keys' attributes, and everything that is wrong with it, by line."""
+    """Validate a document. Return its values by attribute name, and all of its problems in line order."""
 
     def elsewhere(name: str) -> str:
         table = next((key.table for key in keys if key.name == name), None)
@@ -70,7 +70,10 @@ def _read_former_name(key: Key, document: Any, values: dict[str, Any], reader: R
 
 
 def _plugin_tables(tables: object, plugins: tuple[str, ...] | None, reader: Reader) -> dict[str, Any]:
-    """The tables by name; a plugin validates what is in its table. :param plugins: the loaded ones, None if unknown."""
+    """Return the plugins' tables by name. Each plugin validates its own table's content.
+
+    :param plugins: the names of the configured plugins, or None if they are unknown.
+    """
     if not isinstance(tables, dict):
         reader.wrong((PLUGIN,), f"plugin is {shown(tables)}; expected a table for each plugin, [plugin.NAME]")
         return {}

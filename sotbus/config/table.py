@@ -1,6 +1,6 @@
-"""How every table of a TOML file is read: by its declared keys, with one wording of what is wrong, and where.
+"""Validation of TOML tables against their declared keys, with uniform error messages and line numbers.
 
-The config file, the plugins' tables in it and the peers file are read so. Imported only where a file has a key.
+It serves the config file, its plugin tables and the peers file, and is imported only if a file has a key.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ if TYPE_CHECKING:
 
 SECRET_PARTS = ("secret", "password", "passwd", "passphrase", "token", "credential", "private")
 SECRET_ENDINGS = ("key", "_pw")
-"""Keys whose values are never printed; ``key_file`` names a file, so it is."""
+"""Parts and endings of key names whose values are never printed. A key that ends in ``_file`` is exempt."""
 
 
 class Problem:
-    """One thing that is wrong with a file.
+    """One error in a file.
 
-    :param line: counted from 1, or None where it is not known.
+    :param line: the line number, starting at 1, or None if it is unknown.
     """
 
     __slots__ = ("file", "line", "text")
@@ -43,9 +43,9 @@ class Problem:
 
 
 def parse(file: str, data: bytes, cache: DocumentCache | None = None) -> tuple[str, dict[str, Any]] | Problem:
-    """The text of a TOML file and its document, or why it has none.
+    """Parse a TOML file. Return its text and its document, or a :class:`Problem` if it is invalid.
 
-    :param cache: keeps the document for the next command.
+    :param cache: stores the document for the next command.
     """
     try:
         text = data.removeprefix(BOM_UTF8).decode("utf-8")  # some editors put a byte order mark first
@@ -65,10 +65,10 @@ def parse(file: str, data: bytes, cache: DocumentCache | None = None) -> tuple[s
 
 
 class Reader:
-    """Reads the tables of one document, and collects its ``problems``.
+    """A validator for the tables of one document, which collects its ``problems``.
 
-    :param lines: the document's lines, asked only for what is wrong.
-    :param elsewhere: says in which other table an unknown key belongs; ``""`` for none.
+    :param lines: returns the document's line numbers; it is called only if there is a problem.
+    :param elsewhere: returns a hint that names the table in which an unknown key belongs, or ``""``.
     """
 
     def __init__(
@@ -81,7 +81,7 @@ class Reader:
         self.problems: list[Problem] = []
 
     def wrong(self, path: Path, text: str) -> None:
-        """Note a problem with the table or key at a path."""
+        """Record a problem with the table or key at ``path``."""
         from sotbus.config.toml_lines import line_of
 
         if self._lines is None:
@@ -89,11 +89,14 @@ class Reader:
         self.problems.append(Problem(self._file, line_of(path, self._lines), text))
 
     def by_line(self) -> list[Problem]:
-        """The problems in the order of their lines."""
+        """Return the problems, sorted by line."""
         return sorted(self.problems, key=lambda problem: (problem.line is None, problem.line or 0))
 
     def value(self, path: Path, title: str, key: Key, value: object) -> dict[str, Any]:
-        """The value by its key's attribute, or nothing where it is wrong. :param title: names the key in a message."""
+        """Validate one value. Return ``{attribute: value}``, or record a problem and return ``{}``.
+
+        :param title: the key's name in error messages.
+        """
         try:
             return {key.attribute: key.read(value)}
         except ValueError as error:
@@ -102,7 +105,7 @@ class Reader:
             return {}
 
     def table(self, path: Path, header: str, table: object, keys: Mapping[str, Key]) -> dict[str, Any]:
-        """A table's valid values, by their keys' attributes.
+        """Validate a table, and return its valid values by attribute name.
 
         :param header: the table's header, for messages.
         """
@@ -123,7 +126,7 @@ class Reader:
 
 
 def _expected(key: Key) -> str:
-    """What a key expects, as its reader says of no value."""
+    """Describe what a key expects, using the error that its validator raises for None."""
     try:
         key.read(None)
     except ValueError as error:
@@ -132,13 +135,13 @@ def _expected(key: Key) -> str:
 
 
 def plugin_header(name: str) -> str:
-    """The header of a plugin's table as it is written in the file."""
+    """Return the header of a plugin's table, as it is written in the file."""
     bare = name and not name.strip(NAME_CHARACTERS.replace(".", ""))
     return f"[plugin.{name}]" if bare else f"[plugin.{quoted(name)}]"
 
 
 def is_secret(key: object) -> bool:
-    """Whether a key's value must not be printed, by its name."""
+    """Return whether a key's name suggests a secret value, which must not be printed."""
     word = str(key).lower()
     if word.endswith("_file"):
         return False
@@ -146,37 +149,37 @@ def is_secret(key: object) -> bool:
 
 
 def shown(value: Any, *, inside: bool = True) -> str:
-    """A value as a message repeats it, cut where it is long.
+    """Format a value for an error message, truncated if it is long.
 
-    :param inside: whether a list's elements are shown.
+    :param inside: whether to show a list's elements.
     """
     if isinstance(value, dict):
         return "a table"
     if isinstance(value, list):
         if not inside or not value:
             return "a list" if value else "[]"
-        return _cut(f"[{', '.join(shown(one, inside=False) for one in value[:MAX_SHOWN])}]")
+        return _truncate(f"[{', '.join(shown(item, inside=False) for item in value[:MAX_SHOWN])}]")
     if isinstance(value, str):
         return quoted(value)
     if isinstance(value, (bool, int, float)):
         try:
-            return _cut(repr(value))
+            return _truncate(repr(value))
         except ValueError:  # more digits than Python prints (sys.set_int_max_str_digits)
             return "a number with thousands of digits"
     return str(value)
 
 
 def quoted(text: str) -> str:
-    """A text in quotes, cut where it is long."""
+    """Quote text, truncated if it is long."""
     return repr(text) if len(text) <= MAX_SHOWN else f"{text[:MAX_SHOWN]!r}..."
 
 
-def _cut(text: str) -> str:
+def _truncate(text: str) -> str:
     return text if len(text) <= MAX_SHOWN else f"{text[:MAX_SHOWN]}..."
 
 
 def nearest(word: str, known: Iterable[str]) -> str:
-    """The end of a message about an unknown word: the nearest known one, or all of them."""
+    """Return the end of an error message about an unknown word: the closest known word, or else all of them."""
     from difflib import get_close_matches
 
     words = sorted(known)

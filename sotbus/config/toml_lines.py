@@ -1,7 +1,7 @@
-"""The line of each key of a TOML text, for messages; the parser returns values only.
+"""The line numbers of the keys in a TOML text, for error messages. The parser returns only values.
 
-Keys are read by TOML's rules (https://toml.io, Keys and Table), values are skipped. The parser has accepted the text,
-so nothing is validated here.
+Keys are read by TOML's rules (https://toml.io, Keys and Table) and values are skipped. The parser has already accepted
+the text, so nothing is validated here.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     Path = tuple[str, ...]
-    """The keys from the top to a value."""
+    """The sequence of keys from the top level to a value."""
 
 _PART = r"""[A-Za-z0-9_-]+|"(?:[^"\\\n]|\\.)*"|'[^'\n]*'"""
 _KEY = re.compile(_PART)
@@ -22,13 +22,13 @@ _TOKEN = re.compile(
     r'''"""(?:\\.|[^\\])*?"""(?:"{0,2})|\'\'\'.*?\'\'\'(?:'{0,2})|"(?:[^"\\\n]|\\.)*"|'[^'\n]*'|#[^\n]*|[\[\]{}\n]''',
     re.DOTALL,
 )
-"""Whatever may contain or end a line: strings, comments, brackets, line feeds."""
+"""The tokens that determine where a statement ends: strings, comments, brackets and line feeds."""
 
 
 def lines_of(text: str) -> dict[Path, int]:
-    """The line, counted from 1, of each table and of each key that is not in an inline table.
+    """Return the line number, starting at 1, of each table and of each key outside inline tables.
 
-    A table's line is that of its own header, or else of the first key or header that makes it.
+    A table's line is that of its own header, or else of the first key or header that implicitly creates it.
     """
     text = text.replace("\r\n", "\n")
     lines: dict[Path, int] = {}
@@ -45,7 +45,7 @@ def lines_of(text: str) -> dict[Path, int]:
             if brackets:
                 table = path
             if brackets == "[":
-                lines[path] = line  # also where a header further up made the table in passing
+                lines[path] = line  # overrides an earlier header that created the table implicitly
             at = text.find("]", statement.end()) + 1 if brackets else statement.end()
         at, passed = _end_of_statement(text, at)
         line += passed
@@ -53,7 +53,7 @@ def lines_of(text: str) -> dict[Path, int]:
 
 
 def _end_of_statement(text: str, at: int) -> tuple[int, int]:
-    """The position after the line feed that ends a statement, and the number of line feeds up to there."""
+    """Return the position after the line feed that ends a statement, and the number of line feeds passed."""
     begin, depth = at, 0
     for token in _TOKEN.finditer(text, at):
         if token[0] in ("[", "{"):
@@ -66,14 +66,14 @@ def _end_of_statement(text: str, at: int) -> tuple[int, int]:
 
 
 def line_of(path: Path, lines: Mapping[Path, int]) -> int | None:
-    """The line of a key, also of one in an inline table, which is on its table's line."""
+    """Return a key's line number. A key in an inline table gets the line of that table."""
     while path and path not in lines:
         path = path[:-1]
     return lines.get(path)
 
 
 def _unquoted(part: str) -> str:
-    """One part of a key without its quotes."""
+    """Remove the quotes from one part of a dotted key."""
     if part.startswith('"') and "\\" in part:
         import tomli
 

@@ -1,6 +1,6 @@
-"""A plugin's own table, ``[plugin.NAME]``, as an instance of the plugin's settings type.
+"""Conversion of a plugin's table, ``[plugin.NAME]``, to an instance of the plugin's settings type.
 
-Imported only where a plugin has settings: dataclasses and typing are slow to import.
+This module is imported only if a plugin has settings, because dataclasses and typing are slow to import.
 """
 
 from __future__ import annotations
@@ -19,47 +19,47 @@ from sotbus.config.table import Reader, plugin_header
 Made = TypeVar("Made")
 
 
-def _whole(value: object) -> int:
+def _integer(value: object) -> int:
     if type(value) is int:
         return value
     raise ValueError("an integer")
 
 
 def _number(value: object) -> float:
-    """A finite number that a float can hold; TOML has ``inf`` and ``nan``, which no setting means."""
+    """Validate a finite number that fits a float. TOML allows ``inf`` and ``nan``, but no setting needs them."""
     if (type(value) is int and abs(value) < 2**1023) or (type(value) is float and math.isfinite(value)):
         return float(value)
     raise ValueError("a number")
 
 
-def _texts(value: object) -> list[str]:
-    if isinstance(value, list) and all(isinstance(one, str) for one in value):
+def _strings(value: object) -> list[str]:
+    if isinstance(value, list) and all(isinstance(item, str) for item in value):
         return value
     raise ValueError("a list of quoted strings")
 
 
 _READERS: Mapping[object, Callable[[Any], object]] = {
     str: text,
-    int: _whole,
+    int: _integer,
     float: _number,
     bool: flag,
-    list[str]: _texts,
-    tuple[str, ...]: lambda value: tuple(_texts(value)),
+    list[str]: _strings,
+    tuple[str, ...]: lambda value: tuple(_strings(value)),
 }
-"""What reads the value of a field of each type."""
+"""The validator for each supported field type."""
 
 
 def typed_table(reader: Reader, name: str, table: Mapping[str, object], cls: type[Made]) -> Made | None:
-    """A plugin's table as its settings, or None if it is invalid.
+    """Convert a plugin's table to its settings object. Return None if the table is invalid.
 
     :param reader: collects the problems.
     :param name: the plugin's name.
-    :param table: the raw table, ``config.plugin_tables[name]``; empty for a plugin without one.
-    :param cls: a frozen dataclass; each field is ``str``, ``int``, ``float``, ``bool``, ``list[str]``,
-        ``tuple[str, ...]``, or one of these ``| None``. A field without a default must be in the table. Its
-        ``__post_init__`` may raise ValueError with what is wrong.
+    :param table: the raw table, ``config.plugin_tables[name]``; empty if the plugin has none.
+    :param cls: a frozen dataclass; each field is ``str``, ``int``, ``float``, ``bool``, ``list[str]``, ``tuple[str,
+        ...]``, or one of these or None. A field without a default is required. Its ``__post_init__`` may raise
+        ValueError to report a problem.
 
-    *Errors*: :class:`TypeError` where ``cls`` is no such type, which is the plugin author's mistake.
+    *Errors*: :class:`TypeError` if ``cls`` is not such a dataclass, which is a bug in the plugin.
     """
     header = plugin_header(name)
     before = len(reader.problems)
@@ -73,7 +73,7 @@ def typed_table(reader: Reader, name: str, table: Mapping[str, object], cls: typ
 
 
 def _keys(cls: type[Any]) -> dict[str, Key]:
-    """The keys that a dataclass declares by its fields. *Errors*: TypeError."""
+    """Return a key for each field of a dataclass. *Errors*: TypeError."""
     if not dataclasses.is_dataclass(cls):
         raise TypeError(f"{cls.__qualname__} is not a dataclass, so it cannot be a plugin's settings")
     hints = typing.get_type_hints(cls)
@@ -95,13 +95,13 @@ def _keys(cls: type[Any]) -> dict[str, Key]:
 
 
 def _any_of(readers: list[Callable[[Any], object]]) -> Callable[[Any], object]:
-    """Reads a value by the first reader that takes it."""
+    """Combine validators into one that uses the first to accept the value."""
 
     def read(value: object) -> object:
         expected = []
-        for one in readers:
+        for reader in readers:
             try:
-                return one(value)
+                return reader(value)
             except ValueError as error:
                 expected.append(str(error))
         raise ValueError(" or ".join(expected))

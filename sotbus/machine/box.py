@@ -1,4 +1,4 @@
-"""What this process knows of its machine: host names, machine id, boot, pid namespace. Read once, never guessed."""
+"""The identity of this machine: host names, machine ID and boot ID. They are read once and never guessed."""
 
 from __future__ import annotations
 
@@ -17,22 +17,25 @@ if TYPE_CHECKING:
     from typing import Any
 
 UNKNOWN = "-"
-"""How a lock record writes a field that cannot be read; it never equals anything (sot-comm v1, The registry lock)."""
+"""The placeholder for an unreadable field in a lock record. It never equals anything (sot-comm v1, The registry lock).
+"""
 
 UNINITIALIZED = "uninitialized"
-"""What systemd writes before a machine has an id (machine-id(5)); every such machine would have the same."""
+"""The content of /etc/machine-id before systemd assigns an ID (machine-id(5)). It identifies no machine."""
 
 MAX_LEAF_BYTES = 255
-"""Longest name of one directory entry (Linux ``NAME_MAX``)."""
+"""Maximum length of a file name, in bytes (Linux ``NAME_MAX``)."""
 
 MAX_HOST_BYTES = 110
-"""A declared host is also part of the names of a lock record's temp file and marker, with some 140 bytes more."""
+"""Maximum length of a declared host name. The names of a lock's temp file and marker contain it and some 140 bytes
+more.
+"""
 
 MAX_LINE_BYTES = 8192
 
 
 def first_line(path: str) -> str | None:
-    """The first line of a small text file, stripped, or None where it cannot be read or is empty."""
+    """Return the stripped first line of a small text file, or None if the file is unreadable or the line is empty."""
     try:
         with open(open_regular(path, follow=True), "rb", buffering=0) as file:
             lines = file.read(MAX_LINE_BYTES).splitlines()
@@ -42,7 +45,7 @@ def first_line(path: str) -> str | None:
 
 
 class Box:
-    """One machine as its own processes see it.
+    """The identity and the mounts of one machine, as its own processes see them.
 
     :param declared_host: ``$SOT_SELF_HOST`` verbatim, else the first label of the host name in lower case.
     :param raw_host: first label of the host name with its case kept; handles are derived from it.
@@ -78,7 +81,7 @@ class Box:
 
     @classmethod
     def here(cls, environ: Mapping[str, str], configured_machine_id: str | None = None) -> Box:
-        """Read this machine. Never raises: what cannot be read is None.
+        """Read this machine's identity. A value that cannot be read is None; nothing is raised.
 
         The machine id is /etc/machine-id's; the configured one is used only where that is missing.
         ``$SOT_SELF_HOST`` and, for tests of other programs, ``$SOT_COMM_TEST_HOST`` are honoured.
@@ -95,7 +98,7 @@ class Box:
         return cls(declared, raw, machine or configured_machine_id, boot)
 
     def mountinfo(self) -> str | None:
-        """The text of mountinfo now (a remount changes it), or None where it cannot be read."""
+        """Return the current content of mountinfo, or None if it is unreadable. A remount changes it."""
         try:
             if IS_MACOS:
                 return macos.mountinfo()
@@ -105,12 +108,12 @@ class Box:
             return None
 
     def mount_of(self, path: str) -> Mount | None:
-        """The mount that a path is on now, or None where that is unknown."""
+        """Return the mount that currently contains a path, or None if it is unknown."""
         return mount_of(os.path.realpath(path), self.mountinfo() or "")
 
 
 def host_problem(host: str) -> str | None:
-    """Why a declared host cannot name a self file, or None when it can."""
+    """Return the reason that a declared host name cannot be used in a self file's name, or None if it can."""
     if not host:
         return "the host name is empty"
     if "/" in host or "\\" in host:

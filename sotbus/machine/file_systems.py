@@ -1,7 +1,7 @@
-"""What each kind of file system can do, as plugins describe it. The core itself knows none by name.
+"""The capabilities of each kind of file system, as described by plugins. The core knows no file system by name.
 
-Descriptions are facts about the machine, so a process has one table of them. Those of the bundled plugins apply even
-if the config omits the plugin: that removes its lock manager, but an NFS mount needs the same care.
+Descriptions are facts about the machine, so each process has a single table of them. Those of the bundled plugins apply
+even if the config omits the plugin: that removes its lock manager, but an NFS mount still needs the same care.
 """
 
 from __future__ import annotations
@@ -24,69 +24,70 @@ BUNDLED = {name: f"sotbus_{name}" for name in bundled_plugins("file_systems", "l
 MOUNTINFO = "/proc/self/mountinfo"
 
 RECENT_S, RECENT_FOLDERS = 1.0, 64
-"""How long, and for how many network folders, :func:`open_file` skips its stat(2), which may ask the server."""
+"""The lifetime and size of the cache of network folders, which saves :func:`open_file` a stat(2) on the server."""
 
 
 class FileSystem:
-    """One kind of file system. A plugin subclasses it; the defaults are for an unknown file system."""
+    """The description of one kind of file system. Plugins subclass it; the defaults suit an unknown file system."""
 
     name = "this file system"
 
     types: frozenset[str] = frozenset()
-    """Its values of ``Mount.fstype``."""
+    """The values of ``Mount.fstype`` that identify this file system."""
 
     lock_name = ""
-    """The first word of the identities of its lock manager, if it has one."""
+    """The first word of its lock manager's identities, or ``""`` if it has no lock manager."""
 
     one_machine = False
-    """Only this machine, with its containers, writes to it."""
+    """Whether only this machine and its containers write to the file system."""
 
     own_disk = False
-    """It is on a disk of this machine, which is therefore the folder's hub and may prune inboxes."""
+    """Whether it is on a local disk. This machine is then the comm folder's hub and may prune inboxes."""
 
     network = False
-    """It is served by or shared with other machines, so it cannot hold a node's database."""
+    """Whether it is served by or shared with other machines. If so, it cannot hold a node's database."""
 
     volatile = False
-    """Its files are lost at a reboot."""
+    """Whether its files are lost on reboot."""
 
     fresh_reads = False
-    """A file that is opened after its folder is up to date, unless the mount has one of ``stale_options``."""
+    """Whether opening a folder and then a file in it gives current data, unless the mount has one of ``stale_options``.
+    """
 
     stale_options: tuple[str, ...] = ()
 
     polling = False
-    """Its locks must be retried, not waited for in the kernel."""
+    """Whether its locks must be taken by retrying, instead of by blocking in the kernel."""
 
     leased = False
-    """Its server revokes the locks of a client that is cut off, without the client noticing."""
+    """Whether its server revokes the locks of a disconnected client without the client noticing."""
 
     watch_interval_s = 0.2
-    """How often a watcher checks an inbox where it cannot rely on inotify."""
+    """How often a watcher checks an inbox if it cannot rely on inotify, in seconds."""
 
     temp_prefixes: tuple[str, ...] = ()
-    """Prefixes of the files that it creates by itself."""
+    """The name prefixes of temporary files that the file system itself creates."""
 
     checks: Sequence[tuple[str, Callable[[Mount], str]]] = ()
-    """Named checks for ``sotbus doctor``. Each returns what it found, or raises SotbusError with a remedy as hint."""
+    """Named checks for ``sotbus doctor``. Each returns its finding, or raises SotbusError with a remedy as the hint."""
 
     shared_as = mount_options = ""
-    """For remedies: how boxes that share a folder must mount it, in words and as options."""
+    """How boxes that share a folder must mount it, in words and as mount options. Both are used in hints."""
 
     stale_remedy = "disable caching for this mount on both boxes"
     client_remedy = "rename one of them, then remount"
 
     @property
     def coherent(self) -> bool:
-        """Whether this kernel sees every change at once: inotify reports it, and a rename is one step."""
+        """Whether this kernel sees every change immediately, so that inotify reports it and renames are atomic."""
         return self.one_machine and self.fresh_reads
 
     def open(self, path: str, flags: int, mode: int) -> int:
-        """open(2) of a file that other writers use too. *Errors*: OSError."""
+        """Open a file that other writers also use, like open(2). *Errors*: OSError."""
         return os.open(path, flags, mode)
 
     def client_name(self) -> str:
-        """The name by which the server tells this machine from others; ``""`` if two machines cannot clash."""
+        """Return the name that identifies this machine to the server, or ``""`` if such names cannot clash."""
         return ""
 
 
@@ -99,7 +100,7 @@ _recent: dict[str, tuple[FileSystem, float]] = {}
 
 
 def register(plugin: str, kinds: Sequence[FileSystem]) -> None:
-    """Add the descriptions of a third-party plugin."""
+    """Register the file system descriptions of a third-party plugin."""
     global _added
     _added = {**_added, plugin: kinds}  # another thread may be iterating
 
@@ -111,7 +112,7 @@ def bundled() -> list[FileSystem]:
 
 
 def known() -> list[FileSystem]:
-    """All descriptions, by precedence. A third party cannot replace one whose lock manager sot-comm specifies."""
+    """Return all descriptions by precedence. No third party can override one whose lock sot-comm specifies."""
     if not _added:
         return bundled()
     fixed, others = ([kind for kind in bundled() if bool(kind.lock_name) is has] for has in (True, False))
@@ -127,7 +128,7 @@ def of_mount(mount: Mount | None) -> FileSystem:
 
 
 def of_lock(identity: str | None) -> FileSystem:
-    """The file system whose lock manager has this identity, which may come from a record or from another box."""
+    """Return the file system of a lock manager's identity, which may come from a record or from another box."""
     name, space, _ = (identity or "").partition(" ")
     for kind in known() if name and space else ():
         if kind.lock_name == name:
@@ -136,17 +137,18 @@ def of_lock(identity: str | None) -> FileSystem:
 
 
 def for_sharing() -> FileSystem:
-    """The file system to recommend for a folder that several boxes share."""
+    """Return the file system to recommend for a folder that several boxes share."""
     return next(kind for kind in known() if kind.shared_as)
 
 
 def stale_option(mount: Mount) -> str | None:
-    """The option of a mount that lets reads be stale, if it has one."""
-    return next((one for one in of_mount(mount).stale_options if one in (*mount.options, *mount.super_options)), None)
+    """Return the mount option that allows stale reads, if the mount has one."""
+    options = (*mount.options, *mount.super_options)
+    return next((option for option in of_mount(mount).stale_options if option in options), None)
 
 
 def stale_read_reason(mount: Mount | None) -> str | None:
-    """Why reads on this mount may be stale, or None if they cannot be."""
+    """Return the reason that reads on a mount may be stale, or None if they are always fresh."""
     if mount is None or not of_mount(mount).fresh_reads:
         return f"the comm home's filesystem ({mount.fstype if mount else 'unknown'}) does not prove a fresh read"
     option = stale_option(mount)
@@ -154,7 +156,7 @@ def stale_read_reason(mount: Mount | None) -> str | None:
 
 
 def open_file(path: str, flags: int, mode: int = 0o777) -> int:
-    """:meth:`FileSystem.open` of the file system that the path is on. *Errors*: OSError, for a plugin's bug too."""
+    """Open a file with its file system's :meth:`FileSystem.open`. *Errors*: OSError, also for a bug in a plugin."""
     kind = _of_folder(path[: path.rfind("/")])
     try:
         return kind.open(path, flags, mode)
@@ -171,7 +173,7 @@ def _of_folder(folder: str) -> FileSystem:
     try:
         device = os.stat(folder).st_dev
     except OSError:
-        return UNKNOWN  # the open reports it
+        return UNKNOWN  # the open that follows reports the error
     if os.major(device) and not _added:
         return UNKNOWN  # a block device, for which no bundled plugin overrides open; this saves reading mountinfo
     if device not in _device_types:

@@ -8,13 +8,13 @@ import sys
 
 
 def command() -> list[str]:
-    """The arguments that run this installation, whatever ``PATH`` and the working directory are."""
+    """Return the command line that runs this installation, regardless of ``PATH`` and the working directory."""
     script = os.path.join(os.path.dirname(sys.executable), "sotbus")
     return [script] if os.access(script, os.X_OK) else [sys.executable, "-P", "-m", "sotbus"]
 
 
 def install_hint(extra: str) -> str:
-    """A shell command that adds an extra. It names the path or URL of the source, because sotbus is not on PyPI."""
+    """Return a shell command that installs an extra. It names the source's path or URL, as sotbus is not on PyPI."""
     source, editable = _source()
     if os.path.exists(f"{sys.prefix}/uv-receipt.toml"):
         words, extra = ["uv", "tool", "install", "--reinstall"], "all"  # these two drop the extras not named
@@ -30,7 +30,7 @@ def install_hint(extra: str) -> str:
 
 
 def missing_packages(extra: str) -> list[str]:
-    """The packages of one of sotbus's extras that are not installed; none if there is no such extra."""
+    """Return the packages of a sotbus extra that are not installed. An unknown extra has none."""
     import re
     from importlib.metadata import distributions
 
@@ -39,7 +39,10 @@ def missing_packages(extra: str) -> list[str]:
 
 
 def _source() -> tuple[str, bool]:
-    """The path or URL that this was installed from (PEP 610), ``""`` if unknown or gone; and whether it is editable."""
+    """Return the path or URL that sotbus was installed from (PEP 610), and whether the installation is editable.
+
+    The source is ``""`` if it is unknown or no longer exists.
+    """
     import json
     from urllib.parse import unquote, urlsplit
 

@@ -1,4 +1,4 @@
-"""The facts that Linux has in /proc and /etc/machine-id, read on macOS. No other system imports this module."""
+"""The macOS equivalents of /proc and /etc/machine-id. This module is imported only on macOS."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ HOST_UUID_WAIT_S = 5
 
 
 def host_uuid() -> str | None:
-    """The hardware UUID in upper case (gethostuuid(2)), or None if it cannot be read."""
+    """Return the hardware UUID in upper case (gethostuuid(2)), or None if it cannot be read."""
     raw, timeout = ctypes.create_string_buffer(16), (ctypes.c_long * 2)(HOST_UUID_WAIT_S, 0)
     if ctypes.CDLL(None).gethostuuid(raw, timeout) != 0:
         return None
@@ -27,7 +27,7 @@ def host_uuid() -> str | None:
 
 
 def boot_uuid() -> str | None:
-    """The boot session UUID, or None if it cannot be read."""
+    """Return the boot session UUID, or None if it cannot be read."""
     text = ctypes.create_string_buffer(64)
     size = ctypes.c_size_t(len(text))
     if ctypes.CDLL(None).sysctlbyname(b"kern.bootsessionuuid", text, ctypes.byref(size), None, ctypes.c_size_t(0)) != 0:
@@ -36,7 +36,7 @@ def boot_uuid() -> str | None:
 
 
 def mountinfo() -> str:
-    """The mount table in the format of proc_pid_mountinfo(5). *Errors*: OSError."""
+    """Return the mount table in the format of proc_pid_mountinfo(5). *Errors*: OSError."""
     lines = []
     for mount in psutil.disk_partitions(all=True):
         points = [mount.mountpoint]
@@ -44,12 +44,16 @@ def mountinfo() -> str:
             points.append(mount.mountpoint.removeprefix(DATA_VOLUME) or "/")
         for point in points:
             fields = ("0", "0", "0:0", "/", point, mount.opts, "-", mount.fstype, mount.device, mount.opts)
-            lines.append(" ".join(re.sub(r"[ \n\\]", lambda match: f"\\{ord(match[0]):03o}", one) for one in fields))
+            lines.append(
+                " ".join(re.sub(r"[ \n\\]", lambda match: f"\\{ord(match[0]):03o}", field) for field in fields)
+            )
     return "\n".join(lines)
 
 
 def stat_fields(pid: int) -> list[str]:
-    """State, parent, session, terminal and start at their positions in proc_pid_stat(5). *Errors*: OSError.
+    """Return a process's state, parent, session, terminal and start time, laid out as in proc_pid_stat(5).
+
+    *Errors*: OSError.
 
     The start is in whole seconds since the epoch.
     """
@@ -61,7 +65,10 @@ def stat_fields(pid: int) -> list[str]:
 
 
 def arguments(pid: int) -> list[str]:
-    """A process's command line; empty for another user's, such as login(1) and launchd. *Errors*: OSError."""
+    """Return a process's command line, or ``[]`` for another user's process, such as login(1) or launchd.
+
+    *Errors*: OSError.
+    """
     try:
         with _process(pid) as process:
             return process.cmdline()
@@ -70,13 +77,13 @@ def arguments(pid: int) -> list[str]:
 
 
 def environ(pid: int) -> dict[str, str]:
-    """The environment that a process was started with. *Errors*: OSError."""
+    """Return the environment that a process was started with. *Errors*: OSError."""
     with _process(pid) as process:
         return process.environ()
 
 
 def _start(process: psutil.Process) -> int:
-    """The start as the kernel recorded it.
+    """Return a process's start time as the kernel recorded it.
 
     Recent versions of psutil shift the public value when the clock is set, so a live lock holder would look dead.
     """

@@ -1,4 +1,4 @@
-"""The mount that a path lies on, read from mountinfo (proc_pid_mountinfo(5))."""
+"""Parsing of mountinfo (proc_pid_mountinfo(5)), to find the mount that contains a path."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Mount:
 
 
 def unescape(field: str) -> str:
-    """Decode the ``\\ooo`` octal escapes of a mountinfo field; only three octal digits make one."""
+    """Decode the ``\\ooo`` escapes of a mountinfo field. An escape has exactly three octal digits."""
     if "\\" not in field:
         return field
     head, *parts = field.split("\\")
@@ -36,7 +36,7 @@ def unescape(field: str) -> str:
 
 
 def parse_line(line: str) -> Mount | None:
-    """One mountinfo line, or None where it has not the fields of one."""
+    """Parse one line of mountinfo. Return None if it is malformed."""
     left, dash, right = line.partition(" - ")
     fields, tail = left.split(" "), right.split(" ")
     if not dash or len(fields) < 6 or len(tail) < 3:
@@ -51,7 +51,7 @@ def parse_line(line: str) -> Mount | None:
 
 
 def mount_of(path: str, mountinfo: str) -> Mount | None:
-    """The mount that the canonical ``path`` lies on: most components win, and of equals the later line."""
+    """Return the mount that contains the canonical ``path``: the deepest one, and among equals the last listed."""
     best: Mount | None = None
     depth = -1
     fold = str.casefold if IS_MACOS else str  # macOS finds /Volumes/lab as /volumes/Lab too

@@ -1,4 +1,4 @@
-"""Processes as /proc shows them: start ticks, parents, and the agent harnesses among a process's ancestors."""
+"""Process information from /proc: start ticks, parents, and the agent harnesses among a process's ancestors."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ if IS_MACOS:
     from sotbus.machine import macos
 
 STAT_BYTES = 4096
-"""More than a process's stat line can have: 52 numbers and a name of 64 bytes (proc_pid_stat(5))."""
+"""A read size that fits any stat line, which has 52 numbers and a name of up to 64 bytes (proc_pid_stat(5))."""
 
 DEAD_STATES = ("Z", "X")
-"""A zombie runs nothing any more (proc_pid_stat(5), field 3)."""
+"""The states of a process that has exited: zombie and dead (proc_pid_stat(5), field 3)."""
 
 MAX_ANCESTORS = 64
-"""A longer chain is refused as unreadable."""
+"""Maximum length of a chain of ancestors. A longer chain is treated as unreadable."""
 
 INITIAL_PID_NAMESPACE = "darwin" if IS_MACOS else "4026531836"
-"""Inode of the machine's first pid namespace (Linux ``PROC_PID_INIT_INO``); sot-comm's fixed word on macOS."""
+"""The inode of the initial pid namespace (Linux ``PROC_PID_INIT_INO``). On macOS, sot-comm uses a fixed word."""
 
 
 class ProcessId(tuple[int, int, str, str]):
@@ -63,12 +63,15 @@ class ProcessId(tuple[int, int, str, str]):
 
 
 class Process:
-    """A process: pid, parent's pid, start in clock ticks since boot (proc_pid_stat(5) field 22), harness or "".
+    """A snapshot of one process.
 
-    ``session`` is the pid of its session's leader, 0 where that is outside of this pid namespace. ``terminal`` is the
-    device number of its controlling terminal, 0 without one. ``wrapper``: an interpreter runs the harness, which may
-    run a native child of its own. ``server``: it is the private server of the harness's terminal that started it.
-    ``launcher``: it is the harness's daemon, which starts a process for each conversation.
+    :param session: the pid of its session leader, or 0 if that is outside this pid namespace.
+    :param start: its start time in clock ticks since boot (proc_pid_stat(5), field 22).
+    :param harness: the name of the agent harness that it runs, or ``""``.
+    :param terminal: the device number of its controlling terminal, or 0.
+    :param wrapper: it is an interpreter that runs the harness, and may have a native child.
+    :param server: it is a private server, started by the harness's terminal process.
+    :param launcher: it is the harness's daemon, which starts a process for each conversation.
     """
 
     __slots__ = ("harness", "launcher", "parent", "pid", "server", "session", "start", "terminal", "wrapper")
@@ -98,7 +101,7 @@ class Process:
 
 
 def stat_fields(pid: int | str, proc: str = "/proc") -> list[str] | None:
-    """The fields of /proc/<pid>/stat after the command's last ``)``, or None where there is no such process.
+    """Return the fields of /proc/<pid>/stat that follow the command name, or None if there is no such process.
 
     :raises OSError: the process exists and cannot be read; PermissionError if ``hidepid`` hides it.
     """
@@ -120,7 +123,7 @@ def stat_fields(pid: int | str, proc: str = "/proc") -> list[str] | None:
 
 
 def _is_hidden(pid: int) -> bool:
-    """Whether another process exists although /proc has no entry for it (proc(5), ``hidepid=2``)."""
+    """Return whether a process exists although /proc has no entry for it (proc(5), ``hidepid=2``)."""
     if pid <= 0 or pid == os.getpid():
         return False
     try:
@@ -133,7 +136,10 @@ def _is_hidden(pid: int) -> bool:
 
 
 def arguments_of(pid: int, proc: str = "/proc", max_bytes: int = -1) -> list[str]:
-    """A process's command line, without empty words. :raises OSError: it has exited or cannot be read."""
+    """Return a process's command line, without empty arguments.
+
+    :raises OSError: the process has exited or cannot be read.
+    """
     if IS_MACOS:
         return [word for word in macos.arguments(pid) if word]
     with open(f"{proc}/{pid}/cmdline", "rb") as file:
@@ -141,7 +147,7 @@ def arguments_of(pid: int, proc: str = "/proc", max_bytes: int = -1) -> list[str
 
 
 def start_ticks(pid: int | str, proc: str = "/proc") -> str | None:
-    """When a process started, in clock ticks since boot, as digits; None where there is no such process.
+    """Return a process's start time in clock ticks since boot, as a string, or None if there is no such process.
 
     :raises OSError: the entry exists and cannot be read, or holds no start.
     """
@@ -154,7 +160,7 @@ def start_ticks(pid: int | str, proc: str = "/proc") -> str | None:
 
 
 def pid_namespace(pid: int | str, proc: str = "/proc") -> str | None:
-    """The digits of ``pid:[...]``, the inode of the process's pid namespace (pid_namespaces(7))."""
+    """Return the inode number of a process's pid namespace (pid_namespaces(7)), or None if it cannot be read."""
     if IS_MACOS:
         return INITIAL_PID_NAMESPACE
     try:
@@ -166,7 +172,7 @@ def pid_namespace(pid: int | str, proc: str = "/proc") -> str | None:
 
 
 def is_alive(pid: object, start: object, proc: str = "/proc") -> bool:
-    """Whether the process that a registry entry records (pid, start tick) runs here. False where it cannot be known."""
+    """Return whether the process with this pid and start tick is running here; False if that is unknown."""
     if type(pid) is not int or pid <= 0 or start is None:
         return False
     try:
@@ -177,7 +183,7 @@ def is_alive(pid: object, start: object, proc: str = "/proc") -> bool:
 
 
 def is_stopped(pid: int, proc: str = "/proc") -> bool:
-    """Whether a signal, such as Ctrl-Z's, has stopped a process. False if that cannot be known."""
+    """Return whether a process is stopped by a signal, as after Ctrl-Z; False if that is unknown."""
     try:
         return (stat_fields(pid, proc) or [""])[0] == "T"
     except OSError:
@@ -185,7 +191,10 @@ def is_stopped(pid: int, proc: str = "/proc") -> bool:
 
 
 def read_process(pid: int, proc: str = "/proc") -> Process | None:
-    """A process now, or None where it is gone. :raises OSError: it exists and cannot be read."""
+    """Read a process's current state. Return None if it has exited.
+
+    :raises OSError: the process exists but cannot be read.
+    """
     fields = stat_fields(pid, proc)
     if fields is None or len(fields) < 20:
         return None
@@ -201,13 +210,14 @@ def read_process(pid: int, proc: str = "/proc") -> Process | None:
 
 
 class Ancestry:
-    """A process's ancestors, nearest first, itself left out.
+    """A process's ancestors, nearest first, excluding the process itself.
 
-    ``complete`` is false where an ancestor could not be read, where there are too many, or where the walk ended at the
-    top of a pid namespace that is not the machine's first, so that a harness outside of it cannot be seen.
-    ``readable`` is false only in the first two cases. ``terminal`` is the process's own controlling terminal.
+    ``readable`` is false if an ancestor could not be read or there are too many. ``complete`` is false in those cases,
+    and also if the walk ended at the top of a nested pid namespace, which may hide a harness outside it. ``terminal``
+    is the process's own controlling terminal.
 
-    A process that ``hidepid`` hides ends the chain, which is readable. It is complete only if that process is init.
+    A process hidden by ``hidepid`` ends the chain. The chain is then readable, but complete only if that process is
+    init.
     """
 
     __slots__ = ("chain", "complete", "readable", "terminal")
@@ -219,9 +229,10 @@ class Ancestry:
         self.terminal = terminal
 
     def layers(self) -> list[Process]:
-        """Harnesses, nearest first. A native child and the wrapper that runs it, of one name, are one: the child.
+        """Return the harness processes in the chain, nearest first, one for each agent.
 
-        So are a private server and the terminal that started it, and a conversation's process and its launcher.
+        Three pairs count as one agent, represented by the child: a native process and the wrapper that runs it, a
+        private server and the terminal process that started it, and a conversation's process and its launcher.
         """
         found: list[Process] = []
         previous: Process | None = None
@@ -235,12 +246,12 @@ class Ancestry:
 
     def launcher_of(self, agent: Process) -> Process | None:
         """Return the daemon that started an agent in this chain, if one did."""
-        above = next((one for one in self.chain[self.chain.index(agent) + 1 :] if one.harness), None)
+        above = next((process for process in self.chain[self.chain.index(agent) + 1 :] if process.harness), None)
         return above if above is not None and above.launcher and above.harness == agent.harness else None
 
 
 def ancestry(pid: int, proc: str = "/proc") -> Ancestry:
-    """Walk from a process's parent to the top of its tree. Never raises."""
+    """Collect a process's ancestors, from its parent to the root of the process tree. Never raises."""
     chain: list[Process] = []
     try:
         fields = stat_fields(pid, proc)

@@ -1,7 +1,7 @@
-"""The folders of a user's sockets on one box, how private they must be, and who is at a socket's other end.
+"""The folders that hold a user's sockets, their privacy checks, and the credentials of a socket's peer.
 
-A node takes the first possible folder when it starts. A cron job or an ssh command without a session has no
-``XDG_RUNTIME_DIR``, and logout removes the runtime folder of a login session, so a client looks into every folder.
+A node uses the first available folder when it starts. A client searches all of them, because a cron job or an ssh
+command without a session has no ``XDG_RUNTIME_DIR``, and logging out removes a login session's runtime folder.
 """
 
 from __future__ import annotations
@@ -26,40 +26,42 @@ if TYPE_CHECKING:
 
 
 SOCKET = "sotbus.sock"
-"""The socket of the sot-comm protocol."""
+"""The file name of the socket for the sot-comm protocol."""
 
 LOCK_ENDING = ".lock"
-"""The end of a lock file's name; a node writes into it which comm folder it serves and where it listens."""
+"""The suffix of a node's lock file, which records the comm folder that the node serves and the socket it listens on."""
 
 NODE_LOCK = "sotbus-node."
-"""The beginning of the names of lock files that nodes make in the ``state/`` of a comm folder on a local mount."""
+"""The name prefix of the lock files that nodes create in the ``state/`` of a comm folder on a local mount."""
 
 LOCK_FILE_BYTES = 1 << 16
-"""The most that is read of a node's lock file."""
+"""Maximum number of bytes read from a node's lock file."""
 
 RUN_USER = "/run/user"
-"""Where pam_systemd(8) makes each user's runtime folder."""
+"""The folder in which pam_systemd(8) creates each user's runtime folder."""
 
 TMP = "/tmp"
-"""Where the folder goes on a box without runtime folders."""
+"""The parent of the socket folder on a box that has no runtime folders."""
 
 PRIVATE = 0o700
 OTHERS = 0o077
 
 MAX_SOCKET_PATH_BYTES = 103 if IS_MACOS else 107
-"""``sun_path`` has 108 bytes (104 on macOS), and the NUL after the path is one of them (unix(7))."""
+"""Maximum length of a socket's path. ``sun_path`` has 108 bytes (104 on macOS), including the final NUL (unix(7))."""
 
 UCRED_BYTES = 12
-"""``struct ucred``: pid, uid, gid, 32 bits each (unix(7), SO_PEERCRED)."""
+"""The size of ``struct ucred``: pid, uid and gid, 32 bits each (unix(7), SO_PEERCRED)."""
 
 SOL_LOCAL, LOCAL_PEERCRED, LOCAL_PEERPID, XUCRED_BYTES = 0, 1, 2, 76
-"""The same on macOS (sys/un.h). ``struct xucred`` has the uid at offset 4 and the first group at offset 12."""
+"""Constants for peer credentials on macOS (sys/un.h). ``struct xucred`` has the uid at offset 4 and the first group at
+offset 12.
+"""
 
 
 class PeerProcess:
-    """The process at a socket's other end, as the kernel recorded it at ``connect`` (or at ``listen``).
+    """The process at the other end of a socket, as the kernel recorded it at ``connect`` or ``listen``.
 
-    ``pid`` is 0 where it is in a pid namespace that cannot be seen from here.
+    ``pid`` is 0 if the process is in a pid namespace that is not visible from here.
     """
 
     __slots__ = ("gid", "pid", "uid")
@@ -74,36 +76,38 @@ class PeerProcess:
 
     @property
     def is_this_user(self) -> bool:
-        """Whether it runs as this process's user. Root is another user like any other."""
+        """Whether the peer runs as the same user as this process. Root gets no special treatment."""
         return self.uid == os.geteuid()
 
 
 def folders(environ: Mapping[str, str]) -> list[str]:
-    """Every folder for this user's sockets: ``$XDG_RUNTIME_DIR/sotbus``, below ``/run/user``, below ``/tmp``.
+    """Return the candidate folders for this user's sockets: under ``$XDG_RUNTIME_DIR``, ``/run/user`` and ``/tmp``.
 
-    A ``$XDG_RUNTIME_DIR`` that is relative, not there, or another user's (``sudo`` hands it on) is ignored.
+    ``$XDG_RUNTIME_DIR`` is ignored if it is relative, does not exist, or belongs to another user (as after ``sudo``).
     """
     uid = os.geteuid()
     parents = (environ.get("XDG_RUNTIME_DIR", ""), f"{RUN_USER}/{uid}")
-    own = [os.path.join(one, "sotbus") for one in parents if os.path.isabs(one) and _is_own_folder(one, uid)]
+    own = [
+        os.path.join(parent, "sotbus") for parent in parents if os.path.isabs(parent) and _is_own_folder(parent, uid)
+    ]
     return list(dict.fromkeys([*own, f"{TMP}/sotbus-{uid}"]))
 
 
 def runtime_folder(environ: Mapping[str, str]) -> str:
-    """The folder of this user's sockets that a node takes: the first of :func:`folders`."""
+    """Return the folder in which a node creates its sockets: the first of :func:`folders`."""
     return folders(environ)[0]
 
 
 def socket_path(environ: Mapping[str, str]) -> str:
-    """Where this user's node listens on this box unless the config names another socket."""
+    """Return the default path of the socket of this user's node."""
     return os.path.join(runtime_folder(environ), SOCKET)
 
 
 def sockets_of(environ: Mapping[str, str], comm_home: str) -> Iterator[str]:
-    """The sockets of the nodes whose lock file, in any of the :func:`folders`, names this comm folder.
+    """Yield the socket of each node whose lock file, in any of the :func:`folders`, names this comm folder.
 
-    A node that was killed leaves its lock file behind, so the socket may be nobody's. Folders that are not private to
-    this user are ignored, and so are files that are not a node's lock file.
+    A killed node leaves its lock file behind, so a socket may have no listener. Folders that are not private to this
+    user are ignored, as are invalid lock files.
     """
     real = os.path.realpath(comm_home)
     found: set[str] = set()
@@ -114,14 +118,14 @@ def sockets_of(environ: Mapping[str, str], comm_home: str) -> Iterator[str]:
         except (FolderError, OSError):
             continue
         for name in names:
-            served, path = _named_by(os.path.join(folder, name))
+            served, path = _read_lock_file(os.path.join(folder, name))
             if path and path not in found and served == real:
                 found.add(path)
                 yield path
 
 
-def _named_by(lock_file: str) -> tuple[str, str]:
-    """The comm folder and the socket that a node's lock file names; ``""`` for both where it is invalid."""
+def _read_lock_file(lock_file: str) -> tuple[str, str]:
+    """Return the comm folder and the socket named in a node's lock file, or two empty strings if it is invalid."""
     try:
         fd = os.open(lock_file, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
         try:
@@ -137,13 +141,13 @@ def _named_by(lock_file: str) -> tuple[str, str]:
 
 
 def make_private_folder(path: str) -> None:
-    """Make a folder for sockets, 0700, where there is none; one that is there must be private.
+    """Create a socket folder with mode 0700 if it is missing, and check that it is private.
 
-    *Errors*: :class:`FolderError`, as :func:`check_private_folder`, or with the system's reason.
+    *Errors*: :class:`FolderError` if it cannot be created or fails :func:`check_private_folder`.
     """
     try:
         os.mkdir(path, PRIVATE)
-        os.chmod(path, PRIVATE)  # whatever the umask left of it
+        os.chmod(path, PRIVATE)  # the umask may have cleared some of the bits
     except FileExistsError:
         pass
     except OSError as error:
@@ -155,7 +159,7 @@ def make_private_folder(path: str) -> None:
 
 
 def check_private_folder(path: str) -> None:
-    """Refuse a folder that others could put a socket into. *Errors*: :class:`FolderError`; the hint says what to do."""
+    """Check that no other user can put a socket into a folder. *Errors*: :class:`FolderError`."""
     try:
         found = os.lstat(path)
     except OSError as error:
@@ -177,12 +181,12 @@ def check_private_folder(path: str) -> None:
 
 
 def lock_path(socket: str) -> str:
-    """The lock file that a node keeps beside its socket."""
+    """Return the path of the lock file that a node keeps beside its socket."""
     return socket.removesuffix(".sock") + LOCK_ENDING
 
 
 def check_socket_path(path: str) -> None:
-    """Refuse a path that no socket can have. *Errors*: :class:`FolderError` naming both lengths."""
+    """Check that a path is absolute and short enough for a Unix socket. *Errors*: :class:`FolderError`."""
     size = len(os.fsencode(path))
     if size > MAX_SOCKET_PATH_BYTES:
         raise FolderError(
@@ -194,7 +198,7 @@ def check_socket_path(path: str) -> None:
 
 
 def peer_of(sock: HasOptions) -> PeerProcess:
-    """Who is at the other end of a connected Unix socket.
+    """Return the credentials of the process at the other end of a connected Unix socket.
 
     *Errors*: :class:`FolderError` on a system other than Linux and macOS; OSError.
     """

@@ -1,4 +1,4 @@
-"""Which user has the other end of a TCP connection within this machine (proc_net_tcp in the kernel's documentation)."""
+"""Lookup of the user at the other end of a local TCP connection (proc_net_tcp in the kernel's documentation)."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 TABLES = ("/proc/net/tcp", "/proc/net/tcp6")
-"""A client may have opened an IPv6 socket for an IPv4 address."""
+"""The kernel's connection tables. Both are searched, since a client may use an IPv6 socket for an IPv4 address."""
 
 
 def owner_of(sock: socket.socket) -> int:
-    """The uid of the client's end of an accepted connection; -1 where it is not on this machine, or cannot be seen.
+    """Return the uid that owns the client's end of an accepted connection, or -1 if it is remote or not visible.
 
-    Nobody owns an end that the client has closed. The kernel shows it as root's, without an inode.
+    An end that the client has closed also gives -1: the kernel lists it as owned by root, without an inode.
     """
     try:
         ours, theirs = sock.getsockname()[:2], sock.getpeername()[:2]
@@ -38,7 +38,7 @@ def owner_of(sock: socket.socket) -> int:
 
 
 def _forms(host: str, port: int) -> Iterator[bytes]:
-    """An address and port as the tables have them: words of 32 bits in the machine's byte order, in hex."""
+    """Yield each form of an address and port that the tables may use: 32-bit words in native byte order, in hex."""
     found = ip_address(host.partition("%")[0])
     mapped = getattr(found, "ipv4_mapped", None)
     forms = [found.packed] if mapped is None else [found.packed, mapped.packed]

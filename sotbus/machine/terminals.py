@@ -1,4 +1,4 @@
-"""Start a program in a new tmux window or terminal program, and stop it."""
+"""Starting and stopping a program in a new tmux window or terminal emulator."""
 
 from __future__ import annotations
 
@@ -36,11 +36,11 @@ POLL_S = 0.05
 """The pause between two checks of a condition, in seconds."""
 
 IN_BACKGROUND = '("$@"; echo $? >"$0/status") </dev/null >"$0/output" 2>&1 &'
-"""Runs a command so that the caller is not its ancestor: otherwise it would count as part of the caller's session."""
+"""A shell script that runs a command detached, so that it does not count as part of the caller's session."""
 
 
 def find_program(name: str, folder: str, environ: Mapping[str, str]) -> str:
-    """The file that a shell in ``folder`` would run. *Errors*: SotbusError."""
+    """Return the path of the program that a shell in ``folder`` would run for ``name``. *Errors*: SotbusError."""
     path = os.pathsep.join(os.path.join(folder, entry) for entry in os.get_exec_path(environ))
     found = shutil.which(os.path.join(folder, name) if "/" in name else name, path=path)
     if found is None:
@@ -49,7 +49,7 @@ def find_program(name: str, folder: str, environ: Mapping[str, str]) -> str:
 
 
 def wait_until(condition: Callable[[], object], wait_s: float) -> bool:
-    """Whether a condition became true within ``wait_s`` seconds."""
+    """Poll a condition for up to ``wait_s`` seconds, and return whether it became true."""
     deadline = time.monotonic() + wait_s
     while not condition():
         if time.monotonic() >= deadline:
@@ -59,11 +59,11 @@ def wait_until(condition: Callable[[], object], wait_s: float) -> bool:
 
 
 class Terminal(ExitStack, ABC):
-    """A new terminal. Inside the context its output stays readable; the program keeps running after it."""
+    """A new terminal. Its output is readable until the ``with`` block ends; the program keeps running after that."""
 
     pid = 0
     start = ""
-    """The program's process and its start tick, once :meth:`open` has returned."""
+    """The program's pid and start tick, set by :meth:`open`."""
 
     def open(self) -> None:
         """Open the terminal. Its process waits for :meth:`run`. *Errors*: SotbusError, OSError."""
@@ -98,16 +98,16 @@ class Terminal(ExitStack, ABC):
         self._launcher.sendall(marshal.dumps((raw(folder), raw(program), list(map(raw, command)), variables)))
 
     def has_exited(self) -> bool:
-        """Whether the program has exited."""
+        """Return whether the program has exited."""
         return not is_alive(self.pid, self.start)
 
     @abstractmethod
     def status(self) -> int | None:
-        """The exit status that the terminal has reported, if any."""
+        """Return the exit status that the terminal has reported, if any."""
 
     @abstractmethod
     def output(self) -> str:
-        """The output so far."""
+        """Return the output so far."""
 
     @abstractmethod
     def _open(self, command: list[str]) -> None: ...
@@ -122,26 +122,26 @@ class TmuxWindow(Terminal):
 
     def _open(self, command: list[str]) -> None:
         self._pane = _tmux("new-window", "-d", "-P", "-F", "#{pane_id}", "-n", self._title, "--", *command)
-        self._ask("set-option", "-w", "remain-on-exit", "on")
+        self._control("set-option", "-w", "remain-on-exit", "on")
         self.callback(self._release)
 
     def _release(self) -> None:
-        self._ask("set-option", "-wu", "remain-on-exit")
+        self._control("set-option", "-wu", "remain-on-exit")
         if self.has_exited():
-            self._ask("kill-pane")
+            self._control("kill-pane")
 
     def status(self) -> int | None:
         if self.pid:
-            self._ask("run-shell", "true")  # tmux 3.3 can miss a pane's exit status until another child exits
-        status, _, number = self._ask("list-panes", "-F", "#{pane_dead_status},#{pane_dead_signal}").partition(",")
+            self._control("run-shell", "true")  # tmux 3.3 can miss a pane's exit status until another child exits
+        status, _, number = self._control("list-panes", "-F", "#{pane_dead_status},#{pane_dead_signal}").partition(",")
         if number.isdigit():
             return 128 + int(number)
         return int(status) if status.isdigit() else None
 
     def output(self) -> str:
-        return self._ask("capture-pane", "-p", "-J", "-S", "-").rsplit("Pane is dead", 1)[0].strip()
+        return self._control("capture-pane", "-p", "-J", "-S", "-").rsplit("Pane is dead", 1)[0].strip()
 
-    def _ask(self, command: str, *words: str) -> str:
+    def _control(self, command: str, *words: str) -> str:
         with suppress(SotbusError):  # the user may have closed the window
             return _tmux(command, "-t", self._pane, *words)
         return ""
@@ -160,7 +160,10 @@ def _tmux(*words: str) -> str:
 
 
 class TerminalProgram(Terminal):
-    """A program that accepts ``-e COMMAND``. Its window cannot be read, so status and output are its own."""
+    """A terminal emulator that accepts ``-e COMMAND``.
+
+    Its window cannot be read, so the status and the output are those of the emulator, not of the command.
+    """
 
     def __init__(self, path: str, folder: str, environ: Mapping[str, str]) -> None:
         super().__init__()
@@ -182,9 +185,9 @@ class TerminalProgram(Terminal):
 
 
 def end(pid: int, start: str) -> None:
-    """End a program as its terminal does when it is closed; kill it where it runs on. Returns when it has ended.
+    """Stop a program with SIGHUP, as a closing terminal does, then with SIGKILL if needed, and wait until it exits.
 
-    A process that has the pid by now, and did not start at that tick, is left alone. *Errors*: OSError.
+    A process that has reused the pid, and so has another start tick, is left alone. *Errors*: OSError.
     """
     if not is_alive(pid, start):
         return

@@ -1,1 +1,1 @@
-"""Worker threads, the bound on each mount, and the watch on a mailbox."""
+"""Worker threads, their limit per mount, timers, and mailbox watching."""

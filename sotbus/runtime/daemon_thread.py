@@ -25,7 +25,7 @@ def start_daemon_thread(work: Callable[[], object], name: str) -> threading.Thre
 
 
 def no_thread(error: Exception) -> NoThread:
-    """The error for one that a shortage of threads has raised."""
+    """Convert the error from a failed thread start to :class:`NoThread`."""
     return NoThread(
         f"cannot start a thread ({error or type(error).__name__}); nothing was done",
         hint="raise the process limit (ulimit -u, TasksMax= in the unit, or the container's pids.max)",

@@ -1,4 +1,4 @@
-"""Worker threads for blocking work, limited for each mount, so that a mount that hangs delays no other."""
+"""Worker threads for blocking work, limited per mount so that a hung mount does not delay the others."""
 
 from __future__ import annotations
 
@@ -19,19 +19,19 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 THREADS_PER_MOUNT = 16
-"""Most threads at a time for one mount. They mostly wait, but each costs a stack."""
+"""Maximum number of concurrent threads for one mount. They mostly wait, but each costs a stack."""
 
 DISK_S = 5.0
-"""How long the system calls of one piece of work may take on a busy disk, its waits for locks apart."""
+"""The time allowed for one job's system calls on a busy disk, in seconds, excluding waits for locks."""
 
 _limiters: trio.lowlevel.RunVar[dict[int, trio.CapacityLimiter]] = trio.lowlevel.RunVar("sotbus mount limiters")
 
 FREE, BUSY, ENDED, REVOKED = "free", "busy", "ended", "revoked"
-"""The state of a piece of work: not begun, in its thread, done, or cancelled before it began."""
+"""The states of a job: not started, running in its thread, finished, or cancelled before it started."""
 
 
-def key_of(path: str) -> int:
-    """The file system (``st_dev``) of a path, which need not exist yet. *Errors*: OSError."""
+def device_number(path: str) -> int:
+    """Return the device number (``st_dev``) of a path's file system. The path need not exist yet. *Errors*: OSError."""
     here = os.path.realpath(path)
     while True:
         try:
@@ -43,8 +43,8 @@ def key_of(path: str) -> int:
 
 
 async def limiter_of(path: str) -> trio.CapacityLimiter:
-    """The limiter of a path's mount, one for the whole trio run. *Errors*: OSError."""
-    key = await run_in_thread(lambda: key_of(path), trio.CapacityLimiter(1))  # stat(2) may hang too
+    """Return the thread limiter of a path's mount, which is shared by the whole trio run. *Errors*: OSError."""
+    key = await run_in_thread(lambda: device_number(path), trio.CapacityLimiter(1))  # stat(2) may hang too
     try:
         limiters = _limiters.get()
     except LookupError:
@@ -54,14 +54,14 @@ async def limiter_of(path: str) -> trio.CapacityLimiter:
 
 
 class Worker:
-    """Does blocking work in a thread, one piece at a time, so that threads never share the objects that it uses.
+    """A runner of blocking jobs in a thread, one at a time, so that threads never share the objects that the jobs use.
 
-    :param limiter: of the mount that the work is on.
-    :param grace_s: how long a cancelled call waits for work that has begun, in seconds.
-    :param bound_s: how long any call waits for work that has begun, in seconds; None: to its end.
-    :param reads: whether the work only reads, so that a KeyboardInterrupt need not wait for it.
+    :param limiter: the limiter of the mount that the jobs access.
+    :param grace_s: how long a cancelled call waits for a job that has started, in seconds.
+    :param bound_s: how long any call waits for a job that has started, in seconds; None for no limit.
+    :param reads: whether the jobs only read, so that a KeyboardInterrupt need not wait for them.
 
-    ``begun`` counts the pieces of work.
+    ``begun`` counts the jobs so far.
     """
 
     def __init__(
@@ -77,18 +77,20 @@ class Worker:
 
     @property
     def busy(self) -> bool:
-        """Whether a piece of work has begun and not ended."""
+        """Whether a job is in progress."""
         return self._mutex.value == 0
 
     async def run(self, work: Callable[[], T]) -> T:
-        """The work's result, or its exception.
+        """Run ``work`` in a thread after any earlier job, and return its result or raise its exception.
 
-        *Errors*: :class:`NoThread`: the work has not begun. :class:`MountHung`: it has not ended ``bound_s`` after it
-        began, and goes on in its thread; calls that wait for it get the same error, and their work does not begin.
-        *Cancellation*: work that has not begun never begins. Work that has begun runs to its end and its result is
-        returned; the caller's next checkpoint raises Cancelled. Where the end does not come within ``grace_s`` (a mount
-        that hangs), Cancelled is raised at once, and the next call waits until the work ends. A KeyboardInterrupt waits
-        in the same way, unless the work only reads, and is always raised.
+        *Errors*: :class:`NoThread` if the work could not start. :class:`MountHung` if it is still running after
+        ``bound_s``; it continues in its thread, and calls queued behind it get the same error without starting their
+        work.
+
+        *Cancellation*: work that has not started never starts. Work that has started runs to completion and its result
+        is returned; the caller's next checkpoint raises Cancelled. If it does not finish within ``grace_s`` (a hung
+        mount), Cancelled is raised, and the next call waits until the work ends. A KeyboardInterrupt waits in the same
+        way, unless the work only reads, and is always raised.
         """
         await self._acquire()
         self.begun += 1
@@ -110,14 +112,14 @@ class Worker:
         raise self._hung(begun=job.state != REVOKED)
 
     def _deadline(self) -> AbstractContextManager[trio.CancelScope | None]:
-        """The bound as a scope; none where there is no bound, since a scope costs a tenth of a thread."""
+        """Return a cancel scope for ``bound_s``, or none without a limit: a scope costs a tenth of a thread."""
         return nullcontext() if self._bound_s == math.inf else trio.move_on_after(self._bound_s)
 
     async def _acquire(self) -> None:
-        """Wait until the work before has ended. *Errors*: MountHung where that hangs."""
+        """Wait until the previous job has ended. *Errors*: MountHung if it hangs."""
         try:
             self._mutex.acquire_nowait()
-            return  # the thread that follows is a checkpoint
+            return  # no checkpoint is needed: running the thread is one
         except trio.WouldBlock:
             pass
         while True:
@@ -137,7 +139,7 @@ class Worker:
 
 
 class _Job(Generic[T]):
-    """One piece of work between its caller's task and its thread; whichever ends last calls ``release``."""
+    """The state of one job, shared by the calling task and the thread. Whichever finishes last calls ``release``."""
 
     def __init__(self, work: Callable[[], T], release: Callable[[], object]) -> None:
         self._work = work
@@ -152,7 +154,7 @@ class _Job(Generic[T]):
         self._error: BaseException | None = None
 
     def run(self) -> T:
-        """In the thread: do the work, unless it was cancelled."""
+        """Do the work, unless it was cancelled. This runs in the worker thread."""
         with self._lock:
             if self.state == REVOKED:
                 raise RuntimeError("cancelled")  # nobody waits for this result any more
@@ -178,7 +180,7 @@ class _Job(Generic[T]):
             self._release()
 
     def revoked(self) -> bool:
-        """Cancel the work where it has not begun; else have the thread set ``over`` when it ends."""
+        """Cancel the job and return True if it has not started. Otherwise have ``over`` set when it ends."""
         with self._lock:
             if self.state == FREE:
                 self.state = REVOKED
@@ -189,16 +191,19 @@ class _Job(Generic[T]):
             return False
 
     def result(self) -> T:
-        """The work's result, or its exception, once it has ended."""
+        """Return the finished job's result, or raise its exception."""
         if self._error is not None:
             raise self._error
         return self._value[0]
 
     def leave(self) -> bool:
-        """In the task, last of all: call ``release``, unless the thread still works; returns whether it does."""
+        """Detach the calling task, and return whether the thread is still running.
+
+        If it is, ``release`` is called when it ends; otherwise it is called now.
+        """
         if self.state == BUSY and not self.over.is_set():
             self._left = True
         else:
-            self._error = None  # its traceback holds this job
+            self._error = None  # break the reference cycle through its traceback
             self._release()
         return self._left

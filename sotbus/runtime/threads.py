@@ -1,7 +1,7 @@
-"""Blocking work in trio's worker threads, with :class:`~sotbus.errors.NoThread` where no more threads can be started.
+"""Blocking work in trio's worker threads, raising :class:`~sotbus.errors.NoThread` if no thread can be started.
 
-``trio.to_thread.run_sync`` raises RuntimeError then (RLIMIT_NPROC, a cgroup's ``pids.max``, no memory for a stack),
-which cannot be told from an error of the work itself.
+In that case (RLIMIT_NPROC, a cgroup's ``pids.max``, no memory for a stack) ``trio.to_thread.run_sync`` raises
+RuntimeError, which cannot be distinguished from an error in the work itself.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 OLDEST_TRIO = (0, 27)
-"""As in pyproject.toml. With 0.25 and 0.26 a node that is asked to end fails with a TypeError."""
+"""The oldest supported trio, as in pyproject.toml. With 0.25 and 0.26, stopping a node fails with a TypeError."""
 
 
 def check_trio() -> None:
-    """*Errors*: SotbusError where another trio than the installed one was found first, and it is too old."""
+    """Check that an old trio earlier on the import path does not shadow the installed one. *Errors*: SotbusError."""
     if tuple(int(part) for part in trio.__version__.split(".")[:2]) < OLDEST_TRIO:
         oldest = ".".join(map(str, OLDEST_TRIO))
         raise SotbusError(
@@ -61,10 +61,11 @@ async def run_in_thread(work: Callable[[], T], limiter: trio.CapacityLimiter, *,
 
 
 def start_thread(work: Callable[[], object], done: Callable[[], object]) -> None:
-    """Run ``work``, which must not raise, in a worker thread, then ``done``. Without a task that waits for the result,
-    short work costs a third less.
+    """Run ``work``, which must not raise, in a worker thread, then call ``done`` in that thread.
 
-    *Errors*: :class:`NoThread`: neither is called.
+    No task waits for the result, which makes short work a third cheaper.
+
+    *Errors*: :class:`NoThread`; neither function is then called.
     """
     try:
         trio.lowlevel.start_thread_soon(work, lambda _outcome: done())

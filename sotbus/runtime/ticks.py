@@ -1,4 +1,4 @@
-"""Timers for periodic checks. They fall due together, since waking an idle process costs more than a check."""
+"""Timers for periodic checks, aligned to fire together because waking an idle process costs more than a check."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Notices that a mailbox grew: by inotify(7) where every writer runs on this kernel, else by a check at intervals.
+"""Detection of new mail: by inotify(7) if every writer runs on this kernel, and otherwise by polling.
 
-inotify reports what processes of this machine do, so it is trusted on a local disk and on tmpfs only: on NFS another
-machine's append makes no event, and an overlay or a FUSE file system may hide writers. Where it is trusted the file is
-still checked now and then, in case an event is lost.
+inotify reports only what local processes do, so it is trusted only on a local disk and on tmpfs. On NFS, another
+machine's append causes no event, and an overlay or FUSE file system may hide writers. Even with inotify, the file is
+polled occasionally in case an event is lost.
 """
 
 from __future__ import annotations
@@ -27,22 +27,22 @@ if TYPE_CHECKING:
     from sotbus.runtime.mount_limits import Worker
 
 SLOW_POLL_S = 10.0
-"""Interval of checks beside inotify."""
+"""The polling interval while inotify is in use, in seconds."""
 
 IN_MODIFY, IN_MOVED_TO, IN_CREATE, IN_MOVE_SELF, IN_Q_OVERFLOW, IN_IGNORED = 0x2, 0x80, 0x100, 0x800, 0x4000, 0x8000
 IN_ONLYDIR = 0x1000000
 _EVENT = struct.Struct("iIII")
-"""wd, mask, cookie, and the length of the name that follows (inotify(7))."""
+"""The header of an inotify event: wd, mask, cookie, and the length of the name that follows (inotify(7))."""
 
 READ_BYTES = 1 << 16
 
 
 class MailWatch:
-    """Watches a reader's mailboxes. :meth:`wait` returns when any may have grown since the wait before.
+    """A watch on a reader's mailboxes. :meth:`wait` returns when any of them may have grown.
 
-    A mailbox may be absent, may be made later, and may be replaced by a rename; so may its folder.
+    A mailbox or its folder may be missing, created later, or replaced by a rename.
 
-    :param worker: does the checks, which may block.
+    :param worker: runs the checks, which may block.
     """
 
     def __init__(self, boxes: Sequence[Mailbox], worker: Worker) -> None:
@@ -65,9 +65,9 @@ class MailWatch:
             os.close(self._fd)
 
     async def wait(self) -> None:
-        """Return at once the first time, later when a mailbox may have grown since this last returned.
+        """Wait until a mailbox may have grown since the previous call returned. The first call returns immediately.
 
-        It may return without a new line; it never misses one that was filed after it last returned.
+        It may return without a new line, but never misses a line filed after the previous call returned.
 
         *Errors*: :class:`trio.ClosedResourceError` once the watch is closed.
         *Cancellation*: changes nothing.
@@ -92,20 +92,23 @@ class MailWatch:
         return False
 
     async def _check(self) -> bool:
-        """Whether a mailbox has changed since the last check."""
+        """Return whether a mailbox has changed since the last check."""
         before, self._seen = self._seen, await self._worker.run(self._arm)
         self._next_check = trio.current_time() + self._every_s
         return self._seen != before
 
     def close(self) -> None:
-        """Close the descriptor; a wait that is under way ends with ClosedResourceError."""
+        """Close the watch. A :meth:`wait` in progress raises ClosedResourceError."""
         fd, self._fd, self.closed = self._fd, -1, True
         if fd >= 0:
             trio.lowlevel.notify_closing(fd)
             os.close(fd)
 
     def _arm(self) -> list[Signature | None]:
-        """In a thread: watch the folders that have the names now, then check the mailboxes: so no change is missed."""
+        """Renew the folder watches, then return the mailboxes' signatures. In this order, no change is missed.
+
+        This blocks, so it runs in a thread.
+        """
         every_s = SLOW_POLL_S
         for at, box in enumerate(self._boxes):
             folder, wd = box.client.folder.inboxes, -1
@@ -119,19 +122,19 @@ class MailWatch:
         return [signature_of(box.path) for box in self._boxes]
 
     def _drain(self) -> bool:
-        """Read all events; returns whether any can be about a mailbox."""
+        """Read all queued events, and return whether any of them may concern a mailbox."""
         about = False
         for wd, mask, name in _events(self._fd):
             if mask & IN_Q_OVERFLOW or (wd, name) in zip(self._wds, self._names, strict=True):
                 about = True
-            elif wd in self._wds and mask & (IN_IGNORED | IN_MOVE_SELF):  # another folder may have the name
+            elif wd in self._wds and mask & (IN_IGNORED | IN_MOVE_SELF):  # the folder may have been replaced
                 about, self._next_check = True, trio.current_time()
-                self._wds = [-1 if one == wd else one for one in self._wds]
+                self._wds = [-1 if other == wd else other for other in self._wds]
         return about
 
 
 class FolderWatch:
-    """Reports which files of a folder were written, without waiting. For one worker thread at a time."""
+    """A non-blocking watch that reports which files in a folder were written. Use it from one thread at a time."""
 
     def __init__(self, folder: str, box: Box) -> None:
         self._folder = folder
@@ -146,7 +149,7 @@ class FolderWatch:
     def written(self) -> set[str] | None:
         """Return the paths that were written or replaced since the last call; None if any file may have been."""
         before = self._wd
-        self._fd, self._wd = _watch_folder(self._fd, before, self._folder)  # another folder may have the name by now
+        self._fd, self._wd = _watch_folder(self._fd, before, self._folder)  # the folder may have been replaced
         if self._wd < 0:
             return None
         events = set(_events(self._fd))
@@ -158,9 +161,9 @@ class FolderWatch:
 
 
 def _watch_folder(fd: int, wd: int, folder: str) -> tuple[int, int]:
-    """Watch the folder that has this path now, instead of ``wd``. Returns the inotify descriptor and the watch.
+    """Replace the watch ``wd`` with one on the folder now at this path. Return the inotify descriptor and the watch.
 
-    Both are -1 until they exist, and the watch also after a failure.
+    Each is -1 if it has not been created yet or could not be created.
     """
     calls = _inotify()
     if calls is not None and fd < 0:
@@ -175,7 +178,7 @@ def _watch_folder(fd: int, wd: int, folder: str) -> tuple[int, int]:
 
 
 def _events(fd: int) -> Iterator[tuple[int, int, bytes]]:
-    """Read the queued events: the watch, the mask and the file name of each."""
+    """Yield the watch, the mask and the file name of each queued event."""
     with contextlib.suppress(BlockingIOError):
         while True:
             data, at = os.read(fd, READ_BYTES), 0
@@ -187,7 +190,7 @@ def _events(fd: int) -> Iterator[tuple[int, int, bytes]]:
 
 @functools.cache
 def _inotify() -> ctypes.CDLL | None:
-    """The C library, where it has inotify."""
+    """Return the C library if it has inotify, or else None."""
     try:
         calls = ctypes.CDLL(None, use_errno=True)
         calls.inotify_init1.argtypes = [ctypes.c_int]

@@ -1,1 +1,1 @@
-"""What travels: the message line, strict JSON, frames, and the requests and responses of a node."""
+"""Wire formats: the message line, strict JSON, frames, and a node's requests and responses."""

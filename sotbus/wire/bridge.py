@@ -1,6 +1,6 @@
-"""Connects a daemon's socket with this process's standard input and output, for programs that reach it by a command.
+"""A bridge between a daemon's socket and this process's standard input and output.
 
-Clients of sot-comm 0.6 open every connection so, and other boxes do over ssh.
+Clients of sot-comm 0.6 open every connection by running such a command, and other boxes run it over ssh.
 """
 
 from __future__ import annotations
@@ -12,26 +12,26 @@ import select
 import time
 
 HALF_CLOSED_S = 15.0
-"""How long responses are still copied once the input has ended, in seconds: a node gives a filing 10 s."""
+"""How long responses are still copied after the input ends, in seconds. A node allows 10 s for filing a message."""
 
 READ_BYTES = 1 << 16
 
 WRITE_BYTES = select.PIPE_BUF
-"""A pipe that is writable takes as much without blocking (poll(2), pipe(7))."""
+"""The number of bytes that a writable pipe accepts without blocking (poll(2), pipe(7))."""
 
 
 def join(sock: _socket.socket, source: int = 0, sink: int = 1) -> None:
-    """Copy both ways until the daemon closes the connection, or nobody reads ``sink`` any more.
+    """Copy data in both directions until the daemon closes the connection or ``sink`` has no reader.
 
-    The end of ``source`` is passed on, and responses are still copied for ``HALF_CLOSED_S``. Neither direction waits
-    for the other, and each holds at most 64 KiB.
+    When ``source`` ends, the socket is half-closed and responses are still copied for ``HALF_CLOSED_S``. Neither
+    direction waits for the other, and each buffers at most 64 KiB.
 
-    :param sock: connected, and non-blocking.
-    :param source: a descriptor that can be read.
-    :param sink: a descriptor that can be written.
+    :param sock: a connected, non-blocking socket.
+    :param source: a readable descriptor.
+    :param sink: a writable descriptor.
 
-    *Errors*: OSError where ``source`` cannot be read or ``sink`` written for another reason than that nobody is there.
-    *Cancellation*: an exception that arrives (KeyboardInterrupt) leaves what was read and not yet written unwritten.
+    *Errors*: OSError if reading ``source`` or writing ``sink`` fails, unless the other end has merely closed.
+    *Cancellation*: an exception such as KeyboardInterrupt discards the data that was read but not yet written.
     """
     up, down = b"", b""
     open_source = open_sock = True
@@ -39,7 +39,7 @@ def join(sock: _socket.socket, source: int = 0, sink: int = 1) -> None:
     while open_sock or down:
         wanted: dict[int, int] = {sink: select.POLLOUT if down else 0}
         towards = (select.POLLIN if open_sock and not down else 0) | (select.POLLOUT if up else 0)
-        if towards:  # else it would report its end again and again
+        if towards:  # otherwise poll() would keep reporting the hang-up
             wanted[sock.fileno()] = towards
         if open_source and not up:
             wanted[source] = wanted.get(source, 0) | select.POLLIN
@@ -48,7 +48,7 @@ def join(sock: _socket.socket, source: int = 0, sink: int = 1) -> None:
             return
         ready = _poll(wanted, left)
         if ready.get(sink, 0) & (select.POLLERR | select.POLLHUP | select.POLLNVAL):
-            return  # nobody reads it any more
+            return  # the sink has no reader
         if open_source and not up and ready.get(source):
             read = _read(source)
             if read is not None:
@@ -57,7 +57,7 @@ def join(sock: _socket.socket, source: int = 0, sink: int = 1) -> None:
             up = _send(sock, up)
         if not open_source and not up and deadline is None:
             deadline = time.monotonic() + HALF_CLOSED_S
-            _end(sock)
+            _half_close(sock)
         if open_sock and not down and ready.get(sock.fileno()):
             received = _receive(sock)
             if received is not None:
@@ -79,7 +79,7 @@ def _poll(wanted: dict[int, int], wait_s: float | None) -> dict[int, int]:
 
 
 def _read(source: int) -> bytes | None:
-    """What is there; nothing at the end, which a closed descriptor is too; None where there is nothing yet.
+    """Read the available input. Return ``b""`` at its end or if the descriptor is closed, and None if it would block.
 
     *Errors*: OSError.
     """
@@ -94,7 +94,10 @@ def _read(source: int) -> bytes | None:
 
 
 def _send(sock: _socket.socket, data: bytes) -> bytes:
-    """What is left to send; nothing to a daemon that has closed, whose last words can still be read."""
+    """Send as much as possible and return the rest.
+
+    If the daemon has closed the connection, the data is dropped, so that its last responses can still be read.
+    """
     try:
         return data[sock.send(data) :]
     except BlockingIOError:
@@ -104,7 +107,7 @@ def _send(sock: _socket.socket, data: bytes) -> bytes:
 
 
 def _receive(sock: _socket.socket) -> bytes | None:
-    """What came; nothing at the connection's end, None where there is nothing yet."""
+    """Receive the available bytes. Return ``b""`` if the connection has ended, and None if the call would block."""
     try:
         return sock.recv(READ_BYTES)
     except BlockingIOError:
@@ -113,7 +116,7 @@ def _receive(sock: _socket.socket) -> bytes | None:
         return b""
 
 
-def _end(sock: _socket.socket) -> None:
+def _half_close(sock: _socket.socket) -> None:
     try:
         sock.shutdown(_socket.SHUT_WR)
     except OSError:

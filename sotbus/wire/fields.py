@@ -1,4 +1,4 @@
-"""Base classes that make a request or a result out of annotated fields.
+"""Base classes that build a request or a result from annotated fields.
 
 ``dataclasses`` and ``typing`` each take longer to import than the interpreter takes to start
 (docs/adr/0002-cold-start.md). The annotations are read at run time, so a module that declares fields must not use
@@ -35,11 +35,11 @@ TYPE_NAMES: dict[object, str] = {
     list[str]: "a list of strings",
     dict[str, "Any"]: "an object",
 }
-"""The types of a request's fields, as errors name them."""
+"""The name of each field type in error messages."""
 
 
 def convert(kind: Any, value: Any) -> Any:
-    """A JSON value as the annotated type. *Errors*: ValueError."""
+    """Convert a JSON value to the annotated type ``kind``. *Errors*: ValueError."""
     if type(value) is kind or (kind is float and type(value) is int):
         return value
     inner = getattr(kind, "__args__", [])
@@ -47,8 +47,8 @@ def convert(kind: Any, value: Any) -> Any:
         return None if value is None else convert(inner[0], value)
     if getattr(kind, "__origin__", None) is type(value):
         if isinstance(value, list):
-            return [convert(inner[0], one) for one in value]
-        return value if inner[1] == "Any" else {key: convert(inner[1], one) for key, one in value.items()}
+            return [convert(inner[0], item) for item in value]
+        return value if inner[1] == "Any" else {key: convert(inner[1], item) for key, item in value.items()}
     if type(value) is dict and hasattr(kind, "fields"):
         return kind.read(value)
     raise ValueError(f"unexpected {quoted(value)}")
@@ -56,7 +56,7 @@ def convert(kind: Any, value: Any) -> Any:
 
 @dataclass_transform(kw_only_default=True)
 class Result(dict[str, "Any"]):
-    """A successful response. It is also its JSON object, with any fields that a newer node has added.
+    """A successful response, as a dict with typed attributes. It keeps any fields that a newer node has added.
 
     A field with a default may be missing. A trailing underscore is not part of the name on the wire.
     """
@@ -73,7 +73,7 @@ class Result(dict[str, "Any"]):
 
     @classmethod
     def read(cls, payload: Mapping[str, Any]) -> Self:
-        """*Errors*: ValueError if a field is missing or has the wrong type."""
+        """Parse a response's payload. *Errors*: ValueError if a field is missing or has the wrong type."""
         result = cls(payload)
         result.pop("ok", None)
         for name, kind in cls.fields.items():
@@ -90,9 +90,9 @@ def _item(key: str, default: object) -> property:
 
 @dataclass_transform()
 class Request(Generic[R]):
-    """Declares an operation: ``class SendRequest(Request[SendResult], op="send")``, followed by its fields.
+    """The base class of operations: ``class SendRequest(Request[SendResult], op="send")``, followed by its fields.
 
-    ``for_agents`` tells whether it is served on ``agent.sock``, or on the sot-comm socket.
+    An operation is served on ``agent.sock`` if ``for_agents`` is true, and otherwise on the sot-comm socket.
     """
 
     op: ClassVar[str]
@@ -115,16 +115,16 @@ class Request(Generic[R]):
             raise TypeError(f"{type(self).__name__} takes {', '.join(self.fields) or 'no arguments'}")
 
     def may_cross(self) -> bool:
-        """Whether the node may have to wait for other nodes, which gives the request a longer deadline."""
+        """Return whether the node may have to wait for other nodes, which gives the request a longer deadline."""
         return False
 
     def replace(self, **changes: object) -> Self:
-        """A copy with some fields changed."""
+        """Return a copy with some fields changed."""
         return type(self)(**vars(self) | changes)
 
     @classmethod
     def read(cls, payload: Mapping[str, Any]) -> Self:
-        """The request in a payload. *Errors*: BadRequest, which names the field."""
+        """Parse a request's payload. *Errors*: BadRequest, which names the field."""
         if not cls.for_agents:  # sot-comm ignores unknown fields
             payload = {name: payload[name] for name in cls.fields if name in payload}
         for name, value in payload.items():
@@ -142,5 +142,5 @@ class Request(Generic[R]):
         return cls(**payload)
 
     def payload(self) -> dict[str, Any]:
-        """What is sent. Defaults are left out, because an older node refuses a field that it does not know."""
+        """Return the payload to send. Defaults are omitted, because an older node rejects unknown fields."""
         return {name: value for name, value in vars(self).items() if value != getattr(type(self), name, ...)}

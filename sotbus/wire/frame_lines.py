@@ -1,26 +1,28 @@
-"""The lines of the wire in a byte stream, read alike by client and node (docs/protocol.md)."""
+"""Line framing of the socket protocol, shared by the client and the node (docs/protocol.md)."""
 
 from __future__ import annotations
 
 PROTOCOLS = (3, 4)
-"""The protocol versions of a hello. Ship of Tools 0.7 sends 4; the mail operations are the same in both."""
+"""The protocol versions accepted in a hello. Ship of Tools 0.7 sends 4; the mail operations are the same in both."""
 
 MAX_FRAME_BYTES = 1 << 20
-"""Longest frame, 1 MiB. It is not specified whether the line feed counts: it does in what is sent, and does
-not in what is received."""
+"""Maximum size of a frame, 1 MiB. The specification does not say whether that includes the line feed, so it is counted
+when sending and not when receiving.
+"""
 
 MAX_BLOB_BYTES = 1 << 26
-"""Most raw bytes after a frame, 64 MiB; the sot-comm specification sets no bound."""
+"""Maximum size of the raw bytes (blob) after a frame, 64 MiB. The sot-comm specification sets no limit."""
 
 
 class LineError(ValueError):
-    """A line is not a frame, so that nothing after it can be read either."""
+    """A line is not a valid frame, so the rest of the stream cannot be read either."""
 
 
 class FrameLines:
-    """Splits a byte stream into lines, without the raw bytes that follow some of them. No I/O.
+    """A splitter that turns a byte stream into lines and drops the blobs that follow some of them. It does no I/O.
 
-    Feed what came, then take lines with :meth:`next` until it returns None; after each, :meth:`skip` its raw bytes.
+    :meth:`feed` it the received bytes, then call :meth:`next` until it returns None. After each line, :meth:`skip` its
+    blob.
     """
 
     __slots__ = ("_buffer", "_searched", "_skip", "max_bytes")
@@ -33,11 +35,11 @@ class FrameLines:
 
     @property
     def unfinished(self) -> bool:
-        """Whether only part of a line or its raw bytes has come."""
+        """Whether a line or a blob has been received only in part."""
         return bool(self._buffer or self._skip)
 
     def feed(self, data: bytes) -> None:
-        """Take a piece of any size; no more than one piece and one line is ever held."""
+        """Add a chunk of any size. At most one chunk and one line are ever buffered."""
         if self._skip:
             passed = min(self._skip, len(data))
             self._skip -= passed
@@ -45,7 +47,7 @@ class FrameLines:
         self._buffer += data
 
     def next(self) -> bytes | None:
-        """The next whole line without its line feed, or None. *Errors*: :class:`LineError` for one that is too long."""
+        """Return the next complete line without its line feed, or None. *Errors*: :class:`LineError` if too long."""
         if not self._buffer:
             return None
         end = self._buffer.find(b"\n", self._searched)
@@ -60,14 +62,14 @@ class FrameLines:
         return line
 
     def skip(self, count: int) -> None:
-        """Skip the next ``count`` bytes, also those that are still to come."""
+        """Discard the next ``count`` bytes, including any that have not arrived yet."""
         here = min(count, len(self._buffer))
         del self._buffer[:here]
         self._skip = count - here
 
 
 def blob_bytes(payload: object) -> int:
-    """How many raw bytes follow a frame with this payload. *Errors*: :class:`LineError` for an invalid length."""
+    """Return the size of the blob that follows a frame with this payload. *Errors*: :class:`LineError` if invalid."""
     blob = payload.get("blob") if isinstance(payload, dict) else None
     if not isinstance(blob, dict) or "len" not in blob:
         return 0

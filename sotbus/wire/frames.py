@@ -1,4 +1,4 @@
-"""The frames of a node's socket: bytes to frames and back, without any I/O (docs/protocol.md).
+"""Encoding and decoding of the frames on a node's socket, without any I/O (docs/protocol.md).
 
 A frame is one JSON object on a line, ``{v, id, kind, op, payload}``. A payload with ``blob.len`` is followed by that
 many raw bytes, which are skipped: no operation of a node reads them.
@@ -22,16 +22,16 @@ VERSION = 1
 KINDS = frozenset(["req", "res", "evt"])
 
 MAX_ID = 2**64 - 1
-"""Frame IDs are whole numbers from 0."""
+"""The largest frame ID. IDs are unsigned 64-bit integers."""
 
 MAX_OP = 256
-"""Most characters of an op that a refusal repeats whole."""
+"""Maximum length of an op that an error response repeats in full, in characters."""
 
 
 class FrameError(BadRequest):
-    """Bytes are not a frame, or a payload cannot be sent as one. The text does not repeat them.
+    """Received bytes are not a valid frame, or a payload cannot be encoded. The message never quotes the data.
 
-    ``frames`` are the valid ones that came in the same piece before it.
+    ``frames`` holds the valid frames that preceded the error in the same chunk.
     """
 
     def __init__(self, text: str, frames: list[Frame] | None = None) -> None:
@@ -49,39 +49,42 @@ class Frame:
     payload: dict[str, Any] = field(repr=False)
 
     def response(self, payload: dict[str, Any]) -> bytes:
-        """The bytes that answer this request. *Errors*: as :func:`encode`."""
-        if self.op == "comm.file" and len(payload) == 1 and payload.get("ok") is True:  # the most frequent one
+        """Encode a response to this request. *Errors*: see :func:`encode`."""
+        if self.op == "comm.file" and len(payload) == 1 and payload.get("ok") is True:  # the most frequent response
             return b'{"v":1,"id":%d,"kind":"res","op":"comm.file","payload":{"ok":true}}\n' % self.id
         return encode(self.id, "res", self.op, payload)
 
     answer = response  # the earlier name
 
     def refuse(self, error: str, code: str, **more: object) -> bytes:
-        """The bytes that refuse this request, with ``?`` for lone surrogates. *Errors*: as :func:`encode`."""
+        """Encode an error response to this request. Lone surrogates become ``?``. *Errors*: see :func:`encode`."""
         payload = {"error": error.encode("utf-8", "replace").decode("utf-8"), "code": code, **more}
         op = self.op if len(self.op) <= MAX_OP else bounded(self.op)
         return encode(self.id, "res", op, payload)
 
 
 class Decoder:
-    """Reads the frames of one connection, whose bytes come in pieces of any size."""
+    """An incremental decoder for the frames of one connection."""
 
-    __slots__ = ("_lines", "_wrong", "frames")
+    __slots__ = ("_error", "_lines", "frames")
 
     def __init__(self, max_bytes: int = MAX_FRAME_BYTES) -> None:
         self._lines = FrameLines(max_bytes)
-        self._wrong = ""
+        self._error = ""
         self.frames = 0
 
     @property
     def unfinished(self) -> bool:
-        """Whether only part of a frame, or of the raw bytes after one, has come."""
+        """Whether a frame, or the raw bytes after one, has been received only in part."""
         return self._lines.unfinished
 
     def feed(self, data: bytes) -> list[Frame]:
-        """The frames that are whole with this piece, in order. *Errors*: :class:`FrameError`, then at each call."""
-        if self._wrong:
-            raise FrameError(self._wrong)
+        """Add a chunk of any size and return the frames that it completes, in order.
+
+        *Errors*: :class:`FrameError`. Once it is raised, every later call raises it too.
+        """
+        if self._error:
+            raise FrameError(self._error)
         found: list[Frame] = []
         self._lines.feed(data)
         try:
@@ -92,16 +95,16 @@ class Decoder:
                 found.append(frame)
                 self.frames += 1
         except (LineError, JSONError) as error:
-            self._wrong = f"frame {self.frames + 1} of this connection: {error}"
-            raise FrameError(self._wrong, found) from None
+            self._error = f"frame {self.frames + 1} of this connection: {error}"
+            raise FrameError(self._error, found) from None
         return found
 
 
 def encode(number: int, kind: str, op: str, payload: dict[str, Any]) -> bytes:
-    """A frame's bytes: compact, raw UTF-8, keys in sot-comm's order, a line feed at the end.
+    """Encode a frame as compact UTF-8 JSON, with the keys in sot-comm's order and a final line feed.
 
-    *Errors*: :class:`FrameError` for a frame over the bound (its line feed included), text that is not Unicode, NaN,
-    and a payload that promises raw bytes.
+    *Errors*: :class:`FrameError` if the frame exceeds ``MAX_FRAME_BYTES`` with its line feed, contains invalid Unicode
+    or NaN, or announces a blob.
     """
     frame = {"v": VERSION, "id": number, "kind": kind, "op": op, "payload": payload}
     try:
@@ -117,7 +120,7 @@ def encode(number: int, kind: str, op: str, payload: dict[str, Any]) -> bytes:
 
 
 def _frame(line: bytes) -> Frame:
-    """A line as a frame. *Errors*: :class:`LineError`, :class:`JSONError`."""
+    """Parse a line as a frame. *Errors*: :class:`LineError`, :class:`JSONError`."""
     value = parse(line)
     if not isinstance(value, dict):
         raise LineError("not a JSON object")

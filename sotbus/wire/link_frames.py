@@ -1,6 +1,6 @@
-"""What a link between two nodes carries: a request that names its operation, and its response, as JSON.
+"""The JSON encoding of requests and responses on a link between two nodes.
 
-Both have a version, so that a node of another version is refused and not misread.
+Each carries a version, so that a frame in another format is rejected instead of misread.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from sotbus.wire.strict_json import JSONError, encode, parse
 VERSION = 1
 
 MAX_BYTES = 1 << 20
-"""Longest request or response, as on sot-comm's socket."""
+"""Maximum size of a request or response, the same as on sot-comm's socket."""
 
 
 class Request(NamedTuple):
-    """A request: ``left_s`` is how many seconds its sender goes on waiting; None in requests of older releases."""
+    """A decoded request. ``left_s`` is how many more seconds its sender will wait; older releases omit it (None)."""
 
     op: str
     payload: dict[str, Any]
@@ -26,7 +26,7 @@ class Request(NamedTuple):
 
 
 def encode_request(op: str, payload: dict[str, Any], left_s: float | None = None) -> bytes:
-    """A request's bytes. *Errors*: BadRequest where it is longer than ``MAX_BYTES``."""
+    """Encode a request. *Errors*: BadRequest if it is longer than ``MAX_BYTES``."""
     document: dict[str, Any] = {"v": VERSION, "op": op, "payload": payload}
     if left_s is not None:
         document["left_s"] = round(left_s, 3)
@@ -34,7 +34,7 @@ def encode_request(op: str, payload: dict[str, Any], left_s: float | None = None
 
 
 def encode_response(payload: dict[str, Any]) -> bytes:
-    """A response's bytes. *Errors*: BadRequest where it is longer than ``MAX_BYTES``."""
+    """Encode a response. *Errors*: BadRequest if it is longer than ``MAX_BYTES``."""
     return _encode({"v": VERSION, "payload": payload})
 
 
@@ -49,7 +49,7 @@ def _encode(document: dict[str, Any]) -> bytes:
 
 
 def decode_request(data: bytes) -> Request:
-    """The request. *Errors*: :class:`BadRequest` for anything that is not a request of this version."""
+    """Decode a request. *Errors*: :class:`BadRequest` for anything that is not a request of this version."""
     document = _decode(data)
     op = document.get("op")
     if not isinstance(op, str):
@@ -61,7 +61,7 @@ def decode_request(data: bytes) -> Request:
 
 
 def decode_response(data: bytes) -> dict[str, Any]:
-    """The response's payload. *Errors*: :class:`BadRequest`."""
+    """Decode a response and return its payload. *Errors*: :class:`BadRequest`."""
     payload: dict[str, Any] = _decode(data)["payload"]
     return payload
 

@@ -1,4 +1,4 @@
-"""Filters of a list of recipients. A node applies them; so does whoever gets a list from an older node."""
+"""Filters for a list of recipients. The node applies them; with an older node, the caller does."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from sotbus.wire.results import Listed
 
 LIVE, BUSY, PARKED, IDLE, ALL = STATUSES = ("live", "busy", "parked", "idle", "all")
-"""``live`` includes ``busy``; ``idle`` is a subagent without a turn."""
+"""The statuses that a filter accepts. ``live`` includes ``busy``; ``idle`` means a subagent between turns."""
 
 
 def status_of(row: Listed) -> str:
@@ -18,7 +18,9 @@ def status_of(row: Listed) -> str:
 
 
 class Filter:
-    """Selects recipients by status, and by a part of their name, ID, label or project in any case. ``""`` selects all.
+    """A filter on a recipient's status and on part of its name, ID, label or project, in any case.
+
+    An empty string matches every recipient.
 
     *Errors*: BadRequest for an unknown status.
     """
@@ -30,7 +32,7 @@ class Filter:
         self.name = name
 
     def apply(self, rows: list[Listed]) -> tuple[list[Listed], int]:
-        """The selected rows, live ones first, and how many recipients were left out for their status alone.
+        """Return the matching rows, live ones first, and the number of recipients excluded only by their status.
 
         A session and its handle have a row each, but are one recipient: both match if either does.
         """
@@ -50,7 +52,7 @@ EVERYBODY = Filter()
 
 
 def live_first(rows: list[Listed]) -> list[Listed]:
-    """Live recipients, then idle subagents, then parked ones; otherwise in the same order."""
+    """Sort live recipients first, then idle subagents, then parked sessions. The sort is stable."""
     return sorted(rows, key=lambda row: (not row.live, row.parked))
 
 

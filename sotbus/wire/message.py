@@ -1,4 +1,4 @@
-"""A message as one JSON object on one line of a mailbox (sot-comm v1, The inbox).
+"""The format of a stored message: one JSON object on one line of a mailbox (sot-comm v1, The inbox).
 
 :func:`encode` writes it, :func:`parse` reads it, and :func:`counts` says whether it is unread mail.
 """
@@ -19,32 +19,35 @@ if TYPE_CHECKING:
     from typing import Any
 
 MAX_TEXT_BYTES = 256 * 1024
-"""Default bound on a message's text, in bytes of UTF-8."""
+"""Default size limit of a message's text, in bytes of UTF-8."""
 
 MAX_SENDER = 256
-"""Longest name of a sender, in characters: a label of 64, and an instance's ID with its node."""
+"""Maximum length of a sender's name, in characters. It fits a 64-character label, an instance ID and a node name."""
 
 MAX_ID_BYTES = 200
-"""Longest message ID, in bytes of UTF-8. A UUID has 36; an ID is kept in its line, and for a day in a node's store."""
+"""Maximum size of a message ID, in bytes of UTF-8 (a UUID has 36). An ID is stored in the message's line, and for a day
+in the node's store.
+"""
 
 MAX_DEPTH = 64
-"""Objects and lists within each other in a line, the outermost included. Python's own bound depends on how much of its
-stack is in use, so that readers would differ."""
+"""Maximum nesting of objects and lists in a line, including the outermost. Python's own limit depends on how much of
+its stack is in use, so readers would disagree.
+"""
 
 STAMP = "%Y-%m-%dT%H:%M:%SZ"
-"""UTC to the second, on the wire and on disk."""
+"""The timestamp format on the wire and on disk: UTC, to the second."""
 
 
 RECENT_STAMPS = 8
 
 _recent_stamps: dict[int, str] = {}
-"""By second. Without functools, whose import a cold start can do without (docs/adr/0002-cold-start.md)."""
+"""A cache of formatted timestamps by second. It avoids importing functools (docs/adr/0002-cold-start.md)."""
 
 _DIGITS_AS_0 = bytes(0x30 if 0x30 <= byte <= 0x39 else byte for byte in range(256))
 
 
 def stamp(now_s: float | None = None) -> str:
-    """A time as a stamp; the present one by default. :param now_s: seconds since the epoch."""
+    """Format a Unix time, by default the current one, as a ``STAMP`` timestamp."""
     second = int(time.time() if now_s is None else now_s // 1)
     text = _recent_stamps.get(second)
     if text is None:
@@ -55,12 +58,15 @@ def stamp(now_s: float | None = None) -> str:
 
 
 def is_stamp(text: str) -> bool:
-    """Whether text has the shape ``YYYY-MM-DDTHH:MM:SSZ`` in ASCII digits; the calendar is not asked."""
+    """Return whether text has the form ``YYYY-MM-DDTHH:MM:SSZ`` in ASCII digits. The date itself is not validated."""
     return len(text) == 20 and text.isascii() and text.encode().translate(_DIGITS_AS_0) == b"0000-00-00T00:00:00Z"
 
 
 def check_text(text: str, max_bytes: int = MAX_TEXT_BYTES) -> None:
-    """Refuse a text that cannot be a message. *Errors*: :class:`BadRequest`, :class:`TooLarge`."""
+    """Check that a message's text is non-empty, valid Unicode and at most ``max_bytes`` long.
+
+    *Errors*: :class:`BadRequest`, :class:`TooLarge`.
+    """
     if not text:
         raise BadRequest("the text is empty; nothing was sent")
     try:
@@ -72,13 +78,16 @@ def check_text(text: str, max_bytes: int = MAX_TEXT_BYTES) -> None:
 
 
 def too_large(size: int, max_bytes: int, *, at_least: bool = False) -> TooLarge:
-    """The refusal of a text over the bound."""
+    """Build the error for a text that exceeds the size limit."""
     more = "more than " if at_least else ""
     return TooLarge(f"too_large: the text has {more}{size} bytes and the limit is {max_bytes}; nothing was sent")
 
 
 def check_sender(sender: str) -> None:
-    """Refuse an invalid sender's name, which every reader prints before the text. *Errors*: :class:`BadRequest`."""
+    """Check that a sender's name is short and safe to print, since every reader shows it.
+
+    *Errors*: :class:`BadRequest`.
+    """
     if len(sender) > MAX_SENDER:
         raise BadRequest(
             f"the sender's name {quoted(sender)} has {len(sender)} characters and the limit is {MAX_SENDER}; "
@@ -92,7 +101,7 @@ def check_sender(sender: str) -> None:
 
 
 def check_message_id(message_id: str) -> None:
-    """Refuse an invalid message ID. *Errors*: :class:`BadRequest`."""
+    """Check that a message ID is printable and 1 to ``MAX_ID_BYTES`` long. *Errors*: :class:`BadRequest`."""
     if not message_id.isprintable() or not 0 < len(message_id.encode("utf-8", "replace")) <= MAX_ID_BYTES:
         raise BadRequest(
             f"the message ID {quoted(message_id)} must be 1 to {MAX_ID_BYTES} bytes of printable text; nothing was "
@@ -108,13 +117,13 @@ def _message_id(given: object) -> str:
 
 
 ORIGIN_FIELDS = ("kind", "id", "node", "label", "proof")
-"""What an origin says of a sender; all but the first three may be missing."""
+"""The fields of an origin, which identifies a sender. The first three are required."""
 
 MAX_ORIGIN_CHARACTERS = 256
 
 
 def _origin(given: object) -> dict[str, object]:
-    """Who a sender is, as its own node has found out."""
+    """Validate an origin: the sender's identity, as determined by the sender's own node."""
     found = {key: given[key] for key in ORIGIN_FIELDS if key in given} if isinstance(given, dict) else {}
     usable = all(isinstance(value, str) and len(value) <= MAX_ORIGIN_CHARACTERS for value in found.values())
     if not usable or not found.keys() >= set(ORIGIN_FIELDS[:3]):
@@ -144,16 +153,17 @@ FIELDS: Mapping[str, Callable[[object], object]] = {
     "exp": _expiry,
     "quiet": _quiet,
 }
-"""What a request may add to a message: each key of ``sotbus``, with what reads its value or refuses it (BadRequest).
+"""The optional fields of a message: each key of ``sotbus``, and a function that validates its value (or raises
+BadRequest).
 
-A field that is declared here is read from a request and handed on with the message, up to its line.
+A field declared here is read from the request, forwarded with the message and stored in its line.
 """
 
 NO_FIELDS: Mapping[str, object] = {}
 
 
 def check_fields(given: object) -> dict[str, Any]:
-    """The fields in a request's ``sotbus``; keys of a newer release are ignored. *Errors*: BadRequest."""
+    """Validate and return the fields of a request's ``sotbus`` object, ignoring unknown keys. *Errors*: BadRequest."""
     if not isinstance(given, dict):
         raise BadRequest(f"'sotbus' must be an object, not {quoted(given)}; nothing was filed")
     return {key: read(given[key]) for key, read in FIELDS.items() if key in given}
@@ -169,17 +179,15 @@ def encode(
     via: str = "",
     more: Mapping[str, object] = NO_FIELDS,
 ) -> bytes:
-    """The line with its newline: sot-comm's five keys in its order, and one more, ``sotbus``, where it is needed.
+    """Encode a message as a line with its newline: sot-comm's five keys in their order, then ``sotbus`` if needed.
 
     :param to: the recipient's handle, or ``""`` for a broadcast copy.
-    :param message_id: is ``id`` in ``sotbus``.
-    :param via: the node that handed the message on; ``""`` for a sender of this box.
-    :param more: the other ``FIELDS`` of the message, and those that a node adds; each value is JSON.
+    :param message_id: stored as ``sotbus.id``.
+    :param via: the node that forwarded the message; ``""`` if the sender is on this box.
+    :param more: the message's other ``FIELDS`` and any that a node adds, as JSON values.
     """
-    text_of = encode_string
-    line = (
-        f'{{"from":{text_of(sender)},"to":{text_of(to)},"repo":{text_of(repo)},"msg":{text_of(text)},"ts":{text_of(ts)}'
-    )
+    quote = encode_string
+    line = f'{{"from":{quote(sender)},"to":{quote(to)},"repo":{quote(repo)},"msg":{quote(text)},"ts":{quote(ts)}'
     if message_id is not None or via or more:
         fields = {"id": message_id, **more, "via": via}
         pairs = [f'"{key}":{lean_json.encode(value)}' for key, value in fields.items() if value]
@@ -192,7 +200,7 @@ def _refuse_constant(text: str) -> object:
 
 
 def _integer(text: str) -> int | float:
-    """An integer, or a float where it is too long for Python's own bound on digits."""
+    """Parse an integer, as a float if it has too many digits for Python's ``int()``."""
     return int(text) if len(text) < 4000 else float(text)
 
 
@@ -200,10 +208,10 @@ _decoder = Decoder(parse_constant=_refuse_constant, parse_int=_integer)
 
 
 def parse(line: bytes) -> dict[str, Any] | None:
-    """A stored line (without its newline) as an object; None where it is not strict JSON, and so never shown.
+    """Parse a stored line, given without its newline. Return None unless it is a strict JSON object.
 
-    Strict: UTF-8, no NaN or Infinity, no lone surrogate, and at most ``MAX_DEPTH`` objects and
-    lists within each other. NUL bytes are dropped first, and so is the byte order mark of an editor.
+    Strict means UTF-8, no NaN or Infinity, no lone surrogate, and at most ``MAX_DEPTH`` levels of nesting. Other lines
+    are never shown. NUL bytes, and a byte order mark left by an editor, are removed first.
     """
     if b"\0" in line:
         line = line.replace(b"\0", b"")
@@ -225,7 +233,7 @@ def parse(line: bytes) -> dict[str, Any] | None:
 
 
 def is_deeper(value: Any, depth: int) -> bool:
-    """Whether more than ``depth`` objects and lists are within each other. Not recursive."""
+    """Return whether objects and lists are nested more than ``depth`` levels deep, without using recursion."""
     level = [value]
     for _ in range(depth):
         level = [
@@ -240,14 +248,14 @@ def is_deeper(value: Any, depth: int) -> bool:
 
 
 def is_strange(line: bytes) -> bool:
-    """Whether a stored line has content that is never shown; pruned lines are blank."""
+    """Return whether a stored line is neither a valid message nor blank. Pruned lines are blank."""
     return parse(line) is None and line.strip(b"\0 \t\r") != b""
 
 
 def counts(line: bytes, handle: str) -> bool:
-    """Whether a stored line is unread mail for a handle: directed to it and not by it; one with a NUL never is.
+    """Return whether a stored line counts as mail for a handle: addressed to it, not sent by it, and free of NUL bytes.
 
-    :param handle: or the key of another mailbox, whose owner is the sender that the node has found.
+    :param handle: a handle, or the key of another kind of mailbox, which is compared with the message's origin.
     """
     if b"\0" in line:
         return False
@@ -262,9 +270,9 @@ def counts(line: bytes, handle: str) -> bool:
 
 
 def attested_sender(value: Mapping[str, Any], nickname: Callable[[str], str] = str) -> str:
-    """The sender of a message to an address, ``label · id@node``; ``""`` for any other.
+    """Format a message's attested origin as ``label · id@node``, or return ``""`` if it has none.
 
-    :param nickname: what the reader calls a node.
+    :param nickname: maps a node's name to the reader's nickname for it.
     """
     more = value.get("sotbus")
     origin = more.get("origin") if isinstance(more, dict) else None
@@ -277,14 +285,14 @@ def attested_sender(value: Mapping[str, Any], nickname: Callable[[str], str] = s
 
 
 def is_expired(value: dict[str, Any], now: str) -> bool:
-    """Whether a message is old news, as its sender has said. :param now: a stamp."""
+    """Return whether the expiry time set by a message's sender has passed at the timestamp ``now``."""
     more = value.get("sotbus")
     expires = more.get("exp") if isinstance(more, dict) else None
     return isinstance(expires, str) and is_stamp(expires) and expires <= now
 
 
 def text_of(value: dict[str, Any]) -> Any:
-    """The text that a reader shows: the first of ``msg``, ``message``, ``text`` that is neither null nor false."""
+    """Return a message's text: the first of ``msg``, ``message`` and ``text`` that is neither null nor false."""
     for key in ("msg", "message", "text"):
         found = value.get(key)
         if found is not None and found is not False:
@@ -293,7 +301,7 @@ def text_of(value: dict[str, Any]) -> Any:
 
 
 def unicode_of(text: str) -> str:
-    """A file name as valid Unicode: bytes that are not UTF-8 become U+FFFD."""
+    """Convert text such as a file name to valid Unicode. Bytes that are not UTF-8 become U+FFFD."""
     if text.isascii():
         return text
     try:
@@ -312,16 +320,16 @@ fillers, tags (Unicode's Default_Ignorable_Code_Point, less what scripts and emo
 selectors)."""
 
 _CONTROLS = ((0x00, 0x1F), (0x7F, 0x9F), (0xD800, 0xDFFF))
-"""C0, DEL and C1, and lone surrogates."""
+"""The C0 and C1 control characters, DEL, and lone surrogates."""
 
 
 _ESCAPED = (*_CONTROLS, *INVISIBLE)
 
 
 def shown(text: str, *, newlines: bool = False) -> str:
-    """Text for a terminal: controls, bidi and invisible characters, and lone surrogates, as visible escapes.
+    """Make text safe for a terminal by escaping control, bidi and invisible characters and lone surrogates.
 
-    :param newlines: keep newline and tab as they are, as in a message's text.
+    :param newlines: leave newlines and tabs unescaped, as in a message's text.
     """
     if text.isascii() and text.isprintable():
         return text

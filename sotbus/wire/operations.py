@@ -1,6 +1,6 @@
-"""One declaration for each operation of a node: its name, its request and its result (docs/protocol.md).
+"""The declaration of each node operation: its name, its request and its result (docs/protocol.md).
 
-A payload is the same over the sockets and over links. :mod:`sotbus.wire.response` has the refusals.
+Payloads are the same on sockets and on links. Error responses are in :mod:`sotbus.wire.response`.
 """
 
 from sotbus.errors import BadRequest, Refused
@@ -15,26 +15,26 @@ if TYPE_CHECKING:
     from typing import Any
 
 NOTICE = "agent.send"
-"""A notification for people, with any payload; never mail."""
+"""The op of a notification for people. It takes any payload and is never filed as mail."""
 
 PROBE = "sotbus:probe"
 """The label of the throwaway sessions of ``sotbus doctor --probe``, and the prefix of their ``handle``."""
 
 
 class HelloRequest(Request[results.Hello], op="hello", for_agents=False):
-    """Sent by each end when a link is up. Here and in the response, ``role`` is the role that it gives the other."""
+    """The greeting that each end sends when a link is up. ``role`` is the role that it assigns to the other end."""
 
     role: str = ""
 
 
 class FileRequest(Request[Result], op="comm.file", for_agents=False):
-    """One message to be filed.
+    """A request to append one message to a handle's inbox.
 
-    :param broadcast: a copy whose ``to`` is empty in the line.
-    :param message_id: the message is filed once, however often it is asked.
-    :param forwarded: another node has handed it on, which happens once.
-    :param offer: a hub asks every linked box, and each decides by its own registry alone.
-    :param more: the other fields of the message (:data:`sotbus.wire.message.FIELDS`).
+    :param broadcast: the message is a broadcast copy, stored with an empty ``to``.
+    :param message_id: makes retries safe: a message with this ID is filed only once.
+    :param forwarded: another node has forwarded the message, so it is not forwarded again.
+    :param offer: a hub is asking every linked box, and each decides from its own registry only.
+    :param more: the message's other fields (:data:`sotbus.wire.message.FIELDS`).
     """
 
     sender: str
@@ -48,7 +48,7 @@ class FileRequest(Request[Result], op="comm.file", for_agents=False):
 
     @classmethod
     def read(cls, payload: "Mapping[str, Any]") -> "FileRequest":
-        """The request of a payload. *Errors*: BadRequest; Refused under ``bad_handle``. Nothing was filed."""
+        """Parse a request's payload. *Errors*: BadRequest; Refused with the code ``bad_handle``."""
         get = payload.get
         to = get("to")
         if not isinstance(to, str):
@@ -66,7 +66,7 @@ class FileRequest(Request[Result], op="comm.file", for_agents=False):
         return cls(sender, to, text, broadcast, more.pop("id", None), forwarded, offer, more)
 
     def payload(self) -> "dict[str, Any]":
-        """What is sent. Older releases ignore ``offer`` and ``sotbus``."""
+        """Return the payload to send. Older releases ignore ``offer`` and ``sotbus``."""
         payload: dict[str, Any] = {"from": self.sender, "to": self.to, "text": self.text, "broadcast": self.broadcast}
         if self.forwarded:
             payload["forwarded"] = True
@@ -77,10 +77,12 @@ class FileRequest(Request[Result], op="comm.file", for_agents=False):
         return payload
 
     def attested_by(self, node: str | None, relays: "Callable[[str], bool]" = lambda _: False) -> "FileRequest":
-        """The same message without an origin that its caller cannot attest: only a sender's own node knows who it is.
+        """Return this request, without its origin if the caller cannot attest it.
 
-        :param node: the node that has sent the request, None for a session.
-        :param relays: whether that node may speak for another one.
+        Only a sender's own node knows who the sender is.
+
+        :param node: the node that sent the request, or None for a session.
+        :param relays: returns whether ``node`` may relay messages for a given other node.
         """
         origin = self.more.get("origin")
         if origin is None or (isinstance(origin, dict) and (origin["node"] == node or relays(origin["node"]))):
@@ -89,9 +91,9 @@ class FileRequest(Request[Result], op="comm.file", for_agents=False):
 
 
 class JoinRequest(Request[Result], op="agent.join", for_agents=False):
-    """Declares the handle of a row's session; with an empty ``workspace_id``, asks whether a handle is free.
+    """A request to assign a handle to a row's session or, with an empty ``workspace_id``, to check that it is free.
 
-    :param own_row: the row that the node gave to the session that asks, whose handle is not another's.
+    :param own_row: the row that the node gave the calling session. A handle held by that row does not count as taken.
     """
 
     workspace_id: str
@@ -100,7 +102,7 @@ class JoinRequest(Request[Result], op="agent.join", for_agents=False):
 
     @classmethod
     def read(cls, payload: "Mapping[str, Any]") -> "JoinRequest":
-        """The request of a payload. *Errors*: BadRequest."""
+        """Parse a request's payload. *Errors*: BadRequest."""
         workspace_id, handle = payload.get("workspace_id"), payload.get("handle")
         if not isinstance(workspace_id, str) or not isinstance(handle, str):
             raise BadRequest("agent.join: 'workspace_id' and 'handle' must be strings")
@@ -109,7 +111,7 @@ class JoinRequest(Request[Result], op="agent.join", for_agents=False):
         return cls(workspace_id, handle, own_row if isinstance(own_row, str) else "")
 
     def payload(self) -> "dict[str, Any]":
-        """What is sent. Other daemons ignore ``sotbus``."""
+        """Return the payload to send. Other daemons ignore ``sotbus``."""
         payload: dict[str, Any] = {"workspace_id": self.workspace_id, "handle": self.handle}
         if self.own_row:
             payload["sotbus"] = {"row": self.own_row}
@@ -117,22 +119,22 @@ class JoinRequest(Request[Result], op="agent.join", for_agents=False):
 
 
 class RowRequest(Request[results.Row], op="sotbus.row", for_agents=False):
-    """Asks for a row for a process of this box, by its id and start tick: its handle is live while it lives."""
+    """A request for a row for a local process, given by pid and start tick. Its handle is live while it runs."""
 
     pid: int
     start: int
 
 
 class StatusRequest(Request[results.Status], op="sotbus.status", for_agents=False):
-    """The node's state, for ``sotbus node``."""
+    """A request for the node's status, for ``sotbus node``."""
 
 
 class WakesRequest(Request[results.Wakes], op="sotbus.wakes", for_agents=False):
-    """Whether each live agent could be woken, for ``sotbus doctor``."""
+    """A request to check whether each live agent could be woken, for ``sotbus doctor``."""
 
 
 class PeersRequest(Request[results.Peers], op="sotbus.peers", for_agents=False):
-    """Contacts every peer, or those that ``node`` selects, for ``sotbus peers``."""
+    """A request to contact every peer, or those that ``node`` selects, for ``sotbus peers``."""
 
     node: str = ""
 
@@ -141,7 +143,7 @@ class PeersRequest(Request[results.Peers], op="sotbus.peers", for_agents=False):
 
 
 class OverviewRequest(Request[results.Overview], op="sotbus.overview", for_agents=False):
-    """What ``sotbus top`` shows, with the sessions from the ``skip``-th on."""
+    """A request for the data that ``sotbus top`` shows, omitting the first ``skip`` sessions."""
 
     skip: int = 0
 
@@ -150,16 +152,16 @@ class OverviewRequest(Request[results.Overview], op="sotbus.overview", for_agent
 
 
 class HistoryRequest(Request[results.History], op="history"):
-    """The latest messages to and from a local row of the overview. No cursor moves."""
+    """A request for the latest messages to and from a local session in the overview. It marks nothing as read."""
 
     address: str
 
 
 class RegisterRequest(Request[results.Registered], op="register"):
-    """A session says who it is.
+    """A request to register the caller's session.
 
-    ``pid`` and ``start`` name the process whose life is the session's: the caller, an ancestor or a child of it; by
-    default the nearest harness above the caller. A ``label`` or ``handle`` that is missing stays as it is.
+    ``pid`` and ``start`` identify the process that the session lives and ends with: the caller, or its ancestor or
+    child. The default is the nearest harness above the caller. An omitted ``label`` or ``handle`` is left unchanged.
     """
 
     harness: str = ""
@@ -172,25 +174,26 @@ class RegisterRequest(Request[results.Registered], op="register"):
 
 
 class SyncRequest(Request[Result], op="sync"):
-    """The session record with this ``key`` has changed."""
+    """A notification that the session record with this ``key`` has changed."""
 
     key: str
 
 
 class ReleaseRequest(Request[Result], op="release"):
-    """The caller's session ends for good. ``ended`` is ``released``, or ``closed`` where its harness says so."""
+    """A request to end the caller's session for good. ``ended`` is ``released``, or ``closed`` by its harness."""
 
     ended: str = "released"
 
 
 class EndProbeRequest(Request[Result], op="end_probe"):
-    """Removes the calling process's probe sessions (:data:`PROBE`), with their mail."""
+    """A request to remove the calling process's probe sessions (:data:`PROBE`) and their mail."""
 
 
 class ServiceRequest(Request[results.Services], op="service"):
-    """``action`` is ``register``, ``release`` or ``list``; the process is named as in :class:`RegisterRequest`.
+    """A request to ``register``, ``release`` or ``list`` services, according to ``action``.
 
-    With ``token`` the service is whoever shows the new token of the response, over HTTP, also without a process.
+    ``pid`` and ``start`` identify the process, as in :class:`RegisterRequest`. With ``token``, the response contains a
+    new token, and any HTTP client that presents it acts as the service; no process is needed.
     """
 
     action: str
@@ -201,14 +204,17 @@ class ServiceRequest(Request[results.Services], op="service"):
 
 
 class BindRequest(Request[results.Bound], op="bind"):
-    """A subagent of the caller's session can be written to, by its harness's ID of it and by a ``name``."""
+    """A request to make a subagent of the caller's session addressable by its ``agent_id`` and by ``name``."""
 
     agent_id: str
     name: str = ""
 
 
 class TurnRequest(Request[results.Bound], op="turn"):
-    """A subagent's turn has begun or is over: ``action`` is ``begin`` or ``end``. The first one also binds it."""
+    """A notification that a subagent's turn begins or ends (``action`` is ``begin`` or ``end``).
+
+    The first one also binds the subagent, as :class:`BindRequest` does.
+    """
 
     action: str
     agent_id: str
@@ -216,7 +222,10 @@ class TurnRequest(Request[results.Bound], op="turn"):
 
 
 class ToolRequest(Request[Result], op="tool"):
-    """``action`` is ``begin`` or ``end``: for as long, what is sent under this ``id`` of a tool use is a subagent's."""
+    """A notification that a subagent's tool use begins or ends (``action`` is ``begin`` or ``end``).
+
+    In between, messages sent with this tool use's ``id`` are attributed to the subagent.
+    """
 
     action: str
     id: str
@@ -224,12 +233,13 @@ class ToolRequest(Request[Result], op="tool"):
 
 
 class SendRequest(Request[results.SendResult], op="send"):
-    """A text for an address. Under one ``id`` or one ``key`` it is filed once, however often it is asked.
+    """A request to send a message to an address. Retries with the same ``id`` or ``key`` file it only once.
 
-    It comes from the caller's session, or from the subagent of it that ``child`` names, or that uses the ``tool`` with
-    this ID. With ``re``, the ID of a message that the caller has got, it is a reply: ``to`` is empty then.
-
-    After ``expires_s`` seconds it is old news; 0 for never. A ``quiet`` one neither wakes nor holds anybody.
+    :param child: send as this subagent of the caller's session.
+    :param tool: send as the subagent that is running the tool use with this ID.
+    :param re: reply to the received message with this ID; ``to`` is then empty.
+    :param expires_s: the message expires after this many seconds; 0 for never.
+    :param quiet: do not wake the recipient or keep it from ending its turn.
     """
 
     to: str
@@ -247,7 +257,7 @@ class SendRequest(Request[results.SendResult], op="send"):
 
 
 class RecipientsRequest(Request[results.Recipients], op="recipients"):
-    """Whom a text can be sent to, from the ``skip``-th on; of the nodes that ``node`` selects, if it is given.
+    """A request to list recipients, omitting the first ``skip``. If ``node`` is given, only matching nodes are listed.
 
     ``status`` and ``name`` are a :class:`sotbus.wire.listing.Filter`.
     """
@@ -262,7 +272,7 @@ class RecipientsRequest(Request[results.Recipients], op="recipients"):
 
 
 class ResolveRequest(Request[results.Resolved], op="resolve"):
-    """Which recipient an address names; nothing is sent."""
+    """A request to resolve an address to its recipient, without sending anything."""
 
     to: str
 
@@ -271,13 +281,13 @@ class ResolveRequest(Request[results.Resolved], op="resolve"):
 
 
 class MessageRequest(Request[results.Receipt], op="message"):
-    """What became of a message that the caller has sent, or got."""
+    """A request for the delivery state of a message that the caller sent or received."""
 
     id: str
 
 
 class AckRequest(Request[results.Acknowledged], op="ack"):
-    """The caller, or the subagent of it that ``child`` names, has seen to messages that it has got."""
+    """A request to acknowledge received messages, as the caller or as its subagent ``child``."""
 
     ids: list[str]
     note: str = ""
@@ -285,9 +295,9 @@ class AckRequest(Request[results.Acknowledged], op="ack"):
 
 
 class RepliesRequest(Request[results.Replies], op="replies"):
-    """The replies to a message that the caller has sent, after the one with the ID ``after``.
+    """A request for the replies to a message that the caller sent, starting after the reply with the ID ``after``.
 
-    :param wait_s: how long the node waits for one if there is none yet.
+    :param wait_s: how many seconds the node waits if there is no reply yet.
     """
 
     id: str
@@ -296,17 +306,18 @@ class RepliesRequest(Request[results.Replies], op="replies"):
 
 
 class FirstReplyRequest(Request[results.FirstReply], op="first_reply"):
-    """The first reply to a message that the caller has sent. The node waits up to ``wait_s`` seconds for it."""
+    """A request for the first reply to a message that the caller sent. The node waits up to ``wait_s`` seconds."""
 
     id: str
     wait_s: float = 0
 
 
 class MailRequest(Request[results.Messages], op="mail"):
-    """The caller's mail, for a service that does not read its mailbox's file itself.
+    """A request for the caller's mail, for a service that does not read its mailbox file directly.
 
-    :param after: the position of the last message that it has. The cursor moves there. By default, what is unread.
-    :param peek: leave the cursor where it is.
+    :param after: the position of the last message received, to which the cursor moves. By default, the unread mail is
+        returned.
+    :param peek: do not move the cursor.
     """
 
     after: str = ""
@@ -314,24 +325,24 @@ class MailRequest(Request[results.Messages], op="mail"):
 
 
 class WaitRequest(Request[results.Woken], op="wait"):
-    """The caller waits until its session is to wake."""
+    """A request that blocks until the caller's session should wake."""
 
 
 class NodeRequest(Request[results.Node], op="node"):
-    """Which node this is."""
+    """A request for the node's name, version, uptime, links and problems."""
 
 
 class ThreadRequest(Request[results.Thread], op="thread"):
-    """The messages of the thread that the message with this ``id`` belongs to, from the ``skip``-th on."""
+    """A request for the thread that contains the message ``id``, omitting its first ``skip`` messages."""
 
     id: str
     skip: int = 0
 
 
 class MuteRequest(Request[results.Mutes], op="mute"):
-    """``action`` is ``add``, ``remove`` or ``list``: from whom the caller takes no mail.
+    """A request to ``add``, ``remove`` or ``list`` the senders that the caller has muted, according to ``action``.
 
-    :param for_s: for how many seconds; 0 until it is removed.
+    :param for_s: how many seconds the mute lasts; 0 means until it is removed.
     """
 
     action: str
@@ -340,12 +351,12 @@ class MuteRequest(Request[results.Mutes], op="mute"):
 
 
 class PruneRequest(Request[results.Pruned], op="prune"):
-    """One page of ``sotbus prune --ended``, for the sessions that have not been seen for ``older_s`` seconds.
+    """A request for one page of ``sotbus prune --ended``, covering sessions not seen for ``older_s`` seconds.
 
-    :param folder: the caller's comm folder, which must be the node's.
-    :param apply: remove it, instead of only counting.
+    :param folder: the caller's comm folder, which must be the same as the node's.
+    :param apply: remove the sessions' data instead of only counting it.
     :param unread: also remove mailboxes with unread mail.
-    :param after: the ``next`` of the page before.
+    :param after: the ``next`` value of the previous page.
     """
 
     folder: str

@@ -1,6 +1,6 @@
-"""The address operations as one node asks them of another (docs/protocol.md). Unknown fields are ignored.
+"""The address operations that one node requests from another (docs/protocol.md). Unknown fields are ignored.
 
-``sotbus`` holds the fields of :data:`sotbus.wire.message.FIELDS`; its ``origin`` says for whom the node asks.
+``sotbus`` holds the fields of :data:`sotbus.wire.message.FIELDS`. Its ``origin`` identifies the original caller.
 """
 
 from typing import Any
@@ -9,15 +9,15 @@ from sotbus.wire import results
 from sotbus.wire.fields import Request
 
 NOT_LIVE = "not_live"
-"""The refusal of a ``live_only`` message for a parked session. No sender sees it."""
+"""The error code for a ``live_only`` message to a parked session. It is never shown to the sender."""
 
 
 class PeerSend(Request[results.SendResult], op="send", for_agents=False):
-    """A message, or with ``re`` in ``sotbus`` a reply, whose ``to`` is empty.
+    """A request to file a message. A reply has ``re`` in ``sotbus`` and an empty ``to``.
 
-    :param to: a recipient of that node, or ``recipient@node`` to have the message forwarded.
-    :param got: for a reply, the key of the mailbox in which its sender got the message.
-    :param once: the message may be repeated, so the node must record its ID.
+    :param to: a recipient on the receiving node, or ``recipient@node`` to have the message forwarded.
+    :param got: for a reply, the key of the mailbox in which the original message was received.
+    :param once: the request may be retried, so the node must record the message's ID.
     """
 
     to: str
@@ -29,7 +29,7 @@ class PeerSend(Request[results.SendResult], op="send", for_agents=False):
 
 
 class PeerAck(Request[results.Acknowledged], op="ack", for_agents=False):
-    """Acknowledges the message ``re``; ``got`` is as for a reply."""
+    """A request to acknowledge the message ``sotbus.re``, which was received in the mailbox with the key ``got``."""
 
     sotbus: dict[str, "Any"]
     got: str
@@ -37,13 +37,13 @@ class PeerAck(Request[results.Acknowledged], op="ack", for_agents=False):
 
 
 class PeerMessage(Request[results.Receipt], op="message", for_agents=False):
-    """The receipt of the message ``id``, for its sender."""
+    """A request for the receipt of the message ``sotbus.id``, on behalf of its sender."""
 
     sotbus: dict[str, "Any"]
 
 
 class PeerRecipients(Request[results.Recipients], op="recipients", for_agents=False):
-    """The node's own recipients from the ``skip``-th on; with ``to``, only those that answer to this name or ID.
+    """A request for a node's own recipients, omitting the first ``skip``. ``to`` selects those with that name or ID.
 
     ``status`` and ``name`` are a :class:`sotbus.wire.listing.Filter`, and ``states`` asks for each row's
     ``harness`` and ``state``. Older nodes ignore all three.

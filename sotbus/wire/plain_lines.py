@@ -1,4 +1,4 @@
-"""Reads many message lines at a time with a regular expression, six times as fast as a JSON parser.
+"""Bulk reading of message lines with regular expressions, six times as fast as a JSON parser.
 
 It matches lines without escapes, as :func:`sotbus.wire.message.encode` writes them; :func:`sotbus.wire.message.parse`
 reads the others.
@@ -14,66 +14,66 @@ if TYPE_CHECKING:
     from re import Pattern
 
 WORTH_BYTES = 16 * 1024
-"""A smaller block is parsed faster than the expression is compiled."""
+"""Minimum block size for using a regular expression. Parsing a smaller block is faster than compiling one."""
 
 # A group under a possessive quantifier must be atomic. Otherwise Python 3.11.2 (Debian 12) keeps the part that a
 # failed repetition consumed, and a match ends in the middle of a line.
 _TEXT = rb'[^"\\\x00-\x1f]*+'
 _ESCAPED = rb'%b(?>\\["\\/bfnrt]%b)*+' % (_TEXT, _TEXT)
 _ASCII = rb"[ !#-\[\]-~]*+"
-"""What a string holds: nothing escaped; simple escapes too; nothing that a terminal would not show as it is."""
+"""Patterns for the content of a JSON string: without escapes, with simple escapes, and printable ASCII only."""
 
 _MORE = rb'(?>,"sotbus":\{"[a-z_]++":"%b"(?>,"[a-z_]++":"%b")*+\})?+' % (_TEXT, _TEXT)
 _FIELD = rb'"[a-z_]++":(?>"%b"|true|false)' % _TEXT
 _ORIGIN = rb'"origin":\{"kind":"%b","id":"%%b%b"(?>,(?!"id")%b)*+\}' % (_TEXT, _ASCII, _FIELD)
 _ATTESTED = rb'(?>,"sotbus":\{%b(?>,(?>%b|%b))*+\})?+' % (_FIELD, _FIELD, _ORIGIN)
-"""As ``_MORE``, with the origin that a node adds. Its ``%b`` takes a condition on the sender's ID."""
+"""Like ``_MORE``, but also matches the origin that a node adds. Its ``%b`` takes a condition on the sender's ID."""
 
 _SHOWN = rb'\{"from":"(%b)","to":"%b","repo":"(%b)","msg":"(%b)","ts":"(%b)"' % ((_ASCII,) * 5)
 _SHOWN += _MORE.replace(_TEXT, _ASCII).replace(rb'"[a-z_]++"', rb'(?!"exp")"[a-z_]++"') + rb"\}\n"
 
 _PARTS = rb'\{"from":"([^"]*+)","to":"[^"]*+","repo":"([^"]*+)","msg":"([^"]*+)","ts":"([^"]*+)".*+\n'
-"""The same of a line that is known to match: a search for one byte is faster than for one of many."""
+"""The groups of ``_SHOWN``, for a line already known to match. Searching for one byte is faster than for a set."""
 
 _DAY = rb"(?:0[1-9]|1[0-2])-(?:0[1-9]|1\d|2[0-8])|(?:0[13-9]|1[0-2])-(?:29|30)|(?:0[13578]|1[02])-31"
 _TIME = rb'(?!0000)\d{4}-(?:%b)T(?:[01]\d|2[0-3]):[0-5]\d:[0-5]\dZ"' % _DAY
-"""A stamp of a calendar time, and the quote behind it; but for 29 February."""
+"""A valid timestamp and its closing quote. It never matches 29 February."""
 
 
 _SHOWN_WITHOUT_GROUPS = _SHOWN.replace(b"(%b)" % _ASCII, _ASCII)
 
 
 def _compiled(pattern: bytes) -> Pattern[bytes]:
-    """Import ``re``, which caches the result, only now: a small block needs none (docs/adr/0002-cold-start.md)."""
+    """Compile a pattern, which ``re`` caches. The import is deferred for a cold start (docs/adr/0002-cold-start.md)."""
     import re
 
     return re.compile(pattern)
 
 
-def _in_a_row(line: bytes) -> Pattern[bytes]:
+def _consecutive(line: bytes) -> Pattern[bytes]:
     return _compiled(rb"(?m)^(?>%b)++" % line)
 
 
 def _unread(handle: str) -> Pattern[bytes]:
-    """Lines in a row that are directed to a handle, and not from it."""
+    """Return a pattern for consecutive lines that are addressed to a handle and not sent by it."""
     from re import escape
 
     name = escape(handle.encode())
     line = rb'\{"from":"(?!%b")%b","to":"%b","repo":"%b","msg":"%b","ts":"%b"%b\}\n'
     line %= (name, _TEXT, name, _TEXT, _ESCAPED, _TEXT, _ATTESTED % (rb'(?!(?i:%b)")' % name))
-    return _in_a_row(line)
+    return _consecutive(line)
 
 
 def _older(stamp: str) -> Pattern[bytes]:
-    """Lines in a row whose stamp is a calendar time before this one."""
+    """Return a pattern for consecutive lines with a valid timestamp earlier than ``stamp``."""
     before = "|".join(f"{stamp[:at]}[0-{int(digit) - 1}]" for at, digit in enumerate(stamp) if digit in "123456789")
     line = rb'\{"from":"%b","to":"%b","repo":"%b","msg":"%b","ts":"(?=%b)(?:%b)%b"%b\}\n'
     line %= (_TEXT, _TEXT, _TEXT, _ESCAPED, _TIME, before.encode(), _ASCII, _ATTESTED % b"")
-    return _in_a_row(line)
+    return _consecutive(line)
 
 
 def count_unread(block: bytes, handle: str) -> int:
-    """How many lines of a block are unread mail for a handle, by :func:`sotbus.wire.message.counts`.
+    """Count the lines of a block that are mail for a handle, as defined by :func:`sotbus.wire.message.counts`.
 
     :param block: whole lines, with their newlines.
     """
@@ -98,14 +98,14 @@ def _is_utf8(block: bytes) -> bool:
 
 
 def runs(block: bytes) -> Iterator[tuple[bytes, bool]]:
-    """A block of whole lines in pieces, in order, each with whether its lines are messages of plain printable ASCII."""
-    return _pieces(block, _in_a_row(_SHOWN_WITHOUT_GROUPS)) if len(block) >= WORTH_BYTES else iter([(block, False)])
+    """Split a block of whole lines into ``(piece, plain)`` pairs. A plain piece has only printable ASCII messages."""
+    return _pieces(block, _consecutive(_SHOWN_WITHOUT_GROUPS)) if len(block) >= WORTH_BYTES else iter([(block, False)])
 
 
 def by_age(block: bytes, stamp: str) -> Iterator[tuple[bytes, bool]]:
-    """A block of whole lines in pieces, in order, each with whether its lines are messages from before a stamp.
+    """Split a block of whole lines into ``(piece, older)`` pairs. An older piece has only messages before ``stamp``.
 
-    Such a line may be in the other pieces too.
+    The other pieces may contain older messages too.
     """
     is_worth_it = len(block) >= WORTH_BYTES and _is_utf8(block)
     return _pieces(block, _older(stamp)) if is_worth_it else iter([(block, False)])
@@ -123,12 +123,15 @@ def _pieces(block: bytes, pattern: Pattern[bytes]) -> Iterator[tuple[bytes, bool
 
 
 def as_text(run: bytes, mark: Callable[[bytes], bytes]) -> bytes:
-    """Such lines as a poll shows them: ``[ts] [from:repo] text``. :param mark: what is shown behind a stamp."""
+    """Format a plain piece from :func:`runs` as a poll shows it: ``[ts] [from:repo] text``.
+
+    :param mark: returns the text to show after a given timestamp.
+    """
     found = _compiled(_PARTS).findall(run)
     return b"".join([b"[%b%b] [%b:%b] %b\n" % (ts, mark(ts), sender, repo, text) for sender, repo, text, ts in found])
 
 
 def stamp_of(line: bytes) -> str | None:
-    """The ``ts`` of such a line, given without its newline; None for every other line."""
+    """Return the ``ts`` of a plain line (see :func:`runs`), given without its newline, or None for any other line."""
     found = _compiled(_SHOWN).fullmatch(line + b"\n")
     return found[4].decode() if found else None

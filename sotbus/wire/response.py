@@ -1,7 +1,7 @@
-"""The outcome of a request: read from a response's payload, and written as one from an error.
+"""Parsing of response payloads, and conversion of errors to payloads.
 
-The socket's client, the links and the boxes that dialled in all read responses here, so that one payload means the same
-to each (docs/protocol.md).
+The socket client, the links and inbound connections from other boxes all parse responses here, so that they interpret a
+payload in the same way (docs/protocol.md).
 """
 
 from __future__ import annotations
@@ -18,23 +18,23 @@ if TYPE_CHECKING:
     from sotbus.errors import SotbusError
 
 NOT_HERE = "not_here"
-"""The code of a box that does not list the handle."""
+"""The error code from a box whose registry does not list the handle."""
 
 FILE_FAILED = "file_failed"
-"""The code of a refusal without one."""
+"""The default code for an error response that has none."""
 
 MAX_CODE = 64
-"""Longest code, in characters; a longer one is ignored."""
+"""Maximum length of an error code, in characters. A longer code is ignored."""
 
 MAX_WORDS = 4096
-"""Most characters of another program's error or hint that are repeated."""
+"""Maximum length of an error message or hint from another program, in characters. The rest is cut off."""
 
 
 class Response:
     """The outcome of a request.
 
-    ``error`` is None where it was done, else the reason, in the daemon's own words if it gave any. ``code`` is the
-    daemon's, or ``""``. ``outcome_unknown``: it may have been done although there is an error.
+    ``error`` is None on success, and otherwise the reason, in the daemon's own words if it gave any. ``code`` is the
+    daemon's error code, or ``""``. ``outcome_unknown`` means that the request may have succeeded despite the error.
     """
 
     __slots__ = ("code", "error", "hint", "outcome_unknown", "payload")
@@ -59,21 +59,23 @@ class Response:
         return self.error is None
 
     def check(self) -> None:
-        """Return where it was done. *Errors*: :class:`Refused` with the reason, its code and the hint."""
+        """Check that the request succeeded. *Errors*: :class:`Refused` with the reason, its code and the hint."""
         if self.error is not None:
             code = self.code or FILE_FAILED
             raise Refused(self.error, code, hint=self.hint, outcome_unknown=self.outcome_unknown)
 
 
 def read_response(payload: object, who: str) -> Response:
-    """The outcome that a payload says. An ``error`` other than null decides, whatever else is there.
+    """Parse a response's payload. A non-null ``error`` means failure, whatever else the payload contains.
 
-    :param who: sent it, for the text where it is neither ``ok`` nor an error, which leaves the outcome unknown.
+    A payload with neither ``ok`` nor ``error`` gives an error whose outcome is unknown.
+
+    :param who: the name of the responder, for that error's message.
     """
     if isinstance(payload, dict) and (error := payload.get("error")) is not None:
         code, hint = payload.get("code"), payload.get("hint")
         return Response(
-            words_of(error),
+            error_text(error),
             code if isinstance(code, str) and len(code) <= MAX_CODE else "",
             outcome_unknown=payload.get("outcome_unknown") is True,
             hint=hint[:MAX_WORDS] if isinstance(hint, str) else "",
@@ -85,21 +87,21 @@ def read_response(payload: object, who: str) -> Response:
 
 
 def refusal_payload(error: SotbusError) -> dict[str, Any]:
-    """An error as a payload, which can always be sent: its texts are cut where they are too long, and valid Unicode."""
-    payload: dict[str, Any] = {"error": words_of(unicode_of(str(error))), "code": error.code}
+    """Convert an error to a payload that can always be sent: its texts are truncated and made valid Unicode."""
+    payload: dict[str, Any] = {"error": error_text(unicode_of(str(error))), "code": error.code}
     if error.outcome_unknown:
         payload["outcome_unknown"] = True
     if getattr(error, "unattested", False):
         payload["unattested"] = True
     if error.hint:
-        payload["hint"] = words_of(unicode_of(error.hint))
+        payload["hint"] = error_text(unicode_of(error.hint))
     if retry_after_s := getattr(error, "retry_after_s", 0):
         payload["retry_after_s"] = retry_after_s
     return payload | {name: list(found) for name in ("candidates", "nodes") if (found := getattr(error, name, ()))}
 
 
-def words_of(error: object) -> str:
-    """The text of an ``error``, cut where it is long; another value is shown as JSON."""
+def error_text(error: object) -> str:
+    """Return a payload's ``error`` as text, truncated if it is long. A value that is not a string is shown as JSON."""
     if not isinstance(error, str):
         return quoted(error)
     return error if len(error) <= MAX_WORDS else f"{error[:MAX_WORDS]}..."

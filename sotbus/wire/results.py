@@ -1,4 +1,4 @@
-"""What the node's operations return (docs/protocol.md). The MCP and OpenAPI schemas are derived from these classes."""
+"""The results of node operations (docs/protocol.md). The MCP and OpenAPI schemas are derived from these classes."""
 
 from sotbus.wire.fields import Result
 
@@ -8,9 +8,9 @@ if TYPE_CHECKING:
 
 
 class Hello(Result):
-    """The ``role`` and the rights that a node gives the caller, its own name, and what it calls the caller.
+    """The response to a hello: the caller's ``role`` and rights, the node's name, and its name for the caller.
 
-    Release 0.1.0 returns only the role. ``allow`` is missing if addresses do not cross the link.
+    Release 0.1.0 returns only the role. ``allow`` is missing if the link does not carry messages to addresses.
     """
 
     role: str = ""
@@ -61,7 +61,11 @@ class MailboxStatus(Result):
 
 
 class LinkStatus(Result):
-    """``why`` it is down; how the two ends' roles ``clash``; any other ``fault`` that its transport reports."""
+    """The state of a link.
+
+    ``why`` is the reason that it is down, ``clash`` describes a conflict between the roles of its two ends, and
+    ``fault`` is any other problem that its transport reports.
+    """
 
     node: str
     role: str
@@ -107,14 +111,18 @@ class NodeStatus(Result):
 
 
 class Status(Result):
-    """Another product's daemon has no status."""
+    """A daemon's version and status. ``status`` is None if the daemon is not a sotbus node."""
 
     version: str = ""
     status: NodeStatus | None = None
 
 
 class WakeCheck(Result):
-    """The ``waker`` that would reach a live agent, or the ``problem`` and a ``hint``; and why it is ``busy``."""
+    """The result of checking whether a live agent can be woken.
+
+    It has either the ``waker`` that would be used, or a ``problem`` and a ``hint``. ``busy`` says why the agent is
+    busy.
+    """
 
     id: str
     handle: str
@@ -169,9 +177,10 @@ class SendResult(Result):
 
 
 class Listed(Addressed):
-    """``instance`` is the ID of the session that holds a handle. ``project`` names a parked session's last folder.
+    """A row in a list of recipients.
 
-    Only a peer's overview asks for ``harness`` and ``state``.
+    ``instance`` is the ID of the session that holds a handle. ``project`` names a parked session's last folder.
+    ``harness`` and ``state`` are sent only to a peer that requests them for its overview.
     """
 
     label: str
@@ -187,7 +196,7 @@ class Listed(Addressed):
 
 
 class NodeAnswer(Result):
-    """``status`` is ``ok``, or ``unreachable`` or ``timeout`` with a ``detail``."""
+    """The outcome of querying one node. ``status`` is ``ok``, or ``unreachable`` or ``timeout`` with a ``detail``."""
 
     node: str
     status: str
@@ -195,7 +204,7 @@ class NodeAnswer(Result):
 
 
 class Recipients(Result):
-    """A node with peers says in ``nodes`` which ones are listed.
+    """A page of recipients. If the node has peers, ``nodes`` says which ones answered.
 
     ``omitted`` is the number of recipients that the filter left out for their status.
     """
@@ -207,13 +216,13 @@ class Recipients(Result):
 
     @classmethod
     def joined(cls, pages: "list[Recipients]") -> "Recipients":
-        """All pages as one. A node that failed for any page counts as failed."""
-        answers = sorted((one for page in pages for one in page.nodes), key=lambda one: one.status != "ok")
+        """Merge pages into one result. A node that failed for any page counts as failed."""
+        answers = sorted((answer for page in pages for answer in page.nodes), key=lambda answer: answer.status != "ok")
         whole = cls(recipients=[row for page in pages for row in page.recipients])
         if pages[-1].omitted:
             whole["omitted"] = pages[-1].omitted
         if answers:
-            whole["nodes"] = list({one.node: one for one in answers}.values())
+            whole["nodes"] = list({answer.node: answer for answer in answers}.values())
         return whole
 
 
@@ -228,7 +237,7 @@ class PrunedMailbox(Result):
 
 
 class Pruned(Result):
-    """``counts`` has what goes, by kind. ``next`` is empty on the last page."""
+    """A page of a prune's results. ``counts`` has the items to remove, by kind. ``next`` is empty on the last page."""
 
     counts: dict[str, int]
     mailboxes: list[PrunedMailbox]
@@ -248,7 +257,7 @@ class Destination(Addressed):
 
 
 class Resolution(Result):
-    """Has either a ``destination`` or an ``error`` code."""
+    """The steps taken to resolve an address, and either its ``destination`` or an ``error`` code."""
 
     steps: list[Step]
     destination: Destination | None = None
@@ -277,7 +286,7 @@ class Receipt(Result):
 
 
 class Acknowledged(Result):
-    """Release 0.1.0 returns no IDs."""
+    """The IDs of the acknowledged messages. Release 0.1.0 returns none."""
 
     ids: list[str] = []
 
@@ -298,7 +307,7 @@ class Replies(Result):
 
 
 class FirstReply(Result):
-    """``line`` is the reply as it is stored, or empty if there is none."""
+    """The first reply to a message. ``line`` is the reply as it is stored, or empty if there is none."""
 
     line: str
 
@@ -310,7 +319,10 @@ class Messages(Result):
 
 
 class Thread(Result):
-    """A pruned line is empty. ``copies`` locates each copy of the message by its ID; release 0.1.0 omits it."""
+    """A page of a thread's stored lines, in which a pruned line is empty.
+
+    ``copies`` locates each copy of the message by its ID; release 0.1.0 omits it.
+    """
 
     thread: str
     lines: list[str]
@@ -367,9 +379,9 @@ class Session(Result):
 
 
 class Event(Result):
-    """A failed send with its error ``code``, or a ``notice``: it happened ``count`` times, last at Unix time ``at``.
+    """A failed send with its error ``code``, or a ``notice``. It occurred ``count`` times, last at Unix time ``at``.
 
-    A problem that lasts, with the code ``link`` or ``folder``, has no time.
+    An ongoing problem, with the code ``link`` or ``folder``, has no time.
     """
 
     code: str
@@ -381,7 +393,10 @@ class Event(Result):
 
 
 class Overview(Result):
-    """``messages`` only rises while the process ``pid`` runs; the difference between two overviews is the traffic."""
+    """A page of the data that ``sotbus top`` shows.
+
+    ``messages`` only increases while the process ``pid`` runs, so the difference between two overviews is the traffic.
+    """
 
     node: str
     pid: int
@@ -393,7 +408,10 @@ class Overview(Result):
 
 
 class PastMessage(Message):
-    """``to`` is set if the session sent it. ``sender`` is the attested address in ``from``, if there is one."""
+    """A message in a session's history.
+
+    ``to`` is set if the session sent it. ``sender`` is the attested address in ``from``, if there is one.
+    """
 
     to: str = ""
     sender: str = ""

@@ -1,7 +1,7 @@
-"""Strict JSON, as the socket and the links carry it: what two readers could understand in two ways is refused.
+"""Strict JSON for sockets and links, which rejects anything that two parsers could interpret differently.
 
-That is an object with one key twice, NaN and Infinity, a number too large for a float, a lone surrogate, and nesting
-that is too deep for a reader's stack.
+That includes duplicate keys, NaN and Infinity, numbers too large for a float, lone surrogates, and nesting that is too
+deep for a parser's stack.
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ if TYPE_CHECKING:
     from typing import Any
 
 MAX_DEPTH = 32
-"""Objects and lists within each other, the outermost included: more than any operation needs."""
+"""Maximum nesting of objects and lists, including the outermost. No operation needs as much."""
 
 TOO_DEEP = f"nested more than {MAX_DEPTH} levels deep"
 
 
 class JSONError(ValueError):
-    """The bytes are not strict JSON; the text says why and repeats nothing of them."""
+    """The bytes are not strict JSON. The message gives the reason without quoting them."""
 
 
 def parse(data: bytes) -> Any:
-    """The value of a JSON document. *Errors*: :class:`JSONError`."""
+    """Parse a strict JSON document. *Errors*: :class:`JSONError`."""
     try:
         text = data.decode("utf-8")
         value, end = _decoder.raw_decode(text) if text.startswith("{") else (None, -1)
@@ -38,7 +38,7 @@ def parse(data: bytes) -> Any:
         raise JSONError(f"not JSON: {error.msg} at character {error.pos}") from None
     except UnicodeDecodeError as error:
         raise JSONError(f"not UTF-8 at byte {error.start}") from None
-    except ValueError:  # a number of more digits than Python reads
+    except ValueError:  # a number with more digits than int() accepts
         raise JSONError("not JSON: a number is too long") from None
     except RecursionError:
         raise JSONError(TOO_DEEP) from None
@@ -71,6 +71,8 @@ def _constant(text: str) -> Any:
 
 
 encode = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode
-"""A value as compact JSON text. *Errors*: ValueError for NaN. json.dumps would make an encoder at each call."""
+"""Encode a value as compact JSON, reusing one encoder (json.dumps would build one per call). *Errors*: ValueError for
+NaN.
+"""
 
 _decoder = json.JSONDecoder(object_pairs_hook=_object, parse_float=_fraction, parse_constant=_constant)

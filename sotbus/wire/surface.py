@@ -1,4 +1,4 @@
-"""The operations as MCP tools and HTTP routes offer them: descriptions, argument names and JSON schemas."""
+"""The descriptions, argument names and JSON schemas of the operations offered as MCP tools and HTTP routes."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ TEXT, FLAG, DURATION = "text", "flag", "duration"
 class Argument:
     """One argument of an operation.
 
-    :param says: what a person or an agent is told of it.
-    :param field: of the request that it becomes; its own name by default.
+    :param says: the description shown to users and agents.
+    :param field: the request field that it sets; by default, the one with the argument's name.
     """
 
     says: str
@@ -36,12 +36,12 @@ class Argument:
 
     @property
     def schema(self) -> Schema:
-        """Its JSON schema."""
+        """The argument's JSON schema."""
         bound = {"maxLength": self.longest} if self.longest else {}
         return {"type": "boolean" if self.kind == FLAG else "string", **bound, "description": self.says}
 
     def read(self, operation: str, name: str, value: object) -> Any:
-        """The value as it is sent. *Errors*: BadRequest."""
+        """Validate a value and convert it to its form in the request. *Errors*: BadRequest."""
         kind = bool if self.kind == FLAG else str
         if type(value) is not kind and not (self.kind == DURATION and type(value) in (int, float)):
             raise BadRequest(f"{operation}: '{name}' must be {TYPE_NAMES[kind]}, not {quoted(value)}")
@@ -55,12 +55,15 @@ class Argument:
 
 @dataclass(frozen=True)
 class Operation:
-    """``begins``: it starts a conversation. ``changes``: it does more than to look.
+    """An operation offered as an MCP tool or an HTTP route.
 
-    :param request: the name of the request of ``agent.sock``; ``""`` for what a client does by several.
-    :param needs: the arguments that must be there.
-    :param result: the JSON schema of what it returns.
-    :param errors: codes of its refusals, beside those of every request.
+    :param says: the description shown to users and agents.
+    :param request: the op on ``agent.sock``, or ``""`` if the client combines several requests.
+    :param needs: the required arguments.
+    :param result: the JSON schema of the result.
+    :param errors: its error codes, besides those that any request can return.
+    :param begins: whether it starts a conversation.
+    :param changes: whether it changes any state.
     """
 
     name: str
@@ -75,7 +78,7 @@ class Operation:
 
     @property
     def sends_text(self) -> bool:
-        """Whether it passes a message to a recipient, who may be another user or on another box."""
+        """Whether the operation sends a message to a recipient, who may be another user or on another box."""
         return "text" in self.arguments
 
     @property
@@ -89,7 +92,7 @@ class Operation:
         }  # fmt: skip
 
     def payload(self, given: Mapping[str, Any]) -> dict[str, Any]:
-        """The arguments as the fields of the request. *Errors*: BadRequest, which names what is wrong."""
+        """Validate the arguments and convert them to request fields. *Errors*: BadRequest, which names the argument."""
         payload: dict[str, Any] = {}
         for name, value in given.items():
             if name not in self.arguments:
@@ -121,20 +124,20 @@ _DETAILS: dict[str, Schema] = {
     "since": {"type": ["string", "number", "null"]},
     "busy": {"type": ["string", "boolean", "null"]},
 }
-"""What the published schemas say about a field beyond its annotation."""
+"""Additions to the published schemas, by field name, beyond what the annotations give."""
 
 _BETWEEN_NODES = {(results.Listed, "harness"), (results.Listed, "state")}
-"""Fields that clients never get."""
+"""Fields that only nodes exchange, and that clients never receive."""
 
 
 def schema_of(kind: Any) -> Schema:
-    """The JSON schema of a result, or of one of its fields."""
+    """Return the JSON schema of a result class or of a field's type."""
     if kind in _TYPES:
         return {"type": _TYPES[kind]}
     if inner := get_args(kind):
         return {"type": "array", "items": schema_of(inner[0])} if get_origin(kind) is list else schema_of(inner[0])
-    fields = {name: one for name, one in kind.fields.items() if (kind, name) not in _BETWEEN_NODES}
-    properties = {name: schema_of(one) | _DETAILS.get(name, {}) for name, one in fields.items()}
+    fields = {name: field for name, field in kind.fields.items() if (kind, name) not in _BETWEEN_NODES}
+    properties = {name: schema_of(field) | _DETAILS.get(name, {}) for name, field in fields.items()}
     required = [name for name in properties if name not in kind.defaults]
     return {"type": "object", "properties": properties, "required": required}
 
@@ -263,4 +266,4 @@ OPERATIONS: dict[str, Operation] = {
         ),
     )
 }
-"""Every operation, in the order in which agents are told of them."""
+"""All operations by name, in the order in which they are listed to agents."""

@@ -122,7 +122,7 @@ async def test_a_mount_that_hangs_stalls_only_those_on_it(
         worlds.append(World(tmp_path / name))
     hangs, works = worlds
     monkeypatch.setattr(mount_limits, "THREADS_PER_MOUNT", 1)
-    monkeypatch.setattr(mount_limits, "key_of", lambda path: 7 if apart and path == hangs.folder.root else 8)
+    monkeypatch.setattr(mount_limits, "device_number", lambda path: 7 if apart and path == hangs.folder.root else 8)
     async with bus_of(works, "c") as c, bus_of(hangs, "a", inbox_lock_wait_s=20) as a:
         membership.join(hangs.client("b"), name="b")
         membership.join(works.client("d"), name="d")

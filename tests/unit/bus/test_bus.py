@@ -372,7 +372,7 @@ def test_an_interrupt_waits_for_the_work_in_its_thread_and_lets_the_next_run(mon
 
 
 async def test_a_mount_is_identified_by_the_nearest_folder_that_exists(tmp_path: Path) -> None:
-    assert mount_limits.key_of(str(tmp_path / "not" / "yet")) == tmp_path.stat().st_dev
+    assert mount_limits.device_number(str(tmp_path / "not" / "yet")) == tmp_path.stat().st_dev
     assert await mount_limits.limiter_of(str(tmp_path)) is await mount_limits.limiter_of(str(tmp_path / "x"))
 
 
