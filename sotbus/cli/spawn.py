@@ -60,7 +60,7 @@ def _start(client: Client, spawn: Spawn, program: str, command: list[str], folde
         identity |= {kind.variable, *kind.variables, *kind.harness.identity_variables}
     environ = {name: value for name, value in client.environ.items() if name not in identity}
     environ |= {"SOT_COMM_SELF_FILE": spawn.self_file, "PWD": folder}
-    terminal: terminals.Terminal
+    terminal: terminals.NewTerminal
     if environ.get("TMUX"):
         terminal = terminals.TmuxWindow(spawn.handle)
     else:
@@ -84,7 +84,7 @@ def _start(client: Client, spawn: Spawn, program: str, command: list[str], folde
             raise
 
 
-def _check_exit(terminal: terminals.Terminal, spawn: Spawn, name: str) -> None:
+def _check_exit(terminal: terminals.NewTerminal, spawn: Spawn, name: str) -> None:
     """Fail after an early exit, unless the program joined and then exited successfully. *Errors*: SotbusError."""
     terminals.wait_until(lambda: terminal.status() is not None, terminals.REPORT_S)
     status = terminal.status()

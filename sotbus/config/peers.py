@@ -22,7 +22,7 @@ from sotbus.comm.session.handles import is_handle
 from sotbus.comm.topology import GUEST, HUB, LINKED, PEER
 from sotbus.config.key import Key, is_dotted, text
 from sotbus.config.loader import peers_file as peers_file
-from sotbus.config.table import Problem, Reader, parse, quoted, shown
+from sotbus.config.table import Problem, TableReader, parse, quoted, shown
 from sotbus.errors import BadRequest, ConfigError
 from sotbus.files import open_regular, read_to_end
 
@@ -305,7 +305,7 @@ def validate(
 
         return lines_of(text)
 
-    reader = Reader(path, lines)
+    reader = TableReader(path, lines)
     for key in document:
         if key != TABLE:
             reader.wrong(
@@ -328,7 +328,7 @@ def header(name: str) -> str:
     return f'[{TABLE}."{name}"]' if is_dotted(name) else f"[{TABLE}.{quoted(name)}]"
 
 
-def _peer(name: str, table: Any, reader: Reader) -> Peer | None:
+def _peer(name: str, table: Any, reader: TableReader) -> Peer | None:
     """Convert one table to a peer. Return None if it is invalid."""
     at = (TABLE, name)
     if isinstance(table, dict) and "." not in name and any(isinstance(value, dict) for value in table.values()):
@@ -350,7 +350,7 @@ def _peer(name: str, table: Any, reader: Reader) -> Peer | None:
     return Peer(**values) if len(reader.problems) == before else None
 
 
-def _validate_together(peers: list[Peer], reader: Reader) -> None:
+def _validate_together(peers: list[Peer], reader: TableReader) -> None:
     """Record conflicts between peers: a shared name, key or nickname, or a second default route or hub."""
     for place, peer in enumerate(peers):
         at = (TABLE, peer.name)

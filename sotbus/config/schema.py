@@ -5,7 +5,7 @@ This module is imported only if the file has a key, so that a command without se
 
 from __future__ import annotations
 
-from sotbus.config.table import Reader, nearest, plugin_header, quoted, shown
+from sotbus.config.table import TableReader, nearest, plugin_header, quoted, shown
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ def validate(
             return ""
         return f"; it belongs in [{table}]" if table else "; it belongs at the top level, before the first table"
 
-    reader = Reader(file, lines, elsewhere)
+    reader = TableReader(file, lines, elsewhere)
     tables: dict[str, dict[str, Key]] = {}
     for key in keys:
         tables.setdefault(key.table, {})[key.name] = key
@@ -57,7 +57,7 @@ def validate(
     return values, reader.by_line()
 
 
-def _read_former_name(key: Key, document: Any, values: dict[str, Any], reader: Reader) -> None:
+def _read_former_name(key: Key, document: Any, values: dict[str, Any], reader: TableReader) -> None:
     path, found = FORMER_NAMES[key.path], document
     for part in path:
         if not isinstance(found, dict) or part not in found:
@@ -69,7 +69,7 @@ def _read_former_name(key: Key, document: Any, values: dict[str, Any], reader: R
             reader.wrong(path, f"{title} is the former name of [{key.table}] {key.name}, and they differ; remove one")
 
 
-def _plugin_tables(tables: object, plugins: tuple[str, ...] | None, reader: Reader) -> dict[str, Any]:
+def _plugin_tables(tables: object, plugins: tuple[str, ...] | None, reader: TableReader) -> dict[str, Any]:
     """Return the plugins' tables by name. Each plugin validates its own table's content.
 
     :param plugins: the names of the configured plugins, or None if they are unknown.

@@ -64,7 +64,7 @@ def parse(file: str, data: bytes, cache: DocumentCache | None = None) -> tuple[s
         return Problem(file, line if isinstance(line, int) else None, f"invalid TOML: {error}")
 
 
-class Reader:
+class TableReader:
     """A validator for the tables of one document, which collects its ``problems``.
 
     :param lines: returns the document's line numbers; it is called only if there is a problem.

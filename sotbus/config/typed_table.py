@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 from sotbus.config.key import Key, flag, text
 from sotbus.config.schema import PLUGIN
-from sotbus.config.table import Reader, plugin_header
+from sotbus.config.table import TableReader, plugin_header
 
 Made = TypeVar("Made")
 
@@ -49,7 +49,7 @@ _READERS: Mapping[object, Callable[[Any], object]] = {
 """The validator for each supported field type."""
 
 
-def typed_table(reader: Reader, name: str, table: Mapping[str, object], cls: type[Made]) -> Made | None:
+def typed_table(reader: TableReader, name: str, table: Mapping[str, object], cls: type[Made]) -> Made | None:
     """Convert a plugin's table to its settings object. Return None if the table is invalid.
 
     :param reader: collects the problems.

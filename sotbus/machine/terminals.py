@@ -58,7 +58,7 @@ def wait_until(condition: Callable[[], object], wait_s: float) -> bool:
     return True
 
 
-class Terminal(ExitStack, ABC):
+class NewTerminal(ExitStack, ABC):
     """A new terminal. Its output is readable until the ``with`` block ends; the program keeps running after that."""
 
     pid = 0
@@ -113,7 +113,7 @@ class Terminal(ExitStack, ABC):
     def _open(self, command: list[str]) -> None: ...
 
 
-class TmuxWindow(Terminal):
+class TmuxWindow(NewTerminal):
     """A window of the tmux server that this process runs in."""
 
     def __init__(self, title: str) -> None:
@@ -159,7 +159,7 @@ def _tmux(*words: str) -> str:
     return done.stdout.strip()
 
 
-class TerminalProgram(Terminal):
+class TerminalProgram(NewTerminal):
     """A terminal emulator that accepts ``-e COMMAND``.
 
     Its window cannot be read, so the status and the output are those of the emulator, not of the command.

@@ -19,7 +19,7 @@ from sotbus.wire.surface import OPERATIONS
 if TYPE_CHECKING:
     from sotbus.client.node import NodeClient
     from sotbus.comm.client import Client
-    from sotbus.wire.surface import Operation
+    from sotbus.wire.surface import PublishedOperation
 
 ASK_S = 45
 """Seconds that ``ask`` waits by default. Many harnesses abandon a tool call after 60 s."""
@@ -81,7 +81,7 @@ class Tool:
     escaping that keeps a message from posing as something else.
     """
 
-    operation: Operation
+    operation: PublishedOperation
     run: Callable[[Call], dict[str, Any]]
     has_mail: bool = False
 

@@ -14,7 +14,7 @@ import pluggy
 
 from sotbus.comm.lock.managers import identity_of, is_fallback
 from sotbus.config.schema import PLUGIN
-from sotbus.config.table import Problem, Reader
+from sotbus.config.table import Problem, TableReader
 from sotbus.config.typed_table import typed_table
 from sotbus.errors import ConfigError, PluginError, SotbusError
 from sotbus.machine import file_systems, harnesses
@@ -123,7 +123,7 @@ class Plugins:
         types = self.settings_types()
         problems = {}
         for one in self.loaded:
-            reader = Reader(config.path or "the config", lambda: config.lines)
+            reader = TableReader(config.path or "the config", lambda: config.lines)
             name, table = one.name, config.plugin_tables.get(one.name)
             if name in types:
                 try:

@@ -17,7 +17,7 @@ MAX_BYTES = 1 << 20
 """Maximum size of a request or response, the same as on sot-comm's socket."""
 
 
-class Request(NamedTuple):
+class LinkRequest(NamedTuple):
     """A decoded request. ``left_s`` is how many more seconds its sender will wait; older releases omit it (None)."""
 
     op: str
@@ -48,7 +48,7 @@ def _encode(document: dict[str, Any]) -> bytes:
     return data
 
 
-def decode_request(data: bytes) -> Request:
+def decode_request(data: bytes) -> LinkRequest:
     """Decode a request. *Errors*: :class:`BadRequest` for anything that is not a request of this version."""
     document = _decode(data)
     op = document.get("op")
@@ -57,7 +57,7 @@ def decode_request(data: bytes) -> Request:
     left_s = document.get("left_s")
     if left_s is not None and (isinstance(left_s, bool) or not isinstance(left_s, (int, float))):
         raise BadRequest("left_s is not a number of seconds")
-    return Request(op, document["payload"], left_s)
+    return LinkRequest(op, document["payload"], left_s)
 
 
 def decode_response(data: bytes) -> dict[str, Any]:

@@ -53,7 +53,7 @@ ALIKE = st.sampled_from([U, U.upper(), U[:-1], f"{U}~2", f"{U}~1", f"{U}/c", "sv
 
 @given(st.one_of(st.text(max_size=80), st.builds("{}{}{}".format, ALIKE, NAMES, ALIKE)))
 @example(f"{U.upper()}~2/Code Reviewer@Alice.WS")
-def test_what_is_printed_is_read_as_the_same_address(text: str) -> None:
+def test_a_printed_address_parses_to_the_same_address(text: str) -> None:
     try:
         address = parse(text)
     except BadRequest:
@@ -63,7 +63,7 @@ def test_what_is_printed_is_read_as_the_same_address(text: str) -> None:
     assert str(address).lower() == text.lower(), "and nothing but the case of an ID was changed"
 
 
-def test_a_child_and_a_name_have_a_bound() -> None:
+def test_a_child_and_a_name_have_a_length_limit() -> None:
     assert parse(f"{U}/{'é' * 64}").recipient == Subagent(Instance(U), "é" * 64)
     for text in (f"{U}/{'é' * 65}", f"{U}/{chr(0xDC80)}", "x" * 1025, "a\udc80"):
         with pytest.raises(BadRequest):

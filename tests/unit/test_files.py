@@ -49,7 +49,7 @@ EACH = pytest.mark.parametrize("make", [fifo, unix_socket, device])
 
 @EACH
 @pytest.mark.parametrize("flags", FLAGS)
-def test_only_a_regular_file_is_opened_and_nothing_is_waited_for(flags: int, make: Make, tmp_path: Path) -> None:
+def test_special_files_are_rejected_without_blocking(flags: int, make: Make, tmp_path: Path) -> None:
     what = make(tmp_path / "x")
     before = len(os.listdir("/proc/self/fd"))
     with pytest.raises(OSError, match=f"it is {what}, not a regular file") as caught:
@@ -59,7 +59,7 @@ def test_only_a_regular_file_is_opened_and_nothing_is_waited_for(flags: int, mak
 
 
 @pytest.mark.parametrize("target", ["there", "nowhere"])
-def test_a_link_is_followed_only_where_it_may_be(target: str, tmp_path: Path) -> None:
+def test_a_link_is_followed_only_if_allowed(target: str, tmp_path: Path) -> None:
     (tmp_path / "there").write_bytes(b"x")
     link = tmp_path / "link"
     link.symlink_to(target)
@@ -69,7 +69,7 @@ def test_a_link_is_followed_only_where_it_may_be(target: str, tmp_path: Path) ->
     os.close(open_regular(str(link), os.O_RDWR | os.O_CREAT, follow=True))
 
 
-def test_a_folder_above_may_be_a_link_and_what_loops_is_the_systems_error(tmp_path: Path) -> None:
+def test_a_parent_folder_may_be_a_link_and_a_loop_raises_the_system_error(tmp_path: Path) -> None:
     (tmp_path / "folder").mkdir()
     (tmp_path / "folder" / "x").write_bytes(b"x")
     (tmp_path / "by").symlink_to("folder")
@@ -79,7 +79,7 @@ def test_a_folder_above_may_be_a_link_and_what_loops_is_the_systems_error(tmp_pa
         open_regular(str(tmp_path / "loop" / "x"))
 
 
-def test_a_lease_is_waited_for_and_no_longer_than_its_bound(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_open_waits_for_a_lease_up_to_its_timeout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The server of an NFS export holds one on a file of its own disk for a client that reads it."""
     monkeypatch.setattr(files, "LEASE_S", 0.05)
     path = tmp_path / "x"
@@ -103,7 +103,7 @@ def test_a_lease_is_waited_for_and_no_longer_than_its_bound(tmp_path: Path, monk
 
 @EACH
 @pytest.mark.parametrize("name", ["b.jsonl", "b.lock"])
-def test_an_append_to_what_is_no_file_has_failed_for_certain(name: str, make: Make, world: World) -> None:
+def test_an_append_to_a_special_file_fails_with_a_known_outcome(name: str, make: Make, world: World) -> None:
     world.folder.ensure()
     what = make(Path(world.folder.inboxes, name))
     with pytest.raises(FilingFailed, match=f"the append failed: it is {what}, not a regular file") as caught:

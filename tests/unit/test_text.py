@@ -23,13 +23,13 @@ from sotbus.text import MAX_QUOTED, bounded, quoted, seconds
         (object, "a value of type type"),
     ],
 )
-def test_a_value_is_quoted_as_what_it_is(value: object, expected: str) -> None:
+def test_a_value_is_quoted_according_to_its_type(value: object, expected: str) -> None:
     assert quoted(value) == expected
 
 
 @pytest.mark.parametrize("character", ["x", '"', "\\", "\x1b", "\U000e0001", "\u202e", "\n"])
 @pytest.mark.parametrize("count", [MAX_QUOTED, MAX_QUOTED + 1, 600_000])
-def test_no_text_makes_a_quotation_long(character: str, count: int) -> None:
+def test_quoted_text_is_always_short(character: str, count: int) -> None:
     shown = quoted(character * count)
     assert len(shown) <= MAX_QUOTED + len('""...')
     assert shown.isprintable()
@@ -37,7 +37,7 @@ def test_no_text_makes_a_quotation_long(character: str, count: int) -> None:
     assert len(bounded(character * count)) <= MAX_QUOTED + len("...")
 
 
-def test_a_value_that_is_no_text_is_bounded_too() -> None:
+def test_a_non_string_value_is_truncated_too() -> None:
     deep: list[object] = []
     for _ in range(100_000):
         deep = [deep]
@@ -49,5 +49,5 @@ def test_a_value_that_is_no_text_is_bounded_too() -> None:
     ("length_s", "expected"),
     [(4.599983, "4.6s"), (4.99998, "5s"), (0.00012345, "0s"), (0.2512, "0.25s"), (2, "2s"), (3600.0, "3600s")],
 )
-def test_a_time_that_was_computed_has_no_more_digits_than_a_person_reads(length_s: float, expected: str) -> None:
+def test_a_computed_duration_is_rounded_for_display(length_s: float, expected: str) -> None:
     assert seconds(length_s) == expected

@@ -85,7 +85,9 @@ class Brackets:
         text, member = self.text, self.members[index]
         comma_before = self.members[index - 1].comma if index else None
         margin = lines.newline(text) + lines.indentation(text, member.start)
-        inside = "".join(one[0] + margin for one in self._comments if member.start < one.start() < member.end)
+        inside = "".join(
+            comment[0] + margin for comment in self._comments if member.start < comment.start() < member.end
+        )
         if not inside and comma_before is not None and not text[comma_before + 1 : member.start].strip(" \t"):
             return text[:comma_before] + text[member.end :]
         before, after = text[: member.start] + inside, text[member.end :]
@@ -96,9 +98,9 @@ class Brackets:
         if not (inside or self._begins_line(member)):
             return before + (after if member.comma is None else after.lstrip(" \t"))
         follows_comment = inside or any(
-            not text[one.end() : member.start].strip() and not one[0].startswith("/*")
-            for one in self._comments
-            if one.end() <= member.start
+            not text[comment.end() : member.start].strip() and not comment[0].startswith("/*")
+            for comment in self._comments
+            if comment.end() <= member.start
         )
         if not re.match(r"[ \t]*[\r\n]" if follows_comment else r"[ \t]*[\r\n\]}]", after):
             return before + after.lstrip(" \t")

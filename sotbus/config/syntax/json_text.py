@@ -63,4 +63,4 @@ def _index(parent: Brackets, key: str | int) -> int:
     """Find a member. Of duplicate keys, parsers use the last."""
     if isinstance(key, int):
         return key
-    return {json.loads(parent.text[one.start : one.key_end]): at for at, one in enumerate(parent.members)}[key]
+    return {json.loads(parent.text[member.start : member.key_end]): at for at, member in enumerate(parent.members)}[key]

@@ -60,10 +60,10 @@ class TomlSyntax:
             for key, item in value.items():
                 text = self.add(text, (*keys, key), item)
             return text if value else _add_table(text, [f"[{_dotted(keys)}]"])
-        for one in reversed(statements):  # the table has a header, or consists of dotted keys
-            if _is_within(parent, one.table) and _is_within(one.keys, parent):
-                line = lines.indentation(text, one.start) + _pair(keys[len(one.table) :], value)
-                return lines.insert(text, one.end, [line])
+        for stmt in reversed(statements):  # the table has a header, or consists of dotted keys
+            if _is_within(parent, stmt.table) and _is_within(stmt.keys, parent):
+                line = lines.indentation(text, stmt.start) + _pair(keys[len(stmt.table) :], value)
+                return lines.insert(text, stmt.end, [line])
         if parent:
             return _add_table(text, [f"[{_dotted(parent)}]", _pair(keys[-1:], value)])
         return lines.prepend(text, [_pair(keys, value)])
@@ -72,26 +72,26 @@ class TomlSyntax:
         statements = list(_statements(text))
         if _inline(text, statements, keys):
             return _remove_inline(text, keys)
-        deleted = [one for one in statements if _is_within(one.keys, keys)]
-        rest = [one for one in statements if _is_within(one.keys, keys[:-1]) and not _is_within(one.keys, keys)]
-        own = [one for one in rest if one.table == keys[:-1]]
-        if len(own) == 1 < len(rest) and not own[0].value and any(one.table == keys[:-1] for one in deleted):
+        deleted = [stmt for stmt in statements if _is_within(stmt.keys, keys)]
+        rest = [stmt for stmt in statements if _is_within(stmt.keys, keys[:-1]) and not _is_within(stmt.keys, keys)]
+        own = [stmt for stmt in rest if stmt.table == keys[:-1]]
+        if len(own) == 1 < len(rest) and not own[0].value and any(stmt.table == keys[:-1] for stmt in deleted):
             deleted += own  # the header has lost its last key, and the subtables do not need it
-        for one in sorted(deleted, key=lambda one: -one.start):
-            line = lines.start(text, one.start)
+        for stmt in sorted(deleted, key=lambda stmt: -stmt.start):
+            line = lines.start(text, stmt.start)
             above = lines.start(text, max(line - 1, 0))
-            has_gap = not one.value and text[above:line].isspace()
-            text = lines.delete(text, above if has_gap else line, one.end)
+            has_gap = not stmt.value and text[above:line].isspace()
+            text = lines.delete(text, above if has_gap else line, stmt.end)
         return text
 
     def replace(self, text: str, keys: Keys, value: Any) -> str:
         statements = list(_statements(text))
-        found: list[_Statement | Member] = [one for one in statements if one.value and one.keys == keys]
+        found: list[_Statement | Member] = [stmt for stmt in statements if stmt.value and stmt.keys == keys]
         if inline := _inline(text, statements, keys):
             found += [member for own, member in _members(inline[0]) if own == inline[1]]
         if found:
             return text[: found[0].value] + _render(value) + text[found[0].end :]
-        if isinstance(value, list) and any(one.table == (*keys, 0) for one in statements):  # an array of tables
+        if isinstance(value, list) and any(stmt.table == (*keys, 0) for stmt in statements):  # an array of tables
             document = tomlkit.parse(text)
             _update(reduce(getitem, keys, document), value)
             return tomlkit.dumps(document)
@@ -158,7 +158,7 @@ def _logical_lines(text: str) -> Iterator[list[re.Match[str]]]:
 def _inline(text: str, statements: list[_Statement], keys: Keys) -> tuple[Brackets, Keys] | None:
     """Find the innermost array or inline table on the way to ``keys``, and the keys that remain."""
     found, rest = None, keys
-    values = [(one.keys, one.value) for one in statements if one.value]
+    values = [(stmt.keys, stmt.value) for stmt in statements if stmt.value]
     while step := next(((own, value) for own, value in values if _is_within(rest[:-1], own)), None):
         brackets, rest = Brackets(text, step[1], _TOKENS), rest[len(step[0]) :]
         found, values = (brackets, rest), [(own, member.value) for own, member in _members(brackets)]

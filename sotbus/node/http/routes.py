@@ -9,7 +9,7 @@ from sotbus.errors import BadRequest
 from sotbus.text import quoted
 from sotbus.wire.operations import MailRequest, RepliesRequest
 from sotbus.wire.results import Replies
-from sotbus.wire.surface import DURATION, FLAG, MESSAGE, MESSAGES, OPERATIONS, Argument, Operation, schema_of
+from sotbus.wire.surface import DURATION, FLAG, MESSAGE, MESSAGES, OPERATIONS, Argument, PublishedOperation, schema_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -37,7 +37,7 @@ class Route:
 
     method: str
     path: str
-    operation: Operation
+    operation: PublishedOperation
     status: int = 200
     callers: str = ANYBODY
     gives: str = JSON
@@ -54,7 +54,7 @@ class Route:
         return {name: _typed(self.operation, name, value) for name, value in query.items()}
 
 
-def _typed(operation: Operation, name: str, value: str) -> object:
+def _typed(operation: PublishedOperation, name: str, value: str) -> object:
     kind = operation.arguments[name].kind if name in operation.arguments else ""
     if kind == FLAG and value.lower() in ("true", "false"):
         return value.lower() == "true"
@@ -67,7 +67,7 @@ def _object(**properties: Schema) -> Schema:
     return {"type": "object", "properties": properties, "required": list(properties)}
 
 
-def _without(operation: Operation, name: str) -> Operation:
+def _without(operation: PublishedOperation, name: str) -> PublishedOperation:
     """An operation without an argument that only a session has."""
     return replace(operation, arguments={key: one for key, one in operation.arguments.items() if key != name})
 
@@ -80,7 +80,7 @@ _OWN_MESSAGE: Schema = {
     "properties": {"position": _TEXT, **MESSAGE["properties"], "origin": _ORIGIN},
     "required": ["position", *MESSAGE["required"], "origin"],
 }
-INBOX = Operation(
+INBOX = PublishedOperation(
     "inbox",
     "Fetch unread messages. They stay unread until you pass the last position as 'after' in the next request.",
     MailRequest.op,
@@ -88,7 +88,7 @@ INBOX = Operation(
     (),
     {**MESSAGES, "properties": {**MESSAGES["properties"], "messages": {"type": "array", "items": _OWN_MESSAGE}}},
 )
-EVENT_STREAM = Operation(
+EVENT_STREAM = PublishedOperation(
     "events",
     "Stream new messages as server-sent events, in the same format as the inbox. An event's id is the message's "
     "position; send it in Last-Event-ID to resume after that message.",
@@ -97,7 +97,7 @@ EVENT_STREAM = Operation(
     (),
     _OWN_MESSAGE,
 )
-CONFIRM = Operation(
+CONFIRM = PublishedOperation(
     "confirm",
     "Mark your messages as read, up to and including a position.",
     MailRequest.op,
@@ -105,7 +105,7 @@ CONFIRM = Operation(
     ("position",),
     _object(confirmed=_TEXT),
 )
-REPLIES = Operation(
+REPLIES = PublishedOperation(
     "replies",
     "List the replies to a message that you sent, oldest first.",
     RepliesRequest.op,
@@ -124,11 +124,13 @@ SEND = replace(_SEND, arguments={**_SEND.arguments, "from": FROM}, errors=(*_SEN
 REPLY = _without(OPERATIONS["reply"], "as")
 ACK = _without(OPERATIONS["ack"], "as")
 RESOLVE = replace(OPERATIONS["resolve"], errors=("bad_handle", "unknown_node", "file_failed"))
-HEALTH = Operation("healthz", "Check that the node is running.", "", {}, (), _object(status=_TEXT), changes=False)
-METRICS = Operation(
+HEALTH = PublishedOperation(
+    "healthz", "Check that the node is running.", "", {}, (), _object(status=_TEXT), changes=False
+)
+METRICS = PublishedOperation(
     "metrics", "Get Prometheus metrics. They contain no addresses or message text.", "", {}, (), _TEXT, changes=False
 )
-DOCUMENT = Operation("openapi", "Get this OpenAPI document.", "", {}, (), {"type": "object"}, changes=False)
+DOCUMENT = PublishedOperation("openapi", "Get this OpenAPI document.", "", {}, (), {"type": "object"}, changes=False)
 
 ROUTES = (
     Route("POST", "/v1/messages", SEND, 202),

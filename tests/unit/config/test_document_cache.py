@@ -53,7 +53,7 @@ def test_a_file_is_parsed_once_and_has_the_same_settings_and_lines_afterwards(ho
     assert (home.kept.stat().st_mode & 0o777, home.cache.stat().st_mode & 0o777) == (0o600, 0o700)
 
 
-def test_an_edit_that_leaves_size_and_times_is_seen(home: Home) -> None:
+def test_an_edit_that_preserves_size_and_times_is_detected(home: Home) -> None:
     home.load(TEXT)
     before = home.file.stat()
     home.file.write_text(TEXT.replace("= 5", "= 6"))
@@ -63,7 +63,7 @@ def test_an_edit_that_leaves_size_and_times_is_seen(home: Home) -> None:
     assert len(home.parsed) == 2
 
 
-def test_a_mistake_in_a_kept_document_is_reported_with_its_line(home: Home) -> None:
+def test_an_error_in_a_cached_document_is_reported_with_its_line(home: Home) -> None:
     for _ in range(2):
         with pytest.raises(ConfigError, match=r"c\.toml:3: \[message\] max_bytes is 'x'"):
             home.load('\n[message]\nmax_bytes = "x"\n')
@@ -89,7 +89,7 @@ def test_a_file_that_is_not_toml_is_reported_by_the_parser_each_time(home: Home)
         'url = "https://me:word@host/"',
     ],
 )
-def test_a_secret_and_a_value_without_a_json_form_are_not_kept(home: Home, value: str) -> None:
+def test_secrets_and_non_json_values_are_not_cached(home: Home, value: str) -> None:
     for _ in range(2):
         assert home.load(f"[plugin.nfs]\n{value}\n").plugin_tables["nfs"]
     assert len(home.parsed) == 2
@@ -119,7 +119,7 @@ def no_document(kept: Path) -> None:
 
 
 @pytest.mark.parametrize("spoil", [torn, writable_by_others, a_link, a_fifo, no_document])
-def test_a_spoilt_cache_is_replaced(home: Home, spoil: Callable[[Path], None]) -> None:
+def test_a_corrupt_cache_is_replaced(home: Home, spoil: Callable[[Path], None]) -> None:
     home.load(TEXT)
     spoil(home.kept)
     assert [home.load().max_text_bytes, home.load().max_text_bytes] == [5, 5]

@@ -37,7 +37,7 @@ def named(monkeypatch: pytest.MonkeyPatch, name: str | None) -> None:
         (None, f"user{os.geteuid()}"),
     ],
 )
-def test_a_user_name_that_no_node_can_have_is_refused_with_what_to_set(
+def test_an_invalid_user_name_is_rejected_with_a_hint(
     monkeypatch: pytest.MonkeyPatch, name: str | None, proposal: str
 ) -> None:
     named(monkeypatch, name)
@@ -50,7 +50,7 @@ def test_a_user_name_that_no_node_can_have_is_refused_with_what_to_set(
 
 
 @pytest.mark.parametrize("name", ["jane", "jane.doe", "j-d_1"])
-def test_a_user_name_that_can_be_a_part_is_taken(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+def test_a_valid_user_name_is_accepted(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     named(monkeypatch, name)
     assert own_user(Config(), "vm") == name
 
@@ -67,7 +67,7 @@ def test_a_hub_that_is_this_box_by_its_full_name_is_refused() -> None:
     assert caught.value.hint == 'set hub = "vm" under [topology] in the config of every box'
 
 
-def test_the_check_of_a_start_and_the_keys_say_so_before_anything_is_made(
+def test_serve_check_and_keys_report_the_error_before_creating_anything(
     monkeypatch: pytest.MonkeyPatch, tmp_path: os.PathLike[str]
 ) -> None:
     named(monkeypatch, "CORP\\jane")

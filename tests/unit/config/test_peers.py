@@ -49,7 +49,7 @@ def written(path: Path, text: str) -> str:
     return str(path)
 
 
-def test_the_file_is_the_hosts_own_also_where_boxes_share_a_home() -> None:
+def test_each_host_has_its_own_file_even_in_a_shared_home() -> None:
     assert peers.peers_file("/home/u/.config/sotbus", "vm") == "/home/u/.config/sotbus/vm.peers.toml"
     assert peers.peers_file("/c", "a/b") == "/c/a_b.peers.toml"
 
@@ -62,7 +62,7 @@ def test_peers_are_read_in_the_files_order(path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "# nobody yet\n", "[peers]\n"])
-def test_a_file_without_peers_and_no_file_are_no_peers(path: Path, text: str) -> None:
+def test_an_empty_or_missing_file_has_no_peers(path: Path, text: str) -> None:
     assert peers.read(str(path)) == ()
     assert peers.read(written(path, text)) == ()
 
@@ -75,7 +75,7 @@ def test_an_address_that_no_plugin_dials_is_named_with_its_line(path: Path) -> N
     assert str(caught.value) == f"{path}:5: {said}"
 
 
-def test_a_name_is_compared_whole_with_the_host_without_case() -> None:
+def test_names_match_in_full_and_ignore_the_hosts_case() -> None:
     peer = Peer("Ann.Smith", "Lab-Host", ONE)
     assert peer.name == "Ann.Smith.Lab-Host"
     assert peer.is_called("Ann.Smith.lab-HOST")
@@ -111,9 +111,7 @@ def test_a_name_has_a_user_and_a_host(name: str, user: str | None, parts: tuple[
         ("a." + "h" * 254, None, "not a valid node name"),
     ],
 )
-def test_a_name_that_is_none_is_refused_and_never_taken_apart_by_guessing(
-    name: str, user: str | None, said: str
-) -> None:
+def test_an_invalid_or_ambiguous_name_is_rejected(name: str, user: str | None, said: str) -> None:
     with pytest.raises(BadRequest) as caught:
         peers.name_of(name, user)
     assert said in str(caught.value)
@@ -147,7 +145,7 @@ def test_an_address_has_a_scheme(address: str) -> None:
 
 
 @pytest.mark.parametrize("address", BAD_ADDRESSES)
-def test_what_has_no_scheme_or_cannot_stand_in_the_file_is_no_address(address: str) -> None:
+def test_an_address_without_a_scheme_or_with_unsafe_characters_is_invalid(address: str) -> None:
     assert not peers.is_address(address)
 
 
@@ -195,7 +193,7 @@ WRONG = [
 
 
 @pytest.mark.parametrize(("text", "line", "said"), WRONG, ids=[said[:40] for _, _, said in WRONG])
-def test_what_is_wrong_is_said_with_file_and_line_and_nothing_of_the_file_counts(
+def test_an_error_names_file_and_line_and_invalidates_the_whole_file(
     path: Path, text: str, line: int, said: str
 ) -> None:
     with pytest.raises(ConfigError) as caught:
@@ -206,7 +204,7 @@ def test_what_is_wrong_is_said_with_file_and_line_and_nothing_of_the_file_counts
     assert where.startswith(str(path))
 
 
-def test_every_problem_is_told_by_line(path: Path) -> None:
+def test_every_problem_is_reported_in_line_order(path: Path) -> None:
     text = f'[peers."a.b"]\nrole = "x"\npublic_key = "{ONE}"\nfoo = 1\n[other]\n'
     _, problems = peers.validate("f", text.encode())
     assert [problem.line for problem in problems] == [2, 4, 5]
@@ -221,12 +219,12 @@ def test_a_wrong_key_is_not_repeated_in_the_error(path: Path) -> None:
         assert secret not in str(caught.value)
 
 
-def test_a_byte_order_mark_of_an_editor_is_passed_over(path: Path) -> None:
+def test_a_byte_order_mark_is_ignored(path: Path) -> None:
     written(path, '\ufeff[peers."ann.labhost"]\npublic_key = "%s"\n' % ("0" * 40))
     assert [peer.name for peer in peers.read(str(path))] == ["ann.labhost"]
 
 
-def test_a_file_that_is_no_utf8_is_refused_with_its_line(path: Path) -> None:
+def test_invalid_utf8_is_reported_with_its_line(path: Path) -> None:
     written(path, "")
     path.write_bytes(b"# one\n\xff\n")
     with pytest.raises(ConfigError, match="vm\\.peers\\.toml:2: invalid UTF-8 at byte 6"):
@@ -243,7 +241,7 @@ def test_a_file_that_others_may_write_is_refused(path: Path, mode: int) -> None:
     assert len(peers.read(str(path))) == 2
 
 
-def test_a_folder_in_the_files_place_is_an_error_and_not_no_peers(path: Path) -> None:
+def test_a_folder_at_the_files_path_is_an_error(path: Path) -> None:
     path.mkdir(parents=True)
     with pytest.raises(ConfigError, match=r"cannot be read|not a regular file"):
         peers.read(str(path))
@@ -255,7 +253,7 @@ PEERS = (
 )
 
 
-def test_what_is_written_is_read_again_with_mode_0600_in_a_folder_of_0700(path: Path) -> None:
+def test_a_written_file_round_trips_with_mode_0600_in_a_0700_folder(path: Path) -> None:
     before = os.umask(0)
     try:
         for peer in PEERS:
@@ -268,7 +266,7 @@ def test_what_is_written_is_read_again_with_mode_0600_in_a_folder_of_0700(path: 
     assert sorted(os.listdir(path.parent)) == [path.name, f"{path.name}.lock"]
 
 
-def test_what_could_not_be_read_is_not_written(path: Path) -> None:
+def test_an_invalid_peer_is_not_written(path: Path) -> None:
     written(path, FILE)
     with pytest.raises(ConfigError, match="has the same public key as"):
         peers_edit.put(str(path), Peer("x", "y", ONE))
@@ -308,7 +306,7 @@ DOTTED = f'[peers]\n"ann.labhost".public_key = "{ONE}"\n"bob.box".public_key = "
 
 @pytest.mark.parametrize("text", [INLINE, DOTTED, FILE.rstrip("\n").replace("bob.smith.box2", "bob.smith.box")])
 @pytest.mark.parametrize("host", ["labhost", "LabHost"])
-def test_a_file_in_any_form_of_toml_is_changed_to_what_was_wanted(path: Path, text: str, host: str) -> None:
+def test_a_file_in_any_toml_layout_is_edited_correctly(path: Path, text: str, host: str) -> None:
     other = peers.read(written(path, text))[1]
     new = Peer("ann", host, "0" * 40, HUB, "tcp://[::1]:1")
     peers_edit.put(str(path), new)
@@ -349,7 +347,7 @@ def test_any_series_of_edits_keeps_the_other_peers_and_every_comment_line(path, 
         assert {"# first", "# last"} <= set(path.read_text().splitlines())
 
 
-def test_a_file_that_is_wrong_is_not_changed(path: Path) -> None:
+def test_an_invalid_file_is_not_changed(path: Path) -> None:
     written(path, f"{FILE}[other]\n")
     with pytest.raises(ConfigError, match="unknown top-level table or key 'other'"):
         peers_edit.put(str(path), Peer("c", "box3", "0" * 40))
@@ -376,7 +374,7 @@ def test_a_disk_that_fails_leaves_the_old_file(path: Path, monkeypatch: pytest.M
     assert sorted(os.listdir(path.parent)) == [path.name, f"{path.name}.lock"]
 
 
-def test_two_that_change_the_file_at_once_both_get_their_peer_in(path: Path) -> None:
+def test_concurrent_edits_both_add_their_peer(path: Path) -> None:
     def add(number: int) -> None:
         peers_edit.put(str(path), Peer("u", f"box{number}", f"{number:040}"))
 
@@ -388,7 +386,7 @@ def test_two_that_change_the_file_at_once_both_get_their_peer_in(path: Path) -> 
     assert {peer.host for peer in peers.read(str(path))} == {f"box{number}" for number in range(12)}
 
 
-def test_a_change_waits_for_another_one_no_longer_than_its_bound(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_edit_times_out_waiting_for_the_lock(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     written(path, FILE)
     monkeypatch.setattr(peers_edit, "LOCK_WAIT_S", 0.05)
     with (
@@ -412,7 +410,7 @@ def test_a_change_waits_for_another_one_no_longer_than_its_bound(path: Path, mon
         ("guest", "linked", "the peer has the role guest here, but gives this node the role linked; "),
     ],
 )
-def test_two_ends_fit_together_or_it_is_said_why_not(role: str, called: str, words: str) -> None:
+def test_incompatible_roles_are_explained(role: str, called: str, words: str) -> None:
     said = clash(role, called)
     assert said.startswith(words)
     assert bool(said) == bool(words)

@@ -342,7 +342,7 @@ def test_the_key_is_the_pin_then_the_row_then_the_harness_then_the_pane_then_the
 
 
 @pytest.mark.spec("S75")
-def test_where_nothing_tells_sessions_apart_the_shared_file_is_the_own_one(
+def test_indistinguishable_sessions_use_the_shared_self_file(
     world: World, proc: Proc, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(os, "getsid", lambda _: 0)
@@ -466,7 +466,7 @@ def test_the_second_of_two_sessions_is_told_which_handle_was_left_to_the_first(w
     assert membership.join(client_in(world, proc)).beside == "proj-vm"
 
 
-def test_a_number_that_another_project_holds_is_passed_over(world: World, proc: Proc) -> None:
+def test_a_number_that_another_project_holds_is_skipped(world: World, proc: Proc) -> None:
     proc.add(1000, LEADER, "claude")
     proc.below(1000)
     membership.join(client_in(world, proc))
@@ -486,7 +486,7 @@ def test_the_handle_of_a_session_that_ended_is_free_again(world: World, proc: Pr
     assert membership.join(client_in(world, proc)).handle == "proj-vm"
 
 
-def test_a_pid_that_another_process_has_by_now_does_not_hold_a_handle(world: World, proc: Proc) -> None:
+def test_a_reused_pid_does_not_hold_a_handle(world: World, proc: Proc) -> None:
     proc.chain(["claude"])
     membership.join(client_in(world, proc))
     proc.add(1000, LEADER, "claude", start=10001)
@@ -772,7 +772,7 @@ def test_a_conversation_of_codex_is_its_key_whatever_process_runs_it(
         assert key_of(client_in(world, proc, environ)) == f"vm__sotbus-codex-{key}"
 
 
-def test_a_conversation_out_of_sight_is_told_from_the_harness_that_it_inherits_from(world: World, proc: Proc) -> None:
+def test_a_hidden_conversation_is_distinguished_from_the_harness_it_inherits_from(world: World, proc: Proc) -> None:
     proc.below(LEADER, OTHER_NAMESPACE)
     assert key_of(client_in(world, proc, ONE)) == "vm__sotbus-codex-thread-thread-a"
     both = client_in(world, proc, {**ONE, "CLAUDE_CODE_SESSION_ID": "c"})
@@ -849,9 +849,7 @@ def test_a_self_file_that_all_conversations_shared_is_retired_and_its_row_is_fre
 
 
 @pytest.mark.parametrize("name", ["SOT_COMM_SELF_FILE", "SOT_WORKSPACE_ID"])
-def test_what_a_daemon_was_started_with_identifies_none_of_its_conversations(
-    world: World, proc: Proc, name: str
-) -> None:
+def test_a_daemons_environment_does_not_identify_its_conversations(world: World, proc: Proc, name: str) -> None:
     daemon = proc.chain(["codex", "app-server"])
     given = {name: f"{world.base}/first"}
     (proc.root / str(daemon) / "environ").write_bytes(f"A=b\0{name}={given[name]}\0".encode())

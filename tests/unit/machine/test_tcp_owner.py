@@ -11,7 +11,7 @@ from sotbus.machine.tcp_owner import owner_of
 
 
 @pytest.mark.parametrize("closes", [False, True])
-def test_an_end_that_its_client_has_closed_is_nobodys_and_not_roots(closes: bool) -> None:
+def test_a_closed_client_socket_is_not_attributed_to_root(closes: bool) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         client = socket.create_connection(server.getsockname())
         accepted, _ = server.accept()

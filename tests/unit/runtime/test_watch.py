@@ -133,7 +133,7 @@ async def test_several_mailboxes_share_one_descriptor_and_each_wakes(
                 await waiting.woken()
 
 
-async def test_what_is_filed_between_two_waits_is_not_slept_through(
+async def test_mail_filed_between_two_waits_is_not_missed(
     world: World, inbox: Path, mock_clock: trio.testing.MockClock
 ) -> None:
     with started(watch_of(world)) as watch:
@@ -153,7 +153,7 @@ async def test_an_inbox_that_is_made_later_wakes(world: World, mock_clock: trio.
             await waiting.woken()
 
 
-async def test_a_folder_that_is_made_later_is_found_by_a_look(world: World, mock_clock: trio.testing.MockClock) -> None:
+async def test_a_folder_created_later_is_found_by_polling(world: World, mock_clock: trio.testing.MockClock) -> None:
     with started(watch_of(world)) as watch:
         await watch.wait()
         async with trio.open_nursery() as nursery:
@@ -200,7 +200,7 @@ async def test_a_folder_that_is_replaced_is_watched_anew(
     [(NFS, 1.0), (OVERLAY, 0.2), ("", 0.2)],
     ids=["nfs", "overlay", "unknown"],
 )
-async def test_where_inotify_is_not_believed_time_alone_wakes(
+async def test_the_watch_polls_if_inotify_is_not_trusted(
     world: World, inbox: Path, mock_clock: trio.testing.MockClock, mountinfo: str, every_s: float
 ) -> None:
     world.mountinfo.write_text(mountinfo)
@@ -224,7 +224,7 @@ async def test_where_inotify_is_not_believed_time_alone_wakes(
         assert open_files() == before
 
 
-async def test_a_lost_event_is_made_good_by_the_slow_look(
+async def test_the_slow_poll_recovers_a_lost_event(
     world: World, inbox: Path, mock_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real = MailWatch._drain
@@ -239,7 +239,7 @@ async def test_a_lost_event_is_made_good_by_the_slow_look(
             await waiting.woken()
 
 
-async def test_where_no_descriptor_is_left_for_inotify_it_is_looked_at(
+async def test_the_watch_polls_if_no_descriptor_is_left_for_inotify(
     world: World, inbox: Path, mock_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(mailwatch, "_inotify", lambda: None)
@@ -335,7 +335,7 @@ async def test_lines_are_followed_from_now_on_and_the_cursor_stays(
     assert open_files() == before
 
 
-async def test_a_line_in_the_place_of_one_that_was_cut_back_is_shown(
+async def test_a_line_that_replaces_a_truncated_one_is_shown(
     world: World, sender: Outbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     followed = Followed(world, monkeypatch)
@@ -393,14 +393,14 @@ async def test_a_follower_waits_for_an_inbox_that_is_being_written(
     assert followed.texts == ["under lock"]
 
 
-async def test_an_inbox_that_cannot_be_read_ends_the_following_with_its_reason(world: World, sender: Outbox) -> None:
+async def test_following_an_unreadable_inbox_fails_with_the_reason(world: World, sender: Outbox) -> None:
     world.inbox("b").unlink()
     world.inbox("b").mkdir()
     with pytest.raises(SotbusError, match="cannot be read"):
         await follow([Mailbox(world.client("b"), "b")], print)
 
 
-async def test_a_file_system_that_does_not_answer_is_named_after_ten_seconds_and_when_it_answers_again(
+async def test_a_hung_file_system_is_reported_after_ten_seconds_and_on_recovery(
     world: World, mock_clock: trio.testing.MockClock
 ) -> None:
     client, hung = world.client("b"), threading.Event()

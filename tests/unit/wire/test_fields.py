@@ -47,7 +47,7 @@ def test_wrong_arguments_are_a_type_error(values, named):
         RowRequest(*values, **named)
 
 
-def test_a_result_has_attributes_and_keeps_exactly_the_fields_that_came():
+def test_a_result_has_attributes_and_keeps_exactly_the_received_fields():
     sent = SendResult.read({"ok": True, **SENT})
     assert (sent.to.address, sent.waits) == ("a", "")
     assert json.dumps(sent) == json.dumps(SENT)

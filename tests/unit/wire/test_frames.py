@@ -131,7 +131,7 @@ def frames_on_the_wire(draw: st.DrawFn) -> tuple[list[tuple[Any, ...]], bytes]:
 
 @settings(deadline=None, max_examples=40)
 @given(frames_on_the_wire(), st.lists(st.integers(0, 10_000), max_size=6))
-def test_any_frames_are_read_the_same_whole_cut_anywhere_and_a_byte_at_a_time(
+def test_decoding_does_not_depend_on_chunk_boundaries(
     wire: tuple[list[tuple[Any, ...]], bytes], marks: list[int]
 ) -> None:
     frames, data = wire
@@ -156,14 +156,14 @@ SCRAPS = st.lists(
 
 @settings(deadline=None, max_examples=100)
 @given(st.one_of(NEARLY, SCRAPS, st.binary(max_size=60)), st.lists(st.integers(0, 10_000), max_size=6))
-def test_any_bytes_at_all_are_frames_or_a_frame_error_at_the_same_place(data: bytes, marks: list[int]) -> None:
+def test_arbitrary_bytes_give_the_same_frames_or_error_in_any_chunking(data: bytes, marks: list[int]) -> None:
     whole = Outcome([data])
     assert Outcome(bytewise(data)) == Outcome(cut(data, marks)) == whole
 
 
 @settings(deadline=None, max_examples=60)
 @given(st.integers(0, 2**64 - 1), st.sampled_from(["req", "res", "evt"]), TEXTS, PAYLOADS)
-def test_what_is_encoded_is_read_back(number: int, kind: str, op: str, payload: dict[str, Any]) -> None:
+def test_encoded_frames_round_trip(number: int, kind: str, op: str, payload: dict[str, Any]) -> None:
     data = encode(number, kind, op, payload)
     assert data.count(b"\n") == 1
     assert only(data) == Frame(number, kind, op, payload)
@@ -172,7 +172,7 @@ def test_what_is_encoded_is_read_back(number: int, kind: str, op: str, payload: 
 # The bound
 
 
-def test_a_frame_of_one_mebibyte_is_read_with_its_line_feed_on_top_and_one_byte_more_is_not() -> None:
+def test_the_decoding_size_limit_excludes_the_line_feed() -> None:
     assert MAX_FRAME_BYTES == 1_048_576
     for size in (MAX_FRAME_BYTES - 1, MAX_FRAME_BYTES):
         data = of_size(size)
@@ -183,7 +183,7 @@ def test_a_frame_of_one_mebibyte_is_read_with_its_line_feed_on_top_and_one_byte_
         assert Outcome(pieces).wrong == "frame 1 of this connection: longer than 1048576 bytes"
 
 
-def test_a_frame_of_one_mebibyte_is_written_with_its_line_feed_within_it() -> None:
+def test_the_encoding_size_limit_includes_the_line_feed() -> None:
     most = len(of_size(MAX_FRAME_BYTES - 1)) - len(encode(7, "req", "x", {"text": ""}))
     assert len(encode(7, "req", "x", {"text": "x" * most})) == MAX_FRAME_BYTES
     with pytest.raises(FrameError, match=r"too large: 1048577 bytes \(limit: 1048576\)"):
@@ -236,7 +236,7 @@ BAD: dict[str, tuple[bytes, str]] = {
 
 
 @pytest.mark.parametrize("name", BAD)
-def test_what_is_no_frame_is_a_frame_error_after_the_frames_before_it(name: str) -> None:
+def test_an_invalid_line_raises_frame_error_with_the_preceding_frames(name: str) -> None:
     bad, expected = BAD[name]
     for pieces in ([FACTS + bad + FACTS], cut(FACTS + bad + FACTS, [len(FACTS), len(FACTS) + len(bad) // 2])):
         outcome = Outcome(pieces)
@@ -263,7 +263,7 @@ GOOD = {
 
 
 @pytest.mark.parametrize("name", GOOD)
-def test_what_only_looks_odd_is_a_frame(name: str) -> None:
+def test_unusual_but_valid_frames_are_accepted(name: str) -> None:
     data, payload = GOOD[name]
     assert only(data).payload == payload
 
@@ -283,7 +283,7 @@ def test_after_a_frame_error_nothing_is_read_any_more() -> None:
         assert caught.value.frames == []
 
 
-def test_no_error_and_no_repr_repeats_what_came() -> None:
+def test_errors_and_reprs_never_quote_received_data() -> None:
     secret = "swordfish"
     frame = only(line('{"text":"swordfish"}'))
     assert secret not in repr(frame)
@@ -297,7 +297,7 @@ def test_no_error_and_no_repr_repeats_what_came() -> None:
 # Raw bytes
 
 
-def test_raw_bytes_are_passed_over_whatever_they_hold() -> None:
+def test_blobs_are_skipped_whatever_their_content() -> None:
     blob = FACTS + b"\n\n\xff"
     data = with_blob(len(blob)) + blob + with_blob(0) + FACTS
     for pieces in ([data], bytewise(data), cut(data, [40, 60, 80, 100])):
@@ -306,7 +306,7 @@ def test_raw_bytes_are_passed_over_whatever_they_hold() -> None:
         assert (outcome.wrong, outcome.unfinished) == ("", False)
 
 
-def test_the_largest_blob_is_never_held() -> None:
+def test_the_largest_blob_is_not_buffered() -> None:
     decoder = Decoder()
     assert len(decoder.feed(with_blob(MAX_BLOB_BYTES) + b"x")) == 1
     piece, left = b"\n" * (1 << 20), MAX_BLOB_BYTES - 1
@@ -331,7 +331,7 @@ def test_the_largest_blob_is_never_held() -> None:
         ({"blob": {"len": -3}}, "blob.len"),
     ],
 )
-def test_what_cannot_be_a_frame_is_not_sent(payload: dict[str, Any], expected: str) -> None:
+def test_an_invalid_payload_cannot_be_encoded(payload: dict[str, Any], expected: str) -> None:
     with pytest.raises(FrameError, match=expected):
         encode(1, "res", "x", payload)
 

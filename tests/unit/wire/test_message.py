@@ -47,7 +47,7 @@ TEXTS = {
 
 
 @pytest.mark.spec("S49", "S50")
-def test_a_line_is_five_keys_in_the_pages_order_and_a_newline() -> None:
+def test_a_line_has_five_keys_in_the_specified_order_and_a_newline() -> None:
     line = encode("projA-vm", "projB-vm", "projA", 'hello\nsecond line "q" ☃', NOW)
     assert line.decode() == (
         '{"from":"projA-vm","to":"projB-vm","repo":"projA","msg":"hello\\nsecond line \\"q\\" ☃",'
@@ -63,13 +63,13 @@ def test_a_line_is_five_keys_in_the_pages_order_and_a_newline() -> None:
         ("m1", "u.far", {"id": "m1", "via": "u.far"}),
     ],
 )
-def test_what_else_a_message_carries_is_in_one_more_key(message_id: str | None, via: str, more: object) -> None:
+def test_extra_fields_are_stored_under_the_sotbus_key(message_id: str | None, via: str, more: object) -> None:
     line = encode("a", "b", "r", "x", NOW, message_id, via)
     assert list(json.loads(line).items())[-1] == ("sotbus", more)
     assert line.startswith(encode("a", "b", "r", "x", NOW)[:-2])
 
 
-def test_a_senders_name_is_short_and_shows_as_it_is() -> None:
+def test_a_senders_name_must_be_short_and_printable() -> None:
     for good in ("", "projA-vm", "Zoë · 0190@u.far", "名前", "x" * 256):
         message.check_sender(good)
     for bad in ("x" * 257, "a\nb", "a\tb", "\x1b[2J", "\x85", "\u2028", "\u202e", "\u200b", "\ud800"):
@@ -79,7 +79,7 @@ def test_a_senders_name_is_short_and_shows_as_it_is() -> None:
 
 
 @pytest.mark.spec("S52")
-def test_a_broadcast_copy_is_to_nobody() -> None:
+def test_a_broadcast_copy_has_an_empty_recipient() -> None:
     line = encode("a", "", "r", "x", NOW)
     assert line.startswith(b'{"from":"a","to":"","repo"')
     assert not counts(line[:-1], "b")
@@ -117,7 +117,7 @@ def test_a_lone_surrogate_is_refused_and_never_replaced(text: str, at: int) -> N
         encode("a", "b", "r", text, NOW)
 
 
-def test_a_text_at_the_bound_is_a_message() -> None:
+def test_a_text_at_the_size_limit_is_accepted() -> None:
     assert message.MAX_TEXT_BYTES == 256 * 1024
     check_text("☃" * 3 + "x", 10)
     check_text("x" * message.MAX_TEXT_BYTES)
@@ -151,7 +151,7 @@ def test_a_text_at_the_bound_is_a_message() -> None:
     ],
     ids=lambda line: repr(line)[:40],
 )
-def test_what_is_no_strict_json_object_is_neither_shown_nor_counted(line: bytes) -> None:
+def test_a_line_that_is_not_a_strict_json_object_is_neither_shown_nor_counted(line: bytes) -> None:
     assert parse(line) is None
     assert not counts(line, "b")
 
@@ -182,7 +182,7 @@ def test_any_json_object_is_shown(line: bytes, value: dict[str, object]) -> None
 
 
 @pytest.mark.parametrize("left", [90, 900])
-def test_what_a_deep_line_is_does_not_depend_on_the_readers_stack(left: int) -> None:
+def test_the_nesting_limit_does_not_depend_on_the_readers_stack(left: int) -> None:
     def line(depth: int) -> bytes:
         return b'{"to":"b","x":' + b"[" * (depth - 1) + b"]" * (depth - 1) + b"}"
 
@@ -195,11 +195,11 @@ def test_what_a_deep_line_is_does_not_depend_on_the_readers_stack(left: int) -> 
     assert read(sys.getrecursionlimit() - used - left) == (True, False, False)
 
 
-def test_brackets_in_a_text_are_no_depth() -> None:
+def test_brackets_in_a_string_do_not_count_as_nesting() -> None:
     assert counts(b'{"to":"b","msg":"' + b"[{" * 1000 + b'"}', "b")
 
 
-def test_a_number_of_any_length_is_no_failure() -> None:
+def test_a_number_of_any_length_is_parsed() -> None:
     value = parse(b'{"to":"b","x":' + b"1" * 100_000 + b"}")
     assert value is not None
     assert value["to"] == "b"
@@ -208,7 +208,7 @@ def test_a_number_of_any_length_is_no_failure() -> None:
 @settings(max_examples=150, deadline=None)
 @given(st.one_of(st.binary(max_size=40), st.text('{}[]":,\\ud8 0a\0', max_size=40).map(str.encode)))
 @example(b'{"a":"\\u')
-def test_any_bytes_at_all_are_a_line_without_an_exception(line: bytes) -> None:
+def test_parsing_arbitrary_bytes_never_raises(line: bytes) -> None:
     value = parse(line)
     assert value is None or isinstance(value, dict)
     assert counts(line, "b") in (False, True)
@@ -250,7 +250,7 @@ def test_control_characters_are_made_visible(text: str, newlines: bool, shown: s
     assert message.shown(text, newlines=newlines) == shown
 
 
-def test_a_file_name_that_is_no_utf_8_is_shown_with_replacements() -> None:
+def test_a_non_utf_8_file_name_is_shown_with_replacements() -> None:
     assert message.unicode_of("caf\udce9 ☃") == "caf\ufffd ☃"
 
 
@@ -293,7 +293,7 @@ def test_a_file_name_that_is_no_utf_8_is_shown_with_replacements() -> None:
         ("", False),
     ],
 )
-def test_who_counts(line: str, unread: bool) -> None:
+def test_which_lines_count_as_unread_mail(line: str, unread: bool) -> None:
     assert counts(line.encode(), "b") is unread
 
 
@@ -316,13 +316,13 @@ def test_who_counts(line: str, unread: bool) -> None:
         ("", False),
     ],
 )
-def test_a_stamp_is_a_shape_of_ascii_digits(text: str, shape: bool) -> None:
+def test_is_stamp_checks_only_the_shape_and_ascii_digits(text: str, shape: bool) -> None:
     assert is_stamp(text) is shape
 
 
 @settings(max_examples=60, deadline=None)
 @given(st.integers(0, 19), st.sampled_from(string.printable))
-def test_one_wrong_character_makes_it_no_stamp(at: int, character: str) -> None:
+def test_one_wrong_character_invalidates_a_stamp(at: int, character: str) -> None:
     text = NOW[:at] + character + NOW[at + 1 :]
     assert is_stamp(text) is (character.isdigit() if NOW[at].isdigit() else character == NOW[at])
 
@@ -348,20 +348,20 @@ def test_a_handle_is_live_under_600_seconds_by_the_readers_clock(age: int, live:
 
 
 @pytest.mark.spec("S18", "S20")
-def test_a_fraction_of_a_second_of_the_clock_makes_nobody_older() -> None:
+def test_fractional_seconds_do_not_add_to_a_handles_age() -> None:
     assert is_live(NOW, NOW_S + 599.999) is True
     assert is_live(NOW, NOW_S + 600.001) is False
 
 
 @pytest.mark.spec("S18")
 @pytest.mark.parametrize("last_seen", [None, 5, "", "yesterday", [NOW], {"at": NOW}, True, NOW + " ", NOW[:-1] + "z"])
-def test_what_is_no_stamp_is_not_live(last_seen: object) -> None:
+def test_a_handle_with_an_invalid_stamp_is_not_live(last_seen: object) -> None:
     assert is_live(last_seen, NOW_S) is False
     assert age_s(last_seen, NOW_S) is None
 
 
 @pytest.mark.spec("S18")
-def test_a_stamp_off_the_calendar_is_compared_as_text() -> None:
+def test_a_stamp_with_an_invalid_date_is_compared_as_text() -> None:
     assert is_live("2026-13-45T99:99:99Z", NOW_S) is True
     assert is_live("2026-05-29T17:99:99Z", NOW_S) is True
     assert is_live("2026-00-00T00:00:00Z", NOW_S) is False

@@ -47,7 +47,7 @@ def always(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @settings(max_examples=80, deadline=None)
 @given(lines=st.lists(stored().filter(lambda line: b"\n" not in line), max_size=9), handle=HANDLES)
-def test_what_is_read_at_once_is_what_is_read_line_by_line(lines: list[bytes], handle: str) -> None:
+def test_bulk_reading_matches_line_by_line_reading(lines: list[bytes], handle: str) -> None:
     block = b"".join(line + b"\n" for line in lines)
     assert plain_lines.count_unread(block, handle) == sum(message.counts(line, handle) for line in lines)
     pieces = list(plain_lines.runs(block))
@@ -89,12 +89,12 @@ def test_a_line_is_older_by_its_stamp(stamp: str, than: str) -> None:
 
 
 @given(numbers=st.tuples(*(st.integers(0, most) for most in (9999, 13, 32, 25, 61, 61))))
-def test_a_stamp_off_the_calendar_is_never_old(numbers: tuple[int, ...]) -> None:
+def test_a_stamp_with_an_invalid_date_is_never_old(numbers: tuple[int, ...]) -> None:
     stamp = "{:04}-{:02}-{:02}T{:02}:{:02}:{:02}Z".format(*numbers)
     assert older(stamp, "9999-99-99T99:99:99Z") == (is_time(stamp) and "-02-29" not in stamp)
 
 
-def test_the_lines_that_a_sender_writes_are_read_at_once() -> None:
+def test_encoded_lines_are_read_in_bulk() -> None:
     line = message.encode("a", "b", "repo", "some text, {braces} too", "2026-05-29T18:00:00Z")
     sent = line + message.encode("a", "b", "r", "x", "2026-05-29T18:00:00Z", "an id", "jane.lab")
     assert list(plain_lines.runs(sent * 3)) == [(sent * 3, True)]
@@ -103,7 +103,7 @@ def test_the_lines_that_a_sender_writes_are_read_at_once() -> None:
 
 @pytest.mark.parametrize("via", ["", "jane.lab"])
 @pytest.mark.parametrize("sender", ["a", "bk", "BK", "b\u212a", "bk2", "bk/child", ""])
-def test_lines_with_an_origin_are_counted_at_once_unless_they_may_be_the_readers_own(sender, via, monkeypatch):
+def test_lines_with_an_origin_are_counted_in_bulk_unless_they_may_be_the_readers_own(sender, via, monkeypatch):
     origin = {"kind": "service", "id": sender, "node": "u.vm", "label": "ключ", "attested": True}
     more = {"thread": "T", "origin": origin, "quiet": True}
     line = message.encode("x", "bk", "r", "two\nlines", "2026-05-29T18:00:00Z", "M", via, more=more)

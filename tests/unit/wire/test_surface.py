@@ -30,7 +30,7 @@ def test_each_argument_is_a_field_of_its_request(name: str) -> None:
             assert request.fields[one.field or argument] in KINDS[one.kind], argument
 
 
-def test_the_page_about_tools_names_each_one_and_its_arguments() -> None:
+def test_the_docs_list_every_tool_and_its_arguments() -> None:
     page = PAGE.read_text()
     rows = dict(re.findall(r"^\| `(\w+)` \| (.*)$", page, re.MULTILINE))
     assert list(rows) == list(OPERATIONS)
@@ -39,7 +39,7 @@ def test_the_page_about_tools_names_each_one_and_its_arguments() -> None:
             assert f"`{argument}`" in rows[name] + page.partition("`send`, `ask` and `reply` also take")[2], argument
 
 
-def test_arguments_that_an_operation_does_not_take_are_named() -> None:
+def test_the_error_names_an_invalid_argument() -> None:
     send = OPERATIONS["send"]
     assert send.payload({"to": "a", "text": "b", "expires": "1h30m", "as": "c"}) == {
         "to": "a", "text": "b", "expires_s": 5400, "child": "c",
