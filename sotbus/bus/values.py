@@ -29,7 +29,7 @@ class Sent:
 
 
 Receipt = Sent
-"""The earlier name. Unrelated to :class:`sotbus.api.Receipt`, which a delivery plugin returns."""
+"""The former name of :class:`Sent`. Unrelated to :class:`sotbus.api.Receipt`, which a delivery plugin returns."""
 
 
 @dataclass(frozen=True)
@@ -46,10 +46,10 @@ class Recipient:
 
 
 class Replier(Protocol):
-    """What a message needs of its bus."""
+    """The part of a bus that :meth:`Message.reply` needs."""
 
     async def reply(self, message: Message, text: str) -> Sent:
-        """:meth:`Bus.reply`."""
+        """Reply to a message. See :meth:`Bus.reply`."""
 
 
 @dataclass(frozen=True)
@@ -79,7 +79,7 @@ class Message:
         return found if isinstance(found, str) else ""
 
     async def reply(self, text: str) -> Sent:
-        """:meth:`Bus.reply` to this message."""
+        """Reply to this message. See :meth:`Bus.reply`."""
         if self.bus is None:
             raise BadRequest("this message is not attached to a bus; use bus.reply(message, text)")
         return await self.bus.reply(self, text)
@@ -115,7 +115,7 @@ class Agent:
 
 
 def message_of(line: bytes, handle: str) -> Message | None:
-    """A stored line as its reader is shown it; None where it is not shown."""
+    """Parse a stored line of ``handle``'s mailbox; return None if it is not a message."""
     value = message.parse(line)
     if value is None:
         return None
@@ -123,22 +123,26 @@ def message_of(line: bytes, handle: str) -> Message | None:
     return Message(sender, to, repo, _plain(message.text_of(value)), ts, message.counts(line, handle), value)
 
 
-def as_data(one: Message, now: str, nickname: Callable[[str], str] = str) -> dict[str, Any]:
-    """A message with what the node knows of its sender beside what the sender wrote.
+def as_data(mail: Message, now: str, nickname: Callable[[str], str] = str) -> dict[str, Any]:
+    """Convert a message to a dict for JSON output. ``from`` is the sender that the node attested, if there is one.
 
-    :param now: a stamp, for whether it has expired.
-    :param nickname: what the reader calls a node.
+    :param now: the current timestamp, to decide whether the message has expired.
+    :param nickname: returns the reader's name for a node.
     """
-    more = one.raw.get("sotbus")
+    more = mail.raw.get("sotbus")
     more = more if isinstance(more, dict) else {}
-    found: dict[str, Any] = {"id": one.id} if one.id else {}
-    found |= {"from": message.attested_sender(one.raw, nickname) or f"@{one.sender}", "at": one.ts, "text": one.text}
+    found: dict[str, Any] = {"id": mail.id} if mail.id else {}
+    found |= {
+        "from": message.attested_sender(mail.raw, nickname) or f"@{mail.sender}",
+        "at": mail.ts,
+        "text": mail.text,
+    }
     found |= {name: more[name] for name in ("thread", "re") if isinstance(more.get(name), str)}
-    return found | ({"expired": True} if message.is_expired(dict(one.raw), now) else {})
+    return found | ({"expired": True} if message.is_expired(dict(mail.raw), now) else {})
 
 
 def agent_of(handle: str, agents: Mapping[str, Any], now_s: float) -> Agent:
-    """A registry entry as of ``now_s`` (seconds since the epoch); one that is no object has nothing but its handle."""
+    """Describe a handle's registry entry at ``now_s`` (seconds since the epoch). An invalid entry has empty fields."""
     entry = Entry.find_or_empty(agents, handle)
     return Agent(
         handle,
@@ -154,7 +158,7 @@ def agent_of(handle: str, agents: Mapping[str, Any], now_s: float) -> Agent:
 
 
 def _plain(value: object) -> str:
-    """A field as text: a string as it is, nothing for null, anything else as JSON."""
+    """Convert a field to text: a string unchanged, null as an empty string, anything else as JSON."""
     if isinstance(value, str):
         return value
     if value is None:
