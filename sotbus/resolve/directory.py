@@ -8,12 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.address import Instance
+from sotbus.address import Instance, Name
 
 if TYPE_CHECKING:
     from sotbus.machine.process_id import ProcessId
+
+INSTANCE, SERVICE, HANDLE, SUBAGENT = "instance", "service", "handle", "subagent"
+"""The kinds of recipient."""
 
 
 @dataclass(frozen=True)
@@ -62,16 +65,21 @@ class Service:
     up: bool
 
 
-@dataclass(frozen=True)
-class Handle:
-    """A name of the registry. ``parked`` where it is not live and its session can be taken up again.
+class Claim(NamedTuple):
+    """A recipient that a node lists. If it is neither live nor parked, it keeps its name but accepts no mail.
 
-    ``dead`` is its session's ID if the session is an agent's, and the node knows that its process has ended.
+    :param kind: ``INSTANCE``, ``SERVICE`` or ``HANDLE``.
+    :param parked: whether it is not running, but its conversation can be resumed.
+    :param dead: for a handle of this node whose agent is known to have exited, that agent's ID.
     """
 
-    name: str
+    kind: str
+    recipient: Instance | Name
+    node: str
     live: bool
     parked: bool = False
+    label: str = ""
+    harness: str = ""
     dead: Instance | None = None
 
 
@@ -109,6 +117,6 @@ class Directory:
     sessions: Mapping[str, Sequence[RegisteredSession]] = field(default_factory=dict)
     labels: Mapping[str, Sequence[RegisteredSession]] = field(default_factory=dict)
     services: Mapping[str, Service] = field(default_factory=dict)
-    handles: Mapping[str, Handle] = field(default_factory=dict)
+    handles: Mapping[str, Claim] = field(default_factory=dict)
     children: Mapping[Instance, Sequence[Child]] = field(default_factory=dict)
     parkable: frozenset[str] = frozenset()

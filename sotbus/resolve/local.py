@@ -12,13 +12,13 @@ from dataclasses import dataclass, field, replace
 from sotbus.address import Address, AtHandle, Instance, Name, Recipient, Subagent, Target
 from sotbus.errors import NoLiveSession, SotbusError
 from sotbus.label import ANONYMOUS
-from sotbus.resolve.directory import Child, Directory, RegisteredSession, children_named
+from sotbus.resolve.directory import HANDLE as HANDLE
+from sotbus.resolve.directory import INSTANCE as INSTANCE
+from sotbus.resolve.directory import SERVICE as SERVICE
+from sotbus.resolve.directory import SUBAGENT as SUBAGENT
+from sotbus.resolve.directory import Child, Claim, Directory, RegisteredSession, children_named
 from sotbus.resolve.errors import Ambiguous, Gone, NotFound, Unavailable
-from sotbus.resolve.ranking import BY_LABEL, BY_SERVICE, FORKS, LIVE, Claim, claims_on, is_resumable, rank
-from sotbus.resolve.ranking import HANDLE as HANDLE
-from sotbus.resolve.ranking import INSTANCE as INSTANCE
-from sotbus.resolve.ranking import SERVICE as SERVICE
-from sotbus.resolve.ranking import SUBAGENT as SUBAGENT
+from sotbus.resolve.ranking import BY_LABEL, BY_SERVICE, FORKS, LIVE, claims_on, is_resumable, rank
 from sotbus.text import bounded
 
 REMOTE = "remote"
@@ -218,7 +218,7 @@ class _Search:
         if claim.live:
             self._note("handle", "live")
             return Destination(HANDLE, self._at(Name(text)))
-        if (dead := self._in.handles[text].dead) is not None:
+        if (dead := claim.dead) is not None:
             self._note("handle", f"its process has exited; its session was {dead}")
             return self._instance(dead)
         if claim.parked:

@@ -3,25 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import NamedTuple
 
 from sotbus.address import Instance, Name
-from sotbus.resolve.directory import Directory, RegisteredSession
-
-INSTANCE, SERVICE, HANDLE, SUBAGENT = "instance", "service", "handle", "subagent"
-
-
-class Claim(NamedTuple):
-    """A recipient that a node lists. One that is neither live nor parked keeps its name and takes no mail."""
-
-    kind: str
-    recipient: Instance | Name
-    node: str
-    live: bool
-    parked: bool = False
-    label: str = ""
-    harness: str = ""
-
+from sotbus.resolve.directory import HANDLE, INSTANCE, SERVICE, Claim, Directory, RegisteredSession
 
 LIVE, PARKED, FORKS = "a live session", "a parked conversation", "only forks are live"
 BY_SERVICE, BY_LABEL = "services come first", "a label, since no service or handle matches"
@@ -75,8 +59,8 @@ def claims_on(wanted: Instance | Name, directory: Directory) -> list[Claim]:
     if (service := directory.services.get(wanted.text.lower())) is not None:
         found.append(Claim(SERVICE, Name(service.name), node, service.up))
     if (handle := directory.handles.get(wanted.text)) is not None:
-        parked = handle.parked or (handle.dead is not None and is_resumable(handle.dead, directory))
-        found.append(Claim(HANDLE, wanted, node, handle.live and handle.dead is None, parked))
+        is_parked = handle.dead is not None and is_resumable(handle.dead, directory)
+        found.append(handle._replace(parked=True) if is_parked else handle)
     return found
 
 

@@ -10,8 +10,8 @@ from sotbus.address import Address, Instance, Name, Subagent, is_service, parse
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.label import clean
 from sotbus.node.peers.links import LIST_S
+from sotbus.resolve.directory import Claim
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
-from sotbus.resolve.ranking import Claim
 from sotbus.text import seconds
 from sotbus.wire.listing import EVERYBODY, Filter
 from sotbus.wire.peer_operations import PeerRecipients

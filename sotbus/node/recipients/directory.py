@@ -11,7 +11,7 @@ from sotbus.comm.registry_entry import Entry
 from sotbus.errors import BadRequest
 from sotbus.label import clean
 from sotbus.machine import harnesses
-from sotbus.resolve.directory import Directory, Handle
+from sotbus.resolve.directory import Claim, Directory
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT, Destination, resolve
 from sotbus.resolve.nodes import KnownNode
 from sotbus.wire.listing import PARKED, Filter
@@ -43,7 +43,7 @@ def label_of(session: RegisteredSession, agents: Mapping[str, Any]) -> str:
     return session.label or (session.handle if own_entry(session, agents) is not None else "")
 
 
-class Handles(Mapping[str, Handle]):
+class Handles(Mapping[str, Claim]):
     """The names of a registry, as the resolver asks for them.
 
     :param agents: the registry's entries.
@@ -54,32 +54,34 @@ class Handles(Mapping[str, Handle]):
 
     def __init__(
         self,
+        node: str,
         agents: Mapping[str, Any],
         is_live: Callable[[str, Entry], bool],
         is_known: Callable[[str], bool],
         dead: Callable[[Entry], Instance | None],
     ) -> None:
+        self._node = node
         self._dead = dead
         self._agents = agents
         self._is_live = is_live
         self._is_known = is_known
-        self._found: dict[str, Handle] = {}  # one search asks several times, and each answer may read /proc
+        self._found: dict[str, Claim] = {}  # one search asks several times, and each answer may read /proc
 
-    def __getitem__(self, name: str) -> Handle:
+    def __getitem__(self, name: str) -> Claim:
         if name not in self._found:
             self._found[name] = self._handle(name)
         return self._found[name]
 
-    def _handle(self, name: str) -> Handle:
+    def _handle(self, name: str) -> Claim:
         entry = Entry.find(self._agents, name)
         if entry is None or not entry.host:
             raise KeyError(name)
         if (dead := self._dead(entry)) is not None:
-            return Handle(name, live=False, dead=dead)
+            return Claim(HANDLE, Name(name), self._node, live=False, dead=dead)
         if self._is_live(name, entry):
-            return Handle(name, live=True)
+            return Claim(HANDLE, Name(name), self._node, live=True)
         parkable = entry.harness in harnesses.parkable() and self._is_known(entry.instance)
-        return Handle(name, live=False, parked=parkable)
+        return Claim(HANDLE, Name(name), self._node, live=False, parked=parkable)
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._agents)
@@ -136,7 +138,7 @@ class Recipients:
             instances.sessions,
             instances.labels,
             self.services,
-            Handles(agents, is_live, instances.knows, self._ended_agent),
+            Handles(self.node, agents, is_live, instances.knows, self._ended_agent),
             self.children,
             self._parkable,
         )

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from sotbus.address import Instance, Name, Subagent, parse
 from sotbus.errors import SotbusError
 from sotbus.machine.harnesses import parkable
-from sotbus.resolve.directory import Child, Directory, Handle, RegisteredSession, Service
+from sotbus.resolve.directory import Child, Claim, Directory, RegisteredSession, Service
 from sotbus.resolve.errors import Ambiguous
 from sotbus.resolve.local import Destination, resolve
 
@@ -22,11 +22,15 @@ X, X2, X3 = Instance(U), Instance(U, 2), Instance(U, 3)
 NODE = "alice.ws"
 
 
+def handle_claim(name: str, live: bool, parked: bool = False) -> Claim:
+    return Claim("handle", Name(name), NODE, live, parked)
+
+
 def directory(
     *sessions: RegisteredSession,
     live: Collection[Instance] = (),
     services: Iterable[Service] = (),
-    handles: Iterable[Handle] = (),
+    handles: Iterable[Claim] = (),
     children: Iterable[Child] = (),
 ) -> Directory:
     """A node where those sessions were seen, of which ``live`` run now."""
@@ -43,7 +47,7 @@ def directory(
         by_uuid,
         by_label,
         {service.name.lower(): service for service in services},
-        {handle.name: handle for handle in handles},
+        {str(handle.recipient): handle for handle in handles},
         by_parent,
         parkable=parkable(),
     )
@@ -111,18 +115,28 @@ ROWS: list[tuple[str, str, Directory, str]] = [
     ("20", V, directory(claude(X, V), live=[X]), "not_found"),
     ("21", U, directory(claude(X), RegisteredSession(X, "codex"), live=[X]), f"ambiguous {U}@{NODE}"),
     ("25", "me", directory(claude(X, "me"), claude(X2, "me"), live=[X, X2]), f"ambiguous {U}@{NODE} {U}~2@{NODE}"),
-    ("handle", "api", directory(claude(X, "api"), live=[X], handles=[Handle("api", live=True)]), f"handle api@{NODE}"),
-    ("handle, parked", "api", directory(handles=[Handle("api", False, parked=True)]), f"handle api@{NODE} (waits)"),
+    (
+        "handle",
+        "api",
+        directory(claude(X, "api"), live=[X], handles=[handle_claim("api", live=True)]),
+        f"handle api@{NODE}",
+    ),
+    (
+        "handle, parked",
+        "api",
+        directory(handles=[handle_claim("api", False, parked=True)]),
+        f"handle api@{NODE} (waits)",
+    ),
     (
         "handle, gone",
         "api",
-        directory(claude(X, "api"), live=[X], handles=[Handle("api", live=False)]),
+        directory(claude(X, "api"), live=[X], handles=[handle_claim("api", live=False)]),
         "no_live_session",
     ),
     (
         "service before handle",
         "api",
-        directory(handles=[Handle("api", live=True)], services=[Service("api", up=True)]),
+        directory(handles=[handle_claim("api", live=True)], services=[Service("api", up=True)]),
         f"service api@{NODE}",
     ),
 ]
@@ -166,7 +180,11 @@ def directories(draw: st.DrawFn) -> Directory:
         live=draw(st.sets(st.sampled_from(instances))) if instances else (),
         services=draw(st.lists(st.builds(Service, names, st.booleans()), unique_by=lambda one: one.name, max_size=2)),
         handles=draw(
-            st.lists(st.builds(Handle, names, st.booleans(), st.booleans()), unique_by=lambda one: one.name, max_size=2)
+            st.lists(
+                st.builds(handle_claim, names, st.booleans(), st.booleans()),
+                unique_by=lambda one: one.recipient,
+                max_size=2,
+            )
         ),
     )
 

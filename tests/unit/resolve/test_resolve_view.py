@@ -7,10 +7,10 @@ from hypothesis import strategies as st
 from sotbus.address import Instance, Name, Subagent, parse
 from sotbus.errors import SotbusError
 from sotbus.machine.harnesses import parkable
-from sotbus.resolve.directory import Directory, Handle, RegisteredSession, Service
+from sotbus.resolve.directory import Claim, Directory, RegisteredSession, Service
 from sotbus.resolve.local import Destination, resolve
 from sotbus.resolve.nodes import KnownNode, select
-from sotbus.resolve.ranking import Claim, claims_on
+from sotbus.resolve.ranking import claims_on
 from sotbus.resolve.view import OWN_USER, Answer, address_of, decide, decide_own
 
 U = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
@@ -148,7 +148,9 @@ sessions = st.builds(
     st.sampled_from([Instance(U), Instance(U, 2), Name("guard")]),
     st.dictionaries(sessions, st.booleans(), max_size=4),
     st.sampled_from([{}, {"guard": Service("guard", True)}, {"guard": Service("guard", False)}]),
-    st.sampled_from([{}, *({"guard": Handle("guard", *state)} for state in ((True,), (False,), (False, True)))]),
+    st.sampled_from(
+        [{}, *({"guard": Claim("handle", Name("guard"), HERE, *state)} for state in ((True,), (False,), (False, True)))]
+    ),
 )
 def test_a_view_of_one_node_agrees_with_the_local_resolver(wanted, running, services, handles):
     by_uuid = {uuid: [one for one in running if one.instance.uuid == uuid] for uuid in (U, V)}
