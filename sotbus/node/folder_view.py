@@ -29,7 +29,7 @@ MISSING, UNREADABLE = "missing", "unreadable"
 """Why a snapshot has no registry entries."""
 
 
-class Seen:
+class Snapshot:
     """A snapshot of the folder.
 
     :param manager: the lock manager to append under; or None, for the reason in ``refused``.
@@ -67,7 +67,7 @@ class FolderView:
         self._registry = RegistryFile(client)
         self._agents: dict[str, Any] = {}
         self._trouble = MISSING
-        self._seen: Seen | None = None
+        self._seen: Snapshot | None = None
         self._looked: trio.Event | None = None
         self._changed_at = -math.inf
 
@@ -79,12 +79,12 @@ class FolderView:
         age_s = RECENT_S if self._looked is None else 2 * RECENT_S
         return max(trio.current_time() - age_s, self._changed_at)
 
-    def recent(self) -> Seen | None:
+    def recent(self) -> Snapshot | None:
         """The last snapshot, if it may still be used (see ``RECENT_S`` and :meth:`changed`). No I/O."""
         seen = self._seen
         return seen if seen is not None and seen.at >= self._oldest() else None
 
-    async def look(self, *, since: float | None = None) -> Seen:
+    async def look(self, *, since: float | None = None) -> Snapshot:
         """A snapshot that is not older than ``RECENT_S``.
 
         :param since: the snapshot must not be older than this time by trio's clock instead.
@@ -105,7 +105,7 @@ class FolderView:
                 self._looked = None
         return self._seen
 
-    def _look(self, at: float) -> Seen:
+    def _look(self, at: float) -> Snapshot:
         """In a thread."""
         client = self.client
         folder, box, topology = client.folder, client.box, client.topology
@@ -125,7 +125,7 @@ class FolderView:
                 self._registry.forget()
                 missing = str(error).endswith("is missing")
                 self._agents, self._trouble = {}, MISSING if missing else UNREADABLE
-        self._seen = Seen(
+        self._seen = Snapshot(
             manager if may and own != NONE else None, refused, role == GUEST, self._agents, self._trouble, at
         )
         return self._seen

@@ -9,7 +9,7 @@ import trio
 
 from sotbus.comm.lock.managers import FlockManager
 from sotbus.errors import SotbusError
-from sotbus.node.folder_view import Seen
+from sotbus.node.folder_view import Snapshot
 from sotbus.node.messages.mutes import Mutes
 from sotbus.node.overview.events import Events
 from sotbus.node.peers.links import Links
@@ -46,17 +46,17 @@ class View:
         self.fresh = False
         """Whether each look is the asker's own, and not one that was under way."""
 
-    def recent(self) -> Seen | None:
+    def recent(self) -> Snapshot | None:
         return None
 
-    async def look(self, *, since: float | None = None) -> Seen:
+    async def look(self, *, since: float | None = None) -> Snapshot:
         if self.hangs:
             await trio.sleep_forever()
         await trio.lowlevel.checkpoint()
         self.looks += 1
         agents = self.agents if since is None or self.later is None else self.later
         at = trio.current_time() if since is not None or self.fresh else trio.current_time() - 0.01
-        return Seen(self.manager, self.refusal, self.guest, agents, self.trouble, at)
+        return Snapshot(self.manager, self.refusal, self.guest, agents, self.trouble, at)
 
 
 def entry(**more: object) -> dict[str, object]:

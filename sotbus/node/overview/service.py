@@ -94,7 +94,8 @@ class OverviewService:
 
     async def _local(self, deadline: float) -> list[Local]:
         snapshot = await self._router.snapshot(deadline, since=trio.current_time())
-        return await in_thread(partial(self._sessions.rows, snapshot), deadline - trio.current_time(), self._thread)
+        work = partial(self._sessions.rows, snapshot.agents, self._router.host, self._router.is_live)
+        return await in_thread(work, deadline - trio.current_time(), self._thread)
 
     def _box_of(self, node: str) -> str:
         """A peer's nickname; else its host, with the user if that is someone else."""

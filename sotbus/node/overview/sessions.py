@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from sotbus.node.recipients.directory import Recipients
-    from sotbus.node.send.routing import Snapshot
     from sotbus.node.wake.activity import Activity
     from sotbus.node.wake.mail import SessionMail
     from sotbus.resolve.directory import Directory, RegisteredSession
@@ -63,10 +62,10 @@ class LocalSessions:
         """A closed conversation has new mail."""
         self._parked_at = None
 
-    def rows(self, snapshot: Snapshot) -> list[Local]:
+    def rows(self, agents: Mapping[str, Any], host: str, is_live: Callable[[str, Entry], bool]) -> list[Local]:
         """Live sessions, closed ones with unread mail, services, and live handles that belong to none of these."""
-        agents, recipients = snapshot.folder.agents, self._recipients
-        directory, state_of = recipients.directory(agents, snapshot.is_live), self._states(agents)
+        recipients = self._recipients
+        directory, state_of = recipients.directory(agents, is_live), self._states(agents)
         self.unread.begin()
         found, dead = [], []
         for one in self._instances.running():
@@ -81,10 +80,10 @@ class LocalSessions:
             found.append(self._with_mail(row, [Mailbox(self._mail.clients[SERVICE], service.name.lower())]))
         taken = {box.owner for one in found for box in one.boxes}
         for name, entry in Entry.items(agents):
-            if name not in taken and snapshot.is_live(name, entry) and is_handle(name):
+            if name not in taken and is_live(name, entry) and is_handle(name):
                 handle = directory.handles.get(name)
                 if handle is not None and handle.live:
-                    found.append(self._handle(name, entry, snapshot.host))
+                    found.append(self._handle(name, entry, host))
         return found
 
     def with_states(self, rows: Iterable[Listed], agents: Mapping[str, Any]) -> None:

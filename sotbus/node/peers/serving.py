@@ -133,7 +133,7 @@ class PeerService:
         sent = await in_thread(partial(self._receipts.crossings.on_link, link_id), bound_s, self._threads)
         if sent is not None and rights.may_respond(peer, sender, got, sent):
             return sent.indexed(got)
-        is_guest = (await self._router.snapshot(deadline)).folder.guest
+        is_guest = (await self._router.snapshot(deadline)).guest
         if peer.role == (HUB if is_guest else GUEST) and (sender.node == peer.name or peer.may(RELAYED)):
             # Mail for a handle of a shared comm folder crosses no link, so its line is the record.
             one = await in_thread(partial(self._messages.find_for_handle, got, link_id), bound_s, self._threads)

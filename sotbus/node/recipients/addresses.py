@@ -211,7 +211,7 @@ class Addresses:
             )
 
         async def agents() -> Mapping[str, Any]:
-            return (await router.snapshot(trio.current_time() + LOOK_AT_FOLDER_S)).folder.agents
+            return (await router.snapshot(trio.current_time() + LOOK_AT_FOLDER_S)).agents
 
         changes = Changes(self.instances, mail)
         return WakeLoop(

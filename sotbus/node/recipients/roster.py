@@ -25,8 +25,9 @@ if TYPE_CHECKING:
     from sotbus.address import Instance, Name
     from sotbus.comm.client import Client
     from sotbus.config.peers import Peer
+    from sotbus.node.folder_view import Snapshot
     from sotbus.node.overview.sessions import LocalSessions
-    from sotbus.node.send.routing import Router, Snapshot
+    from sotbus.node.send.routing import Router
 
 THREADS = 4
 
@@ -53,7 +54,7 @@ class Roster:
         snapshot = await self._router.snapshot(deadline, since=trio.current_time())  # the caller may have just joined
         rows, omitted = await self._own(snapshot, deadline, wanted) if here in nodes else ([], 0)
         found = await list_nodes(links, [node for node in nodes if node != here], deadline, wanted=wanted)
-        if snapshot.folder.guest and links.hub in found and found[links.hub].answer.status == OK:
+        if snapshot.guest and links.hub in found and found[links.hub].answer.status == OK:
             rows = [one for one in rows if one.kind != HANDLE]  # the folder's hub lists them
         rows += (row for node in nodes if node != here for row in found[node].rows)
         page = _page(live_first(rows), skip, omitted + sum(one.omitted for one in found.values()))
@@ -73,14 +74,14 @@ class Roster:
         rows, more_omitted = wanted.apply(self._visible(peer, rows, snapshot))
         page = _page(rows, skip, omitted + more_omitted)
         if states:
-            work = partial(self._sessions.with_states, page.recipients, snapshot.folder.agents)
+            work = partial(self._sessions.with_states, page.recipients, snapshot.agents)
             await in_thread(work, deadline - trio.current_time(), self._threads)
         return page
 
     async def matches(self, peer: Peer, wanted: Instance | Name, deadline: float) -> Recipients:
         """The recipients that rank first here for a name or an ID, including one that is down."""
         snapshot = await self._router.snapshot(deadline)
-        claims = claims_on(wanted, self._recipients.directory(snapshot.folder.agents, snapshot.is_live))
+        claims = claims_on(wanted, self._recipients.directory(snapshot.agents, self._router.is_live))
         rows = [
             Listed(
                 kind=one.kind,
@@ -89,19 +90,19 @@ class Roster:
                 live=one.live,
                 parked=one.parked,
             )
-            for one in rank(wanted, (one for one in claims if one.kind != HANDLE or not snapshot.folder.guest))[1]
+            for one in rank(wanted, (one for one in claims if one.kind != HANDLE or not snapshot.guest))[1]
         ]
         return Recipients(recipients=self._visible(peer, rows, snapshot))
 
     def _visible(self, peer: Peer, rows: list[Listed], snapshot: Snapshot) -> list[Listed]:
         """Only a folder's hub lists its handles."""
-        listed = (one for one in rows if one.kind != HANDLE or not snapshot.folder.guest)
+        listed = (one for one in rows if one.kind != HANDLE or not snapshot.guest)
         return [
             one for one in listed if self._router.is_target(peer, one.kind, one.address.partition("@")[0], snapshot)
         ]
 
     async def _own(self, snapshot: Snapshot, deadline: float, wanted: Filter) -> tuple[list[Listed], int]:
-        work = partial(self._recipients.selected, snapshot.folder.agents, snapshot.is_live, wanted)
+        work = partial(self._recipients.selected, snapshot.agents, self._router.is_live, wanted)
         return await in_thread(work, deadline - trio.current_time(), self._threads)
 
     def _add_unread(self, parked: list[Listed]) -> None:

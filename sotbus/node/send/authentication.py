@@ -56,7 +56,7 @@ class Authenticator:
         """
         keys = self._own(sender)
         if caller.sender is None and sender.kind != SUBAGENT and (session := self.callers.session(self.family(caller))):
-            agents = (await self._router.snapshot(trio.current_time() + bound_s)).folder.agents
+            agents = (await self._router.snapshot(trio.current_time() + bound_s)).agents
             # Without an entry, only the current record says whether the session has left the handle.
             keys |= {(kind, key) for kind, key in self._mail.keys(session, agents) if kind != HANDLE or key in agents}
         try:
@@ -78,7 +78,7 @@ class Authenticator:
             return sender._replace(mailboxes=frozenset(own))
         family, deadline = self.family(caller), trio.current_time() + bound_s
         session = self.callers.session(family)
-        agents = (await self._router.snapshot(deadline, since=trio.current_time())).folder.agents
+        agents = (await self._router.snapshot(deadline, since=trio.current_time())).agents
 
         def list_current() -> frozenset[tuple[str, str]]:
             keys = self._mail.current_keys(session, agents) if session else []
@@ -107,8 +107,8 @@ class Authenticator:
             owner = self._owner(caller)
         else:  # reading a process's command line may block
             owner = await in_thread(partial(self._owner, caller), bound_s, self._threads)
-        folder = self._router.view.recent() or (await self._router.snapshot(trio.current_time() + bound_s)).folder
-        sender = _make_sender(owner, self._recipients.node, folder.agents)
+        snapshot = await self._router.snapshot(trio.current_time() + bound_s)
+        sender = _make_sender(owner, self._recipients.node, snapshot.agents)
         parent = None if isinstance(owner, str) else owner.instance
         if child:
             named = self._children.named(parent, child) if parent is not None else []

@@ -128,7 +128,7 @@ class Pipeline:
     ) -> Dispatch:
         """Admit a resolved message, record where it goes if it may be repeated, and deliver it."""
         if destination.kind != REMOTE and "origin" in new.fields and not self.admission.mutes.is_empty:
-            self.admission.check(new, destination, (await self.router.snapshot(new.deadline)).folder.agents)
+            self.admission.check(new, destination, (await self.router.snapshot(new.deadline)).agents)
         sent = Dispatch.to(destination, message_id, new.sender.name)
         if once is not None:
             await self.repeats.record(once, sent)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from functools import lru_cache
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
     from sotbus.address import Target
     from sotbus.config.peers import Peer
-    from sotbus.node.folder_view import FolderView, Seen
+    from sotbus.node.folder_view import FolderView, Snapshot
     from sotbus.node.peers.links import Links
     from sotbus.node.recipients.directory import Recipients
     from sotbus.node.send.first_prompts import FirstPrompts
@@ -50,56 +50,41 @@ SHORT_TARGET = 256
 _parse_short = lru_cache(1024)(parse_target)
 
 
-class Snapshot(NamedTuple):
-    """What a node knows at one moment.
-
-    :param host: this box's declared host.
-    :param now_s: by the folder's clock, in seconds since the epoch.
-    :param sees_alive: whether the node sees the process of a handle's session on this box. The session is live then,
-        even if its stamp is old because the clock was set or the machine slept.
-    """
-
-    folder: Seen
-    links: Links
-    host: str
-    now_s: float
-    sees_alive: Callable[[str], bool]
-
-    def is_live(self, handle: str, entry: Entry) -> bool:
-        """Whether the session of a handle is live, by its registry entry."""
-        return entry.is_live(self.now_s) or self.sees_alive(handle)
-
-
-def route(handle: str, hop: Hop, snapshot: Snapshot) -> str | SotbusError:
+def route(
+    handle: str, hop: Hop, snapshot: Snapshot, links: Links, host: str, is_live: Callable[[str, Entry], bool]
+) -> str | SotbusError:
     """The node for a handle's mail (``HERE``, the hub or ``ANY_BOX``), or the refusal, in sot-comm's order of checks.
 
     A linked box sends its hub what its registry does not list, a guest also what it may not append, and the hub offers
     what it does not list to every linked box. A forwarded message is not forwarded again and an offer is not offered
     again, whatever the nodes' roles: otherwise a mesh would multiply one mistyped handle without end.
+
+    :param host: this box's declared host.
+    :param is_live: see :meth:`Router.is_live`.
     """
-    folder, hub = snapshot.folder, snapshot.links.hub
+    hub = links.hub
     handed_on = hop.forwarded or hop.offer
-    if folder.manager is None:
-        if not folder.guest:
-            return FilingFailed(folder.refusal)
+    if snapshot.manager is None:
+        if not snapshot.guest:
+            return FilingFailed(snapshot.refusal)
         if handed_on:
-            return FilingFailed(f"a forwarded frame reached a daemon that is not its folder's hub ({snapshot.host})")
+            return FilingFailed(f"a forwarded frame reached a daemon that is not its folder's hub ({host})")
         if hub is None:
             return FilingFailed(
                 "this box is not its folder's hub and has no link to it, so nothing was filed",
                 hint="run 'sotbus keys trust USER.HUB KEY --role hub --address tcp://HUB:PORT'",
             )
         return hub
-    if folder.trouble == UNREADABLE:
+    if snapshot.trouble == UNREADABLE:
         return FilingFailed(f"the registry could not be read, so @{handle} is unverified; nothing was filed")
-    entry = Entry.find(folder.agents, handle)
+    entry = Entry.find(snapshot.agents, handle)
     if entry is not None and entry.host:
-        if snapshot.is_live(handle, entry):
+        if is_live(handle, entry):
             return HERE
         return NoLiveSession(f"no live session holds @{handle}")
     if hub is not None and not handed_on and hop.peer != hub:
         return hub
-    if hub is None and not hop.offer and snapshot.links.linked(hop.peer):
+    if hub is None and not hop.offer and links.linked(hop.peer):
         return ANY_BOX
     return NotHere(f"no box knows that handle: {handle}")
 
@@ -107,7 +92,7 @@ def route(handle: str, hop: Hop, snapshot: Snapshot) -> str | SotbusError:
 class Router:
     """Resolves targets for one node. Deadlines are by trio's clock.
 
-    :param sees_alive: see :class:`Snapshot`.
+    :param sees_alive: checks whether the node sees the process of a handle's session on this box.
     :param first_prompts: adds a hint to the refusal of an unknown name.
 
     *Errors*: BadRequest, BadHandle; UnknownNode; FilingFailed if the comm folder cannot be read by the deadline.
@@ -130,11 +115,22 @@ class Router:
 
     async def snapshot(self, deadline: float, since: float | None = None) -> Snapshot:
         """A recent snapshot, or one that is not older than ``since``."""
-        client = self.view.client
-        folder = (self.view.recent() if since is None else None) or await self._look(since, deadline)
-        return Snapshot(folder, self.links, client.box.declared_host, client.clock(), self._sees_alive)
+        return (self.view.recent() if since is None else None) or await self._look(since, deadline)
 
-    async def _look(self, since: float | None, deadline: float) -> Seen:
+    @property
+    def host(self) -> str:
+        """This box's declared host."""
+        return self.view.client.box.declared_host
+
+    def is_live(self, handle: str, entry: Entry) -> bool:
+        """Check whether a handle's session is live. Any thread may call this.
+
+        A session whose process runs here is live even if its timestamp is old: the clock may have been set, or the
+        machine may have slept.
+        """
+        return entry.is_live(self.view.client.clock()) or self._sees_alive(handle)
+
+    async def _look(self, since: float | None, deadline: float) -> Snapshot:
         root = f"{self.view.client.folder.root} on {self.view.client.box.declared_host}"
         try:
             with trio.move_on_at(deadline):
@@ -158,7 +154,7 @@ class Router:
         found, snapshot = await self._find_fresh(target, hop, deadline)
         if isinstance(target, AtHandle):
             if found.is_here:
-                snapshot.folder.routes[to] = found
+                snapshot.routes[to] = found
         elif not target.node and self.links.federated and not _polled_handle(target, snapshot):
             found = await self._over_view(target, found, snapshot, deadline)
         return await self._with_hint(found, target, deadline)
@@ -174,7 +170,7 @@ class Router:
         begun = trio.current_time()
         snapshot = await self.snapshot(deadline)
         found = self._find(target, hop, snapshot)
-        if not found.is_here and snapshot.folder.at < begun:  # the recipient may have just joined
+        if not found.is_here and snapshot.at < begun:  # the recipient may have just joined
             snapshot = await self.snapshot(deadline, begun)
             found = self._find(target, hop, snapshot)
         return found, snapshot
@@ -183,9 +179,9 @@ class Router:
         """:param found: the result on this node alone, which also knows the IDs that have ended here."""
         wanted = target.recipient
         if self.links.in_view:
-            claims = claims_on(looked_up(wanted), self.recipients.directory(snapshot.folder.agents, snapshot.is_live))
+            claims = claims_on(looked_up(wanted), self.recipients.directory(snapshot.agents, self.is_live))
             local = found.outcome
-            found, is_local = await self.nodes.decide(wanted, claims, deadline, snapshot.folder.guest)
+            found, is_local = await self.nodes.decide(wanted, claims, deadline, snapshot.guest)
             if is_local:  # again, since the peers may have taken seconds
                 fresh, _ = await self._find_fresh(target, FIRST_HOP, deadline)
                 return Resolution(fresh.outcome, found.steps + fresh.steps, unreachable=found.unreachable)
@@ -228,7 +224,7 @@ class Router:
         """Whether a peer may reach and see a recipient. A session counts under its ID and under its handle."""
         if peer.targets is None:
             return True
-        agents = snapshot.folder.agents
+        agents = snapshot.agents
         if kind == HANDLE:
             return rights.may_reach(peer, kind, key, Entry.find_or_empty(agents, key).instance)
         session = key.partition("/")[0]
@@ -239,7 +235,7 @@ class Router:
 
     def _find(self, target: Target, hop: Hop, snapshot: Snapshot) -> Resolution:
         if isinstance(target, AtHandle):
-            node = route(target.name, hop, snapshot)
+            node = self._route(target.name, hop, snapshot)
             if isinstance(node, SotbusError):
                 return Resolution(node, [("handle", str(node))])
             step = STEPS.get(node) or f"a send would be forwarded to the hub {node}"
@@ -248,13 +244,16 @@ class Router:
         outcome = found.outcome
         if isinstance(outcome, NotFound) and (handle := _polled_handle(target, snapshot)):
             return self._find(AtHandle(handle), hop, snapshot)
-        if isinstance(outcome, Destination) and outcome.kind == HANDLE and snapshot.folder.manager is None:
-            node = route(outcome.mailbox, hop, snapshot)  # only the folder's hub may append
+        if isinstance(outcome, Destination) and outcome.kind == HANDLE and snapshot.manager is None:
+            node = self._route(outcome.mailbox, hop, snapshot)  # only the folder's hub may append
             found.outcome = node if isinstance(node, SotbusError) else replace(outcome, node=node)
         return found
 
+    def _route(self, handle: str, hop: Hop, snapshot: Snapshot) -> str | SotbusError:
+        return route(handle, hop, snapshot, self.links, self.host, self.is_live)
+
     def _local(self, address: Address, snapshot: Snapshot, *, exact: bool = False) -> Resolution:
-        directory = self.recipients.directory(snapshot.folder.agents, snapshot.is_live)
+        directory = self.recipients.directory(snapshot.agents, self.is_live)
         return resolve(address.recipient, directory, exact=exact)
 
     async def resolve_reply(self, replied_to: Indexed, deadline: float) -> Resolution:
@@ -299,7 +298,7 @@ class Router:
             if not handle and found.destination().kind != HANDLE:
                 return found.destination().mailbox
             handle = handle or str(recipient)
-        entry = Entry.find_or_empty(snapshot.folder.agents, handle)
+        entry = Entry.find_or_empty(snapshot.agents, handle)
         if not (instance := entry.instance):
             why = (
                 "has no ID, because it did not join through sotbus"
@@ -317,6 +316,6 @@ def _polled_handle(address: Address, snapshot: Snapshot) -> str:
     filed it is ``daemon``.
     """
     handle, colon, repo = str(address).removeprefix("[").removesuffix("]").partition(":")
-    entry = Entry.find(snapshot.folder.agents, handle)
+    entry = Entry.find(snapshot.agents, handle)
     matches = repo == "daemon" or (entry is not None and repo == entry.repo)
     return handle if colon and matches and is_handle(handle) else ""

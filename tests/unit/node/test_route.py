@@ -7,21 +7,21 @@ from support.told_view import MANAGER, entry
 
 from sotbus.config.peers import Peer
 from sotbus.errors import SotbusError
-from sotbus.node.folder_view import MISSING, UNREADABLE, Seen
+from sotbus.node.folder_view import MISSING, UNREADABLE, Snapshot
 from sotbus.node.peers.links import Links
 from sotbus.node.send.outgoing import Hop
-from sotbus.node.send.routing import Snapshot, route
+from sotbus.node.send.routing import route
 from sotbus.resolve.local import ANY_BOX, HERE
 from sotbus.wire.message import stamp
 
 NOW_S = 1_800_000_000.0
 AGENTS = {"b": entry(last_seen=stamp(NOW_S)), "stale": entry(last_seen=stamp(NOW_S - 3600)), "null": None, "odd": {}}
 
-OWN = Seen(MANAGER, "", False, AGENTS, "", 0.0)
-EMPTY = Seen(MANAGER, "", False, {}, MISSING, 0.0)
-UNREAD = Seen(MANAGER, "", False, {}, UNREADABLE, 0.0)
-FOREIGN = Seen(None, "another manager's", False, AGENTS, "", 0.0)
-GUEST = Seen(None, "a guest's", True, AGENTS, "", 0.0)
+OWN = Snapshot(MANAGER, "", False, AGENTS, "", 0.0)
+EMPTY = Snapshot(MANAGER, "", False, {}, MISSING, 0.0)
+UNREAD = Snapshot(MANAGER, "", False, {}, UNREADABLE, 0.0)
+FOREIGN = Snapshot(None, "another manager's", False, AGENTS, "", 0.0)
+GUEST = Snapshot(None, "a guest's", True, AGENTS, "", 0.0)
 
 ALONE: dict[str, str] = {}
 BOX = {"u.hub": "hub", "u.other": "peer"}
@@ -66,13 +66,8 @@ PLAIN, FORWARDED, OFFERED, OFFER_ALONE = (False, False), (True, False), (True, T
     ],
 )
 def test_a_request_has_one_destination_or_one_refusal(
-    folder: Seen, peers: dict[str, str], to: str, marks: tuple[bool, bool], origin: str | None, expected: str
+    folder: Snapshot, peers: dict[str, str], to: str, marks: tuple[bool, bool], origin: str | None, expected: str
 ) -> None:
     links = Links({}, [Peer("u", node.removeprefix("u."), "", role) for node, role in peers.items()])
-    found = route(to, Hop(origin or "", *marks), Snapshot(folder, links, "vm", NOW_S, "seen".__eq__))
+    found = route(to, Hop(origin or "", *marks), folder, links, "vm", lambda _handle, entry: entry.is_live(NOW_S))
     assert (found.code if isinstance(found, SotbusError) else found) == expected
-
-
-def test_a_session_that_the_node_sees_alive_is_live_whatever_its_stamp_says() -> None:
-    snapshot = Snapshot(OWN, Links({}, []), "vm", NOW_S, "stale".__eq__)
-    assert route("stale", Hop(), snapshot) == HERE
