@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from sotbus.comm.client import Client
 
 WIDTHS = (19, 10, 14, 12)
-"""Least widths of handle, host, project and liveness; a longer value widens its whole column."""
+"""Minimum widths of the columns handle, host, project and liveness. A longer value widens its column."""
 
 
 def run_list(given: Namespace) -> int:
@@ -57,7 +57,7 @@ def _me(client: Client, agents: dict[str, Any]) -> str:
 
 
 def _row(client: Client, name: str, agents: dict[str, Any], me: str) -> dict[str, Any]:
-    """One handle's facts, as ``--json`` prints them. Ages are in whole seconds, null where there is no stamp."""
+    """Return a handle's row for ``--json``. Ages are in whole seconds, or null if there is no timestamp."""
     entry = Entry.find_or_empty(agents, name)
     now = client.clock()
     age = age_s(entry.last_seen, now)
@@ -86,7 +86,7 @@ def _liveness(row: dict[str, Any]) -> str:
 
 
 def _table(rows: list[dict[str, Any]]) -> None:
-    """Columns as wide as their widest value, a second line for the work-state."""
+    """Print the handles in aligned columns, each with a second line for its work state."""
     texts = [("@" + row["handle"], row["host"], row["repo"], _liveness(row)) for row in rows]
     cells = layout.columns([[output.shown(text) for text in line] for line in texts], WIDTHS)
     for row, padded in zip(rows, cells, strict=True):
@@ -129,7 +129,7 @@ def run_whoami(given: Namespace) -> int:
 
 
 def _own_facts(client: Client) -> dict[str, Any]:
-    """What is known once the session has a handle. *Errors*: NotJoined."""
+    """Return the ``whoami`` fields that need a handle. *Errors*: NotJoined."""
     handle = client.identity().handle
     facts: dict[str, Any] = {"handle": handle, "inbox": client.folder.inbox(handle)}
     try:
@@ -142,8 +142,8 @@ def _own_facts(client: Client) -> dict[str, Any]:
 
 
 def _mail_facts(client: Client) -> dict[str, Any]:
-    """The session's ID and unread count, which it can have without a handle."""
-    client.notify = lambda _: None  # the notes about its identity have been printed
+    """Return the session's ID and unread count, which do not need a handle."""
+    client.notify = lambda _: None  # notes about the identity have already been printed
     try:
         unread = own_mailboxes(client).totals(output.err)[1]
     except NotJoined:

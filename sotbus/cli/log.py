@@ -1,4 +1,4 @@
-"""``sotbus log``: the messages that an inbox has had."""
+"""``sotbus log``: the history of a mailbox."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ if TYPE_CHECKING:
 
 
 def run_log(given: Namespace) -> int:
-    """Show an inbox's history; the cursor stays where it is."""
+    """Print a mailbox's history without moving its cursor."""
     client = open_client()
     nicknames = Nicknames(client)
     sender = given.sender and nicknames.expand(given.sender)
-    wanted = Wanted(given.grep, sender, message.stamp(given.since) if given.since else "", given.thread)
+    wanted = MessageFilter(given.grep, sender, message.stamp(given.since) if given.since else "", given.thread)
     boxes = messages.named_mailboxes(client, given.handle)
     number = 0
     with ExitStack() as opened:
@@ -41,8 +41,8 @@ def run_log(given: Namespace) -> int:
     return 0
 
 
-class Wanted:
-    """Which messages are shown. Each None, or ``""``, leaves that open."""
+class MessageFilter:
+    """A filter for the messages to show. A criterion that is None or ``""`` matches every message."""
 
     def __init__(self, text: re.Pattern[str] | None, sender: str | None, since: str, thread: str | None) -> None:
         self._text = text
@@ -51,9 +51,11 @@ class Wanted:
         self._thread = thread
 
     def find_thread(self, histories: Sequence[History]) -> None:
-        """Correct the case of the thread's ID to that in the mailboxes."""
+        """Correct the case of the thread ID to match the one in the mailboxes."""
         if self._thread:
-            self._thread = canonical_id(self._thread, lambda one: any(_last(histories, 1, Wanted(None, None, "", one))))
+            self._thread = canonical_id(
+                self._thread, lambda id_: any(_last(histories, 1, MessageFilter(None, None, "", id_)))
+            )
 
     def __call__(self, value: dict[str, Any]) -> bool:
         more = value.get("sotbus")
@@ -73,25 +75,25 @@ def _is_from(value: dict[str, Any], sender: str) -> bool:
 
 
 Shown = tuple[str, bool, bytes, "dict[str, Any]"]
-"""A message: whose mailbox it is in, whether it is new to a poll, its line, its value."""
+"""A message to show: its mailbox's key, whether it is new to a poll, its stored line, and its parsed value."""
 
 
 def _in_order(several: Iterable[Iterable[Shown]]) -> Iterator[Shown]:
-    """The messages of several mailboxes by the time at which they were filed."""
-    return merged(several, lambda one: one[3])
+    """Merge the messages of several mailboxes by the time at which they were filed."""
+    return merged(several, lambda item: item[3])
 
 
-def _all(histories: Sequence[History], wanted: Wanted) -> Iterator[Shown]:
-    """Every message that is wanted."""
-    return (one for one in _in_order(map(_all_of, histories)) if wanted(one[3]))
+def _all(histories: Sequence[History], wanted: MessageFilter) -> Iterator[Shown]:
+    """Return every message that matches the filter, oldest first."""
+    return (item for item in _in_order(map(_read_all, histories)) if wanted(item[3]))
 
 
-def _last(histories: Sequence[History], count: int, wanted: Wanted) -> list[Shown]:
-    """The last ``count`` messages that are wanted, oldest first."""
-    return list(_in_order(_last_of(history, count, wanted) for history in histories))[-count:]
+def _last(histories: Sequence[History], count: int, wanted: MessageFilter) -> list[Shown]:
+    """Return the last ``count`` messages that match the filter, oldest first."""
+    return list(_in_order(_read_last(history, count, wanted) for history in histories))[-count:]
 
 
-def _all_of(history: History) -> Iterator[Shown]:
+def _read_all(history: History) -> Iterator[Shown]:
     for start, end in ((0, history.new_from), (history.new_from, history.end)):
         for line in history.forwards(start, end):
             value = message.parse(line)
@@ -99,7 +101,7 @@ def _all_of(history: History) -> Iterator[Shown]:
                 yield history.handle, history.is_new(start, line), line, value
 
 
-def _last_of(history: History, count: int, wanted: Wanted) -> list[Shown]:
+def _read_last(history: History, count: int, wanted: MessageFilter) -> list[Shown]:
     found: list[Shown] = []
     for start, line in history.backwards():
         value = message.parse(line) if line else None

@@ -1,4 +1,4 @@
-"""How ``poll``, ``log`` and ``watch`` print messages, and whose they show."""
+"""Message formatting and mailbox selection, shared by ``poll``, ``log`` and ``watch``."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 def is_there(path: str) -> bool:
-    """Whether an inbox is there. *Errors*: FolderError where that cannot be known; it is not called empty then."""
+    """Return whether an inbox exists. *Errors*: FolderError if that is unknown, so that it is not shown as empty."""
     refresh_folder(os.path.dirname(path))
     try:
         return files.is_there(path)
@@ -34,7 +34,7 @@ def is_there(path: str) -> bool:
 
 
 def named_handle(client: Client, named: str | None) -> str:
-    """The handle on the command line, where it is listed or has an inbox; by default this session's.
+    """Return the handle from the command line, or by default this session's. It must be registered or have an inbox.
 
     *Errors*: NotJoined, NotHere, BadHandle, RegistryUnreadable, FolderError.
     """
@@ -47,9 +47,11 @@ def named_handle(client: Client, named: str | None) -> str:
 
 
 def named_mailboxes(client: Client, named: str | None, *, waits: bool = False) -> Mailboxes:
-    """The mailbox of the handle on the command line; by default all of this session. *Errors*: of both.
+    """Return the mailbox of the handle from the command line, or by default all of this session's mailboxes.
 
-    :param waits: as of :func:`own_mailboxes`.
+    :param waits: see :func:`own_mailboxes`.
+
+    *Errors*: those of :func:`named_handle` and :func:`own_mailboxes`.
     """
     if named is None:
         return own_mailboxes(client, waits=waits)
@@ -57,13 +59,13 @@ def named_mailboxes(client: Client, named: str | None, *, waits: bool = False) -
 
 
 CONTINUATION = "    "
-"""Begins each line of a text after its first, so that it does not look like another message."""
+"""The indentation of a text's later lines, which keeps them from looking like separate messages."""
 
 
 def as_json(line: bytes) -> str:
-    """The stored line, less NUL bytes, with the same values.
+    """Return a stored line as JSON that is safe on a terminal, with its values unchanged.
 
-    Controls, bidi and invisible characters are JSON's own escapes in it, so that it is safe on a terminal too.
+    NUL bytes are removed. Control, bidi and invisible characters become JSON escapes.
     """
     text = line.replace(b"\0", b"").decode("utf-8").strip(" \t\r")
     if text.isascii() and text.isprintable():
@@ -72,18 +74,18 @@ def as_json(line: bytes) -> str:
 
 
 OLD_S = 600
-"""An older message is shown with its age."""
+"""Age above which a message is shown with its age."""
 
 
 def is_token(message_id: str) -> bool:
-    """Whether a message ID is shown. A sender may choose another one, which could look like something else."""
+    """Return whether a message ID is safe to print. Senders choose IDs, and could imitate other output with one."""
     return 0 < len(message_id) <= 64 and not message_id.strip(f"{NAME_CHARACTERS}:")
 
 
 class Ages:
-    """What a poll shows of the age of messages.
+    """A formatter for the age of messages in a poll.
 
-    :param now_s: seconds since the epoch.
+    :param now_s: the current time, in seconds since the epoch.
     """
 
     def __init__(self, now_s: float) -> None:
@@ -93,14 +95,14 @@ class Ages:
         self._known: dict[bytes, bytes] = {}
 
     def of(self, ts: object) -> str:
-        """``, 3h ago`` for a message that is older than ten minutes, else ``""``."""
+        """Return a suffix such as ``, 3h ago`` for a timestamp older than ten minutes, else ``""``."""
         if not isinstance(ts, str) or ts >= self._before or not message.is_stamp(ts):
             return ""
         age = age_s(ts, self._now_s)
         return f", {ago(age)}" if age is not None else ""
 
     def mark(self, ts: bytes) -> bytes:
-        """The same of a plain line's stamp."""
+        """Return :meth:`of` as bytes for a timestamp in bytes, with caching."""
         known = self._known.get(ts)
         if known is None:
             known = self._known[ts] = self.of(ts.decode()).encode()
@@ -108,11 +110,13 @@ class Ages:
 
 
 def as_text(value: dict[str, Any], raw: bool, ages: Ages | None = None, nickname: Callable[[str], str] = str) -> str:
-    """``[ts] [from:repo] text``; fields that are missing are empty. A message to an address has its ID behind ``ts``.
+    """Format a message as ``[ts] [from:repo] text``. A message to an address also shows its ID after ``ts``.
 
-    :param raw: as it is stored; else safe on a terminal, and lines of the text after its first begin with four spaces.
-    :param ages: to show how old the message is, and whether it has expired.
-    :param nickname: what the reader calls a node.
+    Missing fields are left empty.
+
+    :param raw: keep the fields as stored. Otherwise make them safe for a terminal, and indent continuation lines.
+    :param ages: if given, show the message's age and whether it has expired.
+    :param nickname: returns the reader's nickname for a node.
     """
     text = _plain(message.text_of(value))
     head = [_plain(value.get(field, "")) for field in ("ts", "from", "repo")]
@@ -131,13 +135,13 @@ def as_text(value: dict[str, Any], raw: bool, ages: Ages | None = None, nickname
 
 
 def ids_of(value: dict[str, Any]) -> list[str]:
-    """The ID of a message to an address, and nothing for any other."""
+    """Return a list with the message's ID if it was sent to an address, else an empty list."""
     found = value["sotbus"].get("id") if message.attested_sender(value) else None
     return [found] if isinstance(found, str) else []
 
 
 def _plain(value: Any) -> str:
-    """A field as text: strings and numbers as they are, nothing for null, anything else as JSON."""
+    """Format a field: a string as it is, null as ``""``, and anything else as JSON."""
     if isinstance(value, str):
         return value
     if value is None:

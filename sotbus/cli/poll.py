@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 def run_poll(given: Namespace) -> int:
-    """Show what is new, then move the cursor: never the other way round."""
+    """Print the new messages, and only then move the cursor, so that a failure loses no mail."""
     client = open_client()
     if given.rest is not None:
         return _show_rest(client, given)
@@ -61,7 +61,7 @@ def _show_subagent(client: Client, child: str, given: Namespace) -> int:
 
 
 def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
-    """Show what is new in these mailboxes, then move their cursors; returns the exit status."""
+    """Print the new messages in these mailboxes, then move their cursors. Return the exit status."""
     handle = boxes[0].owner
     if given.wait is not None:
         from sotbus.cli.watch import first_mail
@@ -69,8 +69,8 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
         gc.enable()
         if boxes.missing:
             boxes.read(output.err)
-        several = first_mail(boxes, given.wait)
-        if several is None:  # an empty result, not an error: --json prints nothing
+        snapshots = first_mail(boxes, given.wait)
+        if snapshots is None:  # an empty result, not an error: --json prints nothing
             output.err(f"No new messages within {given.wait:g}s.")
             return EX_TRY_AGAIN
     elif not boxes.missing and not any(messages.is_there(box.path) for box in boxes):
@@ -81,14 +81,14 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
         return 0
     else:
         try:
-            several = boxes.read(output.err if given.json else output.out)
+            snapshots = boxes.read(output.err if given.json else output.out)
         except InboxBusy as busy:
             if given.json:
                 raise
             output.out(str(busy.for_scripts() if given.script else busy))  # on standard output, as sot-comm specifies
             output.err(f"hint: run 'sotbus {given.subcommand}' again")
             return busy.exit_status
-    if several[0].shrank:
+    if snapshots[0].shrank:
         output.err(
             f"note: the mailbox of @{boxes[0].key} has fewer lines than were read from it, so it was truncated or "
             "replaced; showing all of it. To free space, use 'sotbus prune' instead"
@@ -98,7 +98,7 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
     render = _renderer(client, given, ages)
     is_bounded = bool(client.session.harness) and not (given.json or given.script)
     if is_bounded:
-        several, remaining = poll_page.first_page(several, render)
+        snapshots, remaining = poll_page.first_page(snapshots, render)
 
     def text_of(line: bytes, value: dict[str, Any]) -> str:
         if given.json:
@@ -107,7 +107,7 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
 
     seen_to: list[str] = []
     mark = (lambda _ts: b"") if given.script or given.raw else ages.mark
-    for block in in_order(several):
+    for block in in_order(snapshots):
         for run, is_plain in [(block, False)] if is_bounded else plain_lines.runs(block):
             if is_plain:
                 output.out_lines(run if given.json else plain_lines.as_text(run, mark))
@@ -122,7 +122,7 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
                     shown = text_of(line, value)
                     seen_to += messages.ids_of(value)
                     if message.is_expired(value, ages.now):
-                        expired.append(shown)  # nobody is to take it for news
+                        expired.append(shown)  # printed last, apart from current mail
                     else:
                         output.out(shown)
     for shown in expired:
@@ -138,7 +138,7 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
             f"{' and '.join(output.shown(box.path) for box in boxes)}"
         )
     output.flush()
-    boxes.advance(several)
+    boxes.advance(snapshots)
     if remaining and given.subcommand == "poll" and not client.session.subagent:
         note_unfinished_read(client)
     try:
@@ -150,7 +150,7 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
 
 
 def _acknowledge(client: Client, message_ids: list[str]) -> None:
-    """Tell the senders. *Errors*: Refused; the messages were shown, and do not come again."""
+    """Acknowledge the messages. *Errors*: Refused; the messages have been shown and will not be shown again."""
     from sotbus.comm.own_daemon import node_of
     from sotbus.wire.operations import AckRequest
 
@@ -163,7 +163,7 @@ def _acknowledge(client: Client, message_ids: list[str]) -> None:
 
 
 def _touch(client: Client, handle: str | None) -> None:
-    """Stamp ``last_seen``. The poll has done its work, so nothing that happens here is an error."""
+    """Refresh ``last_seen``. The poll has already succeeded, so a failure here is not an error."""
     if handle is None:
         return
     watchdog.expect("the results above are still valid", "note: ", 0)
@@ -174,7 +174,7 @@ def _touch(client: Client, handle: str | None) -> None:
 
 
 def run_unread(given: Namespace) -> int:
-    """Print ``<total> <unread>``; the cursor stays. A count that cannot be made prints nothing."""
+    """Print ``<total> <unread>`` without moving the cursor. Print nothing on standard output if counting fails."""
     client = open_client()
     boxes = messages.named_mailboxes(client, given.handle)
     total, count = boxes.totals(output.err)

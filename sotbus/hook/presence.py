@@ -1,4 +1,4 @@
-"""A session's registry entry while its harness works: it stays live, and says when it waits for a person."""
+"""Updates of a session's registry entry by its hooks: ``last_seen``, and the state working, blocked or idle."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ if TYPE_CHECKING:
     from sotbus.comm.client import Client
 
 EVERY_S = 60
-"""The least time between two stamps of one session; a handle is live for 600 s after one."""
+"""Minimum interval between updates of a session's ``last_seen``. A handle stays live for 600 s after one."""
 
 KEPT_S = 90
-"""A younger stamp is as good: a node stamps the sessions that it watches once a minute."""
+"""Age below which ``last_seen`` is left alone, because a node refreshes the sessions it watches once a minute."""
 
 BLOCKED_WAIT_S = 1.0
-"""How long a change of the state waits for the registry lock. A stamp alone waits for nothing."""
+"""How long a state change waits for the registry lock. A refresh of ``last_seen`` alone does not wait."""
 
 
 def gate_path(environ: Mapping[str, str], key: str) -> str:
@@ -32,12 +32,13 @@ def gate_path(environ: Mapping[str, str], key: str) -> str:
 
 
 class Presence:
-    """What the hooks of one session remember of its entry, in a file whose time of change is when a stamp is due.
+    """The hooks' updates of one session's registry entry, rate-limited by a gate file.
 
-    So a shell can see without another process that nothing is due (:meth:`sotbus.api.Installer.tool_gate`).
+    The file holds the state that the hooks last wrote. Its modification time is when the next refresh is due, so a
+    shell can check that without starting a process (:meth:`sotbus.api.Installer.tool_gate`).
 
-    :param key: as of :class:`sotbus.hook.turn_end.TurnEnd`.
-    :param clock: seconds since the epoch.
+    :param key: the session's key in file names (:attr:`sotbus.hook.call.HookCall.key`).
+    :param clock: returns seconds since the epoch.
     """
 
     def __init__(self, environ: Mapping[str, str], key: str, clock: Callable[[], float]) -> None:
@@ -45,18 +46,18 @@ class Presence:
         self._clock = clock
 
     def is_due(self) -> bool:
-        """Whether there is anything to do. It looks at one file."""
+        """Return whether a refresh is due. This costs one ``stat``."""
         try:
             return not 0 < os.stat(self._path).st_mtime - self._clock() <= EVERY_S
         except OSError:
             return True
 
     def stamp(self, client: Client) -> None:
-        """Stamp the session's handle, and let it work again if a dialog had blocked it. *Errors*: NotJoined."""
-        noted = self._noted()
-        was_blocked = noted == BLOCKED
+        """Refresh ``last_seen``, and change the state back to working if a dialog blocked it. *Errors*: NotJoined."""
+        saved = self._saved_state()
+        was_blocked = saved == BLOCKED
         if not was_blocked:
-            self._note(noted)
+            self._save_state(saved)
 
         def change(entry: Entry, now: str) -> bool:
             if was_blocked and entry.state == BLOCKED:
@@ -70,51 +71,51 @@ class Presence:
 
         changed = self._change(client, change, BLOCKED_WAIT_S if was_blocked else 0)
         if was_blocked and changed is not None:
-            self._note(WORKING if changed else "")
+            self._save_state(WORKING if changed else "")
 
     def block(self, client: Client) -> None:
-        """Say that the session waits for a person, until it works again. Its summary stays. *Errors*: NotJoined."""
-        # a state that the agent itself declared is not ours to end
+        """Mark the session as blocked, that is, waiting for the user. Its summary is kept. *Errors*: NotJoined."""
+        # If the agent itself declared "blocked", the hooks must not end that state later.
         if self._enter(client, BLOCKED, lambda entry: entry.state != BLOCKED):
-            self._note(BLOCKED)
+            self._save_state(BLOCKED)
 
     def work(self, client: Client) -> None:
-        """Show in ``sotbus list`` that a turn has begun.
+        """Mark the session as working at the start of a turn, unless the agent has declared another state.
 
-        What the agent has declared stays. *Errors*: NotJoined.
+        *Errors*: NotJoined.
         """
         if self._enter(client, WORKING, lambda entry: entry.state in ("", IDLE)):
-            self._note(WORKING)
+            self._save_state(WORKING)
 
     def rest(self, client: Client) -> None:
-        """Let the session be idle at the end of a turn, if its state is one that its hooks wrote.
+        """Mark the session as idle at the end of a turn, if the hooks wrote its current state.
 
-        What the agent says that it works on stays. *Errors*: NotJoined.
+        A working state with the agent's own summary is kept. *Errors*: NotJoined.
         """
-        noted = self._noted()
+        saved = self._saved_state()
 
         def is_ours(entry: Entry) -> bool:
-            return entry.state == noted and not (noted == WORKING and entry.summary)
+            return entry.state == saved and not (saved == WORKING and entry.summary)
 
-        if noted and self._enter(client, IDLE, is_ours) is not None:
-            self._note()
+        if saved and self._enter(client, IDLE, is_ours) is not None:
+            self._save_state()
 
     def forget(self) -> None:
-        """Remove what is remembered."""
+        """Remove the gate file."""
         remove_quietly(self._path)
 
-    def _noted(self) -> str:
-        """The state that a hook has written and no later one has ended, ``""`` for none."""
+    def _saved_state(self) -> str:
+        """Return the state that the hooks last wrote and have not ended yet, or ``""``."""
         try:
             with open(self._path, "rb", buffering=0) as file:
                 return file.read(len(BLOCKED)).decode("ascii")
         except (OSError, UnicodeDecodeError):
             return ""
 
-    def _note(self, state: str = "") -> None:
-        """Remember a state that the hooks have written, and when the next stamp is due. Best effort.
+    def _save_state(self, state: str = "") -> None:
+        """Save the state that the hooks wrote, and when the next refresh is due. Errors are ignored.
 
-        The event after a dialog is always due, since it ends the state.
+        After ``blocked`` a refresh is due at once, because the next event must end that state.
         """
         due_s = self._clock() + (0 if state == BLOCKED else EVERY_S)
         try:
@@ -125,7 +126,7 @@ class Presence:
             return
 
     def _enter(self, client: Client, state: str, applies: Callable[[Entry], bool]) -> bool | None:
-        """Set the state if ``applies`` accepts the entry. Returns as :meth:`_change`."""
+        """Set the state if ``applies`` accepts the entry. See :meth:`_change` for the result."""
 
         def change(entry: Entry, now: str) -> bool:
             if not applies(entry):
@@ -136,7 +137,7 @@ class Presence:
         return self._change(client, change, BLOCKED_WAIT_S)
 
     def _change(self, client: Client, change: Callable[[Entry, str], bool], wait_s: float) -> bool | None:
-        """Whether the session's entry was changed; None where it could not be. *Errors*: NotJoined."""
+        """Apply ``change`` to the entry, and return whether it changed, or None on failure. *Errors*: NotJoined."""
         handle = client.identity(reads=True).handle
         now = message.stamp(self._clock())
         try:

@@ -1,4 +1,4 @@
-"""Would each live agent be woken now, and could it read its mail?"""
+"""Checks that each live agent can be woken and can read its mail."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ if TYPE_CHECKING:
 RESTART = "run 'sotbus node restart'"
 
 Problem = tuple[str, str]
-"""What is wrong, and the remedy."""
+"""A problem's description and its remedy."""
 
 
 def state_folder(place: Place) -> Check:
-    """The folder with the node's database and the mailboxes of IDs and services is complete."""
+    """Check that the state folder has the node's database and the mailbox folders of IDs and services."""
     settings = Settings(node_state=place.config.node_state)
     state, is_announced = state_of(Client(place.folder, place.box, place.environ, settings, notify=lambda _: None))
     store = f"{state}/node.db"
@@ -50,22 +50,22 @@ def state_folder(place: Place) -> Check:
 
 
 def agents(place: Place) -> Check:
-    """Each running interactive agent has joined, is known to the node, has a waker, and has readable mailboxes."""
+    """Check that each interactive agent has joined, is known to the node, has a waker, and can read its mail."""
     if place.node.problem:
         raise NotChecked("the node gives no valid response (see node)")
-    records = [one for one in Records(place.folder, place.box).live() if one.harness]
-    hooked = [one for one in records if one.activity and one.interactive]
+    records = [record for record in Records(place.folder, place.box).live() if record.harness]
+    hooked = [record for record in records if record.activity and record.interactive]
     if place.node.status is None and hooked:
-        names = some([_name(one.handle, one.instance) for one in hooked])
+        names = some([_name(record.handle, record.instance) for record in hooked])
         if not HAS_NODE:
             return ok(f"{names} must poll: nothing wakes an idle agent on macOS")
         return fault(f"no node is running, so nothing wakes {names}", "run 'sotbus setup' or 'sotbus node restart'")
     rows = _ask_node(place) if place.node.status is not None and place.node.serves(place.folder.root) else {}
-    problems = [problem for record in hooked for problem in _of_record(place, record, rows)]
-    problems += [problem for row in rows.values() for problem in _of_row(place, row)]
-    problems += _not_joined(place, {one.pid for one in records})
+    problems = [problem for record in hooked for problem in _record_problems(place, record, rows)]
+    problems += [problem for row in rows.values() for problem in _wake_problems(place, row)]
+    problems += _not_joined(place, {record.pid for record in records})
     installed = [installer for installer in place.installers.values() if installer.is_installed()]
-    problems += [problem for installer in installed for problem in _of_tools(place, installer)]
+    problems += [problem for installer in installed for problem in _tool_problems(place, installer)]
     waiting = [
         f"{terminal.title} in {terminal.root} (pid {terminal.pid}) needs a first prompt before it joins"
         for terminal in unprompted(place.folder, place.box, place.environ)
@@ -79,12 +79,12 @@ def agents(place: Place) -> Check:
 
 
 def _limits(place: Place, installer: Installer) -> str:
-    """Say which settings leave an agent only the tools; ``""`` if none does."""
+    """Describe the settings that force an agent to use the MCP tools, or return ``""`` if there are none."""
     limits = harness_named(installer.name).shell_limits(place.environ)
     return f"{installer.title} must use the MCP tools for mail, because {' and '.join(limits)}" if limits else ""
 
 
-def _of_tools(place: Place, installer: Installer) -> Iterator[Problem]:
+def _tool_problems(place: Place, installer: Installer) -> Iterator[Problem]:
     if installer.mcp_command:
         if failure := harness_named(installer.name).tools_failure(place.environ):
             yield str(failure), failure.hint
@@ -93,7 +93,7 @@ def _of_tools(place: Place, installer: Installer) -> Iterator[Problem]:
 
 
 def _ask_node(place: Place) -> dict[str, WakeCheck]:
-    """The node's view of each live agent, by ID. *Errors*: NotChecked, SotbusError."""
+    """Ask the node whether it could wake each live agent; key the results by ID. *Errors*: NotChecked, SotbusError."""
     from sotbus.client.node import NodeClient
     from sotbus.errors import NeedsNode, Refused
     from sotbus.wire.operations import WakesRequest
@@ -110,7 +110,7 @@ def _ask_node(place: Place) -> dict[str, WakeCheck]:
         raise
 
 
-def _of_record(place: Place, record: Record, rows: Mapping[str, object]) -> Iterator[Problem]:
+def _record_problems(place: Place, record: Record, rows: Mapping[str, object]) -> Iterator[Problem]:
     name, entry = _name(record.handle, record.instance), Entry.find_or_empty(place.agents, record.handle)
     if record.instance not in rows:
         yield (
@@ -121,7 +121,7 @@ def _of_record(place: Place, record: Record, rows: Mapping[str, object]) -> Iter
         yield f"{record.instance} has lost {name} to another session", "run 'sotbus join' in that session"
 
 
-def _of_row(place: Place, row: WakeCheck) -> Iterator[Problem]:
+def _wake_problems(place: Place, row: WakeCheck) -> Iterator[Problem]:
     name, harness = _name(row.handle, row.id), row.harness
     if row.problem:
         yield f"{name}: {row.problem}", row.hint or "run 'sotbus node' for details"
@@ -139,15 +139,15 @@ def _of_row(place: Place, row: WakeCheck) -> Iterator[Problem]:
 
 
 def _not_joined(place: Place, recorded: set[int]) -> Iterator[Problem]:
-    """The sessions that a harness with installed hooks shows, and sotbus has never heard of."""
+    """Yield a problem for each running session that has not joined although its harness has hooks installed."""
     listed = [entry.own_pid for _, entry in Entry.items(place.agents)]
     for name, installer in place.installers.items():
-        for one in sessions_in_all_profiles(harness_named(name), place.environ) if installer.is_installed() else ():
-            environ = environ_at_start(one.pid, place.box.proc)
-            if one.pid in recorded or one.pid in listed or environ.get("SOT_COMM_HOOKS") == "off":
+        for session in sessions_in_all_profiles(harness_named(name), place.environ) if installer.is_installed() else ():
+            environ = environ_at_start(session.pid, place.box.proc)
+            if session.pid in recorded or session.pid in listed or environ.get("SOT_COMM_HOOKS") == "off":
                 continue
             if environ.get("SOT_COMM_HOME", place.folder.root) == place.folder.root:
-                yield f"{name} (pid {one.pid}) has not joined", "restart that session, so that it loads the hooks"
+                yield f"{name} (pid {session.pid}) has not joined", "restart that session, so that it loads the hooks"
 
 
 def _summary(row: WakeCheck) -> str:

@@ -1,4 +1,4 @@
-"""Checks of registry.json and of the stamps in it."""
+"""Checks of registry.json and its timestamps."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from sotbus.doctor.place import Place
 from sotbus.wire.message import shown
 
 SKEW_S = 5
-"""Stamps are whole seconds, and a write may wait a moment between its stamp and its rename."""
+"""Tolerated clock difference. Timestamps are whole seconds, and a write can lag behind its timestamp."""
 
 STAMPS = ("last_seen", "joined", "status_at")
 
 
 def registry(place: Place) -> Check:
-    """The registry is a file that can be read."""
+    """Check that the registry is a readable regular file."""
     path = place.folder.registry
     try:
         mode = os.lstat(path).st_mode
@@ -40,14 +40,14 @@ def registry(place: Place) -> Check:
 
 
 def registry_empty(place: Place) -> Check:
-    """The registry is not empty; every writer refuses an empty one."""
+    """Check that the registry file is not empty, because every writer refuses an empty one."""
     if place.registry_text == b"":
         return fault(f"{place.folder.registry} is empty, so no handle can be reached", _aside(place.folder.registry))
     return ok(counted(len(place.registry_text), "byte"))
 
 
 def registry_json_(place: Place) -> Check:
-    """The registry is one JSON document whose ``agents`` are an object."""
+    """Check that the registry is a JSON document with an ``agents`` object."""
     if place.registry_text == b"":
         raise NotChecked("the registry is empty (see registry-empty)")
     try:
@@ -63,7 +63,7 @@ def _aside(path: str) -> str:
 
 
 def registry_entries(place: Place) -> Check:
-    """Every key is a handle and every entry an object."""
+    """Check that every key of the registry is a valid handle and every entry is an object."""
     strange = [name for name in place.agents if not is_handle(name)]
     if strange:
         removals = " && ".join(f"sotbus leave {shlex.quote('--name=@' + shown(name))}" for name in strange)
@@ -81,10 +81,9 @@ def registry_entries(place: Place) -> Check:
 
 
 def clock_skew(place: Place) -> Check:
-    """No stamp and no file time is ahead of this clock, and no stamp is ahead of its file's time.
+    """Check that no time in or of the registry is in the future, and no timestamp is later than the file's time.
 
-    A stamp is made before it is written, so one that is later than its file's time comes from a clock that is ahead of
-    the file system's.
+    A timestamp is taken before it is written, so a later one comes from a clock that is ahead of the file system's.
     """
     agents, now = place.agents, place.clock()
     try:

@@ -14,19 +14,19 @@ from sotbus.errors import FolderError
 from sotbus.machine.harnesses import is_shared
 from sotbus.machine.processes import is_alive
 
-OF_A_PROCESS = re.compile(r"__sotbus-(?!sid-|ns-)(?:tmux-(\d+)-(\d+)-\d+|[a-z][a-z_-]*-(\d+)-(\d+))-[0-9a-f]{8}\.txt$")
-"""The self files that sotbus names after a process: its pid and start tick, or its tmux server's."""
+PROCESS_FILE = re.compile(r"__sotbus-(?!sid-|ns-)(?:tmux-(\d+)-(\d+)-\d+|[a-z][a-z_-]*-(\d+)-(\d+))-[0-9a-f]{8}\.txt$")
+"""Pattern for self files named after a process: its pid and start tick, or those of its tmux server."""
 
-OF_A_CONVERSATION = re.compile(r"__sotbus-.+-thread-.+-[0-9a-f]{8}\.txt$")
-"""The self files of conversations, which may go on after their process has ended."""
+CONVERSATION_FILE = re.compile(r"__sotbus-.+-thread-.+-[0-9a-f]{8}\.txt$")
+"""Pattern for the self files of conversations, which can be resumed after their process has ended."""
 
 
 SHARED = re.compile(r"__sotbus-(.+)-(\d+)-(\d+)-[0-9a-f]{8}\.txt$")
-"""The self files that earlier releases gave to all conversations of one harness process."""
+"""Pattern for the self files that earlier releases shared among all conversations of one harness process."""
 
 
 def self_files(place: Place) -> Check:
-    """Every self file can be read and names a handle and a root; one without a root names nobody."""
+    """Check that every self file is readable and has a handle and a root. A file without a root is ignored."""
     names = _names(place)
     for name in names:
         path = _path(place, name)
@@ -45,13 +45,13 @@ def self_files(place: Place) -> Check:
 
 
 def self_handles(place: Place) -> Check:
-    """The handle of each of this box's sessions is in the registry, but for sessions that have ended."""
+    """Check that the handle of each running session on this box is in the registry."""
     agents, unlisted, ended = place.agents, [], 0
     for name in _names(place):
         if name.endswith(NOPANE) or not _is_of_this_box(place, name):
             continue
         missing = _named_by(place, name) - agents.keys()
-        if not missing or OF_A_CONVERSATION.search(name):
+        if not missing or CONVERSATION_FILE.search(name):
             continue
         if _has_ended(place, name):
             ended += 1
@@ -68,9 +68,9 @@ def self_handles(place: Place) -> Check:
 
 
 def shared_sessions(place: Place) -> Check:
-    """No handle of this box belongs to all conversations of a harness process that still runs.
+    """Check that no running harness process on this box shares one handle among all its conversations.
 
-    A join removes the file and what its entry says of the process.
+    Joining again fixes that: it removes the shared self file and the process fields of its entry.
     """
     slots = {handle: Entry.find_or_empty(place.agents, handle).slot for handle in place.agents}
     shared: dict[str, str] = {}
@@ -91,11 +91,11 @@ def shared_sessions(place: Place) -> Check:
 
 
 def _named_by(place: Place, name: str) -> set[str]:
-    """The handle in a self file, if it has one."""
+    """Return a set with the handle in a self file, or an empty set if it has none."""
     try:
         found = self_file.read(_path(place, name))
     except FolderError:
-        return set()  # self-files names one that cannot be read
+        return set()  # the check self-files reports an unreadable file
     return {found.handle} if found else set()
 
 
@@ -108,13 +108,13 @@ def _path(place: Place, name: str) -> str:
 
 
 def _is_of_this_box(place: Place, name: str) -> bool:
-    """Whether a file is this box's, by its name; a pinned file may have any name."""
+    """Return whether a self file's name marks it as this box's. A pinned file has no host prefix, and counts too."""
     return "__" not in name or name.startswith(place.box.declared_host + "__")
 
 
 def _has_ended(place: Place, name: str) -> bool:
-    """Whether the process that a file is named after has ended; false where its name has no process."""
-    match = OF_A_PROCESS.search(name)
+    """Return whether the process that a self file is named after has ended; False if the name has no process."""
+    match = PROCESS_FILE.search(name)
     if match is None:
         return False
     pid, start = (word for word in match.groups() if word is not None)
