@@ -906,8 +906,8 @@ def _config(parser: Parser) -> None:
     )
     path = actions.add_parser("path", allow_abbrev=True, help="print the path of the config file in use")
     path.flag("--all", "print every path that is searched, in order")
-    for one, form in ((check, "one JSON array"), (show, "one JSON object"), (path, "one JSON array")):
-        one.flag("--json", f"print {form}")
+    for action, form in ((check, "one JSON array"), (show, "one JSON object"), (path, "one JSON array")):
+        action.flag("--json", f"print {form}")
     server = actions.add_parser("server", help="print the server config for a transport, such as NATS")
     server.describe(
         "Print a config for nats-server that admits this node and its peers, and restricts each to its own subjects.",
