@@ -17,7 +17,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from sotbus_nats import spiffe
 from sotbus_nats.server_config import ROUTE_PORT_OFFSET, server_config
-from sotbus_nats.settings import Settings
+from sotbus_nats.settings import NatsSettings
 
 from sotbus.config.peers import Peer
 
@@ -130,7 +130,7 @@ class Cluster(ExitStack):
         stem = self.folder / f"node-{next(self._numbers)}"
         cert, key = (authority or self.authority).issue(stem, spiffe.uri_of(node), valid_s=valid_s)
         urls = tuple(server.url for server in servers or self.servers)
-        return replace(Settings(urls, str(self.folder / "ca.crt"), cert, key), **more)
+        return replace(NatsSettings(urls, str(self.folder / "ca.crt"), cert, key), **more)
 
     def table(self, node, **more):
         """The same as ``[plugin.nats]``."""

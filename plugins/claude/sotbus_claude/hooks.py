@@ -8,17 +8,17 @@ from sotbus_claude import harness
 
 @hookimpl
 def sotbus_settings() -> type:
-    from sotbus_claude.settings import Settings
+    from sotbus_claude.settings import ClaudeSettings
 
-    return Settings
+    return ClaudeSettings
 
 
 @hookimpl
 def sotbus_wake(box: BoxFacts) -> Waker | None:
-    from sotbus_claude.settings import Settings
+    from sotbus_claude.settings import ClaudeSettings
     from sotbus_claude.waker import SocketWaker
 
-    return SocketWaker() if isinstance(box.settings, Settings) and box.settings.socket else None
+    return SocketWaker() if isinstance(box.settings, ClaudeSettings) and box.settings.socket else None
 
 
 @hookimpl

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True)
-class Settings:
+class ClaudeSettings:
     """How Claude Code is woken besides its hook.
 
     :param socket: whether by a message to the session's own socket.

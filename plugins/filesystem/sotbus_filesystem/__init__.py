@@ -38,7 +38,7 @@ class Overlay(api.FileSystem):
     one_machine = True
 
 
-class Remote(api.FileSystem):
+class NetworkFileSystem(api.FileSystem):
     """Known not to be local. Another plugin may describe any of them in full."""
 
     types = frozenset(
@@ -51,7 +51,7 @@ class Remote(api.FileSystem):
     network = True
 
 
-FILE_SYSTEMS = (Disk(), Tmpfs(), Ramfs(), Overlay(), Remote())
+FILE_SYSTEMS = (Disk(), Tmpfs(), Ramfs(), Overlay(), NetworkFileSystem())
 
 
 def lock_manager(mount: api.Mount | None, machine_id: str | None) -> api.FlockManager | None:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Protocol
 import trio
 
 from sotbus.api import BadRequest, SotbusError, run_in_thread
-from sotbus_nats.connection import Connection, is_no_responder
+from sotbus_nats.connection import ServerConnection, is_no_responder
 from sotbus_nats.credentials import RENEW, Certificate, read_certificate, tls_context
 from sotbus_nats.subjects import Subjects
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from nats.aio.msg import Msg
 
-    from sotbus_nats.settings import Settings
+    from sotbus_nats.settings import NatsSettings
 
 log = logging.getLogger("sotbus.nats")
 
@@ -50,14 +50,14 @@ class User(Protocol):
     def foreign(self) -> str:
         """The address of another node, for the check of a server's permissions."""
 
-    def connected(self, connection: Connection) -> None: ...
+    def connected(self, connection: ServerConnection) -> None: ...
 
-    def beat(self, connection: Connection) -> None: ...
+    def beat(self, connection: ServerConnection) -> None: ...
 
-    def receive(self, connection: Connection, sender: str, request_id: str | None, message: Msg) -> None:
+    def receive(self, connection: ServerConnection, sender: str, request_id: str | None, message: Msg) -> None:
         """A request, or the response to ``request_id``. :param sender: its token."""
 
-    def disconnected(self, connection: Connection) -> None:
+    def disconnected(self, connection: ServerConnection) -> None:
         """The connection is still open if the node is stopping."""
 
 
@@ -67,12 +67,12 @@ class Cluster:
     ``connection`` is the one in use. Without one, ``why`` says why; ``fault`` says what is wrong with the files.
     """
 
-    def __init__(self, settings: Settings, user: User) -> None:
+    def __init__(self, settings: NatsSettings, user: User) -> None:
         self.settings = settings
         self._user = user
         self.certificate = read_certificate(settings)
         self.subjects = Subjects(settings.subject_prefix, self.certificate.identity.address)
-        self.connection: Connection | None = None
+        self.connection: ServerConnection | None = None
         self.why = NOT_SERVING
         self.fault = ""
         self.connects = 0
@@ -108,7 +108,7 @@ class Cluster:
         except SotbusError as error:
             self.fault = "; ".join(filter(None, (str(error), error.hint)))
 
-    async def connected(self, wait_s: float = GRACE_S) -> Connection | None:
+    async def connected(self, wait_s: float = GRACE_S) -> ServerConnection | None:
         """The connection in use. Only one that is likely to come at once is waited for."""
         if self.connection is None or not self.connection.is_open:
             left_s = GRACE_S if self.connection is not None else self._grace_until - trio.current_time()
@@ -139,7 +139,7 @@ class Cluster:
         if invalid := self.certificate.invalid():
             self.why = f"{invalid}; {RENEW}"
             return 0.0
-        connection = Connection(server, self.settings, self.subjects, self._receive)
+        connection = ServerConnection(server, self.settings, self.subjects, self._receive)
         self._since = math.inf
         self._failures[connection.server] = await connection.run(self._context, self._user.foreign(), self._serve)
         reasons: dict[str, list[str]] = {}
@@ -148,7 +148,7 @@ class Cluster:
         self.why = "; ".join(f"NATS server {', '.join(sorted(names))}: {why}" for why, names in reasons.items())
         return max(0.0, trio.current_time() - self._since)
 
-    async def _serve(self, connection: Connection) -> None:
+    async def _serve(self, connection: ServerConnection) -> None:
         """*Errors*: Lost, which is how it ends."""
         await connection.subscribe(self.subjects.responses)
         self._alone = trio.Event()
@@ -172,7 +172,7 @@ class Cluster:
             self._grace_until = trio.current_time() + GRACE_S
             self._user.disconnected(connection)
 
-    async def _keep(self, connection: Connection) -> None:
+    async def _keep(self, connection: ServerConnection) -> None:
         read_at = trio.current_time()
         while True:
             self._look_for_twin(connection)
@@ -185,12 +185,12 @@ class Cluster:
             if invalid := self.certificate.invalid():
                 connection.close(invalid)
 
-    def _look_for_twin(self, connection: Connection) -> None:
+    def _look_for_twin(self, connection: ServerConnection) -> None:
         """Two nodes with one identity would both file each message. A connection does not get its own messages."""
         own = self.subjects.own
         connection.publish(self.subjects.request_to(own), reply=self.subjects.response_from(own, "twin"))
 
-    def _receive(self, connection: Connection, message: Msg) -> None:
+    def _receive(self, connection: ServerConnection, message: Msg) -> None:
         sender, request_id = self.subjects.split(message.subject)
         if sender != self.subjects.own:
             self._user.receive(connection, sender, request_id, message)

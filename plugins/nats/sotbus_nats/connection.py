@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from nats.aio.msg import Msg
 
-    from sotbus_nats.settings import Settings
+    from sotbus_nats.settings import NatsSettings
 
 log = logging.getLogger("sotbus.nats")
 
@@ -43,11 +43,11 @@ def is_no_responder(message: Msg) -> bool:
     return message.headers is not None and message.headers.get("Status") == "503"
 
 
-class Connection:
+class ServerConnection:
     """:param receive: called with each message, on trio's thread; it must not block."""
 
     def __init__(
-        self, server: str, settings: Settings, subjects: Subjects, receive: Callable[[Connection, Msg], None]
+        self, server: str, settings: NatsSettings, subjects: Subjects, receive: Callable[[ServerConnection, Msg], None]
     ) -> None:
         self.server = "tls://{}:{}".format(*split_server(server))
         self._settings = settings
@@ -69,7 +69,9 @@ class Connection:
     def max_payload(self) -> int:
         return self._client.max_payload
 
-    async def run(self, context: ssl.SSLContext, foreign: str, use: Callable[[Connection], Awaitable[None]]) -> str:
+    async def run(
+        self, context: ssl.SSLContext, foreign: str, use: Callable[[ServerConnection], Awaitable[None]]
+    ) -> str:
         """Connect, check the server, and call ``use``. Returns why the connection failed or ended.
 
         :param foreign: the address of another node, under which the server must not let this one act.

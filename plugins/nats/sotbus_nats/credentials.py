@@ -17,7 +17,7 @@ from sotbus.api import BadRequest, Identity, SotbusError, read_whole
 from sotbus_nats import spiffe
 
 if TYPE_CHECKING:
-    from sotbus_nats.settings import Settings
+    from sotbus_nats.settings import NatsSettings
 
 WARN_S, WARN_SHARE = 14 * 86400, 1 / 6
 """``doctor`` warns this long before expiry, or in this last share of a shorter lifetime. Automatic renewal usually
@@ -45,7 +45,7 @@ class Certificate:
         return ""
 
 
-def read_certificate(settings: Settings) -> Certificate:
+def read_certificate(settings: NatsSettings) -> Certificate:
     """It may be expired. *Errors*: BadRequest unless it names exactly one node."""
     path = settings.cert_file
     try:
@@ -66,7 +66,7 @@ def read_certificate(settings: Settings) -> Certificate:
     return Certificate(path, identity, found.not_valid_before_utc.timestamp(), found.not_valid_after_utc.timestamp())
 
 
-def tls_context(settings: Settings) -> ssl.SSLContext:
+def tls_context(settings: NatsSettings) -> ssl.SSLContext:
     """A context that trusts only ``ca_file``, and presents the node's certificate. *Errors*: BadRequest."""
 
     def no_password() -> NoReturn:  # OpenSSL would prompt on the terminal
@@ -91,7 +91,7 @@ def tls_context(settings: Settings) -> ssl.SSLContext:
     return context
 
 
-def check(settings: Settings) -> str:
+def check(settings: NatsSettings) -> str:
     """Describe the files for ``sotbus doctor``. *Errors*: SotbusError if they need attention."""
     one = read_certificate(settings)
     tls_context(settings)

@@ -6,12 +6,12 @@ from importlib.util import find_spec
 
 from sotbus.api import Addresses, BoxFacts, Delivery, Identity, SotbusError, hookimpl, install_hint
 from sotbus_nats import spiffe
-from sotbus_nats.settings import Settings
+from sotbus_nats.settings import NatsSettings
 
 
 @hookimpl
 def sotbus_settings() -> type:
-    return Settings
+    return NatsSettings
 
 
 @hookimpl
@@ -20,7 +20,7 @@ def sotbus_addresses() -> Addresses:
 
 
 @hookimpl
-def sotbus_identity(settings: Settings) -> Identity:
+def sotbus_identity(settings: NatsSettings) -> Identity:
     """An expired certificate still names the node, which then serves only its own box and its other links."""
     if find_spec("nats") is None or find_spec("cryptography") is None:
         raise SotbusError("the plugin 'nats' needs the extra 'nats'", hint=install_hint("nats"))
@@ -33,7 +33,7 @@ def sotbus_identity(settings: Settings) -> Identity:
 def sotbus_server_config(box: BoxFacts, server: str, folder: str) -> str:
     from sotbus_nats.server_config import server_config
 
-    assert isinstance(box.settings, Settings)
+    assert isinstance(box.settings, NatsSettings)
     addresses = [sotbus_identity(box.settings).address, *(peer.address for peer in box.peers if peer.address)]
     return server_config(box.settings, addresses, server, folder)
 
@@ -43,5 +43,5 @@ def sotbus_delivery(box: BoxFacts) -> Delivery:
     from sotbus.api import LinkDelivery
     from sotbus_nats.transport import NatsTransport
 
-    assert isinstance(box.settings, Settings)
+    assert isinstance(box.settings, NatsSettings)
     return LinkDelivery(NatsTransport(box.settings, box.peers))

@@ -14,7 +14,7 @@ from sotbus_nats.subjects import Subjects
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from sotbus_nats.settings import Settings
+    from sotbus_nats.settings import NatsSettings
 
 FOLDER = "/etc/nats"
 
@@ -24,7 +24,7 @@ ROUTE_PORT_OFFSET = 2000
 """A server takes routes from the other servers this far above its client port, as in the usual 4222 and 6222."""
 
 
-def server_config(settings: Settings, addresses: Sequence[str], server: str = "", folder: str = "") -> str:
+def server_config(settings: NatsSettings, addresses: Sequence[str], server: str = "", folder: str = "") -> str:
     """*Errors*: BadRequest.
 
     :param addresses: of the nodes to admit. The first one's trust domain is that of the servers.

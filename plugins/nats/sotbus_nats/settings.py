@@ -13,7 +13,7 @@ _PREFIX = re.compile(r"[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*")
 
 
 @dataclass(frozen=True)
-class Settings:
+class NatsSettings:
     """The cluster, and this node's credentials for it.
 
     :param servers: each as ``tls://HOST:PORT``. The connection always uses TLS.

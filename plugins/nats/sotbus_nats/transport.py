@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from nats.aio.msg import Msg
 
     from sotbus.api import BoxFacts, Inbound, Peer
-    from sotbus_nats.connection import Connection
-    from sotbus_nats.settings import Settings
+    from sotbus_nats.connection import ServerConnection
+    from sotbus_nats.settings import NatsSettings
 
 log = logging.getLogger("sotbus.nats")
 
@@ -47,7 +47,7 @@ NO_RESPONSE = {
 
 
 @dataclass
-class PeerState:
+class NatsPeer:
     """A peer is up from its last message until it is found absent or silent. Requests are sent either way."""
 
     name: str
@@ -60,10 +60,10 @@ class PeerState:
 
 
 @dataclass
-class Pending:
+class AwaitedResponse:
     """A request that waits. Its ``outcome`` is the response, or the error to raise."""
 
-    peer: PeerState
+    peer: NatsPeer
     done: trio.Event = field(default_factory=trio.Event)
     outcome: bytes | Exception | None = None
 
@@ -76,13 +76,13 @@ class Pending:
 class NatsTransport:
     """Reaches the peers that have a ``nats:`` address. *Errors*: BadRequest if the certificate files cannot be used."""
 
-    def __init__(self, settings: Settings, peers: Iterable[Peer]) -> None:
+    def __init__(self, settings: NatsSettings, peers: Iterable[Peer]) -> None:
         self._cluster = Cluster(settings, self)
         self._subjects = self._cluster.subjects
-        self._by_name: dict[str, PeerState] = {}
-        self._by_token: dict[str, PeerState] = {}
-        self._turns: deque[PeerState] = deque()
-        self._pending: dict[str, Pending] = {}
+        self._by_name: dict[str, NatsPeer] = {}
+        self._by_token: dict[str, NatsPeer] = {}
+        self._turns: deque[NatsPeer] = deque()
+        self._pending: dict[str, AwaitedResponse] = {}
         run = os.urandom(6).hex()  # a response to the node's previous run matches no request
         self._ids = (f"{run}{number:x}" for number in count())
         self._serving: tuple[Inbound, trio.Nursery] | None = None
@@ -123,9 +123,9 @@ class NatsTransport:
         await trio.lowlevel.cancel_shielded_checkpoint()
         raise _not_sent(node, why)
 
-    async def _ask(self, connection: Connection, peer: PeerState, request: bytes, deadline: float) -> bytes:
+    async def _ask(self, connection: ServerConnection, peer: NatsPeer, request: bytes, deadline: float) -> bytes:
         request_id, began = next(self._ids), trio.current_time()
-        pending = self._pending[request_id] = Pending(peer)
+        pending = self._pending[request_id] = AwaitedResponse(peer)
         try:
             reply = self._subjects.response_from(peer.token, request_id)
             connection.publish(self._subjects.request_to(peer.token), request, reply)
@@ -167,18 +167,18 @@ class NatsTransport:
         own = self._cluster.certificate.identity.address
         return self._foreign or spiffe.address_of(f"spiffe://{spiffe.domain_of(own)}/host/other/user/{next(self._ids)}")
 
-    def connected(self, connection: Connection) -> None:
+    def connected(self, connection: ServerConnection) -> None:
         for peer in self._by_name.values():
             self._ping(connection, peer)
 
-    def beat(self, connection: Connection) -> None:
+    def beat(self, connection: ServerConnection) -> None:
         recently = trio.current_time() - 2 * self._cluster.settings.heartbeat_s
         for _ in range(min(PINGS_PER_BEAT, len(self._turns))):
             self._turns.rotate()
             if not self._turns[0].up or self._turns[0].heard_at < recently:
                 self._ping(connection, self._turns[0])
 
-    def disconnected(self, connection: Connection) -> None:
+    def disconnected(self, connection: ServerConnection) -> None:
         for peer in self._by_name.values():
             if peer.up:
                 connection.publish(self._subjects.request_to(peer.token), headers={HEADER: BYE})
@@ -186,7 +186,7 @@ class NatsTransport:
         for pending in self._pending.values():
             pending.finish(_unknown(pending.peer, self._cluster.why))
 
-    def receive(self, connection: Connection, sender: str, request_id: str | None, message: Msg) -> None:
+    def receive(self, connection: ServerConnection, sender: str, request_id: str | None, message: Msg) -> None:
         peer, kind = self._by_token.get(sender), (message.headers or {}).get(HEADER)
         if request_id is not None:
             if peer is not None and (request_id != PING or peer.pinged_at is not None):  # else it is outdated
@@ -205,7 +205,7 @@ class NatsTransport:
             inbound, nursery = self._serving
             nursery.start_soon(self._respond, inbound, connection, peer, message)
 
-    def _take_response(self, peer: PeerState, pending: Pending | None, kind: str | None, message: Msg) -> None:
+    def _take_response(self, peer: NatsPeer, pending: AwaitedResponse | None, kind: str | None, message: Msg) -> None:
         outcome: bytes | Exception = message.data
         is_absent = is_no_responder(message)
         if is_absent or kind == UNKNOWN:
@@ -219,7 +219,7 @@ class NatsTransport:
         if pending is not None and pending.peer is peer:
             pending.finish(outcome)
 
-    async def _respond(self, inbound: Inbound, connection: Connection, peer: PeerState, request: Msg) -> None:
+    async def _respond(self, inbound: Inbound, connection: ServerConnection, peer: NatsPeer, request: Msg) -> None:
         """The response may take a newer connection than the request did, since its sender is still waiting."""
         try:
             response = await inbound.answer(peer.name, request.data)
@@ -244,7 +244,7 @@ class NatsTransport:
                 connection.publish(self._subjects.request_to(peer.token), headers={HEADER: BYE})
             self._leave(peer, "it was removed from the peers file")
             del self._by_name[peer.name]
-        new = [PeerState(name, addresses[name], token) for name, token in wanted.items() if name not in self._by_name]
+        new = [NatsPeer(name, addresses[name], token) for name, token in wanted.items() if name not in self._by_name]
         self._by_name |= {one.name: one for one in new}
         self._by_token = {one.token: one for one in self._by_name.values()}
         self._turns = deque(self._by_name.values())
@@ -252,7 +252,7 @@ class NatsTransport:
             for peer in new:
                 self._ping(connection, peer)
 
-    def _ping(self, connection: Connection, peer: PeerState) -> None:
+    def _ping(self, connection: ServerConnection, peer: NatsPeer) -> None:
         now = trio.current_time()
         if peer.pinged_at is None:
             peer.pinged_at = now
@@ -261,18 +261,18 @@ class NatsTransport:
         reply = self._subjects.response_from(peer.token, PING)
         connection.publish(self._subjects.request_to(peer.token), reply=reply, headers={HEADER: PING})
 
-    def _up(self, peer: PeerState) -> None:
+    def _up(self, peer: NatsPeer) -> None:
         peer.heard_at, peer.pinged_at = trio.current_time(), None
         if not peer.up and self._serving is not None and self._cluster.connection is not None:
             peer.up = True
             self._serving[0].up(peer.name)
 
-    def _down(self, peer: PeerState, why: str) -> None:
+    def _down(self, peer: NatsPeer, why: str) -> None:
         was_up, peer.up, peer.why, peer.pinged_at = peer.up, False, why, None
         if was_up and self._serving is not None:
             self._serving[0].down(peer.name, self._cluster.why or why)
 
-    def _leave(self, peer: PeerState, why: str) -> None:
+    def _leave(self, peer: NatsPeer, why: str) -> None:
         """No more responses will come from this peer."""
         self._down(peer, why)
         for pending in self._pending.values():
@@ -284,5 +284,5 @@ def _not_sent(node: str, why: str) -> NotSentError:
     return NotSentError(f"{node}: {why}; nothing was sent")
 
 
-def _unknown(peer: PeerState, why: str) -> OutcomeUnknownError:
+def _unknown(peer: NatsPeer, why: str) -> OutcomeUnknownError:
     return OutcomeUnknownError(f"{peer.name} did not answer: {why}; the outcome is unknown")

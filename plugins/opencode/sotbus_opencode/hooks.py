@@ -8,9 +8,9 @@ from sotbus_opencode import harness
 
 @hookimpl
 def sotbus_settings() -> type:
-    from sotbus_opencode.settings import Settings
+    from sotbus_opencode.settings import OpencodeSettings
 
-    return Settings
+    return OpencodeSettings
 
 
 @hookimpl

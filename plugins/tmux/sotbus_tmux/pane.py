@@ -22,7 +22,7 @@ BOUND_S = 5.0
 
 
 @dataclass(frozen=True)
-class View:
+class PaneCapture:
     """What a pane shows. :param pid: of its own process."""
 
     pid: int
@@ -40,7 +40,7 @@ class Pane:
         self._socket = socket
         self._name = name
 
-    async def view(self) -> View | None:
+    async def view(self) -> PaneCapture | None:
         """What it shows now; None where there is no such pane, or it is dead or in copy mode."""
         wanted = " ".join(f"#{{{field}}}" for field in FIELDS)
         words = ("display-message", "-p", "-t", self._name, wanted, ";", "capture-pane", "-e", "-p", "-t", self._name)
@@ -51,9 +51,9 @@ class Pane:
             return None
         pid, column, row, width = map(int, values[2:])
         lines, dim = plain(text)
-        return View(pid, Screen(lines, row, column, width, dim))
+        return PaneCapture(pid, Screen(lines, row, column, width, dim))
 
-    async def send(self, seen: View, *keys: str) -> bool:
+    async def send(self, seen: PaneCapture, *keys: str) -> bool:
         """Send keys, if the cursor still is where it was seen; the server itself compares. Returns whether it did."""
         at = f"#{{&&:#{{==:#{{cursor_x}},{seen.screen.column}}},#{{==:#{{cursor_y}},{seen.screen.row}}}}}"
         still = f"#{{&&:{at},#{{==:#{{pane_in_mode}},0}}}}"

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 import trio
 
 from sotbus.api import Harness, Prompt, SotbusError, WakeOutcome, ancestry, harness_named
-from sotbus_tmux.pane import Pane, View
+from sotbus_tmux.pane import Pane, PaneCapture
 
 LINE = "[sot-comm] you have mail: run comm-poll.sh"
 
@@ -78,7 +78,7 @@ def _runs_in(pid: int, pane: int) -> bool:
     return pid != 0 and (pid == pane or any(one.pid == pane for one in ancestry(pid).chain))
 
 
-async def _is_still(pane: Pane, seen: View) -> bool:
+async def _is_still(pane: Pane, seen: PaneCapture) -> bool:
     """Whether the pane shows the same for ``STILL_S``, up to the line below the cursor."""
     end = trio.current_time() + STILL_S
     while trio.current_time() < end:

@@ -16,9 +16,9 @@ import pytest
 import tomli
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from sotbus_claude.settings import Settings as ClaudeSettings
-from sotbus_nats.settings import Settings as NatsSettings
-from sotbus_opencode.settings import Settings as OpencodeSettings
+from sotbus_claude.settings import ClaudeSettings
+from sotbus_nats.settings import NatsSettings
+from sotbus_opencode.settings import OpencodeSettings
 from sotbus_zmq.settings import Settings as ZmqSettings
 from support.plugin_settings import settings_of
 from support.world import World, held

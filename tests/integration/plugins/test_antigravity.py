@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 from sotbus_antigravity import harness as antigravity
 from sotbus_antigravity.sdk.runner import Runner
-from sotbus_antigravity.sdk.session import Session
+from sotbus_antigravity.sdk.session import SdkSession
 from support.agents import OWN, U, V
 from support.extensions import install
 from support.setup_home import setup_home
@@ -332,7 +332,7 @@ async def sdk_session(nodes, command=OWN):
     async with Runner(str(engine), command) as runner:
         words = [runner.launcher, "-Sc", "import sys; sys.stdin.read()"]
         with subprocess.Popen(words, stdin=subprocess.PIPE, env=nodes.environ()):
-            async with Session(runner, U.replace("-", ""), [str(project)], interactive=True) as session:
+            async with SdkSession(runner, U.replace("-", ""), [str(project)], interactive=True) as session:
                 yield session
 
 

@@ -16,7 +16,7 @@ from typing import Any
 
 from sotbus_antigravity import harness
 from sotbus_antigravity.sdk.runner import Runner
-from sotbus_antigravity.sdk.session import Session
+from sotbus_antigravity.sdk.session import SdkSession
 
 __all__ = ["open_agent"]
 
@@ -50,7 +50,7 @@ async def open_agent(config: Any, *, tools: bool = False, interactive: bool = Tr
                 logging.getLogger(__name__).warning("running the agent without sotbus: %s", error)
             else:
                 config = extension.with_id(config)
-                session = Session(runner, config.conversation_id, config.workspaces, interactive=interactive)
+                session = SdkSession(runner, config.conversation_id, config.workspaces, interactive=interactive)
                 config = extension.extend(config, session, runner.launcher, installer.mcp_command if tools else None)
         agent = await stack.enter_async_context(extension.new_agent(config, session))
         if session is not None:

@@ -14,7 +14,7 @@ from importlib import import_module, resources
 from typing import Any
 
 from sotbus_antigravity.harness import VARIABLE
-from sotbus_antigravity.sdk.session import Session
+from sotbus_antigravity.sdk.session import SdkSession
 
 PACKAGE = "google.antigravity"
 
@@ -39,7 +39,7 @@ def with_id(config: Any) -> Any:
     return config.model_copy(update={"conversation_id": uuid.uuid4().hex, "session_continuation_mode": mode})
 
 
-def extend(config: Any, session: Session, launcher: str, mcp_command: Sequence[str] | None) -> Any:
+def extend(config: Any, session: SdkSession, launcher: str, mcp_command: Sequence[str] | None) -> Any:
     """A copy of the config that starts its engine with ``launcher`` and reports to ``session``."""
 
     async def begin_turn(_: object) -> Any:
@@ -76,7 +76,7 @@ def extend(config: Any, session: Session, launcher: str, mcp_command: Sequence[s
     return config.model_copy(update=update)
 
 
-def new_agent(config: Any, session: Session | None) -> Any:
+def new_agent(config: Any, session: SdkSession | None) -> Any:
     """An ``Agent`` whose next prompt carries what the session has to tell it. No hook of the SDK can add text."""
     if session is None:
         return sdk.Agent(config)

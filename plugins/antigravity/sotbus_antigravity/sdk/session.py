@@ -25,7 +25,7 @@ WOKEN = 2
 WAKE_PREFIX = "[sot-comm] "
 
 
-class Session:
+class SdkSession:
     """An async context manager that joins and parks. No method raises for a failure of sotbus."""
 
     def __init__(self, runner: Runner, conversation: str, workspaces: Sequence[str], *, interactive: bool) -> None:
@@ -39,7 +39,7 @@ class Session:
         self._subagents: set[str] = set()
         self._is_slow = self._has_ended = False
 
-    async def __aenter__(self) -> Session:
+    async def __aenter__(self) -> SdkSession:
         await self._briefly(joining := self._spawn(self._start()))
         self._rest(joining)
         return self

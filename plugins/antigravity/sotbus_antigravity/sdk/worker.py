@@ -24,7 +24,7 @@ KEPT_BYTES = 1 << 15
 """How much of a hook's output is passed on."""
 
 
-class Worker:
+class CommandWorker:
     def __init__(self, connection: socket.socket, engine: int, command: Sequence[str]) -> None:
         self._connection, self._engine, self._command = connection, engine, command
         self._hooks: dict[int, subprocess.Popen[bytes]] = {}
@@ -82,7 +82,7 @@ def main(path: str, engine: str, *command: str) -> None:
         signal.signal(number, lambda *_: sys.exit())
     with socket.socket(socket.AF_UNIX) as connection:
         connection.connect(path)
-        Worker(connection, int(engine), command).serve()
+        CommandWorker(connection, int(engine), command).serve()
 
 
 if __name__ == "__main__":

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from . import host, tools
-from .session import HOOKS, Session
+from .session import HOOKS, HermesSession
 
 
 def register(ctx: Any) -> None:
@@ -18,7 +18,7 @@ def register(ctx: Any) -> None:
         return
     folder = Path(__file__).absolute().parent
     settings = json.loads((folder / "settings.json").read_text("utf-8"))
-    session = Session(ctx, settings["command"], folder.parents[1] / "state.db")
+    session = HermesSession(ctx, settings["command"], folder.parents[1] / "state.db")
     ctx.register_hook("pre_tool_call", session.pre_tool_call)
     if host.is_server(sys.argv):
         return

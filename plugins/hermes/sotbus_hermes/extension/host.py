@@ -28,14 +28,14 @@ SELECT id FROM lineage ORDER BY depth DESC LIMIT 1
 """
 
 
-class Terminal:
+class HermesTerminal:
     """hermes's classic terminal. No hook reports its start, ``/resume``, ``/branch``, or a turn that fails."""
 
     def __init__(self, cli: Any) -> None:
         self._cli = cli
 
     @classmethod
-    def of(cls, ctx: Any) -> Terminal | None:
+    def of(cls, ctx: Any) -> HermesTerminal | None:
         """The terminal, once it runs. Other kinds of process never have one."""
         cli = getattr(getattr(ctx, "_manager", None), "_cli_ref", None)
         return (

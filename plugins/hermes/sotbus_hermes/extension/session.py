@@ -37,7 +37,7 @@ REFUSAL = "This conversation is not a sotbus session: it shares its hermes proce
 
 
 @dataclass(frozen=True)
-class Caller:
+class ToolCaller:
     """A conversation's main agent, or one of its delegates."""
 
     conversation: Conversation
@@ -45,7 +45,7 @@ class Caller:
     session_id: str = ""
 
 
-class Session:
+class HermesSession:
     """This process on the bus. The methods that are named after hermes's hooks take their keyword arguments.
 
     :param database: hermes's ``state.db``.
@@ -57,13 +57,13 @@ class Session:
         self._lock = RLock()
         self._current: Conversation | None = None
         self._greeted = Event()
-        self._callers: dict[str, Caller] = {}
+        self._callers: dict[str, ToolCaller] = {}
         self._session_id = self._task_id = self._turn_id = ""
         self._compressions = 0
         self._is_closed = False
         os.environ[SHARED] = str(os.getpid())
 
-    def caller(self, task_id: str) -> Caller | None:
+    def caller(self, task_id: str) -> ToolCaller | None:
         """Who runs a task; None for a review, a ``/background`` task, or a delegate of a former conversation."""
         caller = self._callers.get(task_id)
         return caller if caller and not caller.conversation.has_ended else None
@@ -75,7 +75,7 @@ class Session:
         self, session_id: str = "", task_id: str = "", turn_id: str = "", platform: str = "", **_: object
     ) -> dict[str, str] | None:
         with self._lock:
-            terminal = host.Terminal.of(self._ctx)
+            terminal = host.HermesTerminal.of(self._ctx)
             if terminal is not None:
                 is_main = task_id == terminal.session_id
             else:
@@ -84,7 +84,7 @@ class Session:
                 return None
             conversation = self._follow(terminal.session_id if terminal else session_id, terminal)
             self._callers.pop(self._task_id, None)
-            self._callers[task_id] = Caller(conversation)
+            self._callers[task_id] = ToolCaller(conversation)
             self._task_id, self._turn_id = task_id, turn_id
             conversation.begin_turn()
         self._hooks.briefly(self._greeted)
@@ -133,7 +133,7 @@ class Session:
         self._end_delegate(task_id)
         with self._lock:
             conversation = self._main(task_id) if turn_id == self._turn_id else None
-            if conversation and host.Terminal.of(self._ctx):
+            if conversation and host.HermesTerminal.of(self._ctx):
                 conversation.end_turn(aborted=not completed)
                 return
         if conversation and host.is_one_shot(sys.argv):  # it exits without another hook
@@ -155,7 +155,7 @@ class Session:
             parent = self.caller(self._task_id if parent_turn_id == self._turn_id else parent_subagent_id or "")
             if parent is None or not child_subagent_id:
                 return
-            self._callers[child_subagent_id] = Caller(parent.conversation, child_subagent_id, child_session_id)
+            self._callers[child_subagent_id] = ToolCaller(parent.conversation, child_subagent_id, child_session_id)
             done = parent.conversation.report("subagent-start", agent_id=child_subagent_id, agent_type="delegate")
         self._hooks.briefly(done)  # its first call needs the address
 
@@ -178,13 +178,13 @@ class Session:
     def _poll(self) -> None:
         while not self._is_closed:
             with self._lock, suppress(Exception):  # a traceback would be printed into hermes's screen
-                if not self._is_closed and (terminal := host.Terminal.of(self._ctx)):
+                if not self._is_closed and (terminal := host.HermesTerminal.of(self._ctx)):
                     conversation = self._follow(terminal.session_id, terminal)
                     if conversation.is_busy and terminal.is_idle:
                         conversation.end_turn(aborted=True)
             time.sleep(POLL_S)
 
-    def _follow(self, session_id: str, terminal: host.Terminal | None) -> Conversation:
+    def _follow(self, session_id: str, terminal: host.HermesTerminal | None) -> Conversation:
         """The conversation that has this ID now. If it is another than before, it takes that one's place."""
         current, compressions = self._current, terminal.compressions if terminal else 0
         is_known = current is not None and session_id == self._session_id
@@ -196,7 +196,7 @@ class Session:
         self._session_id, self._compressions = session_id, compressions
         return current
 
-    def _switch(self, conversation_id: str, terminal: host.Terminal | None) -> Conversation:
+    def _switch(self, conversation_id: str, terminal: host.HermesTerminal | None) -> Conversation:
         os.environ.pop(SHARED, None)
         former = self._current
         if former is not None:

@@ -13,10 +13,10 @@ from typing import Any
 
 from . import host
 from .mcp_client import McpError, request
-from .session import REFUSAL, Session
+from .session import REFUSAL, HermesSession
 
 
-def register(ctx: Any, session: Session, command: Sequence[str], tools: Sequence[Mapping[str, Any]]) -> None:
+def register(ctx: Any, session: HermesSession, command: Sequence[str], tools: Sequence[Mapping[str, Any]]) -> None:
     for tool in tools:
         name = f"sotbus_{tool['name']}"
         schema = {"name": name, "description": tool["description"], "parameters": tool["inputSchema"]}
@@ -25,7 +25,7 @@ def register(ctx: Any, session: Session, command: Sequence[str], tools: Sequence
 
 
 def _call(
-    session: Session,
+    session: HermesSession,
     command: Sequence[str],
     tool: Mapping[str, Any],
     arguments: Mapping[str, Any],
