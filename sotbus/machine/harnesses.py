@@ -1,7 +1,7 @@
-"""Which agent harness a command line is, according to the harness plugins. The core itself knows none by name.
+"""The table of agent harnesses, which recognises them by their command lines. The core knows none by name.
 
-A process has one table of them. The bundled ones are in it even if the config omits their plugins, so that sessions
-keep their identity. :mod:`sotbus.plugin.harnesses` fills the table from a cache, so most commands import no plugin.
+A process has one table. The bundled harnesses are in it even if the config omits their plugins, so that sessions keep
+their identity. :mod:`sotbus.plugin.harnesses` fills the table from a cache, so most commands import no plugin.
 """
 
 from __future__ import annotations
@@ -17,23 +17,23 @@ BUNDLED = bundled_plugins("harness")
 """The bundled harness plugins. Each has its harness in ``sotbus_NAME.harness``."""
 
 INTERPRETERS = ("node", "python", "bun")
-"""Programs that run a harness written for them."""
+"""Interpreters that may run a harness as a script."""
 
 INLINE_CODE = ("-c", "-e", "--eval", "-p", "--print")
-"""Options after which an interpreter runs text and no script."""
+"""Interpreter options that run inline code instead of a script."""
 
 VALUE_OPTIONS = ("-r", "--require", "--import", "--loader", "--experimental-loader", "-C", "--conditions", "-W", "-X")
-"""Options of node and python that take the next word."""
+"""Options of node and python that take a value as the next argument."""
 
 SUBCOMMANDS = ("run", "x")
-"""Words of bun before the script."""
+"""Subcommands of bun that precede the script."""
 
 
-class Kind:
-    """A row of the table: what identifies a harness's sessions, as plain data.
+class HarnessKind:
+    """A row of the table: the data that identifies a harness's sessions.
 
-    :param row: from :func:`row_of`.
-    :param load: returns the plugin's harness object. It is called only for a question that the row cannot answer.
+    :param row: the result of :func:`row_of`.
+    :param load: returns the plugin's harness object. It is called only when the row's data is not enough.
     """
 
     def __init__(self, row: Mapping[str, Any], load: Callable[[], Any]) -> None:
@@ -51,7 +51,7 @@ class Kind:
         self._harness: Any = None
 
     def __repr__(self) -> str:
-        return f"<Kind {self.name}>"
+        return f"<HarnessKind {self.name}>"
 
     @property
     def harness(self) -> Any:
@@ -61,7 +61,7 @@ class Kind:
 
     @property
     def variable(self) -> str:
-        """The variable in which a hook or an MCP call names its conversation."""
+        """The environment variable that holds the conversation's ID in a hook or an MCP call."""
         return self.variables[0] if self.variables else f"SOTBUS_CONVERSATION_{self.name.upper()}"
 
     def runs_in(self, argv: Sequence[str]) -> bool:
@@ -73,19 +73,19 @@ class Kind:
         return bool(self.harness.runs_in(program.argv) if self._has_own_test else self.programs)
 
     def conversation(self, environ: Mapping[str, str]) -> str:
-        """The conversation that an environment names, or ``""``."""
+        """Return the conversation ID in an environment, or ``""``."""
         if self.variables:
             return next((environ[name] for name in self.variables if environ.get(name)), "")
         return environ.get(self.variable) or self.harness.conversation(environ, {}) or ""
 
     def subagent(self, environ: Mapping[str, str]) -> str:
-        """The subagent that an environment names besides its conversation, or ``""``."""
+        """Return the subagent ID in an environment; ``""`` if it has none, or it equals the conversation ID."""
         named = environ.get(self.subagent_variable, "") if self.subagent_variable else ""
         return named if named and named != self.conversation(environ) else ""
 
 
 def row_of(harness: Any) -> dict[str, Any]:
-    """What the table keeps of a harness, fit for JSON."""
+    """Return the attributes of a harness that the table keeps, in a form that can be cached as JSON."""
     lists = {name: list(getattr(harness, name)) for name in ("programs", "packages", "variables")}
     arguments = ("daemon_argument", "server_argument")
     values = ("name", "one_process_each", "parkable", "subagent_variable", "has_own_test", *arguments)
@@ -96,103 +96,106 @@ def load_bundled(name: str) -> Any:
     return __import__(f"sotbus_{name}.harness", fromlist=["make"]).make()
 
 
-def _bundled_kind(row: Mapping[str, Any]) -> Kind:
-    return Kind(row, lambda: load_bundled(row["name"]))
+def _bundled_kind(row: Mapping[str, Any]) -> HarnessKind:
+    return HarnessKind(row, lambda: load_bundled(row["name"]))
 
 
-def kind_of(harness: Any) -> Kind:
-    """The row of a harness that is loaded already."""
-    return Kind(row_of(harness), lambda: harness)
+def kind_of(harness: Any) -> HarnessKind:
+    """Return the table row for a harness that is already loaded."""
+    return HarnessKind(row_of(harness), lambda: harness)
 
 
-_bundled: list[Kind] = []
-_added: dict[str, Kind] = {}
+_bundled: list[HarnessKind] = []
+_added: dict[str, HarnessKind] = {}
 
 
-def bundled(rows: Sequence[Mapping[str, Any]] = ()) -> list[Kind]:
-    """The bundled harnesses. :param rows: their cached rows, which save importing them."""
+def bundled(rows: Sequence[Mapping[str, Any]] = ()) -> list[HarnessKind]:
+    """Return the bundled harnesses.
+
+    :param rows: their cached rows. Without these, the first call imports the harnesses.
+    """
     if not _bundled:
         rows = rows or [row_of(load_bundled(name)) for name in BUNDLED]
         _bundled[:] = list(map(_bundled_kind, rows))
     return _bundled
 
 
-def register(kinds: Iterable[Kind]) -> None:
+def register(kinds: Iterable[HarnessKind]) -> None:
     """Add the harnesses of configured plugins. One with the name of a bundled harness takes its place."""
     global _added
     _added = {**_added, **{kind.name: kind for kind in kinds}}  # another thread may be iterating
 
 
-def known() -> list[Kind]:
+def known() -> list[HarnessKind]:
     return list(({kind.name: kind for kind in bundled()} | _added).values()) if _added else bundled()
 
 
-def named(name: str) -> Kind | None:
+def named(name: str) -> HarnessKind | None:
     return _added.get(name) or next((kind for kind in bundled() if kind.name == name), None)
 
 
 def is_shared(name: str) -> bool:
-    """Whether one process of a harness runs several conversations."""
+    """Return whether one process of this harness runs several conversations."""
     kind = named(name)
     return kind is not None and not kind.one_process_each
 
 
 def is_server(name: str, argv: Sequence[str]) -> bool:
-    """Whether a command line of a harness runs the private server of one of its terminals."""
+    """Return whether a command line starts the private server behind one of this harness's terminals."""
     kind = named(name)
     return kind is not None and bool(kind.server_argument) and kind.server_argument in argv[1:]
 
 
 def is_launcher(name: str, argv: Sequence[str]) -> bool:
-    """Whether a command line of a harness runs a daemon that starts a process for each conversation."""
+    """Return whether a command line starts this harness's daemon, which spawns a process for each conversation."""
     kind = named(name)
     return kind is not None and kind.one_process_each and list(argv[1:2]) == [kind.daemon_argument]
 
 
 def shared_variables() -> list[str]:
-    """The variables that name a conversation of such a harness."""
+    """Return the conversation ID variables of all harnesses that run several conversations in one process."""
     return [name for kind in known() if not kind.one_process_each for name in kind.variables or [kind.variable]]
 
 
 def parkable() -> frozenset[str]:
-    """The harnesses whose closed conversations can be resumed, so that mail for them waits."""
+    """Return the names of the harnesses whose closed conversations can be resumed, so that mail for them is queued."""
     return frozenset(kind.name for kind in known() if kind.parkable)
 
 
 def harness_of(argv: Sequence[str]) -> str:
-    """The harness that a command line runs, or ``""``."""
+    """Return the name of the harness that a command line runs, or ``""``."""
     program = Program(argv)
     return next((kind.name for kind in known() if kind.runs(program)), "")
 
 
 def harness_name(argv: Sequence[str]) -> str:
-    """The harness that lists a command line's program among its ``programs``, or ``""``. It calls no plugin."""
+    """Return the name of the harness whose ``programs`` match a command line, or ``""``. No plugin is called."""
     kinds, program = (*bundled(), *_added.values()), Program(argv)
     return next((kind.name for kind in kinds if program.is_one_of(kind.programs, kind.packages)), "")
 
 
 def runs_program(argv: Sequence[str], programs: Sequence[str], packages: Sequence[str] = ()) -> bool:
-    """Whether a command line runs one of these programs, directly or as the script of an interpreter.
+    """Return whether a command line runs one of these programs, directly or as the script of an interpreter.
 
     :param programs: base names in lower case; for a script, without its extension.
-    :param packages: npm packages, all of whose scripts count.
+    :param packages: npm packages; any script in one of them matches.
     """
     return Program(argv).is_one_of(programs, packages)
 
 
 class Program:
-    """What a command line runs, worked out once for all harnesses."""
+    """The program or script that a command line runs, parsed once for comparison with every harness."""
 
     def __init__(self, argv: Sequence[str]) -> None:
         self.argv = argv
-        *folders, script = _script_of(argv).lower().split("/")
+        *folders, script = _script_argument(argv).lower().split("/")
         for ending in (".js", ".mjs", ".cjs", ".py", ".ts"):
             script = script.removesuffix(ending)
         self._names = {script, _name_of_executable(argv[0])} if argv else {script}
         self._packages = set(folders if "node_modules" in folders else ())
 
     def is_one_of(self, programs: Sequence[str], packages: Sequence[str]) -> bool:
-        """See :func:`runs_program`."""
+        """Return whether this is one of ``programs``, or a script in one of the npm ``packages``."""
         return not (self._names.isdisjoint(programs) and self._packages.isdisjoint(packages))
 
 
@@ -206,8 +209,8 @@ def is_interpreter(argv: Sequence[str]) -> bool:
     return bool(argv) and argv[0].rpartition("/")[2].lower().rstrip("0123456789.") in INTERPRETERS
 
 
-def _script_of(argv: Sequence[str]) -> str:
-    """The script or module that an interpreter runs; ``""`` for any other command line."""
+def _script_argument(argv: Sequence[str]) -> str:
+    """Return the script or module that an interpreter runs; ``""`` for any other command line."""
     words = iter(argv[1:] if is_interpreter(argv) else ())
     for word in words:
         if word in INLINE_CODE:

@@ -235,7 +235,9 @@ def _build_call(open_client: OpenClient, given: dict[str, Any], meta: Mapping[st
     return Call(client, dict(given), caller.get("tool_use_id", ""), child)
 
 
-def _caller(harness: str, meta: Mapping[str, object], added: object) -> tuple[harnesses.Kind | None, Mapping[str, str]]:
+def _caller(
+    harness: str, meta: Mapping[str, object], added: object
+) -> tuple[harnesses.HarnessKind | None, Mapping[str, str]]:
     """Return the harness and the caller that a call's ``_meta`` names. Without a known harness, try each in turn."""
     for kind in (kind for kind in harnesses.known() if harness in ("", kind.name)):
         said = {**added, **meta} if harness and kind.harness.meta_argument and isinstance(added, dict) else meta

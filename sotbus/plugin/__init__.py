@@ -1,1 +1,1 @@
-"""The hooks, the protocols that a plugin implements, and what loads and guards a plugin."""
+"""The plugin system: hooks, the protocols that plugins implement, and the code that loads and guards plugins."""

@@ -1,4 +1,4 @@
-"""A client put together from its config, machine, folder and bounds: one way for the commands and for programs."""
+"""Construction of a client from the config and the environment, shared by the commands and the Python API."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ def assemble(
     notify: Callable[[str], None],
     kind: Callable[..., AnyClient],
 ) -> AnyClient:
-    """A client of this kind, by config and environment.
+    """Build a client from the config and the environment, and register the configured plugins' harnesses.
 
-    :param box: this machine; the config's machine id and the named plugins' lock managers are put into it.
-    :param notify: takes a line for the person, the error of a plugin that raised among them.
-    :param kind: makes the client from the arguments of :class:`Client`.
+    :param box: this machine. It is updated with the config's machine ID and the plugins' lock managers.
+    :param notify: receives messages for the user, including the errors of plugins.
+    :param kind: the client's class, or a factory that takes the arguments of :class:`Client`.
 
     *Errors*: FolderError, PluginError.
     """

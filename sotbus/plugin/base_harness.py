@@ -28,34 +28,35 @@ class BaseHarness:
     name = ""
 
     programs: Sequence[str] = ()
-    """The base names of its programs, in lower case; for a script, without the extension."""
+    """The base names of the agent's programs, in lower case; for a script, without the extension."""
 
     packages: Sequence[str] = ()
-    """Its npm packages. Any script in one of them counts as its program."""
+    """The agent's npm packages. Any script in one of them counts as the agent's program."""
 
     variables: Sequence[str] = ()
-    """The variables that name the conversation to a tool call, in order of preference."""
+    """The environment variables that hold the conversation's ID in a tool call, in order of preference."""
 
     subagent_variable = ""
-    """With ``one_process_each``: a variable that names the calling subagent when it differs from the conversation."""
+    """The variable with the calling subagent's ID, if that is not the conversation's. Needs ``one_process_each``."""
 
     parkable = False
     one_process_each = True
 
     daemon_argument = ""
-    """The argument with which it runs as one daemon for all terminals, whose environment belongs to none of them.
+    """The argument that starts the agent as one daemon for all terminals. Its environment belongs to none of them.
 
-    With ``one_process_each`` it must come first, and the daemon does not count as an agent above those that it starts.
+    With ``one_process_each`` it must be the first argument, and the daemon is not treated as the parent agent of the
+    processes that it starts.
     """
 
     server_argument = ""
-    """The argument with which its terminal starts a private server. The two processes count as one agent."""
+    """The argument with which the agent's terminal starts a private server. The two processes count as one agent."""
 
     ends_every_turn = False
     """Whether a hook reports the end of every turn, even an interrupted one. If so, a prompt shows as ``working``."""
 
     has_watcher = True
-    """False if its hooks cannot run ``hook wait``. ``sotbus doctor`` then accepts that an idle session must poll."""
+    """Whether the agent's hooks can run ``hook wait``. If not, ``sotbus doctor`` accepts that idle sessions poll."""
 
     meta_argument = False
     """Whether its extension passes an MCP call's ``_meta`` as an argument, overwriting whatever the model wrote."""
@@ -64,17 +65,17 @@ class BaseHarness:
     words = READ_MAIL
 
     usage = ""
-    """Replaces the greeting's sentences about the mail commands."""
+    """Text that replaces the instructions for the mail commands in a new session's greeting."""
 
     identity_variables: Sequence[str] = ()
-    """Besides ``variables``, what it tells its commands about their session. A spawned session inherits neither."""
+    """Further variables that identify the session. A spawned session inherits neither these nor ``variables``."""
 
     settings_variables: Sequence[str] = ()
-    """The variables that move its files. ``sotbus setup`` passes them on to the node."""
+    """The variables that relocate the agent's files. ``sotbus setup`` passes them on to the node."""
 
     @property
     def wake_words(self) -> str:
-        """``words``, for the line that wakes its agent."""
+        """The request to read mail that is used in a wake; ``words`` by default."""
         return self.words
 
     @property
@@ -87,16 +88,16 @@ class BaseHarness:
 
     def conversation(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> str | None:
         named = (hook_input.get("session_id"), *map(environ.get, self.variables))
-        return next((one for one in named if one and isinstance(one, str)), None)
+        return next((value for value in named if value and isinstance(value, str)), None)
 
     def read_input(
         self, event: str, environ: Mapping[str, str], hook_input: Mapping[str, object]
     ) -> Mapping[str, object] | None:
-        """A hook's input under sotbus's field names; None to ignore this call."""
+        """Translate a hook's input to sotbus's field names; return None to ignore this call."""
         return hook_input
 
     def is_interactive(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> bool:
-        """False for a run that ends by itself. It is never woken, and its turns are never prolonged."""
+        """Return False for a run that ends by itself. It is never woken, and its turns are never prolonged."""
         return hook_input.get("interactive") is not False
 
     def answer(self, event: str, text: str) -> str:
@@ -105,11 +106,11 @@ class BaseHarness:
         return dumps({"text": text})
 
     def mcp_caller(self, meta: Mapping[str, str]) -> Mapping[str, str]:
-        """Who makes an MCP call, from its ``_meta``: any of ``session_id``, ``agent_id`` and ``tool_use_id``."""
+        """Return the caller's ``session_id``, ``agent_id`` and ``tool_use_id`` from an MCP call's ``_meta``, if any."""
         return {name: meta[name] for name in CALLER_FIELDS if name in meta}
 
     def is_busy(self, transcript: str) -> bool | None:
-        """Whether the transcript that its hooks name shows a running turn; None if it does not say."""
+        """Return whether the transcript file at this path shows a running turn; None if that is unknown."""
         return None
 
     def sessions(self, environ: Mapping[str, str]) -> Sequence[HarnessSession]:
@@ -123,11 +124,11 @@ class BaseHarness:
         return found is not None and not found.text
 
     def spawn_arguments(self, given: Sequence[str], *, has_task: bool, has_node: bool) -> Sequence[str]:
-        """The arguments with which ``sotbus spawn`` starts it, in place of the user's."""
+        """Return the arguments with which ``sotbus spawn`` starts the agent, given those that the user passed."""
         return given
 
     def spawn_command(self, command: Sequence[str], *, has_task: bool, has_node: bool) -> Sequence[str]:
-        """The whole command line; override this instead if the arguments depend on the program's version."""
+        """Return the command line for ``sotbus spawn``. Override this if the arguments depend on the version."""
         return [command[0], *self.spawn_arguments(command[1:], has_task=has_task, has_node=has_node)]
 
     def unprompted_folder(self, argv: Sequence[str]) -> str | None:
@@ -146,5 +147,5 @@ class BaseHarness:
         return None
 
     def installer(self, environ: Mapping[str, str]) -> Installer | None:
-        """How ``sotbus setup`` connects it; None if there is nothing to install."""
+        """Return the installer with which ``sotbus setup`` connects the agent; None if there is nothing to install."""
         return None

@@ -1,7 +1,7 @@
-"""Which plugins are installed, by their entry points, without importing any.
+"""Discovery of installed plugins by their entry points, without importing the plugins or pluggy.
 
 A plugin is in the group ``sotbus``, which the node and the API load. It may also name the module of its lock
-manager in the group ``sotbus.lock_managers``, so that commands import only that. Nothing here loads pluggy.
+manager in the group ``sotbus.lock_managers``, so that commands import only that module.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ if TYPE_CHECKING:
     from collections.abc import Collection
 
 GROUP = "sotbus"
-"""The group of all plugins."""
+"""The entry-point group of all plugins."""
 
 LOCK_GROUP = "sotbus.lock_managers"
-"""The group of the plugins with the hook ``sotbus_lock_manager``, under the same names."""
+"""The entry-point group for modules with ``sotbus_lock_manager``. A plugin has the same name in both groups."""
 
 
 class EntryPoint:
@@ -32,7 +32,7 @@ class EntryPoint:
         return self.value.partition("[")[0].partition(":")[0].strip()
 
     def load(self) -> object:
-        """Import what ``module:attribute [extras]`` names."""
+        """Import and return the entry point's object, which is given as ``module:attribute [extras]``."""
         __import__(self.module)
         found: object = sys.modules[self.module]
         attributes = self.value.partition("[")[0].partition(":")[2].strip()
@@ -42,10 +42,10 @@ class EntryPoint:
 
 
 def entry_points() -> list[EntryPoint]:
-    """Every plugin's entry points in both groups.
+    """Return the entry points of all installed plugins, in both groups.
 
-    Of two distributions with one name the first on ``sys.path`` counts, as for an import. One whose metadata cannot be
-    read offers nothing: a broken plugin that nobody named has no effect.
+    If two distributions have the same name, the first on ``sys.path`` wins, as for an import. A distribution with
+    unreadable metadata is skipped, so that a broken plugin has no effect unless it is configured.
     """
     from importlib import metadata
 
@@ -71,10 +71,10 @@ def entry_points() -> list[EntryPoint]:
 
 
 def cached_entry_points(wanted: Collection[str], folder: str, host: str) -> list[EntryPoint]:
-    """:func:`entry_points`, from a cache file for this host and Python environment in ``folder``.
+    """Return :func:`entry_points`, using a cache file in ``folder`` for this host and Python environment.
 
-    The cache is used only if it has all ``wanted`` plugins, ``sys.path`` has the same distributions as then, and those
-    with plugins have the same entry points. A cache that cannot be read or written costs only time.
+    The cache is used only if it has all ``wanted`` plugins, and neither the distributions on ``sys.path`` nor their
+    plugin entry points have changed. A cache that cannot be read or written costs only time.
     """
     from sotbus.config.document_cache import DocumentCache
 
@@ -97,13 +97,13 @@ def cached_entry_points(wanted: Collection[str], folder: str, host: str) -> list
 
 
 def cache_name(content: str, host: str) -> str:
-    """The name of a cache file for this host and Python environment."""
+    """Return the name of a cache file for this host and Python environment."""
     environment = int.from_bytes(os.fsencode(f"{host} {sys.prefix}")) % 0xFFFF_FFFF_FFFF_FFC5  # a prime
     return f"{content}-{environment:x}"
 
 
 def installed_versions() -> list[tuple[str, int]]:
-    """The metadata folders and archives on ``sys.path``, each with the modification time of its path entry."""
+    """Return the metadata folders and archives on ``sys.path``, each with its path entry's modification time."""
     found = []
     for entry in sys.path:
         try:
@@ -127,10 +127,10 @@ def _declared(distribution: str) -> str:
 
 
 def offers(name: str, group: str, installed: list[EntryPoint]) -> list[EntryPoint]:
-    """The entry points of one plugin in one group."""
+    """Return the entry points of one plugin in one group."""
     return [point for point in installed if point.name == name and point.group == group]
 
 
 def described(point: EntryPoint) -> str:
-    """A plugin's distribution, as errors name it."""
+    """Return the name and version of an entry point's distribution, for error messages."""
     return f"{point.distribution} {point.version}"

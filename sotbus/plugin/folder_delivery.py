@@ -1,4 +1,4 @@
-"""The ready-made delivery into a comm folder: what ``filesystem`` and ``nfs`` return, and any plugin may."""
+"""Delivery into a comm folder. The ``filesystem`` and ``nfs`` plugins use it, and so may any other."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ if TYPE_CHECKING:
 DELIVERED = "delivered"
 
 NODE_WRITER: ContextVar[tuple[str, Callable[..., Awaitable[Receipt]]] | None] = ContextVar("node_writer", default=None)
-"""While a node calls a delivery: its comm folder, and the ``write`` of its batching writer for that folder.
+"""The node's comm folder and the ``write`` method of its batching writer; set while the node calls a delivery.
 
-A context variable passes through any wrapper, which knows only the ``Delivery`` protocol.
+It is a context variable so that it passes through a plugin's wrapper, which knows only the ``Delivery`` protocol.
 """
 
 
 def line_of(filing: Filing, ts: str) -> bytes:
-    """A filing's line. *Errors*: BadRequest for text that is not valid Unicode and for an invalid message ID."""
+    """Encode a filing as an inbox line. *Errors*: BadRequest for invalid Unicode or an invalid message ID."""
     if filing.message_id is not None:
         message.check_message_id(filing.message_id)
     to = "" if filing.broadcast else filing.to
@@ -49,7 +49,7 @@ def line_of(filing: Filing, ts: str) -> bytes:
 
 
 class FolderDelivery:
-    """Files into the mailboxes of one comm folder, in a worker thread.
+    """A delivery that appends to the mailboxes of one comm folder, in a worker thread.
 
     By itself it files one message at a time. When the folder's own node calls :meth:`deliver`, also through a subclass
     or a wrapper, concurrent messages for a mailbox share one lock hold and one sync.
@@ -93,7 +93,7 @@ class FolderDelivery:
         return cls(folder, facts.name, gate.manager)
 
     def reaches(self, destination: Destination) -> bool:
-        """Whether the destination is a handle of this folder's node."""
+        """Return whether the destination is a handle on this folder's node."""
         return destination.node == self.node and handles.is_handle(destination.mailbox)
 
     async def deliver(self, filing: Filing, deadline_s: float) -> Receipt:
@@ -111,7 +111,7 @@ class FolderDelivery:
         message.check_sender(filing.sender)
         message.check_text(filing.text, self._max_text_bytes)
         deadline = time.monotonic() + deadline_s
-        with trio.move_on_after(max(0.0, deadline_s)):  # ends the wait for a thread; one that runs is waited for
+        with trio.move_on_after(max(0.0, deadline_s)):  # cancels the wait for a thread, but not a running append
             try:
                 await run_in_thread(lambda: self._append(filing, deadline), self._limiter, abandon_on_cancel=False)
             except NoThread as error:

@@ -1,7 +1,7 @@
-"""A plugin's objects behind guards: whatever else they raise becomes a :class:`PluginError` that names the plugin.
+"""Wrappers that turn the unexpected exceptions of a plugin's objects into a :class:`PluginError` naming the plugin.
 
-The errors of the contract pass through as they are. A question that must not fail (``reaches``) is answered no, and the
-error is reported, so that one broken plugin never takes a send or a node down.
+Errors that the protocol allows pass through unchanged. If a query such as ``reaches`` raises, the error is reported and
+the result is false or empty, so that one broken plugin never stops a send or a node.
 """
 
 from __future__ import annotations
@@ -41,18 +41,20 @@ Inner = TypeVar("Inner")
 Answer = TypeVar("Answer")
 
 UNKNOWN = "; the outcome is unknown"
-"""The end of an error of a method that may have acted before it failed."""
+"""The suffix of an error message if the method may have acted before it failed."""
 
 
-def hint_of(error: BaseException) -> str:
-    """The remedy that an error of ours has; ``""`` for any other error."""
+def error_hint(error: BaseException) -> str:
+    """Return the hint of a SotbusError; ``""`` for any other exception."""
     return error.hint if isinstance(error, SotbusError) else ""
 
 
 class _Guard(Generic[Inner]):
-    """:param plugin: its description, as errors name it.
+    """The base class of the wrappers around a plugin's objects.
+
+    :param plugin: the plugin's description, for error messages.
     :param inner: the plugin's own object.
-    :param report: takes the error of a question that was answered no because it raised.
+    :param report: receives the error of a query whose result was replaced by a default.
     """
 
     def __init__(
@@ -67,9 +69,9 @@ class _Guard(Generic[Inner]):
 
     @contextmanager
     def _naming(self, method: str, *own: type[Exception], acts: bool = False) -> Iterator[None]:
-        """Name the plugin in what a method raises, but for the contract's own errors and cancellation.
+        """Convert an exception to a PluginError that names the plugin, unless it is a SotbusError or one of ``own``.
 
-        :param acts: whether the method may have sent or filed what it was given before it raised.
+        :param acts: whether the method may have sent or filed a message before it raised, leaving the outcome unknown.
         """
         try:
             yield
@@ -80,15 +82,15 @@ class _Guard(Generic[Inner]):
 
     def _error(self, method: str, error: Exception, acts: bool = False) -> PluginError:
         text = f"{self.plugin}: {method} raised {type(error).__name__}: {error}"
-        return PluginError(text + UNKNOWN * acts, hint=hint_of(error), outcome_unknown=acts)
+        return PluginError(text + UNKNOWN * acts, hint=error_hint(error), outcome_unknown=acts)
 
     def _wrong_result(self, method: str, result: object, problem: str) -> PluginError:
-        """The error of a method that has acted and returned something else than it should."""
+        """Return the error for a method that has already acted, but returned a value of the wrong type."""
         text = f"{self.plugin}: {method} returned {bounded(repr(result))}, which is {problem}"
         return PluginError(text + UNKNOWN, outcome_unknown=True)
 
     def _ask(self, method: str, question: Callable[[], Answer], otherwise: Answer) -> Answer:
-        """The answer to a question, or ``otherwise`` where it raised, which is reported."""
+        """Return the result of ``question``. If it raises, report the error and return ``otherwise``."""
         try:
             return question()
         except Exception as error:
@@ -97,7 +99,7 @@ class _Guard(Generic[Inner]):
 
 
 class GuardedLockManager(_Guard[LockManager]):
-    """A plugin's :class:`LockManager`."""
+    """A wrapper that guards calls to a plugin's :class:`LockManager`."""
 
     @property
     def identity(self) -> str:
@@ -136,7 +138,7 @@ class GuardedLockManager(_Guard[LockManager]):
 
 
 class GuardedDelivery(_Guard[Delivery]):
-    """A plugin's :class:`Delivery`."""
+    """A wrapper that guards calls to a plugin's :class:`Delivery`."""
 
     def reaches(self, destination: Destination) -> bool:
         return self._ask("reaches", lambda: bool(self.inner.reaches(destination)), False)
@@ -154,13 +156,13 @@ class GuardedDelivery(_Guard[Delivery]):
 
 
 class GuardedTransport(_Guard[Transport]):
-    """A plugin's :class:`Transport`."""
+    """A wrapper that guards calls to a plugin's :class:`Transport`."""
 
     def reaches(self, node: str) -> bool:
         return self._ask("reaches", lambda: bool(self.inner.reaches(node)), False)
 
     def statistics(self) -> dict[str, object]:
-        """The plugin's own statistics, where it has any, for the person who looks at the node."""
+        """Return the transport's own statistics for ``sotbus node``; empty if it has none."""
 
         def read() -> Any:
             ask = getattr(self.inner, "statistics", None)
@@ -192,7 +194,7 @@ class GuardedTransport(_Guard[Transport]):
 
 
 class GuardedWaker(_Guard[Waker]):
-    """A plugin's :class:`Waker`."""
+    """A wrapper that guards calls to a plugin's :class:`Waker`."""
 
     def facts(self, environ: Mapping[str, str]) -> dict[str, str]:
         return self._ask("facts", lambda: dict(self.inner.facts(environ)), {})
@@ -202,7 +204,7 @@ class GuardedWaker(_Guard[Waker]):
             return WakeOutcome(await self.inner.wake(recipient, unread))
 
     async def check(self, recipient: Mapping[str, str]) -> bool | None:
-        """None if the plugin cannot tell without waking."""
+        """Return whether a wake would reach the session; None if the waker has no ``check`` method."""
         with self._naming("check"):
             return bool(await self.inner.check(recipient)) if hasattr(self.inner, "check") else None
 
@@ -212,7 +214,10 @@ def _texts(several: Iterable[object] = ()) -> tuple[str, ...]:
 
 
 class _Attribute:
-    """A data member of a guarded harness. :param convert: gives it its type; without an argument, the empty value."""
+    """A descriptor that reads an attribute of the wrapped harness and converts it to the expected type.
+
+    :param convert: the conversion. Called without an argument, it returns the value to use after an error.
+    """
 
     def __init__(self, convert: Callable[..., object]) -> None:
         self._convert = convert
@@ -229,7 +234,10 @@ def _attribute(convert: Callable[..., object]) -> Any:
 
 
 class GuardedHarness(_Guard[Harness], BaseHarness):
-    """A plugin's :class:`Harness`, with every optional member. One that raises, or has the wrong type, is empty."""
+    """A wrapper that gives a plugin's :class:`Harness` every optional member.
+
+    A member that raises, or has the wrong type, yields an empty or neutral value.
+    """
 
     name, words, wake_words, usage, daemon_argument, server_argument, subagent_variable = map(_attribute, [str] * 7)
     parkable, one_process_each, ends_every_turn, has_watcher, meta_argument = map(_attribute, [bool] * 5)
@@ -237,7 +245,10 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
     events = _attribute(dict)
 
     def _optional(self, name: str) -> Any:
-        """The plugin's member; else the default of the protocol, which released plugins rely on, or the base class."""
+        """Return the plugin's member, or else the default of :class:`Harness` or of :class:`BaseHarness`.
+
+        The protocol's default comes first, because released plugins rely on it.
+        """
         if name in ("name", "parkable", "runs_in"):
             return getattr(self.inner, name)
         if name in vars(Harness):
@@ -281,13 +292,15 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
 
     def sessions(self, environ: Mapping[str, str]) -> Sequence[HarnessSession]:
         found: tuple[object, ...] = self._ask("sessions", lambda: tuple(self._optional("sessions")(environ)), ())
-        return [one for one in found if isinstance(one, HarnessSession)]
+        return [session for session in found if isinstance(session, HarnessSession)]
 
     def answer(self, event: str, text: str) -> str:
         return str(self._call("answer", str, "", event, text))
 
     def mcp_caller(self, meta: Mapping[str, str]) -> Mapping[str, str]:
-        return {name: one for name, one in self._call("mcp_caller", Mapping, {}, meta).items() if isinstance(one, str)}
+        return {
+            name: value for name, value in self._call("mcp_caller", Mapping, {}, meta).items() if isinstance(value, str)
+        }
 
     def spawn_arguments(self, given: Sequence[str], *, has_task: bool, has_node: bool) -> Sequence[str]:
         return _texts(self._call("spawn_arguments", list | tuple, given, given, has_task=has_task, has_node=has_node))
@@ -314,7 +327,7 @@ class GuardedHarness(_Guard[Harness], BaseHarness):
 
 
 class GuardedInstaller(_Guard["Installer"]):
-    """A plugin's :class:`Installer`."""
+    """A wrapper that guards calls to a plugin's :class:`Installer`."""
 
     def all_profiles(self) -> list[GuardedInstaller]:
         with self._naming("all_profiles", OSError):

@@ -1,4 +1,4 @@
-"""Fill the table of harnesses from the plugins, through a cache: a hook or a send must not keep an agent waiting."""
+"""Loading of the plugins' harnesses into the harness table, cached so that hooks and sends start quickly."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import os
 import sys
 
 from sotbus.machine import harnesses as table
-from sotbus.machine.harnesses import Kind
+from sotbus.machine.harnesses import HarnessKind
 from sotbus.package import BUNDLED_PLUGINS
 from sotbus.plugin.entry_points import cache_name, installed_versions
 
@@ -28,7 +28,7 @@ def configure(plugins: Sequence[str], cache_folder: str, host: str, report: Call
     The plugins are imported only if the cache is outdated: the config, a distribution or a harness's file has changed.
 
     :param cache_folder: ``""`` to use no cache.
-    :param report: receives the error of a plugin that fails later, when its harness is asked something.
+    :param report: receives the error of a plugin that fails later, when its harness is called.
     """
     from sotbus.config.document_cache import DocumentCache
 
@@ -49,20 +49,21 @@ def configure(plugins: Sequence[str], cache_folder: str, host: str, report: Call
 
 
 def _use(document: Mapping[str, Any], report: Callable[[SotbusError], object]) -> None:
-    def kind(plugin: str, row: Mapping[str, Any]) -> Kind:
-        return Kind(row, lambda: _load(plugin, report) or unknown(row["name"]))
+    def kind(plugin: str, row: Mapping[str, Any]) -> HarnessKind:
+        return HarnessKind(row, lambda: _load(plugin, report) or unknown(row["name"]))
 
     table.bundled(document["bundled"])
     table.register([kind(plugin, row) for plugin, row in document["others"].items()])
 
 
 def _collect(others: Sequence[str]) -> tuple[dict[str, Any], bool]:
-    """Ask the plugins. Return the cache's document, and whether all of them could be loaded."""
+    """Load the harnesses. Return the document to cache, and whether every plugin could be loaded."""
     errors: list[SotbusError] = []
     bundled = [kind.harness for kind in table.bundled()]
     added = {name: harness for name in others if (harness := _load(name, errors.append)) is not None}
-    classes = [one for harness in (*bundled, *(one.inner for one in added.values())) for one in type(harness).__mro__]
-    modules = {table.__name__, *(one.__module__ for one in classes), *_plugin_modules(others)}
+    unwrapped = [*bundled, *(guard.inner for guard in added.values())]
+    classes = [base for harness in unwrapped for base in type(harness).__mro__]
+    modules = {table.__name__, *(base.__module__ for base in classes), *_plugin_modules(others)}
     files = [getattr(sys.modules.get(name), "__file__", None) for name in sorted(modules)]
     document = {
         "sources": {path: _version(path) for path in files if path},
@@ -73,14 +74,14 @@ def _collect(others: Sequence[str]) -> tuple[dict[str, Any], bool]:
 
 
 def _plugin_modules(names: Sequence[str]) -> set[str]:
-    """The modules with these plugins' hooks: one that is edited in place may gain a harness."""
+    """Return the modules with these plugins' hooks. The cache depends on them, because an edit may add a harness."""
     from sotbus.plugin.entry_points import entry_points
 
     return {point.module for point in entry_points() if point.name in names} if names else set()
 
 
 def _load(plugin: str, report: Callable[[SotbusError], object]) -> Any:
-    """A third-party plugin's guarded harness; None if it has none or fails."""
+    """Return a third-party plugin's guarded harness; None if the plugin has none or fails."""
     from sotbus.errors import PluginError
     from sotbus.plugin.manager import Plugins
 
@@ -100,12 +101,12 @@ def _version(path: str) -> str:
 
 
 def unknown(name: str) -> BaseHarness:
-    """A stand-in for a harness whose plugin is missing or broken."""
+    """Return a stand-in for a harness whose plugin is missing or broken."""
     from sotbus.plugin.base_harness import BaseHarness
 
     class Unknown(BaseHarness):
         def answer(self, event: str, text: str) -> str:  # noqa: ARG002
-            return ""  # its format is not known
+            return ""  # the agent's format for hook output is unknown
 
     harness = Unknown()
     harness.name = name
@@ -113,9 +114,9 @@ def unknown(name: str) -> BaseHarness:
 
 
 def harness_named(name: str, environ: Mapping[str, str] = os.environ) -> BaseHarness:
-    """The harness with this name: a bundled one, or that of a plugin in the config.
+    """Return the harness with this name: a bundled one, or that of a plugin in the config.
 
-    *Errors*: :class:`PluginError` where no loaded plugin has it, or one cannot be loaded; :class:`ConfigError`.
+    *Errors*: :class:`PluginError` if no loaded plugin has it, or a plugin cannot be loaded; :class:`ConfigError`.
     """
     if (kind := table.named(name)) is not None:
         made: BaseHarness = kind.harness
@@ -140,7 +141,7 @@ def harness_named(name: str, environ: Mapping[str, str] = os.environ) -> BaseHar
 
 
 def installers(environ: Mapping[str, str]) -> dict[str, Installer]:
-    """The installer of each known harness that has one, by the harness's name."""
+    """Return the installer of each known harness that has one, by harness name."""
     found = {kind.name: kind.harness.installer(environ) for kind in table.known()}
     return {name: installer for name, installer in found.items() if installer is not None}
 
@@ -159,5 +160,5 @@ def sessions_in_all_profiles(harness: BaseHarness, environ: Mapping[str, str]) -
 
 
 def is_configured(name: str, config: Config) -> bool:
-    """Whether the node loads a harness's plugin. Only a bundled harness is known without its plugin in the config."""
+    """Return whether the node loads a harness's plugin. Only a bundled harness can be known but not configured."""
     return name in config.plugins or table.named(name) not in table.bundled()

@@ -1,4 +1,4 @@
-"""What a harness reports of a session, by our names.
+"""The session events that a harness reports through its hooks, under sotbus's names.
 
 ``tool`` comes after a tool use, ``subagent-tool`` before one, ``blocked`` when the session waits for a person, and
 ``turn-abort`` when an interrupt or an error ends a turn.
@@ -16,6 +16,6 @@ BOUNDS_S = {
     "subagent-end": 10.0,
     "end": 2.5,
 }
-"""Each hook event, and the seconds after which its hook gives up."""
+"""The timeout of the hook for each event, in seconds."""
 
 HOOK_EVENTS = tuple(BOUNDS_S)

@@ -31,7 +31,7 @@ SPARE_S = 5
 """How much longer than a hook's own deadline an agent should wait before it kills the hook."""
 
 NOTICE = "Written by 'sotbus setup', which overwrites any changes."
-"""Identifies a file as ours even if the installer's folder was deleted."""
+"""A sentence that marks a file as written by sotbus, even if the installer's folder was deleted."""
 
 SETUP = "run 'sotbus setup'"
 
@@ -53,7 +53,7 @@ class Rules:
 
 
 class Installer:
-    """Connects one agent to this installation of sotbus. By default it writes :meth:`files`, and deletes them again.
+    """The connection of one agent to this installation of sotbus. By default it writes and deletes :meth:`files`.
 
     An agent may have several profiles, each a folder of settings. An instance acts on the one in ``profile_folder``,
     except that :meth:`remove` cleans them all.
@@ -61,7 +61,7 @@ class Installer:
     *Errors* of all methods: SotbusError, OSError.
 
     :param name: the harness's name, and by default its command.
-    :param title: what people call the agent.
+    :param title: the agent's display name.
     """
 
     MAIL_COMMANDS = (
@@ -69,8 +69,8 @@ class Installer:
         *("send", "ask", "reply", "ack"),
         *("list", "recipients", "resolve", "whoami", "status"),
     )
-    """The commands that a rule may allow with any arguments. No option of them runs a program or writes a named file;
-    they ignore the programs in a ``--config``, and start a node only from the recorded config.
+    """The commands that a rule may allow with any arguments. None of their options runs a program or writes a named
+    file; they ignore the programs in a ``--config``, and start a node only from the recorded config.
     """
 
     MAIL_TOOLS = ("inbox", "send", "ask", "reply", "ack", "list", "message", "resolve", "node")
@@ -83,7 +83,7 @@ class Installer:
     """The variables that locate the config, the mail and the node."""
 
     NOTICE = NOTICE
-    """Put this into each of :meth:`files`, so that an outdated copy is never mistaken for the user's own."""
+    """A sentence to put into each of :meth:`files`, so that an outdated copy is not mistaken for the user's file."""
 
     PROFILE_FILE = ""
     """The path, relative to a profile's folder, of a file that :meth:`install` writes or edits in every profile."""
@@ -106,35 +106,35 @@ class Installer:
         self.mcp_command = [*self.command, "mcp"] if find_spec("mcp") else None
         """The arguments that start the MCP server; None without the extra ``mcp``."""
 
-    # ---- what a plugin overrides
+    # ---- methods for a plugin to override
 
     def files(self) -> Mapping[str, str]:
-        """The text of each file to install, by absolute path. A text that starts with ``#!`` becomes executable."""
+        """Return the text of each file to install, by absolute path. A text that starts with ``#!`` is executable."""
         return {}
 
     def describe(self) -> Sequence[str]:
-        """What :meth:`install` will change, as lines for the user to approve."""
+        """Describe the changes that :meth:`install` will make, as lines for the user to approve."""
         return [f"write {path}" for path in self.files()]
 
     def commands(self) -> Sequence[str]:
-        """The hook commands that the agent will run, for ``sotbus hooks install`` to show."""
+        """Return the hook commands that the agent will run, for ``sotbus hooks install`` to show."""
         return ()
 
     def is_there(self) -> bool:
-        """Whether the agent is installed."""
+        """Return whether the agent is installed."""
         return shutil.which(self.program) is not None
 
     def version(self) -> str:
-        """The first line of the agent's ``--version``, or ``""``."""
+        """Return the first line that the agent prints for ``--version``, or ``""``."""
         done = self.run("--version", check=False)
         return done.stdout.strip().partition("\n")[0] if done.returncode == 0 else ""
 
     def obstacle(self) -> str:
-        """Why this version of the agent cannot be connected, as the end of a sentence; ``""`` if it can."""
+        """Return why this version of the agent cannot be connected, as the end of a sentence; ``""`` if it can."""
         return ""
 
     def manual_settings(self) -> tuple[str, str] | None:
-        """Despite an :meth:`obstacle`: a settings file, and what the user can put into it by hand."""
+        """Return a settings file, and text that the user can add to it by hand to work around an :meth:`obstacle`."""
         return None
 
     def install(self) -> bool:
@@ -181,7 +181,7 @@ class Installer:
         return was_installed
 
     def is_connected(self) -> bool:
-        """Whether this profile has sotbus, even a damaged or outdated copy."""
+        """Return whether sotbus is installed in this profile, even if that copy is damaged or outdated."""
         try:
             return bool(self.PROFILE_FILE) and NOTICE in documents.read(self._profile_path)
         except (OSError, ValueError):
@@ -195,7 +195,7 @@ class Installer:
         self._ledger.withdraw(sorted(self._written_here()))
 
     def all_profiles(self) -> Sequence[Self]:
-        """An installer for each profile that setup updates and doctor checks: this one, and the connected ones."""
+        """Return an installer for this profile and for each other connected one, for setup and doctor to visit."""
         others = map(self.for_profile, self._profile_folders())
         found: dict[str, Self] = {}
         for profile in (self, *(other for other in others if other.is_connected())):
@@ -203,35 +203,35 @@ class Installer:
         return list(found.values())
 
     def check(self) -> None:
-        """For ``sotbus doctor``: raise SotbusError, with the remedy as hint, unless the installation works."""
+        """Check the installation for ``sotbus doctor``. Raise SotbusError, with the remedy as hint, if it is broken."""
         if not self.has_files(self.files()):
             raise self.outdated()
 
     def status(self) -> Mapping[str, str]:
-        """Rows for ``sotbus hooks status``."""
+        """Return the rows that ``sotbus hooks status`` shows for this agent."""
         if not self.is_installed():
             return {"hooks": f"not installed; run 'sotbus hooks install {self.name}'"}
         return {"hooks": "installed" if self.has_files(self.files()) else "outdated or incomplete; run 'sotbus setup'"}
 
     def notes(self, *, changed: bool) -> Sequence[str]:
-        """What the user still has to do after :meth:`install`, which returned ``changed``."""
+        """Return the steps that are left to the user after :meth:`install`, whose result is passed as ``changed``."""
         return ()
 
     def rules(self) -> Rules | None:
-        """The permission rules that ``sotbus setup`` offers to add."""
+        """Return the permission rules that ``sotbus setup`` offers to add, or None."""
         return None
 
     def mcp_settings(self, command: Sequence[str]) -> str:
-        """What ``sotbus mcp config NAME`` prints: the settings that make the agent start a server's command."""
+        """Return the settings that make the agent run ``command`` as an MCP server, for ``sotbus mcp config NAME``."""
         return json.dumps({"mcpServers": {"sotbus": {"command": command[0], "args": command[1:]}}}, indent=2)
 
-    # ---- what a plugin uses
+    # ---- methods for a plugin to call
 
     def is_installed(self) -> bool:
         return os.path.isdir(self.folder)
 
     def for_profile(self, folder: str) -> Self:
-        """A copy of this installer that acts on another profile."""
+        """Return a copy of this installer that acts on another profile."""
         other = copy.copy(self)
         other.profile_folder = folder
         return other
@@ -241,7 +241,7 @@ class Installer:
         self._possible_profiles = [*self._possible_profiles, *folders]
 
     def files_in_the_way(self) -> dict[str, str]:
-        """The user's files that :meth:`install` would replace, each with the name that it keeps them under."""
+        """Return the user's files that :meth:`install` would replace, each with the path of its future backup."""
         files = self.files()
         return {
             path: _unused_name(path)
@@ -285,21 +285,22 @@ class Installer:
         return done
 
     def hook_command(self, event: str) -> str:
-        """The shell command for one of sotbus's hook events, or for ``wait``."""
+        """Return the shell command for one of sotbus's hook events, or for ``wait``."""
         return shlex.join([*self.command, "hook", event, "--harness", self.name])
 
     @staticmethod
     def hook_timeout(event: str) -> int:
-        """The seconds after which the agent should kill an event's hook."""
+        """Return the number of seconds after which the agent should kill an event's hook."""
         return int(BOUNDS_S[event]) + SPARE_S
 
     @staticmethod
     def tool_gate(variable: str) -> str:
-        """A prefix for the ``tool`` hook's command that skips it, without starting a program, while nothing is due.
+        """Return a shell prefix that skips the ``tool`` hook, without starting a program, until the hook has work.
 
-        The hooks date a file for their next work; ``/proc/self`` is as old as the shell. On macOS the hook always runs.
+        The hooks set a file's modification time to when their next work is due. The prefix compares it with that of
+        ``/proc/self``, which is the shell's start time. On macOS the prefix is empty, and the hook always runs.
 
-        :param variable: names the conversation in the hook's environment.
+        :param variable: the variable that holds the conversation's ID in the hook's environment.
         """
         path = f"${{XDG_CACHE_HOME:-$HOME/.cache}}/sotbus/hook-${variable}"
         return "" if IS_MACOS else f'[ "{path}" -nt /proc/self ] || '
@@ -310,7 +311,7 @@ class Installer:
         return resources.files("sotbus.plugin").joinpath("SKILL.md").read_text("utf-8")
 
     def javascript(self, extension: str) -> str:
-        """An ES module: the class ``Conversation`` of ``conversation.js``, followed by an extension that uses it."""
+        """Return an ES module with the class ``Conversation`` from ``conversation.js``, followed by ``extension``."""
         constants = {"HARNESS": self.name, "COMMAND": self.command, "MCP_COMMAND": self.mcp_command}
         lines = "".join(f"const {name} = {json.dumps(value)};\n" for name, value in constants.items())
         library = resources.files("sotbus.plugin").joinpath("conversation.js").read_text("utf-8")
@@ -318,7 +319,7 @@ class Installer:
 
     @staticmethod
     def has_files(files: Mapping[str, str]) -> bool:
-        """Whether these files exist with these texts."""
+        """Return whether these files exist with exactly these texts."""
         return all(_has_content(Path(path), text.encode()) for path, text in files.items())
 
     @staticmethod
@@ -332,9 +333,9 @@ class Installer:
         return documents.edit(path, change, dry_run=dry_run)
 
     def edit_reversibly(self, path: str, change: Callable[[Any], T], *, suffix: str = "") -> T:
-        """Like :meth:`edit`, but deleting what was added leaves the file as it was, or deletes it if it was new.
+        """Edit a file like :meth:`edit`, so that deleting the additions later restores it, or deletes it if it was new.
 
-        A change may delete the tables and lists that it empties: those that the user had are put back.
+        ``change`` may delete the tables and lists that it empties: those that the user had are put back.
         """
         with self._ledger.baseline(path) as baseline:
             return documents.edit(path, change, suffix=suffix, baseline=baseline)
@@ -370,14 +371,17 @@ class Installer:
         return [path for path in paths if not Path(path).is_relative_to(self.folder)]
 
     def _profile_folders(self) -> list[str]:
-        """Every folder that may be a connected profile. Version 0.2.0 recorded only the files that it wrote."""
+        """Return every folder that may be a connected profile.
+
+        Version 0.2.0 recorded only the files that it wrote, so its profiles are derived from their paths.
+        """
         ending = f"/{self.PROFILE_FILE}"
         of_files = [path.removesuffix(ending) for path in self._ledger.files() if path.endswith(ending)]
         known = (self.profile_folder, *self._ledger.profiles(), *of_files)
         return list(filter(None, dict.fromkeys((*known, *self._possible_profiles)))) if self.profile_folder else []
 
     def _written_here(self) -> set[str]:
-        """The recorded files, except those in another profile. One profile's folder may be inside another's."""
+        """Return the recorded files, except those in another profile. Profile folders may be nested."""
         folders = sorted(self._profile_folders(), key=len, reverse=True)
 
         def profile_of(path: str) -> str:
@@ -391,7 +395,7 @@ def _has_content(path: Path, content: bytes) -> bool:
 
 
 def _is_ours(path: str, text: str) -> bool:
-    """Whether a file that no ledger lists has this text or our notice."""
+    """Return whether sotbus wrote a file, judging by its content: it has exactly this text, or contains ``NOTICE``."""
     try:
         return _has_content(Path(path), text.encode()) or NOTICE in documents.read(path)
     except (OSError, ValueError):

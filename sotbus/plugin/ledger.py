@@ -15,13 +15,13 @@ from sotbus.config import documents
 from sotbus.config.baseline import Baseline
 
 FILES = "files.json"
-"""Maps each file that was written to the backup of the user's file that it displaced, or to ``""``."""
+"""The file that maps each installed path to the backup of the user's file that it replaced, or to ``""``."""
 
 PROFILES = "profiles.json"
-"""Maps the folder of each profile that was connected to the folders that were created for it."""
+"""The file that maps the folder of each connected profile to the folders that were created for it."""
 
 BASELINES = "baselines.json"
-"""Maps each settings file that was edited to its :class:`Baseline`."""
+"""The file that maps each edited settings file to its :class:`Baseline`."""
 
 
 def installer_folder(name: str, environ: Mapping[str, str]) -> str:
@@ -31,7 +31,10 @@ def installer_folder(name: str, environ: Mapping[str, str]) -> str:
 
 
 class Ledger:
-    """The files above, in an installer's folder. A damaged one counts as empty. *Errors* of all methods: OSError."""
+    """The JSON files in an installer's folder that record its changes, so that they can be undone.
+
+    A damaged file counts as empty. *Errors* of all methods: OSError.
+    """
 
     def __init__(self, folder: str) -> None:
         self._folder = folder
@@ -61,7 +64,7 @@ class Ledger:
 
     @contextmanager
     def baseline(self, path: str) -> Iterator[Baseline]:
-        """Lend out a settings file's baseline, and save it afterwards. Profiles that link to one file share it."""
+        """Yield a settings file's baseline, and save any change afterwards. Profiles that link to one file share it."""
         baselines, path = self._read(BASELINES, dict), os.path.realpath(path)
         baseline = Baseline.restore(baselines.get(path))
         before = asdict(baseline)
@@ -74,9 +77,10 @@ class Ledger:
         return any(_location(other) == _location(path) for _, other in self._all_files())
 
     def withdraw(self, paths: Iterable[str]) -> None:
-        """Delete files, and put back those that they displaced. A file that another profile or agent uses stays.
+        """Delete installed files, and restore the user's files that they replaced. A file that is still shared stays.
 
-        Each leaves the list at once: after a failure, a second run must not delete a file that was put back.
+        Another profile or agent may share a file through a link. Each file is removed from the ledger at once: after a
+        failure, a second run must not delete a file that was restored.
         """
         for path in list(paths):
             backup = self.files()[path]
@@ -112,12 +116,12 @@ class Ledger:
 
 
 def _location(path: str) -> str:
-    """Resolve the links in a path's folders, but not in its last name."""
+    """Resolve the symbolic links in a path, except in its last component."""
     return os.path.join(os.path.realpath(os.path.dirname(path)), os.path.basename(path))
 
 
 def _restore(path: str, backup: str) -> None:
-    """Put the user's file back, or delete ours. A folder that is named after sotbus goes with its last file."""
+    """Restore the user's backup, or else delete the installed file, and its folder if that is an empty ``sotbus``."""
     if backup and os.path.lexists(backup):
         os.replace(backup, path)
         return

@@ -1,4 +1,4 @@
-"""The ready-made delivery over a link: the ops between nodes, over any :class:`~sotbus.plugin.protocols.Transport`."""
+"""Delivery to other nodes: the node-to-node operations, over any :class:`~sotbus.plugin.protocols.Transport`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 import trio
 
 from sotbus.errors import BadRequest, Busy, SotbusError
-from sotbus.plugin.guards import hint_of
+from sotbus.plugin.guards import error_hint
 from sotbus.plugin.protocols import (
     BoxFacts,
     Destination,
@@ -28,11 +28,11 @@ from sotbus.wire.operations import FileRequest
 from sotbus.wire.response import read_response
 
 MAX_IN_FLIGHT = 128
-"""Requests that may wait for one peer's answer at a time; past that the error is ``busy`` at once."""
+"""Maximum number of concurrent requests to one peer. Any further request fails immediately with ``busy``."""
 
 
 class LinkDelivery:
-    """Delivers messages to other nodes over a transport, and passes their requests to this node.
+    """A delivery that sends messages to other nodes over a transport, and passes their requests to this node.
 
     Nothing is queued or retried: a request gets one response, or fails. A second or late response is dropped.
 
@@ -48,7 +48,7 @@ class LinkDelivery:
         self._round_trip_s: dict[str, float] = {}
 
     def statistics(self) -> dict[str, Any]:
-        """Counts since the start, requests in flight and the last round trip by peer, in seconds."""
+        """Return request counts since the start and, by peer, the requests in flight and the last round-trip time."""
         ask = getattr(self.transport, "statistics", None)
         return {
             **self._counts,
@@ -58,7 +58,7 @@ class LinkDelivery:
         }
 
     def reaches(self, destination: Destination) -> bool:
-        """Whether the transport handles the destination's node. No I/O."""
+        """Return whether the transport handles the destination's node. No I/O."""
         return self.transport.reaches(destination.node)
 
     def prepare(self, box: BoxFacts) -> Callable[[], None]:
@@ -73,15 +73,15 @@ class LinkDelivery:
         *Errors*: the node's error, with its text and code; otherwise as for :meth:`ask`.
         *Cancellation*: a late response is dropped; the message may still be filed.
         """
-        answer = await self.ask(filing.node, FileRequest.op, request_of(filing).payload(), deadline_s)
+        answer = await self.ask(filing.node, FileRequest.op, file_request(filing).payload(), deadline_s)
         read_response(answer, filing.node).check()
         return Receipt("delivered", filing.node)
 
     async def ask(self, node: str, op: str, payload: dict[str, Any], deadline_s: float) -> dict[str, Any]:
         """Send a request and return the response's payload, which may be an error.
 
-        *Errors*: BadRequest (it cannot be sent), Busy, :class:`NotSentError`: nothing was sent. Every other error has
-        ``outcome_unknown`` set: :class:`OutcomeUnknownError`, a guarded transport's PluginError.
+        *Errors*: after BadRequest, Busy or :class:`NotSentError`, nothing was sent. Every other error, such as
+        :class:`OutcomeUnknownError` or a guarded transport's PluginError, has ``outcome_unknown`` set.
         """
         request = link_frames.encode_request(op, payload, deadline_s)
         if self._in_flight[node] >= self._max_in_flight:
@@ -91,7 +91,7 @@ class LinkDelivery:
         self._counts["asked"] += 1
         began = time.monotonic()
         try:
-            with trio.fail_after(max(0.0, deadline_s)):  # whatever the transport makes of its deadline
+            with trio.fail_after(max(0.0, deadline_s)):  # in case the transport ignores its deadline
                 data = await self.transport.request(node, request, deadline_s)
             if not isinstance(data, bytes):
                 raise TypeError("the transport did not return bytes")
@@ -103,12 +103,12 @@ class LinkDelivery:
             raise OutcomeUnknownError(
                 f"{node} did not answer within {seconds(deadline_s)}; the outcome is unknown"
             ) from None
-        except Exception as error:  # also what no transport should let out: it may have sent the request before
+        except Exception as error:  # even after an unexpected error, the request may have been sent
             self._counts["unknown"] += 1
             if isinstance(error, SotbusError) and error.outcome_unknown:
                 raise
             text = f"the request to {node} failed ({type(error).__name__}: {error}); the outcome is unknown"
-            raise OutcomeUnknownError(text, hint=hint_of(error)) from error
+            raise OutcomeUnknownError(text, hint=error_hint(error)) from error
         finally:
             self._in_flight[node] -= 1
             if not self._in_flight[node]:
@@ -127,6 +127,6 @@ class LinkDelivery:
         await self.transport.serve(inbound)
 
 
-def request_of(filing: Filing) -> FileRequest:
-    """The request that has another node file a message."""
+def file_request(filing: Filing) -> FileRequest:
+    """Build the request that asks another node to file a message."""
     return FileRequest(filing.sender, filing.to, filing.text, filing.broadcast, filing.message_id, more=filing.more)

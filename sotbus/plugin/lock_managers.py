@@ -1,7 +1,7 @@
-"""The lock managers of the plugins that the config names, loaded as cheaply as possible.
+"""The lock managers of the configured plugins, loaded as cheaply as possible.
 
-In-tree plugins are called without pluggy. Of a plugin in the entry-point group ``sotbus.lock_managers`` only that
-module is loaded. Any other plugin may have a lock manager too, and is loaded if no plugin before it knows the mount.
+Bundled plugins are called without pluggy. For a plugin in the entry-point group ``sotbus.lock_managers``, only the
+module named there is loaded. Any other plugin is loaded only if no earlier one has a lock manager for the mount.
 """
 
 from __future__ import annotations
@@ -22,9 +22,10 @@ if TYPE_CHECKING:
 def resolve(
     names: Sequence[str], report: Callable[[SotbusError], None], cache: str = "", host: str = ""
 ) -> tuple[Factory, ...]:
-    """What to ask, in order, for a mount's lock manager. Also registers the plugins' file systems.
+    """Return the plugins' lock manager factories, in the order to try them, and register their file systems.
 
-    :param cache, host: the cache folder, if it is to be used, and this box's name in it.
+    :param cache: the folder of the entry-point cache; ``""`` to use none.
+    :param host: this box's host name, which selects its cache file.
 
     *Errors*: :class:`PluginError` for a plugin that is not installed, and for one that declares a lock manager and
     cannot be loaded.
@@ -51,7 +52,7 @@ def _bundled(package: str) -> Factory:
 
 
 def _on_demand(name: str, report: Callable[[SotbusError], None], installed: list[EntryPoint]) -> Factory:
-    """A factory that loads its plugin on first use.
+    """Return a lock manager factory that loads its plugin on first use.
 
     A broken plugin is reported and skipped. If it had the folder's lock manager, the lock record refuses the write.
     """

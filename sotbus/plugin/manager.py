@@ -1,7 +1,7 @@
-"""The plugins that the config names, with one typed method per hook; no other module calls hooks.
+"""The configured plugins, with one typed method per hook. No other module calls hooks.
 
-Each implementation is called by itself, in the order of the config's list. An error names the plugin and its
-distribution, and the other plugins are called all the same.
+Each plugin is called separately, in the config's order. An error names the plugin and its distribution, and the other
+plugins are still called.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ FILE_SYSTEMS_HOOK = "sotbus_file_systems"
 
 @dataclasses.dataclass(frozen=True)
 class Loaded:
-    """One loaded plugin: its name, where it comes from, and the hooks that it implements."""
+    """A loaded plugin: its name, distribution and module, and the hooks that it implements."""
 
     name: str
     distribution: str
@@ -45,18 +45,18 @@ class Loaded:
 
     @property
     def described(self) -> str:
-        """The plugin and its distribution, as errors name it."""
+        """The plugin's name and distribution, for error messages."""
         return f"plugin {self.name!r} ({self.distribution} {self.version})"
 
 
 Report = Callable[[SotbusError], object]
-"""Receives an error for the person: the plugin's own SotbusError, or a PluginError that names the plugin."""
+"""A callback that shows an error to the user: a plugin's own SotbusError, or a PluginError that names it."""
 
 
 class Plugins:
     """The loaded plugins of one process.
 
-    :param report: receives the errors of plugins that raise while the others go on.
+    :param report: receives the error of a plugin that raises; the other plugins are still called.
     :param settings: typed tables by plugin name, handed to that plugin as ``box.settings``.
     """
 
@@ -69,14 +69,14 @@ class Plugins:
         self._callers: dict[tuple[str, str], pluggy.HookCaller] = {}
 
     def __repr__(self) -> str:
-        return f"<Plugins {', '.join(one.name for one in self.loaded) or 'none'}>"
+        return f"<Plugins {', '.join(plugin.name for plugin in self.loaded) or 'none'}>"
 
     @classmethod
     def load(cls, names: Iterable[str], report: Report) -> Plugins:
         """Load the named plugins from their entry points.
 
-        *Errors*: :class:`PluginError` with plugin, distribution and cause: no distribution has the name, or two have;
-        it raises at import; a hook or an argument of one is unknown.
+        *Errors*: :class:`PluginError`, naming the plugin, its distribution and the cause, if no distribution or more
+        than one provides the plugin, if its import fails, or if it has an unknown hook or hook argument.
         """
         plugins, installed = cls(report), entry_points()
         for name in names:
@@ -85,14 +85,14 @@ class Plugins:
 
     @classmethod
     def load_lock_manager(cls, name: str, report: Report, installed: list[EntryPoint]) -> Plugins:
-        """Load only what a plugin declares in the group ``sotbus.lock_managers``, and register its file systems.
+        """Load only a plugin's module in the group ``sotbus.lock_managers``, and register its file systems.
 
-        *Errors*: :class:`PluginError`, as :meth:`load`; also for one that has neither hook there, or whose
-        file systems are invalid: to go on without them could be unsafe.
+        *Errors*: :class:`PluginError`, as for :meth:`load`; also if the module has neither a lock manager nor file
+        systems, or its file systems are invalid, because continuing without them could be unsafe.
         """
         plugins = cls(report)
-        point = _only(name, LOCK_GROUP, installed)
-        plugins.add(name, _imported(name, point), described(point))
+        point = _single_entry_point(name, LOCK_GROUP, installed)
+        plugins.add(name, _import_plugin(name, point), described(point))
         if {LOCK_MANAGER_HOOK, FILE_SYSTEMS_HOOK}.isdisjoint(plugins.loaded[-1].hooks):
             raise PluginError(
                 f"plugin {name!r} ({described(point)}) declares a lock manager in the entry-point group "
@@ -100,7 +100,7 @@ class Plugins:
             )
         try:
             for kinds in map(tuple, plugins._caller(FILE_SYSTEMS_HOOK, name)()):
-                if not all(isinstance(one, file_systems.FileSystem) and isinstance(one.types, Set) for one in kinds):
+                if not all(isinstance(kind, file_systems.FileSystem) and isinstance(kind.types, Set) for kind in kinds):
                     raise TypeError("expected instances of FileSystem, each with a set of types")
                 file_systems.register(name, kinds)
         except Exception as error:
@@ -109,9 +109,9 @@ class Plugins:
 
     @classmethod
     def configured(cls, config: Config, report: Report) -> Plugins:
-        """Load what the config names, each with its own table as its own type.
+        """Load the plugins in the config, and parse each one's table into its settings type.
 
-        *Errors*: as :meth:`load`; :class:`ConfigError` for the first problem of :meth:`read_settings`.
+        *Errors*: as for :meth:`load`; :class:`ConfigError` for the first problem that :meth:`read_settings` finds.
         """
         plugins = cls.load(config.plugins, report)
         for problems in plugins.read_settings(config).values():
@@ -122,14 +122,14 @@ class Plugins:
         """Read the tables of the loaded plugins into ``settings``, and return the problems of the invalid ones."""
         types = self.settings_types()
         problems = {}
-        for one in self.loaded:
+        for plugin in self.loaded:
             reader = TableReader(config.path or "the config", lambda: config.lines)
-            name, table = one.name, config.plugin_tables.get(one.name)
+            name, table = plugin.name, config.plugin_tables.get(plugin.name)
             if name in types:
                 try:
                     self.settings[name] = typed_table(reader, name, table or {}, types[name])
                 except Exception as error:
-                    reader.wrong((PLUGIN, name), f"{one.described}: its settings type raised {_cause(error)}")
+                    reader.wrong((PLUGIN, name), f"{plugin.described}: its settings type raised {_cause(error)}")
             elif table is not None:
                 reader.wrong((PLUGIN, name), f"[plugin.{name}] belongs to a plugin that has no settings")
             if reader.problems:
@@ -137,15 +137,17 @@ class Plugins:
         return problems
 
     def add_installed(self, name: str, installed: list[EntryPoint] | None = None) -> None:
-        """Load one plugin from its entry point. *Errors*: as :meth:`load`."""
+        """Load one plugin from its entry point. *Errors*: as for :meth:`load`."""
         installed = installed or entry_points()
         declared = offers(name, LOCK_GROUP, installed)
-        point = _only(name, GROUP if offers(name, GROUP, installed) or not declared else LOCK_GROUP, installed)
-        plugin = _imported(name, point)
+        point = _single_entry_point(
+            name, GROUP if offers(name, GROUP, installed) or not declared else LOCK_GROUP, installed
+        )
+        plugin = _import_plugin(name, point)
         if (
             hasattr(plugin, FILE_SYSTEMS_HOOK)
             and name not in file_systems.BUNDLED
-            and not any(hasattr(_imported(name, one), FILE_SYSTEMS_HOOK) for one in declared)
+            and not any(hasattr(_import_plugin(name, lock_point), FILE_SYSTEMS_HOOK) for lock_point in declared)
         ):
             raise PluginError(
                 f"plugin {name!r} ({described(point)}): commands would not call its {FILE_SYSTEMS_HOOK}",
@@ -154,8 +156,8 @@ class Plugins:
         self.add(name, plugin, described(point))
 
     def add(self, name: str, plugin: object, distribution: str = "no distribution") -> None:
-        """Register a plugin object under a name. *Errors*: :class:`PluginError`, as :meth:`load`."""
-        if any(one.name == name for one in self.loaded):
+        """Register a plugin object under a name. *Errors*: :class:`PluginError`, as for :meth:`load`."""
+        if any(other.name == name for other in self.loaded):
             raise PluginError(f"plugin {name!r} ({distribution}): the name is already used by another loaded plugin")
         self._callers.clear()
         try:
@@ -172,27 +174,27 @@ class Plugins:
         self.loaded.append(Loaded(name, title, version, module, hooks))
 
     def settings_types(self) -> dict[str, type]:
-        """The type of each plugin's own TOML table, by plugin name."""
+        """Return the dataclass for each plugin's table in the config, by plugin name."""
         found = {}
-        for one, kind in self._each("sotbus_settings", lambda _: {}):
+        for plugin, kind in self._call_each("sotbus_settings", lambda _: {}):
             if not (isinstance(kind, type) and dataclasses.is_dataclass(kind)):
                 self._report(
-                    PluginError(f"{one.described}: sotbus_settings returned {kind!r}, which is not a dataclass")
+                    PluginError(f"{plugin.described}: sotbus_settings returned {kind!r}, which is not a dataclass")
                 )
             else:
-                found[one.name] = kind
+                found[plugin.name] = kind
         return found
 
     def lock_manager(self, mount: Mount | None, machine_id: str | None) -> LockManager | None:
-        """The lock manager of the first plugin that has one for the mount, or None.
+        """Return the lock manager of the first plugin that has one for the mount, or None.
 
-        Where the sot-comm specification names an identity for the mount, the manager must have that one. Where it has
-        only ``none@``, the manager must not claim one of the specification's.
+        If the sot-comm specification defines an identity for the mount, the manager must have that identity. If it has
+        only the fallback ``none@``, the manager must not claim any identity that the specification defines.
         """
         specified = identity_of(mount, machine_id)
         asked = {"mount": mount, "machine_id": machine_id}
-        for one, manager in self._each("sotbus_lock_manager", lambda _: asked):
-            guarded = GuardedLockManager(one.described, manager)
+        for plugin, manager in self._call_each("sotbus_lock_manager", lambda _: asked):
+            guarded = GuardedLockManager(plugin.described, manager)
             try:
                 identity = guarded.identity
             except PluginError as error:
@@ -205,79 +207,91 @@ class Plugins:
                     return guarded
                 self._report(
                     PluginError(
-                        f"{one.described}: its lock manager claims {identity!r}, but the mount's identity is "
+                        f"{plugin.described}: its lock manager claims {identity!r}, but the mount's identity is "
                         f"{specified!r}"
                     )
                 )
         return None
 
     def addresses(self, host: str) -> dict[str, Addresses]:
-        """Which addresses each plugin dials, by plugin name, in the config's order.
+        """Return the peer addresses that each plugin supports, by plugin name, in the config's order.
 
         :param host: this box's host name.
         """
         asked = {"host": host}
-        found = self._each("sotbus_addresses", lambda name: {**asked, "settings": self.settings.get(name)})
-        return {one.name: made for one, made in found}
+        found = self._call_each("sotbus_addresses", lambda name: {**asked, "settings": self.settings.get(name)})
+        return {plugin.name: made for plugin, made in found}
 
     def address_problem(self, host: str, address: str) -> str:
-        """What is expected instead of a peer's address; ``""`` where a loaded plugin dials it."""
+        """Validate a peer's address. Return ``expected ...`` with the correct form, or ``""`` if it is acceptable."""
         known = self.addresses(host).values()
-        for one in known:
-            if one.has(address):
+        for addresses in known:
+            if addresses.has(address):
                 try:
-                    one.check(address)
+                    addresses.check(address)
                 except ValueError as error:
                     return f"expected {error}"
                 return ""
         if not known:  # the hook is optional, so a transport may dial addresses that it does not declare
             return ""
-        return f"expected {' or '.join(one.form for one in known)} (supported by the loaded plugins)"
+        return f"expected {' or '.join(addresses.form for addresses in known)} (supported by the loaded plugins)"
 
     def identify(self, host: str, address: str | None) -> Identity | None:
-        """The identity that a peer's valid address names; None if such a peer is known by its public key."""
+        """Return the identity in a peer's valid address; None if the peer is identified by its public key instead."""
         known = self.addresses(host).values()
-        return next((one.identify(address) for one in known if address and one.identify and one.has(address)), None)
+        return next(
+            (
+                addresses.identify(address)
+                for addresses in known
+                if address and addresses.identify and addresses.has(address)
+            ),
+            None,
+        )
 
     def identity(self) -> Identity | None:
-        """This node's identity, from the first plugin that has one. *Errors*: the plugin's SotbusError; PluginError."""
-        for one, found in self._each("sotbus_identity", lambda name: {"settings": self.settings.get(name)}, _fail):
+        """Return this node's identity from the first plugin that has one, or None.
+
+        *Errors*: the plugin's own SotbusError; PluginError.
+        """
+        for plugin, found in self._call_each(
+            "sotbus_identity", lambda name: {"settings": self.settings.get(name)}, _fail
+        ):
             if not isinstance(found, Identity):
-                raise PluginError(f"{one.described}: sotbus_identity returned {found!r}, which is not an Identity")
+                raise PluginError(f"{plugin.described}: sotbus_identity returned {found!r}, which is not an Identity")
             return found
         return None
 
     def server_configs(self, box: BoxFacts, server: str, folder: str) -> list[str]:
-        """Each plugin's config for its servers. *Errors*: as of :meth:`identity`."""
+        """Return each plugin's config text for its servers. *Errors*: the plugin's own SotbusError; PluginError."""
         asked = {"server": server, "folder": folder}
-        found = self._each("sotbus_server_config", lambda name: {"box": self.facts_of(box, name), **asked}, _fail)
+        found = self._call_each("sotbus_server_config", lambda name: {"box": self.facts_for(box, name), **asked}, _fail)
         return [str(text) for _, text in found]
 
     def deliveries(self, box: BoxFacts) -> list[tuple[str, Delivery]]:
-        """Every plugin's way to reach mailboxes, by plugin name, in the config's order."""
+        """Return each plugin's name and guarded delivery, in the config's order."""
         from sotbus.plugin.link_delivery import LinkDelivery
 
         found: list[tuple[str, Delivery]] = []
-        for one, made in self._each("sotbus_delivery", lambda name: {"box": self.facts_of(box, name)}):
-            if isinstance(made, LinkDelivery):  # ours, over the plugin's own transport
-                made.transport = GuardedTransport(one.described, made.transport, self._report)
-                found.append((one.name, made))
+        for plugin, made in self._call_each("sotbus_delivery", lambda name: {"box": self.facts_for(box, name)}):
+            if isinstance(made, LinkDelivery):  # sotbus's own class, so only its transport needs a guard
+                made.transport = GuardedTransport(plugin.described, made.transport, self._report)
+                found.append((plugin.name, made))
             else:
-                found.append((one.name, GuardedDelivery(one.described, made, self._report)))
+                found.append((plugin.name, GuardedDelivery(plugin.described, made, self._report)))
         return found
 
     def wakers(self, box: BoxFacts) -> list[tuple[str, Waker]]:
-        """Every plugin's way to notify an idle session, by plugin name, in the config's order."""
-        found = self._each("sotbus_wake", lambda name: {"box": self.facts_of(box, name)})
-        return [(one.name, GuardedWaker(one.described, made, self._report)) for one, made in found]
+        """Return each plugin's name and guarded waker, in the config's order."""
+        found = self._call_each("sotbus_wake", lambda name: {"box": self.facts_for(box, name)})
+        return [(plugin.name, GuardedWaker(plugin.described, made, self._report)) for plugin, made in found]
 
     def harnesses(self) -> list[tuple[str, GuardedHarness]]:
-        """Every plugin's kind of session, by plugin name, in the config's order."""
-        found = self._each("sotbus_harness", lambda _: {})
-        return [(one.name, GuardedHarness(one.described, made, self._report)) for one, made in found]
+        """Return each plugin's name and guarded harness, in the config's order."""
+        found = self._call_each("sotbus_harness", lambda _: {})
+        return [(plugin.name, GuardedHarness(plugin.described, made, self._report)) for plugin, made in found]
 
-    def facts_of(self, box: BoxFacts, name: str) -> BoxFacts:
-        """The facts for one plugin: with that plugin's settings, and without the peers that others dial."""
+    def facts_for(self, box: BoxFacts, name: str) -> BoxFacts:
+        """Return a copy of ``box`` for one plugin, with its settings and without the peers that other plugins dial."""
         own = self.addresses(box.host).get(name)
 
         def is_for_it(peer: Peer) -> bool:
@@ -285,32 +299,32 @@ class Plugins:
 
         return dataclasses.replace(box, settings=self.settings.get(name), peers=tuple(filter(is_for_it, box.peers)))
 
-    def _each(
+    def _call_each(
         self, hook: str, arguments: Callable[[str], dict[str, Any]], report: Report | None = None
     ) -> Iterator[tuple[Loaded, Any]]:
-        """Each plugin with its result of a hook, in order; None is left out, and an exception is reported."""
+        """Call a hook on each plugin in order, and yield the plugin and its result. Skip None, and report errors."""
         report = report or self._report
-        for one in self.loaded:
-            if hook not in one.hooks:
+        for plugin in self.loaded:
+            if hook not in plugin.hooks:
                 continue
             try:
-                answer = self._caller(hook, one.name)(**arguments(one.name))
-            except SotbusError as error:  # what is wrong is the person's own setting or file, which it names
+                answer = self._caller(hook, plugin.name)(**arguments(plugin.name))
+            except SotbusError as error:  # it already names the user's setting or file that is at fault
                 report(error)
                 continue
             except Exception as error:
-                report(PluginError(f"{one.described}: {hook} raised {_cause(error)}"))
+                report(PluginError(f"{plugin.described}: {hook} raised {_cause(error)}"))
                 continue
-            if isinstance(answer, list):  # a hook without firstresult answers a list of what is not None
+            if isinstance(answer, list):  # without firstresult, pluggy returns a list of the non-None results
                 answer = answer[0] if answer else None
             if isinstance(answer, Coroutine):
                 answer.close()
-                report(PluginError(f"{one.described}: {hook} is async; hooks must be synchronous"))
+                report(PluginError(f"{plugin.described}: {hook} is async; hooks must be synchronous"))
             elif answer is not None:
-                yield one, answer
+                yield plugin, answer
 
     def _caller(self, hook: str, name: str) -> pluggy.HookCaller:
-        """Calls one plugin's implementation of a hook."""
+        """Return a hook caller that calls only this plugin's implementation."""
         caller = self._callers.get((hook, name))
         if caller is None:
             others = [plugin for other, plugin in self._manager.list_name_plugin() if other != name]
@@ -318,8 +332,8 @@ class Plugins:
         return caller
 
 
-def _only(name: str, group: str, installed: list[EntryPoint]) -> EntryPoint:
-    """A plugin's one entry point in a group. *Errors*: PluginError where nobody offers it, or two distributions do."""
+def _single_entry_point(name: str, group: str, installed: list[EntryPoint]) -> EntryPoint:
+    """Return a plugin's entry point in a group. *Errors*: PluginError unless exactly one distribution provides it."""
     found = offers(name, group, installed)
     if name in harnesses.BUNDLED:  # a third party may have supported that agent first
         found = [point for point in found if point.distribution != hookspecs.PROJECT] or found
@@ -335,8 +349,8 @@ def _only(name: str, group: str, installed: list[EntryPoint]) -> EntryPoint:
     return found[0]
 
 
-def _imported(name: str, point: EntryPoint) -> object:
-    """What an entry point names. *Errors*: PluginError."""
+def _import_plugin(name: str, point: EntryPoint) -> object:
+    """Import and return an entry point's object. *Errors*: PluginError."""
     try:
         return point.load()
     except (Exception, SystemExit) as error:

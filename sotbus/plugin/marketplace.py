@@ -1,8 +1,9 @@
-"""Claude Code's plugin format, which Codex reads too: a marketplace with one plugin that has hooks, a skill and tools.
+"""An installer for Claude Code's plugin format, which Codex reads too.
 
-The folder is sotbus's own. The agent's plugin commands install it, but they would also reformat the settings file and
-fail on a read-only one. So they run in a temporary profile that shares only the real one's plugin folder, and the two
-entries that they write there are copied into the real settings.
+It writes a marketplace into sotbus's own folder, with one plugin that has hooks, a skill and tools. The agent's plugin
+commands install that, but they would also reformat the settings file and fail on a read-only one. So they run in a
+temporary profile that shares only the real one's plugin folder, and the two entries that they write there are copied
+into the real settings.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from sotbus.plugin.base_harness import BaseHarness
 from sotbus.plugin.installer import Installer
 
 NAME = "sotbus"
-"""Of the plugin, and of the marketplace that it is in."""
+"""The name of both the plugin and its marketplace."""
 
 PLUGIN = f"{NAME}@{NAME}"
 
@@ -34,27 +35,31 @@ MCP_FILE = f"{NAME}/.mcp.json"
 DESCRIPTION = "Messages between the sessions on this machine and the machines linked to it"
 
 END_TIMEOUT_S = 3
-"""The most that Codex waits for the hook of an interrupt or of a session's end."""
+"""The longest that Codex waits for the hook at an interrupt or at a session's end, in seconds."""
 
 OWN_TOOLS = "mcp__.*sotbus.*"
-"""The tools before whose use the node must know which subagent calls them."""
+"""A pattern for sotbus's MCP tools. Before each call to one, a hook tells the node which subagent is calling."""
 
 
 class MarketplaceInstaller(Installer):
-    """``PROFILE_FILE`` is the agent's settings file.
+    """An installer for agents that use Claude Code's plugin format.
 
-    :param hooks_file: in the profile's folder; where the user puts the hooks of a version without plugins.
+    A subclass sets ``PROFILE_FILE`` (the agent's settings file), ``MARKETPLACE_KEYS`` and ``ENABLED_KEYS``, and
+    implements :meth:`share_plugins`.
+
+    :param harness: the agent's harness. The first of its ``settings_variables`` selects the profile.
+    :param hooks_file: the file, relative to the profile, for adding the hooks by hand if the agent has no plugins.
     """
 
     PLUGIN_NAME, PLUGIN_ID = NAME, PLUGIN
     """The name of both the plugin and its marketplace, and the agent's ID for the plugin, ``NAME@MARKETPLACE``."""
 
     ADD, REMOVE = "install", "uninstall"
-    """The subcommands of its ``plugin`` command."""
+    """The subcommands of the agent's ``plugin`` command that install and uninstall a plugin."""
 
     MARKETPLACE_KEYS: Sequence[str]
     ENABLED_KEYS: Sequence[str]
-    """The two settings that those commands write."""
+    """The nested keys of the two settings that the agent writes: the marketplace, and the plugin's enabled flag."""
 
     def __init__(self, harness: BaseHarness, title: str, environ: Mapping[str, str], hooks_file: str) -> None:
         super().__init__(harness.name, title, environ)
@@ -84,7 +89,7 @@ class MarketplaceInstaller(Installer):
         raise NotImplementedError
 
     def add_settings(self, settings: Any) -> None:
-        """Add what the plugin needs in the parsed settings file, besides the two entries."""
+        """Add any further settings that the plugin needs to the parsed settings file."""
 
     def remove_settings(self, settings: Any) -> None:
         self.discard(settings, self.MARKETPLACE_KEYS)
@@ -102,7 +107,7 @@ class MarketplaceInstaller(Installer):
         return [{**matcher, "hooks": [self.hook(event)]}]
 
     def hooks(self) -> dict[str, list[dict[str, Any]]]:
-        """The hooks, by the agent's own event names."""
+        """Return the hook definitions, by the agent's own event names."""
         return {own: self.hook_groups(event) for own, event in self.harness.events.items()}
 
     def mcp_server(self, command: Sequence[str]) -> dict[str, Any]:
@@ -130,7 +135,9 @@ class MarketplaceInstaller(Installer):
         return [f"install the {parts} as a plugin in {self.profile_folder}, from {self.folder}"]
 
     def commands(self) -> Sequence[str]:
-        return [f"{own:<18}  {one['hooks'][0]['command']}" for own, groups in self.hooks().items() for one in groups]
+        return [
+            f"{own:<18}  {group['hooks'][0]['command']}" for own, groups in self.hooks().items() for group in groups
+        ]
 
     def obstacle(self) -> str:
         fails = self.run("plugin", "marketplace", "add", "--help", check=False).returncode != 0
@@ -162,7 +169,10 @@ class MarketplaceInstaller(Installer):
         return self.edit_reversibly(self.settings_file, change) or not is_current
 
     def all_profiles(self) -> Sequence[Self]:
-        """Version 0.2.0 kept no list of profiles, so look at the default one. It may be another installation's."""
+        """Return an installer for each profile, including the default one if it uses this installation's marketplace.
+
+        Version 0.2.0 kept no list of profiles. The default profile may belong to another installation of sotbus.
+        """
         with suppress(SotbusError):
             if self.for_profile(self._default_folder)._names_our_folder():
                 self.consider_profiles([self._default_folder])
@@ -230,7 +240,7 @@ class MarketplaceInstaller(Installer):
             return self.load(f"{temporary}/{self.PROFILE_FILE}")
 
     def _is_stale(self) -> bool:
-        """Whether the settings name a marketplace that is missing or is not ours. Codex then cannot list plugins."""
+        """Return whether the settings name a missing or foreign marketplace. Codex then cannot list plugins."""
         if self.setting(self.load(self.settings_file), self.MARKETPLACE_KEYS) is None:
             return False
         return not (self._names_our_folder() and os.path.exists(f"{self.folder}/{MARKETPLACE_FILE}"))
@@ -241,7 +251,7 @@ class MarketplaceInstaller(Installer):
         return isinstance(path, str) and os.path.realpath(path) == os.path.realpath(self.folder)
 
     def _listed(self) -> Mapping[str, Any] | None:
-        """What the agent says of the plugin; None if it has none of that name."""
+        """Return the plugin's entry in the agent's ``plugin list``; None if it is not listed."""
         if not os.path.isdir(self.profile_folder):
             return None
         selected: str | None = self.profile_folder
@@ -251,12 +261,12 @@ class MarketplaceInstaller(Installer):
         try:
             found = json.loads(done.stdout)
             listed = found if isinstance(found, list) else found["installed"]
-            return next((one for one in listed if PLUGIN in (one.get("id"), one.get("pluginId"))), None)
+            return next((entry for entry in listed if PLUGIN in (entry.get("id"), entry.get("pluginId"))), None)
         except (ValueError, KeyError, TypeError, AttributeError) as error:
             raise SotbusError(f"'{self.program} plugin list --json' printed unexpected output") from error
 
     def _is_current(self, listed: Mapping[str, Any]) -> bool:
-        """Whether the folder is up to date, and the copy that the agent loads, which is often a cached one."""
+        """Return whether the marketplace is up to date, and so is the copy, often cached, that the agent loads."""
         cached = f"{self._cache}/{NAME}/{listed.get('version')}"
         loaded = listed.get("readFromFolder") or listed.get("installPath") or (os.path.isdir(cached) and cached)
         own = {name.removeprefix(NAME): text for name, text in self._contents().items() if name.startswith(NAME)}
@@ -267,7 +277,7 @@ class MarketplaceInstaller(Installer):
         )
 
     def _installed_program(self) -> str | None:
-        """The program that the installed plugin runs; None if its folder is damaged."""
+        """Return the program that the installed plugin runs; None if its folder is damaged."""
         try:
             return shlex.split(Path(self.folder, NAME, "bin/comm-poll.sh").read_text("utf-8"))[2]
         except (OSError, ValueError, IndexError):

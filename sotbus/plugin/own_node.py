@@ -1,4 +1,4 @@
-"""This node's name, and its peers as it sees them. A plugin's identity decides both, if there is one."""
+"""This node's name and its list of peers. Both depend on the node's identity, if a plugin provides one."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ WITHOUT_IDENTITY = frozenset(BUNDLED_PLUGINS).difference(bundled_plugins("identi
 
 
 class OwnNode:
-    """The node of a box. *Errors*: ConfigError if it has no valid name, or the config contradicts its identity."""
+    """This box's node: its user, host and optional identity.
+
+    *Errors*: ConfigError if the node has no valid name, or the config contradicts its identity.
+    """
 
     def __init__(self, config: Config, declared_host: str, identity: Identity | None) -> None:
         self.identity = identity
@@ -36,7 +39,10 @@ class OwnNode:
 
     @classmethod
     def of(cls, config: Config, declared_host: str) -> OwnNode:
-        """For a caller that has not loaded the plugins. *Errors*: also SotbusError for an unusable credential."""
+        """Return this box's node, loading the plugins only if one of them may provide an identity.
+
+        *Errors*: as for the class; also SotbusError for an unusable credential.
+        """
         if WITHOUT_IDENTITY.issuperset(config.plugins):
             return cls(config, declared_host, None)
         from sotbus.plugin.manager import Plugins
@@ -52,7 +58,7 @@ class OwnNode:
         return f"{self.user}.{self.host}"
 
     def read_peers(self, path: str, plugins: Plugins) -> tuple[Peer, ...]:
-        """The peers in a file, each with its ``owner`` if it has an identity. *Errors*: ConfigError.
+        """Read a peers file, and set the ``owner`` of each peer that has an identity. *Errors*: ConfigError.
 
         An entry with this node's own identity is left out, so that all nodes can use copies of one file.
         """
@@ -71,7 +77,7 @@ class OwnNode:
         return tuple(found)
 
     def peer_problem(self, peer: Peer, plugins: Plugins) -> str:
-        """What is wrong with an entry that has an address, as the rest of a sentence about it; or ``""``."""
+        """Validate a peer entry that has an address. Return the problem as the end of a sentence, or ``""``."""
         from sotbus.config.peers import LACKS_KEY
         from sotbus.config.table import quoted
 

@@ -94,13 +94,13 @@ class Addresses:
     identify: Callable[[str], Identity] | None = None
 
     def has(self, address: str) -> bool:
-        """Whether an address has this scheme."""
+        """Return whether an address has this scheme."""
         return address.partition(":")[0] == self.scheme
 
 
 @dataclass(frozen=True)
 class Destination:
-    """Where a message goes: the node that owns the mailbox, the mailbox's key, whether its session is live."""
+    """A message's destination: the node that owns the mailbox, the mailbox's key, and whether its session is live."""
 
     node: str
     mailbox: str
@@ -129,15 +129,17 @@ class Filing:
 
 @dataclass(frozen=True)
 class Receipt:
-    """A filing that is on disk: ``outcome`` is ``delivered`` or ``queued``, ``where`` names the mailbox."""
+    """Confirmation that a message is on disk. ``outcome`` is ``delivered`` or ``queued``; ``where`` is the mailbox."""
 
     outcome: str
     where: str
 
 
 class WakeOutcome(Enum):
-    """The result of a wake: ``WOKEN``, ``HELD`` (busy, try again), ``REFUSED`` (not a session of this waker), or
-    ``OWED``: a first step is done, and the same waker is called again for the next one.
+    """The result of a wake.
+
+    ``WOKEN``: the session was notified. ``HELD``: it is busy; try again later. ``REFUSED``: this waker does not handle
+    it. ``OWED``: the wake is partly done, and the same waker is called again for the next step.
     """
 
     WOKEN = "woken"
@@ -148,7 +150,10 @@ class WakeOutcome(Enum):
 
 @dataclass(frozen=True)
 class Screen:
-    """A session's terminal: its lines, the cursor's row and column from 0, its width."""
+    """A snapshot of a session's terminal: its lines, the cursor's row and column (from 0), and its width.
+
+    ``dim`` holds the (row, column) of each dimmed cell.
+    """
 
     lines: Sequence[str]
     row: int
@@ -171,10 +176,10 @@ class Prompt:
 
 @dataclass(frozen=True)
 class HarnessSession:
-    """A live conversation, as its harness's own files show it.
+    """A live conversation, as recorded in its harness's own files.
 
-    ``pid`` and ``start`` (clock ticks since boot, as digits) are its process. ``label`` is the name that the user or
-    the harness gave it, ``busy`` whether it is working (None: unknown), and ``pane`` its tmux pane, such as ``%7``.
+    ``pid`` and ``start`` (clock ticks since boot, as digits) identify its process. ``label`` is the name that the user
+    or the harness gave it, ``busy`` whether it is working (None: unknown), and ``pane`` its tmux pane, such as ``%7``.
     ``waiting`` is whether it shows a dialog to its user (None: unknown).
     """
 
@@ -203,7 +208,7 @@ class OutcomeUnknownError(SotbusError):
 
 
 def member(plugin: object, protocol: type, name: str) -> Any:
-    """An optional attribute or bound method of a plugin's object, or the protocol's default if it has none."""
+    """Return an optional attribute or bound method of a plugin's object, or the protocol's default if it has none."""
     try:
         return getattr(plugin, name)
     except AttributeError as error:
@@ -217,7 +222,7 @@ class Delivery(Protocol):
     """A way for mail to reach a mailbox."""
 
     def reaches(self, destination: Destination) -> bool:
-        """Whether this delivery handles the destination. No I/O."""
+        """Return whether this delivery handles the destination. No I/O."""
 
     async def deliver(self, filing: Filing, deadline_s: float) -> Receipt:
         """File one message, and return only once it is on disk at the destination.
@@ -241,15 +246,15 @@ class Inbound(Protocol):
         """Return the response to an authenticated peer's request."""
 
     def up(self, peer: str) -> None:
-        """A peer's connection came up."""
+        """Report that a connection to a peer was established."""
 
     def down(self, peer: str, why: str = "") -> None:
-        """A peer's connection went down. Without ``why``, the node looks for the reason in the statistics."""
+        """Report that a connection to a peer ended. Without ``why``, the node takes the reason from the statistics."""
 
 
 @runtime_checkable
 class Transport(Protocol):
-    """Carries requests to a node and responses back. It authenticates the peer, and treats payloads as opaque."""
+    """A channel for requests to a node and their responses. It authenticates the peer; payloads are opaque."""
 
     @classmethod
     def __subclasshook__(cls, other: type) -> bool:
@@ -258,7 +263,7 @@ class Transport(Protocol):
         return True if cls is Transport and all(hasattr(other, name) for name in required) else NotImplemented
 
     def reaches(self, node: str) -> bool:
-        """Whether this transport handles the node. No I/O."""
+        """Return whether this transport handles the node. No I/O."""
 
     async def request(self, node: str, request: bytes, deadline_s: float) -> bytes:
         """Send a request and return its response.
@@ -285,7 +290,7 @@ class Transport(Protocol):
 
 @runtime_checkable
 class Waker(Protocol):
-    """How an idle session is notified of mail.
+    """A way to notify an idle session of mail.
 
     Optional: ``async check(recipient) -> bool`` tells ``sotbus doctor`` whether :meth:`wake` would reach a session. It
     returns false for a session that this waker does not handle, and raises SotbusError, with a hint, if something
@@ -311,7 +316,7 @@ class Waker(Protocol):
 
 @runtime_checkable
 class Harness(Protocol):
-    """One kind of session: a program that people run agents in.
+    """A program in which people run a coding agent, such as Claude Code.
 
     Only ``name``, ``parkable`` and ``runs_in`` are required. Besides the members below it may have those of
     :class:`sotbus.api.BaseHarness`, which is the simplest way to write one.
@@ -324,7 +329,7 @@ class Harness(Protocol):
 
     @property
     def name(self) -> str:
-        """Its base name, as in a registry entry's ``harness``."""
+        """The harness's name, as in the ``harness`` field of a registry entry."""
 
     @property
     def parkable(self) -> bool:
@@ -337,28 +342,28 @@ class Harness(Protocol):
 
     @property
     def events(self) -> Mapping[str, str]:
-        """Maps the harness's own hook event names to :data:`HOOK_EVENTS`."""
+        """A map from the harness's own hook event names to :data:`HOOK_EVENTS`."""
         return {}
 
     @property
     def words(self) -> str:
-        """How its agent is asked to read mail, as a part of a sentence, such as ``run sotbus poll``."""
+        """The phrase that asks the agent to read its mail, such as ``run sotbus poll``."""
         return READ_MAIL
 
     def runs_in(self, argv: Sequence[str]) -> bool:
-        """Whether a process with this command line is a session of this harness."""
+        """Return whether a process with this command line is a session of this harness."""
 
     def prompt(self, screen: Screen) -> Prompt | None:
         """Return the input box, or None if typing now could interfere. No I/O."""
         return None
 
     def is_free_prompt(self, screen: Screen) -> bool:
-        """Whether the screen shows an empty input box. Typed wakes need :meth:`prompt`, to check what was typed."""
+        """Return whether the input box is empty. Typed wakes also need :meth:`prompt`, to check what was typed."""
         found = member(self, Harness, "prompt")(screen)
         return found is not None and not found.text
 
     def conversation(self, environ: Mapping[str, str], hook_input: Mapping[str, object]) -> str | None:
-        """The ID of the conversation that this process belongs to, or None if it is unknown.
+        """Return the ID of the conversation that this process belongs to, or None if it is unknown.
 
         :param environ: this process's environment.
         :param hook_input: the input that the harness passed to its hook; empty for any other call.

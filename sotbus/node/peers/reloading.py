@@ -88,4 +88,4 @@ class Reloading:
         peers = setup.read_peers()
         facts = setup.facts(peers)
         over_links = [(name, one) for name, one in self._links.deliveries.items() if hasattr(one, "prepare")]
-        return peers, [one.prepare(setup.plugins.facts_of(facts, name)) for name, one in over_links]
+        return peers, [one.prepare(setup.plugins.facts_for(facts, name)) for name, one in over_links]

@@ -154,7 +154,7 @@ def test_the_command_names_every_broken_plugin_and_shows_the_others(world: World
     assert rows[-1][-1] == "sotbus_lock_manager"
 
 
-def test_broken_plugins_that_nobody_named_have_no_effect(world: World, broken: Site) -> None:
+def test_broken_plugins_that_are_not_configured_have_no_effect(world: World, broken: Site) -> None:
     assert broken.load(world, ["filesystem", "spool"]) == [["filesystem", "spool"]]
     done = broken.plugins(world, ["filesystem", "spool"])
     assert (done.returncode, done.stderr) == (0, "")
@@ -245,7 +245,7 @@ def test_the_command_lists_what_the_config_loads_in_its_order(world: World, site
     assert (filesystem["distribution"], filesystem["module"]) == ("sotbus", "sotbus_filesystem.hooks")
 
 
-def test_all_adds_what_is_installed_and_not_named_without_importing_it(world: World, broken: Site) -> None:
+def test_all_lists_unconfigured_plugins_without_importing_them(world: World, broken: Site) -> None:
     done = broken.plugins(world, ["filesystem"], "--all")
     assert (done.returncode, done.stderr) == (0, "")
     first, *others = [line.split() for line in done.stdout.splitlines()[1:]]
@@ -349,7 +349,7 @@ def test_a_hook_that_raises_is_reported_and_the_other_plugins_are_used_in_order(
     ]
 
 
-def test_an_error_about_the_persons_own_settings_is_reported_as_it_is() -> None:
+def test_an_error_in_the_users_settings_is_reported_unchanged() -> None:
     error = BadRequest("[plugin.middle] folder is /mnt/x, which is not there", hint="mount it")
     plugins, reported = three(Raising(error))
     assert FAN_OUT["sotbus_delivery"](plugins) == ["first", "last"]
@@ -369,20 +369,20 @@ def test_a_lock_manager_hook_that_raises_is_reported_and_the_next_plugin_is_aske
     ]
 
 
-def test_an_interrupt_in_a_hook_is_the_callers() -> None:
+def test_an_interrupt_in_a_hook_propagates_to_the_caller() -> None:
     plugins, reported = three(Raising(KeyboardInterrupt()))
     with pytest.raises(KeyboardInterrupt):
         plugins.deliveries(BOX)
     assert reported == []
 
 
-def test_a_hook_that_answers_nothing_is_left_out_silently() -> None:
+def test_a_hook_that_returns_none_is_skipped_silently() -> None:
     plugins, reported = three(Silent())
     assert [name for name, _ in plugins.wakers(BOX)] == ["first", "last"]
     assert reported == []
 
 
-def test_settings_that_are_no_dataclass_are_reported_and_left_out() -> None:
+def test_a_settings_type_that_is_not_a_dataclass_is_reported_and_skipped() -> None:
     class Odd:
         @hookimpl
         def sotbus_settings(self) -> object:
@@ -408,7 +408,7 @@ def test_each_plugin_is_given_its_own_settings_and_nobody_elses() -> None:
 
 
 @pytest.mark.parametrize("text", [MISSPELT, MISTAKEN], ids=["hook", "argument"])
-def test_a_plugin_that_did_not_fit_leaves_nothing_behind(text: str) -> None:
+def test_a_failed_registration_leaves_nothing_behind(text: str) -> None:
     plugins, reported = three(Silent())
     module = type(sys)("misfit")
     exec(text, module.__dict__)

@@ -19,7 +19,9 @@ from sotbus.wire import message
 # ---- what is filed
 
 
-async def test_the_pages_line_is_on_disk_when_it_answers(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_specified_line_is_on_disk_when_deliver_returns(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
     synced: list[bytes] = []
     real = os.fdatasync
 
@@ -74,7 +76,7 @@ def test_it_reaches_the_handles_of_its_node(world: World) -> None:
     ],
     ids=["folder", "empty handle", "empty text", "surrogate", "too large"],
 )
-async def test_what_can_never_be_filed_is_refused_and_nothing_is_made(
+async def test_an_invalid_filing_is_refused_and_creates_nothing(
     world: World, filing: Filing, kind: type[SotbusError], problem: str
 ) -> None:
     with pytest.raises(kind, match=problem):
@@ -82,7 +84,7 @@ async def test_what_can_never_be_filed_is_refused_and_nothing_is_made(
     assert not world.home.exists()
 
 
-async def test_what_the_system_refuses_is_a_failed_filing(world: World) -> None:
+async def test_an_os_error_fails_the_filing(world: World) -> None:
     world.folder.ensure()
     os.mkdir(world.folder.inbox("beta"))
     with pytest.raises(FilingFailed, match="the append failed: Is a directory") as raised:
@@ -128,7 +130,7 @@ async def test_cancelled_before_a_thread_is_free_files_nothing(world: World) -> 
 # ---- the limiter
 
 
-async def test_no_more_threads_than_the_limiter_has_wait_on_a_folder(world: World) -> None:
+async def test_the_limiter_bounds_the_threads_that_wait_on_a_folder(world: World) -> None:
     limiter = trio.CapacityLimiter(2)
     begun = threading.Semaphore(0)
     go = threading.Event()

@@ -148,7 +148,7 @@ def test_every_member_of_every_contract_is_guarded_here() -> None:
 
 
 @pytest.mark.parametrize(("contract", "member"), NAMED, ids=lambda part: getattr(part, "__name__", part))
-def test_what_a_member_raises_is_an_error_that_names_the_plugin(contract: type, member: str) -> None:
+def test_an_exception_becomes_an_error_that_names_the_plugin(contract: type, member: str) -> None:
     cause = RuntimeError("boom")
     with pytest.raises(PluginError) as raised:
         NAMED[contract, member](guarded(contract, Raising(cause), []))
@@ -159,7 +159,7 @@ def test_what_a_member_raises_is_an_error_that_names_the_plugin(contract: type, 
 
 
 @pytest.mark.parametrize(("contract", "member"), ANSWERED, ids=lambda part: getattr(part, "__name__", part))
-def test_a_question_that_raises_is_answered_no_and_told(contract: type, member: str) -> None:
+def test_a_query_that_raises_is_reported_and_returns_a_default(contract: type, member: str) -> None:
     ask, no = ANSWERED[contract, member]
     reported: list[SotbusError] = []
     for cause in (RuntimeError("boom"), BadRequest("no key", hint="make one")):
@@ -183,14 +183,14 @@ def test_our_own_errors_pass_through_unchanged(contract: type, member: str, erro
 
 
 @pytest.mark.parametrize("error", [LockTimeoutError(), OSError(5, "EIO"), FileNotFoundError(2, "gone")], ids=repr)
-def test_what_the_contract_of_hold_allows_passes_through_unchanged(error: Exception) -> None:
+def test_the_documented_errors_of_hold_pass_through_unchanged(error: Exception) -> None:
     with pytest.raises(type(error)) as raised:
         hold(guarded(LockManager, Raising(error), []))
     assert raised.value is error
 
 
 @pytest.mark.parametrize(("contract", "member"), [*NAMED, *ANSWERED], ids=lambda part: getattr(part, "__name__", part))
-def test_an_interrupt_is_the_callers(contract: type, member: str) -> None:
+def test_an_interrupt_propagates_to_the_caller(contract: type, member: str) -> None:
     reported: list[SotbusError] = []
     asked = NAMED.get((contract, member)) or ANSWERED[contract, member][0]
     with pytest.raises(KeyboardInterrupt):
@@ -294,7 +294,7 @@ def test_a_result_of_the_wrong_kind_is_an_error_that_names_the_plugin(
     assert raised.value.outcome_unknown is (contract is not Waker)
 
 
-async def test_a_right_answer_passes_through() -> None:
+async def test_a_valid_result_passes_through() -> None:
     receipt = Receipt("delivered", "/comm/inbox/b.jsonl")
     assert await guarded(Delivery, Answering(receipt), []).deliver(FILING, 1) is receipt
     assert await guarded(Transport, Answering(b"answer"), []).request("u.vm", b"q", 1) == b"answer"
@@ -334,7 +334,7 @@ class Locks:
                 raise self.at_end
 
 
-def test_a_hold_takes_the_plugins_lock_and_gives_it_back() -> None:
+def test_a_hold_acquires_and_releases_the_plugins_lock() -> None:
     locks = Locks()
     with guarded(LockManager, locks, []).hold("/x.lock", False, 2.5) as held:
         assert held == "lock"
@@ -343,7 +343,7 @@ def test_a_hold_takes_the_plugins_lock_and_gives_it_back() -> None:
 
 
 @pytest.mark.parametrize("error", [RuntimeError("ours"), OSError(28, "full"), KeyboardInterrupt()], ids=repr)
-def test_what_is_raised_under_the_lock_is_not_the_plugins_and_the_lock_is_given_back(error: BaseException) -> None:
+def test_an_error_under_the_lock_releases_it_and_is_not_blamed_on_the_plugin(error: BaseException) -> None:
     locks = Locks()
     with pytest.raises(type(error)) as raised, guarded(LockManager, locks, []).hold("/x.lock", True, 0):
         raise error
@@ -351,7 +351,7 @@ def test_what_is_raised_under_the_lock_is_not_the_plugins_and_the_lock_is_given_
     assert locks.log[-1] == "given back"
 
 
-def test_a_lock_that_raises_when_it_is_given_back_is_named() -> None:
+def test_an_error_on_release_names_the_plugin() -> None:
     with (
         pytest.raises(PluginError) as raised,
         guarded(LockManager, Locks(RuntimeError("boom")), []).hold("/x.lock", True, 0),

@@ -12,7 +12,7 @@ import trio.testing
 
 from sotbus.errors import BadRequest, Busy, Refused, SotbusError
 from sotbus.plugin.guards import GuardedTransport
-from sotbus.plugin.link_delivery import LinkDelivery, request_of
+from sotbus.plugin.link_delivery import LinkDelivery, file_request
 from sotbus.plugin.protocols import Filing, NotSentError, OutcomeUnknownError
 from sotbus.testing import FakeInbound, FakeTransport
 from sotbus.wire import link_frames
@@ -54,7 +54,7 @@ async def link(answer: Answer | bytes = OK, limit: int = 64) -> AsyncIterator[Li
         nursery.cancel_scope.cancel()
 
 
-async def test_a_message_is_asked_for_in_an_envelope_with_version_and_op(
+async def test_a_request_is_sent_in_an_envelope_with_version_and_op(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async with link() as made:
@@ -63,17 +63,17 @@ async def test_a_message_is_asked_for_in_an_envelope_with_version_and_op(
         (peer, request), *more = made.far.requests
         assert (peer, more) == ("near", [])
         assert request.startswith(b'{"v":1,"op":"comm.file","payload":{"from":"a","to":"b","text":"text \xc3\xa9"')
-        assert decode_request(request)[1] == request_of(FILING).payload()
+        assert decode_request(request)[1] == file_request(FILING).payload()
         assert made.count("asked") == made.count("answered") == 1
         assert made.count("in_flight") == {}
         assert set(made.delivery.statistics()["round_trip_s"]) == {"far"}
 
 
-def test_a_request_has_what_a_filing_has() -> None:
-    plain = request_of(Filing("a", "b", "proj", "t")).payload()
+def test_a_request_carries_the_fields_of_the_filing() -> None:
+    plain = file_request(Filing("a", "b", "proj", "t")).payload()
     assert plain == {"from": "a", "to": "b", "text": "t", "broadcast": False}
     whole = Filing("a", "b", "proj", "t", True, "m1", "far")
-    assert request_of(whole).replace(forwarded=True).payload() == {
+    assert file_request(whole).replace(forwarded=True).payload() == {
         **plain,
         "broadcast": True,
         "forwarded": True,
@@ -108,7 +108,7 @@ async def test_past_the_limit_the_error_is_busy_at_once_and_nothing_is_sent(
 
 
 @pytest.mark.parametrize("end", ["lost request", "lost answer", "no answer"])
-async def test_no_answer_in_the_bound_is_an_unknown_outcome(autojump_clock: trio.testing.MockClock, end: str) -> None:
+async def test_a_timeout_leaves_the_outcome_unknown(autojump_clock: trio.testing.MockClock, end: str) -> None:
     async def never(_peer: str, _request: bytes) -> bytes:
         await trio.sleep_forever()
         raise AssertionError
@@ -125,7 +125,7 @@ async def test_no_answer_in_the_bound_is_an_unknown_outcome(autojump_clock: trio
         assert len(made.far.requests) == (0 if end == "lost request" else 1), "nothing is tried twice"
 
 
-async def test_a_transport_that_keeps_no_deadline_is_held_to_it(autojump_clock: trio.testing.MockClock) -> None:
+async def test_the_deadline_is_enforced_if_the_transport_ignores_it(autojump_clock: trio.testing.MockClock) -> None:
     class Hung(FakeTransport):
         def reaches(self, node: str) -> bool:
             return True
@@ -153,7 +153,7 @@ async def test_a_transport_that_keeps_no_deadline_is_held_to_it(autojump_clock: 
     ],
     ids=lambda one: type(one).__name__,
 )
-async def test_whatever_else_a_transport_does_after_it_was_asked_leaves_the_outcome_unknown(
+async def test_an_unexpected_transport_failure_leaves_the_outcome_unknown(
     autojump_clock: trio.testing.MockClock, failure: Exception | str, guarded: bool
 ) -> None:
     class Failing(FakeTransport):
@@ -175,7 +175,7 @@ async def test_whatever_else_a_transport_does_after_it_was_asked_leaves_the_outc
     assert (delivery.statistics()["unknown"], delivery.statistics()["in_flight"]) == (1, {})
 
 
-async def test_a_node_that_cannot_be_reached_is_a_message_that_was_not_sent(
+async def test_an_unreachable_node_is_reported_as_not_sent(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     delivery = LinkDelivery(FakeTransport.pair()[0])  # the far end does not serve
@@ -234,7 +234,7 @@ async def test_an_invalid_answer_leaves_the_outcome_unknown_and_is_counted(
         ({"ok": False}, 'far answered neither ok nor a refusal: {"ok": false}', "file_failed", True),
     ],
 )
-async def test_a_refusal_is_the_nodes_own(
+async def test_the_remote_nodes_error_is_passed_on(
     autojump_clock: trio.testing.MockClock, payload: dict[str, object], words: str, code: str, unknown: bool
 ) -> None:
     async with link(encode_response(payload)) as made:
@@ -243,7 +243,7 @@ async def test_a_refusal_is_the_nodes_own(
         assert (str(caught.value), caught.value.code, caught.value.outcome_unknown) == (words, code, unknown)
 
 
-async def test_what_cannot_be_sent_is_not(autojump_clock: trio.testing.MockClock) -> None:
+async def test_an_invalid_request_is_not_sent(autojump_clock: trio.testing.MockClock) -> None:
     async with link() as made:
         for text in ("x" * (MAX_BYTES + 1), "\ud800"):
             with pytest.raises(BadRequest):
@@ -252,7 +252,7 @@ async def test_what_cannot_be_sent_is_not(autojump_clock: trio.testing.MockClock
         assert made.count("asked") == 0
 
 
-def test_a_request_of_exactly_the_bound_is_carried() -> None:
+def test_a_request_of_the_maximum_size_is_sent() -> None:
     room = MAX_BYTES - len(encode_request("op", {"x": ""}))
     request = encode_request("op", {"x": "y" * room})
     assert len(request) == MAX_BYTES

@@ -35,7 +35,7 @@ LIBRARIES = {
     "sotbus_zmq": ("trio", "zmq"),
     "sotbus_nats": ("trio", "nats", "cryptography"),
     **dict.fromkeys(WAKERS, ("trio",)),
-    "sotbus_codex": ("trio", "wsproto", "tomli", "tomlkit", "sotbus_claude"),
+    "sotbus_codex": ("trio", "wsproto", "tomli", "tomlkit"),
 }
 """What an in-tree plugin needs besides the standard library."""
 
@@ -86,7 +86,7 @@ def test_the_in_tree_plugins_together_choose_as_sot_comm_does(case: dict[str, An
 
 
 @pytest.mark.parametrize(("text", "undone"), [("Y\n", True), ("1\n", True), ("N\n", False), (None, False)])
-def test_a_client_that_takes_lost_locks_again_by_itself_undoes_the_fence(
+def test_an_nfs_client_that_recovers_lost_locks_does_not_fence(
     text: str | None, undone: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     parameter = tmp_path / "recover_lost_locks"
@@ -100,7 +100,9 @@ def test_a_client_that_takes_lost_locks_again_by_itself_undoes_the_fence(
 
 @each_case
 @pytest.mark.parametrize("names", NAMES[2:], ids="+".join)
-def test_a_mount_of_a_plugin_that_is_not_named_is_one_machines_own(case: dict[str, Any], names: tuple[str]) -> None:
+def test_a_mount_whose_plugin_is_not_configured_gets_the_fallback_manager(
+    case: dict[str, Any], names: tuple[str]
+) -> None:
     own = {"filesystem": "local ", "nfs": "nfs4 "}[names[0]]
     identity, _, _ = chosen(case, lock_managers.resolve(names, fail))
     if case["identity"].startswith(own):
@@ -147,7 +149,9 @@ class Locks:
 
 @each_case
 @pytest.mark.parametrize("first", [True, False], ids=["first", "last"])
-def test_a_strangers_lock_manager_counts_only_where_sot_comm_has_none_at(case: dict[str, Any], first: bool) -> None:
+def test_a_third_party_lock_manager_applies_only_where_sot_comm_specifies_none(
+    case: dict[str, Any], first: bool
+) -> None:
     plugins = Plugins(fail)
     if first:
         plugins.add("spool", Stranger())
@@ -181,7 +185,7 @@ def spool(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
 
 
 @each_case
-def test_a_config_that_names_a_stranger_uses_it_only_for_other_mounts(case: dict[str, Any], spool: str) -> None:
+def test_a_configured_third_party_manager_is_used_only_for_other_mounts(case: dict[str, Any], spool: str) -> None:
     factories = lock_managers.resolve(("filesystem", spool, "nfs"), fail)
     identity, fresh, fences = chosen(case, factories)
     if case["identity"].startswith("none@"):

@@ -15,7 +15,7 @@ from sotbus.comm.registry_entry import LIVE_S, age_s, is_live
 from sotbus.errors import BadRequest, TooLarge
 from sotbus.node.send.outgoing import Dispatch, Outgoing
 from sotbus.plugin.folder_delivery import line_of
-from sotbus.plugin.link_delivery import request_of
+from sotbus.plugin.link_delivery import file_request
 from sotbus.wire import message
 from sotbus.wire.message import FIELDS, MAX_DEPTH, check_text, counts, encode, is_stamp, parse, stamp, text_of
 from sotbus.wire.operations import FileRequest
@@ -380,7 +380,7 @@ def test_a_field_that_is_declared_travels_with_the_message_from_request_to_line(
     asked = {"from": "a", "to": "b", "text": "x", "sotbus": {"id": "1", "subject": "lunch", "unknown": "y"}}
     new = Outgoing.of_file(FileRequest.read(asked), "u.vm", "hub", 0)
     filing = new.filing(Dispatch("1", "handle", "b", "@b", "", "a"))
-    assert request_of(filing).payload()["sotbus"] == {"id": "1", "subject": "lunch"}
+    assert file_request(filing).payload()["sotbus"] == {"id": "1", "subject": "lunch"}
     line = line_of(filing, NOW)
     assert json.loads(line)["sotbus"] == {"id": "1", "subject": "lunch", "via": "hub"}
     with pytest.raises(BadRequest, match="too long"):
