@@ -23,7 +23,8 @@ from typing import Any
 
 from benchmarks.agent_place import SOTBUS, Parent
 from benchmarks.node_place import NodePlace, ask
-from sotbus.comm import cursor, reading
+from sotbus.comm.mailbox import cursor
+from sotbus.comm.mailbox import reader as reading
 from sotbus.machine.processes import start_ticks
 from sotbus.node.messages.ids import ALPHABET
 from sotbus.wire import message

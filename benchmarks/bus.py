@@ -23,11 +23,11 @@ from benchmarks.recipient import recipient
 from sotbus.bus.bus import open_bus_over
 from sotbus.bus.mail import follow
 from sotbus.bus.workers import HandleSender
-from sotbus.comm.client import Client
-from sotbus.comm.own_mail import Mailbox
-from sotbus.comm.sending import Outbox
-from sotbus.comm.session import membership
-from sotbus.runtime.mount_limits import DISK_S, Worker
+from sotbus.comm.session import join
+from sotbus.comm.session.client import Client
+from sotbus.comm.session.mail import Mailbox
+from sotbus.comm.session.outbox import Outbox
+from sotbus.runtime.threads import DISK_S, Worker
 
 SENDS = sized(2000, 3)
 LINES = sized(200, 3)
@@ -46,8 +46,8 @@ ROUNDS = sized(5, 1)
 
 def sends(base: Path) -> bool:
     """A durable send through the Python API, time stamps included, beside the outbox alone."""
-    membership.join(client(base, "alpha"))
-    to = membership.join(client(base, "beta")).handle
+    join.join(client(base, "alpha"))
+    to = join.join(client(base, "beta")).handle
     outbox = Outbox(client(base, "alpha"))
 
     async def both() -> dict[str, list[float]]:
@@ -71,7 +71,7 @@ def by_node(base: Path) -> bool:
         node, own = NodePlace(Path(place), "hub"), Path(place) / "own"
         node.configure("hub")
         program = partial(node.client, "program", own)
-        membership.join(program())
+        join.join(program())
         with node.running() as pid, recipient(node) as to:
             return trio.run(_kept_beside_one_each, program, pid, to.handle)
 
@@ -119,9 +119,9 @@ async def _rate(send: Callable[[], Awaitable[object]], senders: int, pid: int) -
 
 def shown(base: Path) -> bool:
     """From the answer of a send to the line's being handed to the printer, both in this process."""
-    membership.join(client(base, "gamma"))
+    join.join(client(base, "gamma"))
     reader = client(base, "delta")
-    to = membership.join(reader).handle
+    to = join.join(reader).handle
     waits = trio.run(_waits, client(base, "gamma"), reader, to)
     print(f"a line is shown after its filing: {ms(waits)}")
     return at_most("worst", max(waits) * 1e3, SHOWN_WITHIN_S * 1e3, "ms")

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from sotbus.comm.session import membership
+from sotbus.comm.session import join
 from sotbus.comm.session import record as records
 from sotbus.machine.process_id import Processes
 from sotbus.machine.processes import start_ticks
@@ -60,7 +60,7 @@ def crowd(place: NodePlace, count: int, *, watchers: bool) -> Iterator[list[str]
     """Keep sessions alive on a running node; yields their IDs. :param watchers: whether each waits to be woken."""
     path = str(Path(place.socket).with_name("agent.sock"))
     client = place.client("template")
-    template = membership.join(client).handle
+    template = join.join(client).handle
     words = [sys.executable, "-S", "-c", FORKER, path, place.host, str(PROTOCOLS[0]), str(count), str(watchers)]
     with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as forker:
         assert forker.stdout is not None

@@ -12,7 +12,7 @@ from pathlib import Path
 from benchmarks.agent_place import PYTHON, SOTBUS, Agent, Home
 from benchmarks.harness import at_most, ms, ratio, sized, until_idle
 from benchmarks.place import client
-from sotbus.comm.session import membership
+from sotbus.comm.session import join
 from sotbus.plugin.harnesses import harness_named
 from sotbus.wire import message
 
@@ -62,7 +62,7 @@ def cold(base: Path) -> bool:
 
 def load(base: Path) -> bool:
     """A thousand tool uses of Claude Code a minute: the processor time that their hooks add to the shells."""
-    membership.join(client(base, "alpha"))
+    join.join(client(base, "alpha"))
     events = harness_named("claude").installer({}).hooks()["PostToolUse"]
     command = events[0]["hooks"][0]["command"]
     environ, given = _environ(base), json.dumps({"session_id": SESSION}).encode()

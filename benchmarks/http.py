@@ -13,8 +13,8 @@ from pathlib import Path
 from benchmarks.harness import at_most, cpu_s, in_blocks, memory_mib, ms, ratio, sized, timed, until_idle
 from benchmarks.node_place import NO_QUOTAS, START_S, NodePlace, filing, must
 from benchmarks.recipient import recipient
-from sotbus.comm.sending import Outbox
-from sotbus.comm.session import membership
+from sotbus.comm.session import join
+from sotbus.comm.session.outbox import Outbox
 
 SENDS = sized(1000, 3)
 POST_TARGET = 5.0
@@ -41,8 +41,8 @@ def posts(base: Path) -> bool:
     """``POST /v1/messages`` on a connection that is kept, beside a send from this process; both durable."""
     place = _place(base)
     sender = place.client("sender")
-    membership.join(sender)
-    to = membership.join(place.client("reader")).handle
+    join.join(sender)
+    to = join.join(place.client("reader")).handle
     outbox = Outbox(sender)  # after the join: it reads the registry once, and hands other mail to the node
     body = json.dumps({"to": "guard", "text": TEXT})
     with place.running() as pid:

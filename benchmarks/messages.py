@@ -15,7 +15,7 @@ from pathlib import Path
 from benchmarks.aging import Sender, unlimited_place
 from benchmarks.harness import at_most, in_blocks, ms, ratio, sized, timed, until_idle
 from benchmarks.node_place import NodePlace
-from sotbus.comm.state_mail import FOLDERS, StateMail
+from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail
 from sotbus.node.messages.index import MessageIndex
 from sotbus.node.messages.messages import Messages
 from sotbus.node.messages.mutes import Mutes

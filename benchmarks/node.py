@@ -21,8 +21,8 @@ from benchmarks.harness import at_least, at_most, ms, ratio, sized, skip, until_
 from benchmarks.node_place import START_S, NodePlace, filing, free_address, must, sending
 from benchmarks.place import client
 from benchmarks.recipient import recipient
-from sotbus.comm.sending import Outbox
-from sotbus.comm.session import membership
+from sotbus.comm.session import join
+from sotbus.comm.session.outbox import Outbox
 from sotbus.config.peers import Peer
 from sotbus.plugin.link_delivery import LinkDelivery
 from sotbus.plugin.protocols import Filing
@@ -66,8 +66,8 @@ def link(base: Path) -> bool:
     peer = Peer(user, host, hub_key, "hub", address)
 
     sender = client(base, "alpha")
-    membership.join(sender)
-    near = membership.join(client(base, "beta")).handle
+    join.join(sender)
+    near = join.join(client(base, "beta")).handle
     outbox = Outbox(sender)
 
     async def measure(far: str, pids: tuple[int, int]) -> dict[str, list[float]]:

@@ -22,7 +22,7 @@ from sotbus.wire.frame_lines import PROTOCOLS
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
 
 SOTBUS = (sys.executable, "-P", "-m", "sotbus")
 START_S = 20.0
@@ -94,8 +94,8 @@ class NodePlace:
 
         :param comm: its comm folder; by default this node's.
         """
-        from sotbus.comm.client import Client
-        from sotbus.comm.session.project import project_of
+        from sotbus.comm.session.client import Client
+        from sotbus.comm.session.session import project_of
         from sotbus.config.loader import find, load
         from sotbus.machine.box import Box
         from sotbus.plugin.assembly import assemble

@@ -6,10 +6,10 @@ import os
 import time
 from pathlib import Path
 
-from sotbus.comm.client import Client
 from sotbus.comm.folder import Folder
-from sotbus.comm.registry_json import dump
-from sotbus.comm.session.project import project_of
+from sotbus.comm.registry.json_text import dump
+from sotbus.comm.session.client import Client
+from sotbus.comm.session.session import project_of
 from sotbus.comm.settings import Settings
 from sotbus.machine.box import Box
 from sotbus.wire import message
@@ -36,7 +36,7 @@ def client(base: Path, name: str) -> Client:
 
 def add_copies(path: Path, handle: str, count: int) -> None:
     """Add live copies of a handle's registry entry, its process included, under other handles."""
-    from sotbus.comm.registry_json import parse
+    from sotbus.comm.registry.json_text import parse
 
     document = parse(path.read_bytes())
     now = message.stamp(time.time())

@@ -11,10 +11,10 @@ from pathlib import Path
 
 from benchmarks.harness import at_most, memory_mib, ms, ratio, sized, timed
 from benchmarks.place import client
-from sotbus.comm import reading
-from sotbus.comm.client import Client
-from sotbus.comm.sending import Outbox
-from sotbus.comm.session import membership
+from sotbus.comm.mailbox import reader as reading
+from sotbus.comm.session import join
+from sotbus.comm.session.client import Client
+from sotbus.comm.session.outbox import Outbox
 from sotbus.wire import message
 
 SHORT, LONG = 1_000, sized(1_000_000, 2_000)
@@ -25,7 +25,7 @@ def polls(base: Path) -> bool:
     readers: dict[int, tuple[Client, str]] = {}
     for lines in (SHORT, LONG):
         reader = client(base, f"reader{lines}")
-        handle = membership.join(reader).handle
+        handle = join.join(reader).handle
         line = message.encode("alpha", handle, "alpha", "x" * 60, message.stamp())
         with open(reader.folder.inbox(handle), "wb") as file:
             file.writelines(line * 1000 for _ in range(lines // 1000))
@@ -33,7 +33,7 @@ def polls(base: Path) -> bool:
         print(f"first poll of {lines:,} lines, all of them new: {first * 1e3:.0f} ms")
         readers[lines] = (reader, handle)
     sender = client(base, "writer")
-    membership.join(sender)
+    join.join(sender)
     outbox = Outbox(sender)
 
     def one_new(lines: int) -> float:
@@ -64,7 +64,7 @@ MAX_MB = 64
 def whole(base: Path) -> bool:
     """``unread``, a first ``poll`` and ``prune`` of a million lines, beside a loop that only parses each of them."""
     reader = client(base, "reader")
-    handle = membership.join(reader).handle
+    handle = join.join(reader).handle
     line = message.encode("alpha", handle, "alpha", "x" * 60, "2026-05-29T18:00:00Z")
     with open(reader.folder.inbox(handle), "wb") as file:
         file.writelines(line * 1000 for _ in range(LONG // 1000))

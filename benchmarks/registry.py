@@ -12,10 +12,10 @@ from pathlib import Path
 
 from benchmarks.harness import at_most, ms, running, sized, timed, until
 from benchmarks.place import add_copies, client
-from sotbus.comm.lock.registry_lock import RegistryLock
-from sotbus.comm.registry_entry import is_live
-from sotbus.comm.sending import Outbox, touch
-from sotbus.comm.session import membership
+from sotbus.comm.registry.entry import is_live
+from sotbus.comm.registry.lock import RegistryLock
+from sotbus.comm.session import join
+from sotbus.comm.session.outbox import Outbox, touch
 
 HANDLES = sized(10_000, 10)
 JOINS = sized(400, 4)
@@ -27,7 +27,7 @@ SLACK_S = 1.0
 
 def big(base: Path) -> bool:
     me = client(base, "big")
-    handle = membership.join(me).handle
+    handle = join.join(me).handle
     add_copies(Path(me.folder.registry), handle, HANDLES)
     size = Path(me.folder.registry).stat().st_size
     print(f"registry of {HANDLES:,} handles ({size / 1e6:.1f} MB)")
@@ -43,7 +43,7 @@ def big(base: Path) -> bool:
     ticks = iter(range(1, 10_000))
     print(f"  read all entries: {ms([timed(listing) for _ in range(ROUNDS)])}")
     print(f"  sotbus list, a whole process: {ms([timed(lambda: command(base, 'list')) for _ in range(sized(3, 1))])}")
-    print(f"  join: {ms([timed(lambda: membership.join(me)) for _ in range(ROUNDS)])}")
+    print(f"  join: {ms([timed(lambda: join.join(me)) for _ in range(ROUNDS)])}")
     print(f"  touch: {ms([timed(touched) for _ in range(ROUNDS)])}")
     me.clock = time.time
     send = timed(lambda: Outbox(me).send("worker-00001", "hello"))

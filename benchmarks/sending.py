@@ -8,8 +8,8 @@ from pathlib import Path
 
 from benchmarks.harness import at_most, ms, paired, ratio, sized
 from benchmarks.place import client
-from sotbus.comm.sending import Outbox
-from sotbus.comm.session import membership
+from sotbus.comm.session import join
+from sotbus.comm.session.outbox import Outbox
 
 ROUNDS = sized(3000, 10)
 TEXT = "x" * 200
@@ -18,8 +18,8 @@ TEXT = "x" * 200
 def durable(base: Path) -> bool:
     """Verified sender, live recipient, lock, append, sync; beside open, flock, write, fdatasync, close."""
     sender = client(base, "gamma")
-    membership.join(sender)
-    to = membership.join(client(base, "delta")).handle
+    join.join(sender)
+    to = join.join(client(base, "delta")).handle
     outbox = Outbox(sender)
     line = b"x" * 280 + b"\n"
     bare_path = str(base / "bare.jsonl")

@@ -14,8 +14,8 @@ from benchmarks.crowd import crowd
 from benchmarks.harness import at_most, cpu_s, sized, until
 from benchmarks.node_place import SOTBUS, NodePlace, must, sending
 from sotbus.client.connection import encode
-from sotbus.comm import reading
-from sotbus.comm.state_mail import StateMail
+from sotbus.comm.mailbox import reader as reading
+from sotbus.comm.mailbox.state_folder import StateMail
 
 SESSIONS = sized(1000, 3)
 PER_S = 100

@@ -20,7 +20,7 @@ from sotbus.bus.portal import Handoff, Portal
 from sotbus.bus.program import client_maker
 from sotbus.bus.values import Message
 from sotbus.client.node import NodeClient
-from sotbus.comm.autostart import node_of
+from sotbus.comm.session.autostart import node_of
 from sotbus.errors import BadRequest
 from sotbus.wire.operations import HistoryRequest
 from sotbus.wire.results import Overview, PastMessage

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from sotbus.comm.lock.flock import LockTimeoutError as LockTimeoutError
     from sotbus.comm.lock.managers import FlockManager as FlockManager
     from sotbus.comm.lock.managers import identity_of as identity_of
-    from sotbus.comm.session.handles import is_handle as is_handle
+    from sotbus.comm.registry.handles import is_handle as is_handle
     from sotbus.config.key_file import KeyPair as KeyPair
     from sotbus.config.key_file import fingerprint as fingerprint
     from sotbus.config.key_file import load_key_pair as load_key_pair
@@ -30,11 +30,11 @@ if TYPE_CHECKING:
     from sotbus.errors import TooLarge as TooLarge
     from sotbus.files import read_whole as read_whole
     from sotbus.lean_json import encode_json as encode_json
-    from sotbus.machine.file_systems import FileSystem as FileSystem
-    from sotbus.machine.file_systems import stale_read_reason as stale_read_reason
     from sotbus.machine.harnesses import harness_name as harness_name
     from sotbus.machine.installation import install_hint as install_hint
+    from sotbus.machine.mounts import FileSystem as FileSystem
     from sotbus.machine.mounts import Mount as Mount
+    from sotbus.machine.mounts import stale_read_reason as stale_read_reason
     from sotbus.machine.processes import ancestry as ancestry
     from sotbus.machine.processes import arguments_of as arguments_of
     from sotbus.machine.processes import is_alive as is_alive
@@ -80,8 +80,7 @@ __all__, __getattr__, __dir__ = public_names(
         "sotbus.comm.lock.managers": "FlockManager identity_of",
         "sotbus.files": "read_whole",
         "sotbus.lean_json": "encode_json",
-        "sotbus.machine.mounts": "Mount",
-        "sotbus.machine.file_systems": "FileSystem stale_read_reason",
+        "sotbus.machine.mounts": "Mount FileSystem stale_read_reason",
         "sotbus_filesystem": "LOCAL_FILE_SYSTEMS",
         "sotbus_nfs": "recovers_lost_locks",
         "sotbus.machine.processes": "ancestry arguments_of is_alive",
@@ -93,7 +92,7 @@ __all__, __getattr__, __dir__ = public_names(
         "sotbus.plugin.protocols": "Addresses BoxFacts Delivery Destination Filing Harness HarnessSession Identity "
         "Inbound LockManager NotSentError OutcomeUnknownError Prompt Receipt Screen Transport WakeOutcome Waker",
         "sotbus.comm.folder": "Folder",
-        "sotbus.comm.session.handles": "is_handle",
+        "sotbus.comm.registry.handles": "is_handle",
         "sotbus.errors": "BadHandle BadRequest FilingFailed NoLiveSession NoThread NotHere SotbusError TooLarge",
         "sotbus.plugin.folder_delivery": "FolderDelivery",
         "sotbus.plugin.hookspecs": "hookimpl",

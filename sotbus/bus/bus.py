@@ -26,14 +26,14 @@ from sotbus.bus.program import client_maker
 from sotbus.bus.values import Agent, Message, MessageReceipt, Recipient, Replier, Sent, agent_of, message_of
 from sotbus.bus.workers import HandleSender, MailboxReader, keep_live, mark_shown
 from sotbus.client.kept import KeptConnections, ReplyWaits
-from sotbus.comm import addresses, own_daemon
-from sotbus.comm.own_mail import Mailboxes, mailboxes, merged
-from sotbus.comm.sending import touch
-from sotbus.comm.session import membership
+from sotbus.comm.session import join as membership
+from sotbus.comm.session import register
+from sotbus.comm.session.autostart import node_of
+from sotbus.comm.session.mail import Mailboxes, mailboxes, merged
+from sotbus.comm.session.outbox import touch
 from sotbus.comm.session.selection import select
 from sotbus.errors import BadRequest, FolderError, MountHung, SotbusError
-from sotbus.runtime.mount_limits import DISK_S, Worker, limiter_of
-from sotbus.runtime.threads import run_in_thread
+from sotbus.runtime.threads import DISK_S, Worker, limiter_of, run_in_thread
 from sotbus.runtime.watch import MailWatch
 from sotbus.times import MAX_WHOLE_S
 from sotbus.wire.message import check_text, stamp
@@ -43,8 +43,8 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
     from contextlib import AbstractAsyncContextManager
 
-    from sotbus.comm.client import Client
-    from sotbus.comm.own_mail import Mailbox
+    from sotbus.comm.session.client import Client
+    from sotbus.comm.session.mail import Mailbox
 
     Filings = list[tuple[str, SotbusError | None]]
     Agents = list[Agent]
@@ -168,9 +168,9 @@ def _enter(client: Client, join: str | None, expertise: Sequence[str]) -> str:
     """Prepare the comm folder, then join or find the session's handle, mark it live and return it. Blocking."""
     client.ensure()
     if join is not None:
-        asked = partial(own_daemon.held_by_row, client)
+        asked = partial(register.held_by_row, client)
         handle = membership.join(client, name=join, expertise=expertise, ask=asked).handle
-        addresses.register(client, handle)
+        register.register(client, handle)
         return handle
     agents = client.registry.agents()
     handle = client.identity(agents, adopt=True).handle
@@ -203,7 +203,7 @@ class Bus(Replier):
             return Worker(limiter, wait_s + DISK_S, wait_s + settings.mount_wait_s)
 
         self._send_worker = worker(settings.inbox_lock_wait_s)
-        self._node = own_daemon.node_of(sending, handle)
+        self._node = node_of(sending, handle)
         self._kept = KeptConnections(self._node, self._send_worker.run)
         self._read_worker = worker(settings.inbox_read_wait_s)
         self._replies = ReplyWaits(self._node, self._read_worker.run)

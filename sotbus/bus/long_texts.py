@@ -10,15 +10,15 @@ from itertools import zip_longest
 from typing import TYPE_CHECKING
 
 from sotbus.bus.values import message_of
-from sotbus.comm.child_mail import subagent_mailboxes
-from sotbus.comm.own_mail import own_mailboxes
+from sotbus.comm.session.mail import own_mailboxes
+from sotbus.comm.session.subagent_mail import subagent_mailboxes
 from sotbus.errors import BadRequest
 from sotbus.resolve.errors import NotFound
 from sotbus.text import quoted
 
 if TYPE_CHECKING:
     from sotbus.bus.values import Message
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
 
 MAX_FIELD = 400
 """Maximum characters in each field other than the text, so that oversized fields cannot crowd out the text."""

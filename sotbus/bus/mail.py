@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from sotbus.bus.workers import Follower
-from sotbus.comm.own_mail import merged, merged_lines
+from sotbus.comm.session.mail import merged, merged_lines
 from sotbus.errors import InboxBusy
-from sotbus.runtime.mount_limits import DISK_S, Worker, limiter_of
+from sotbus.runtime.threads import DISK_S, Worker, limiter_of
 from sotbus.runtime.watch import MailWatch
 
 if TYPE_CHECKING:
@@ -19,8 +19,8 @@ if TYPE_CHECKING:
 
     from sotbus.bus.values import Message, Replier
     from sotbus.bus.workers import MailboxReader
-    from sotbus.comm.client import Client
-    from sotbus.comm.own_mail import Mailbox
+    from sotbus.comm.session.client import Client
+    from sotbus.comm.session.mail import Mailbox
 
 T = TypeVar("T")
 

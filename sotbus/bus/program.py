@@ -9,12 +9,10 @@ import os
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from sotbus.comm.client import Client
 from sotbus.comm.folder import Folder
-from sotbus.comm.session import handles
-from sotbus.comm.session.key import session_here
-from sotbus.comm.session.project import project_of
-from sotbus.comm.session.session import Session
+from sotbus.comm.registry import handles
+from sotbus.comm.session.client import Client
+from sotbus.comm.session.session import Session, project_of, session_here
 from sotbus.config import loader as configuration
 from sotbus.errors import FolderError
 from sotbus.machine.box import Box, host_problem
@@ -24,7 +22,7 @@ from sotbus.plugin.assembly import assemble
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from sotbus.comm.registry_entry import Entry
+    from sotbus.comm.registry.entry import Entry
 
 
 class ProgramSession(Session):

@@ -6,7 +6,7 @@ import json
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
-from sotbus.comm.registry_entry import Entry, age_s
+from sotbus.comm.registry.entry import Entry, age_s
 from sotbus.errors import BadRequest
 from sotbus.wire import message
 

@@ -12,16 +12,15 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.bus.values import Message, Sent, message_of
-from sotbus.comm import cursor, reading, shown_replies
-from sotbus.comm.child_mail import child_mailboxes
-from sotbus.comm.cursor import Cursor
-from sotbus.comm.lock.manager_record import RECENT_S
-from sotbus.comm.offset_hint import Hint
-from sotbus.comm.own_mail import own_mailboxes
-from sotbus.comm.registry_file import RegistryFile
-from sotbus.comm.sending import Outbox, touch
-from sotbus.comm.signature import Signature, signature_of
-from sotbus.comm.snapshot import Position, Snapshot, snapshot_of
+from sotbus.comm.lock.gate import RECENT_S
+from sotbus.comm.mailbox import cursor, reader, shown_replies
+from sotbus.comm.mailbox.blocks import Signature, signature_of
+from sotbus.comm.mailbox.cursor import Cursor, Hint
+from sotbus.comm.mailbox.reader import Position, Snapshot, snapshot_of
+from sotbus.comm.registry.registry import RegistryFile
+from sotbus.comm.session.mail import own_mailboxes
+from sotbus.comm.session.outbox import Outbox, touch
+from sotbus.comm.session.subagent_mail import child_mailboxes
 from sotbus.errors import FilingFailed, NotJoined, RegistryUnreadable, SotbusError
 from sotbus.files import is_there
 from sotbus.wire import message
@@ -29,9 +28,9 @@ from sotbus.wire import message
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from sotbus.comm.client import Client
-    from sotbus.comm.own_mail import Mailbox
-    from sotbus.comm.sending import Alone
+    from sotbus.comm.session.client import Client
+    from sotbus.comm.session.mail import Mailbox
+    from sotbus.comm.session.outbox import Alone
 
 
 class HandleSender:
@@ -141,7 +140,7 @@ class MailboxReader:
 
     def advance(self, seen: Snapshot) -> None:
         """Move the cursor past a snapshot. *Errors*: SotbusError: its messages will be shown again."""
-        reading.advance(self.client, self.key, seen)
+        reader.advance(self.client, self.key, seen)
 
     def confirm(self) -> None:
         """Mark the message in ``shown`` as read. *Errors*: as :meth:`advance`."""
@@ -166,7 +165,8 @@ class MailboxReader:
         self.queue = deque(parts(seen, self.key, again=True))
         if not self.queue:
             self.advance(seen)  # skip lines that hold no displayable message
-        self._read_whole = now if now is not None and now.size == seen.end else None
+        size = now[0] if now else None
+        self._read_whole = now if size == seen.end else None
 
     def _check_owner(self) -> None:
         """Raise NotJoined if ``owner`` is no longer this session's handle."""
@@ -244,7 +244,7 @@ def pass_over(client: Client, line: str, child: str = "") -> None:
     if box is not None:
         seen = box.read(client.notify)
         if lines := list(takewhile(lambda line: not line or seen.was_shown(line), seen.each_line())):
-            reading.advance(box.client, box.key, seen.head(lines))
+            reader.advance(box.client, box.key, seen.head(lines))
 
 
 class Follower:
@@ -274,9 +274,9 @@ class Follower:
             return []
         before = self._position
         if before is None:
-            seen = reading.look_at(self.client, self.handle, self.client.notify)
+            seen = reader.look_at(self.client, self.handle, self.client.notify)
         else:
-            with reading.locked_for_reading(self.client, self.handle, self.client.notify):
+            with reader.locked_for_reading(self.client, self.handle, self.client.notify):
                 seen = snapshot_of(self.client.folder.inbox(self.handle), before, self._hint)
         if before is None or seen.has_lines or seen.cut_back or seen.total != before.count:
             self._position = Cursor(seen.total, cursor.cksum(seen.last) if seen.total else "", "")

@@ -7,11 +7,11 @@ import os
 from sotbus.cli import layout, output
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
-from sotbus.comm import own_record, service_claims
-from sotbus.comm.addresses import register_session
-from sotbus.comm.own_daemon import node_of
-from sotbus.comm.service_claims import SERVICE_VARIABLE
-from sotbus.comm.state_mail import state_of
+from sotbus.comm.mailbox.state_folder import state_of
+from sotbus.comm.session import mail
+from sotbus.comm.session import record as own_record
+from sotbus.comm.session.autostart import node_of
+from sotbus.comm.session.mail import SERVICE_VARIABLE
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.lean_json import dumps
 from sotbus.machine.processes import start_ticks
@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 def run_register(given: Namespace) -> int:
     named = {"label": given.label, "harness": given.harness, "conversation": given.conversation}
     said = {name: value for name, value in named.items() if value is not None}
+    from sotbus.comm.session.register import register_session  # slow, and the other commands do not need it
+
     output.out(register_session(open_client(), **said))
     return 0
 
@@ -83,7 +85,7 @@ def run_service(given: Namespace) -> int:
     if given.action == "run":
         return _exec(given.command, {**os.environ, SERVICE_VARIABLE: given.name})
     with own_record.Editing(client) as record:
-        record.services[given.name.lower()] = service_claims.read(state_of(client)[0], given.name) or ""
+        record.services[given.name.lower()] = mail.read(state_of(client)[0], given.name) or ""
     output.out(answer.address)
     return 0
 

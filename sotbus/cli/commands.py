@@ -320,7 +320,7 @@ def _not_sent(parser: Parser, text: str, hint: str = "") -> UsageError:
 
 
 def _no_target(parser: Parser, words: list[str]) -> UsageError:
-    from sotbus.comm.session.handles import is_handle
+    from sotbus.comm.registry.handles import is_handle
 
     word = [*words, "", ""][words[:1] == ["--"]]
     if words and words[0].startswith("-") and words[0] not in ("-", "--"):
@@ -865,7 +865,7 @@ def _serve(parser: Parser) -> None:
         choices=("debug", "info", "warning", "error"),
         default="info",
     )
-    parser.add("--detached", SUPPRESS, metavar="LOG")  # how sotbus.comm.autostart runs it
+    parser.add("--detached", SUPPRESS, metavar="LOG")  # how sotbus.comm.session.autostart runs it
 
 
 @command(ADMINISTRATION, "init", "create the config file and the comm folder")

@@ -12,7 +12,7 @@ from argparse import Namespace
 
 from sotbus.cli import commands, output
 from sotbus.cli.context import open_client
-from sotbus.comm.session.handles import is_handle
+from sotbus.comm.registry.handles import is_handle
 from sotbus.config.document_cache import DocumentCache
 from sotbus.config.loader import cache_folder
 from sotbus.package import __version__

@@ -11,7 +11,7 @@ from sotbus.cli import layout, output
 from sotbus.cli.context import this_box
 from sotbus.comm import settings as bounds
 from sotbus.comm.folder import Folder
-from sotbus.comm.topology import ENDPOINT, Topology
+from sotbus.comm.settings import ENDPOINT, Topology
 from sotbus.config import loader as configuration
 from sotbus.config.key import OWN
 from sotbus.config.key_file import key_path

@@ -11,7 +11,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
     from sotbus.errors import NotJoined
 
 is_script = False
@@ -62,7 +62,7 @@ def load_client(
     notify: Callable[[str], None], *, new_config: bool = False, environ: Mapping[str, str] = os.environ
 ) -> Client:
     """Build the client of :func:`open_client` without touching the comm folder."""
-    from sotbus.comm.client import Client as CommClient
+    from sotbus.comm.session.client import Client as CommClient
     from sotbus.config import loader as configuration
     from sotbus.plugin.assembly import assemble
 

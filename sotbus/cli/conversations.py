@@ -7,7 +7,7 @@ from sotbus.cli.context import open_client, sending_child
 from sotbus.cli.send import Results, read_text, send_request
 from sotbus.cli.watchdog import watchdog
 from sotbus.client import waiting
-from sotbus.comm.own_daemon import node_of
+from sotbus.comm.session.autostart import node_of
 from sotbus.config.nicknames import Nicknames
 from sotbus.errors import EX_TRY_AGAIN, Refused, SotbusError, UsageError
 from sotbus.lean_json import dumps
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from argparse import Namespace
     from typing import Any
 
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
 
 
 def run_ask(given: Namespace) -> int:

@@ -13,7 +13,7 @@ from sotbus.cli import layout, output
 from sotbus.cli.context import this_box
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.folder import Folder
-from sotbus.comm.topology import Topology
+from sotbus.comm.settings import Topology
 from sotbus.config import loader as configuration
 from sotbus.doctor import checkup, signals
 from sotbus.doctor.check import FAULT, OK, SKIPPED, Check, counted

@@ -28,8 +28,8 @@ try:
 except ImportError as unsupported_system:
     sys.exit(str(unsupported_system))
 
-from sotbus.cli.interrupts import interrupts  # noqa: E402
 from sotbus.cli.main import main  # noqa: E402
+from sotbus.cli.watchdog import interrupts  # noqa: E402
 
 
 def run() -> int:

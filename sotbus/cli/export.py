@@ -12,10 +12,10 @@ from contextlib import ExitStack
 from sotbus.bus.values import message_of
 from sotbus.cli import messages, output
 from sotbus.cli.context import open_client
-from sotbus.comm.client import Client
 from sotbus.comm.folder import remove_quietly, sync_folder, write_whole
-from sotbus.comm.own_daemon import node_of
-from sotbus.comm.own_mail import merged_lines, own_mailboxes
+from sotbus.comm.session.autostart import node_of
+from sotbus.comm.session.client import Client
+from sotbus.comm.session.mail import merged_lines, own_mailboxes
 from sotbus.errors import SotbusError
 from sotbus.files import sync_file
 from sotbus.wire import message

@@ -12,10 +12,8 @@ import os
 from sotbus.cli.context import open_client, this_box
 from sotbus.config import loader
 from sotbus.errors import PluginError
-from sotbus.hook.call import HookCall, read_input
-from sotbus.hook.deadline import end_after
+from sotbus.hook.call import HookCall, HookLog, end_after, read_input
 from sotbus.hook.events import handle
-from sotbus.hook.log import HookLog
 from sotbus.plugin import harnesses
 from sotbus.plugin.hook_events import BOUNDS_S
 

@@ -12,7 +12,7 @@ from sotbus.cli.setup import AGAIN, apply
 from sotbus.cli.watchdog import watchdog
 from sotbus.config import loader
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
-from sotbus.hook.tick import last_event
+from sotbus.hook.presence import last_event
 from sotbus.plugin.harnesses import installers
 from sotbus.plugin.installer import Installer
 from sotbus.setup import agent_steps

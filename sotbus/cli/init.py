@@ -11,7 +11,6 @@ from collections.abc import Mapping
 
 from sotbus.cli import output
 from sotbus.cli.context import open_client
-from sotbus.comm.client import Client
 from sotbus.comm.folder import (
     create_file,
     make_folder,
@@ -20,9 +19,10 @@ from sotbus.comm.folder import (
     remove_quietly,
     write_whole,
 )
-from sotbus.comm.lock import manager_record
+from sotbus.comm.lock import gate
 from sotbus.comm.session import former_hosts
-from sotbus.comm.topology import GUEST
+from sotbus.comm.session.client import Client
+from sotbus.comm.settings import GUEST
 from sotbus.config import loader as configuration
 from sotbus.errors import BadRequest, ConfigError, FilingFailed, FolderError
 from sotbus.files import is_there, read_whole, sync_file
@@ -107,23 +107,23 @@ def _write_record(client: Client) -> int:
     """
     folder, box, topology = client.folder, client.box, client.topology
     try:
-        done = manager_record.establish(folder, box, replace=True, topology=topology)
+        done = gate.establish(folder, box, replace=True, topology=topology)
     except FilingFailed as error:
         return output.report(error, "FAILED: ")
-    own = manager_record.own_identity(folder, box)
-    if done != manager_record.LEFT:
+    own = gate.own_identity(folder, box)
+    if done != gate.LEFT:
         role = topology.described(own, box.declared_host)
         output.answer(f"record   {folder.manager_record} ({done}{'; ' if role else ''}{role})")
         return 0
     hint = ""
     try:
-        record = manager_record.read(folder)
+        record = gate.read(folder)
     except OSError as error:
-        remedy = manager_record.mend(topology, GUEST, "inspect the file")
+        remedy = gate.mend(topology, GUEST, "inspect the file")
         hint = f"{folder.manager_record} cannot be read: {error.strerror or error}; {remedy}"
     else:
-        if not manager_record.allows(record, own):
-            hint = manager_record.guest_reason(folder, own, record, topology)
+        if not gate.allows(record, own):
+            hint = gate.guest_reason(folder, own, record, topology)
     may = "" if hint else "; this box can file mail directly"
     output.answer(f"record   {folder.manager_record} (managed by {topology.hub_name}{may})")
     if hint:
@@ -225,7 +225,7 @@ def template(name: str) -> str:
 def write_wrappers(client: Client) -> None:
     """Write ``bin/comm-*.sh`` and ``VERSION``, unless another program owns them. A guest keeps existing files."""
     folder = client.folder
-    guest = manager_record.role_of(folder, client.box, client.topology) == GUEST
+    guest = gate.role_of(folder, client.box, client.topology) == GUEST
     theirs = _other_product(folder.bin, folder.root + "/VERSION")
     if theirs:
         output.answer(f"wrappers skipped: {theirs} belongs to another program")

@@ -11,7 +11,7 @@ from sotbus.cli import output
 from sotbus.cli.context import this_box
 from sotbus.comm.folder import Folder
 from sotbus.comm.lock.managers import identity_of
-from sotbus.comm.topology import GUEST, HUB, LINKED, PEER, Topology
+from sotbus.comm.settings import GUEST, HUB, LINKED, PEER, Topology
 from sotbus.config import key_file, peers, peers_edit
 from sotbus.config import loader as configuration
 from sotbus.config.peers import Peer

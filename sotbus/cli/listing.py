@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from sotbus.cli import layout, output
 from sotbus.cli.context import open_client
-from sotbus.comm import own_record
-from sotbus.comm.own_mail import own_mailboxes
-from sotbus.comm.registry_entry import Entry, age_s
+from sotbus.comm.registry.entry import Entry, age_s
+from sotbus.comm.session import record
+from sotbus.comm.session.mail import own_mailboxes
 from sotbus.comm.session.selection import select
 from sotbus.errors import NotJoined, RegistryUnreadable, SotbusError
 from sotbus.lean_json import dumps
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from argparse import Namespace
     from typing import Any
 
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
 
 WIDTHS = (19, 10, 14, 12)
 """Minimum widths of the columns handle, host, project and liveness. A longer value widens its column."""
@@ -151,4 +151,4 @@ def _mail_facts(client: Client) -> dict[str, Any]:
     except SotbusError as error:
         output.err(f"note: {output.shown(str(error))}")
         return {}
-    return {"id": own_record.load(client).instance or None, "unread": unread}
+    return {"id": record.load(client).instance or None, "unread": unread}

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 
 from sotbus.cli import messages, output
 from sotbus.cli.context import open_client
-from sotbus.comm.own_mail import merged
+from sotbus.comm.session.mail import merged
 from sotbus.config.nicknames import Nicknames
 from sotbus.node.messages.ids import canonical_id
 from sotbus.wire import message
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
     from typing import Any
 
-    from sotbus.comm.reading import History
+    from sotbus.comm.mailbox.reader import History
 
 
 def run_log(given: Namespace) -> int:

@@ -7,8 +7,7 @@ import os
 import sys
 
 from sotbus.cli import commands, context, shortcut
-from sotbus.cli.interrupts import interrupts
-from sotbus.cli.watchdog import watchdog
+from sotbus.cli.watchdog import interrupts, watchdog
 from sotbus.errors import FolderError, InboxBusy, SotbusError
 
 TYPE_CHECKING = False

@@ -6,19 +6,18 @@ from argparse import Namespace
 
 from sotbus.cli import output
 from sotbus.cli.context import open_client
-from sotbus.comm import joining
-from sotbus.comm.client import Client
-from sotbus.comm.session import membership
+from sotbus.comm.session import join, register
+from sotbus.comm.session.client import Client
 from sotbus.errors import NotJoined, SotbusError
 
 
 def run_join(given: Namespace) -> int:
     client = open_client()
     listed = given.expertise if given.expertise is not None else client.environ.get("SOT_COMM_EXPERTISE", "")
-    joined = joining.join(
+    joined = register.join(
         client,
         name=given.name,
-        expertise=joining.expertise_of(listed),
+        expertise=register.expertise_of(listed),
         repin=given.repin,
         fresh=given.fresh,
         pid=given.pid,
@@ -49,7 +48,7 @@ def _describe_left_mail(unread: int | None) -> str:
     return f"its mailbox still has {unread} unread message{'s' if unread > 1 else ''}"
 
 
-def _describe_inherited_mail(joined: membership.Joined, *, fresh: bool) -> str:
+def _describe_inherited_mail(joined: join.Joined, *, fresh: bool) -> str:
     """Return the note about unread mail that a session finds when it takes over a mailbox."""
     names = list(dict.fromkeys(f"@{name}" for name in joined.waiting))
     of = ", ".join(names[:3]) + (f" and {len(names) - 3} more" if len(names) > 3 else "")
@@ -72,14 +71,14 @@ def run_leave(given: Namespace) -> int:
                 raise
             output.answer("Not joined — nothing to do.")
             return 0
-    handle, found = joining.leave(client, given.name)
+    handle, found = register.leave(client, given.name)
     handle = output.shown(handle)
     if given.name is None:
-        if found == membership.OTHERS_HANDLE:
+        if found == join.OTHERS_HANDLE:
             output.answer(f"Left sot-comm (@{handle} now belongs to another session; its registry entry was kept).")
         else:
             output.answer(f"Left sot-comm (@{handle} removed).")
-    elif found == membership.ABSENT:
+    elif found == join.ABSENT:
         output.answer(f"@{handle} not in registry — nothing to do.")
     else:
         output.answer(f"Removed @{handle} from the registry (row only; comm-despawn.sh does full teardown).")

@@ -7,9 +7,9 @@ import os
 from sotbus import files
 from sotbus.cli import context
 from sotbus.comm.folder import refresh_folder
-from sotbus.comm.own_mail import Mailbox, Mailboxes, own_mailboxes
-from sotbus.comm.registry_entry import age_s
-from sotbus.comm.session import handles
+from sotbus.comm.registry import handles
+from sotbus.comm.registry.entry import age_s
+from sotbus.comm.session.mail import Mailbox, Mailboxes, own_mailboxes
 from sotbus.config.key import NAME_CHARACTERS
 from sotbus.errors import FolderError, NotHere
 from sotbus.lean_json import dumps
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
 
 
 def is_there(path: str) -> bool:

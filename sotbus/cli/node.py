@@ -9,7 +9,7 @@ from sotbus.cli import output
 from sotbus.cli.bridge import own_node
 from sotbus.cli.context import this_box
 from sotbus.client.connection import RESTART_HINT, NoDaemonError, version_problem
-from sotbus.comm.autostart import start_hint
+from sotbus.comm.session.autostart import start_hint
 from sotbus.config.loader import setup_record
 from sotbus.errors import NeedsNode, SotbusError, UsageError
 from sotbus.machine import HAS_NODE, NO_NODE

@@ -12,7 +12,7 @@ from sotbus.errors import FolderError, NotJoined, RegistryUnreadable
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
     from sotbus.comm.session.self_file import SelfFile
 
 NAMED_AT_MOST = 3

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.cli import output
 from sotbus.cli.context import open_client
-from sotbus.comm.own_daemon import node_of
+from sotbus.comm.session.autostart import node_of
 from sotbus.wire.operations import NodeRequest, PeersRequest
 
 if TYPE_CHECKING:

@@ -7,8 +7,8 @@ import gc
 from sotbus.cli import messages, output, poll_page
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
-from sotbus.comm.own_mail import Mailboxes, in_order, note_unfinished_read, own_mailboxes
-from sotbus.comm.sending import touch
+from sotbus.comm.session.mail import Mailboxes, in_order, note_unfinished_read, own_mailboxes
+from sotbus.comm.session.outbox import touch
 from sotbus.config.nicknames import Nicknames
 from sotbus.errors import EX_TRY_AGAIN, InboxBusy, Refused, SotbusError, UsageError
 from sotbus.lean_json import dumps
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from argparse import Namespace
     from typing import Any
 
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
 
 
 def run_poll(given: Namespace) -> int:
@@ -55,7 +55,7 @@ def run_inbox(given: Namespace) -> int:
 
 
 def _show_subagent(client: Client, child: str, given: Namespace) -> int:
-    from sotbus.comm.child_mail import child_mailboxes
+    from sotbus.comm.session.subagent_mail import child_mailboxes
 
     return show(client, child_mailboxes(client, child), given)
 
@@ -151,7 +151,7 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
 
 def _acknowledge(client: Client, message_ids: list[str]) -> None:
     """Acknowledge the messages. *Errors*: Refused; the messages have been shown and will not be shown again."""
-    from sotbus.comm.own_daemon import node_of
+    from sotbus.comm.session.autostart import node_of
     from sotbus.wire.operations import AckRequest
 
     try:

@@ -6,7 +6,7 @@ the limit therefore stays unread, and a longer text is printed in parts.
 
 from __future__ import annotations
 
-from sotbus.comm.own_mail import merged
+from sotbus.comm.session.mail import merged
 from sotbus.wire import message
 
 TYPE_CHECKING = False
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from sotbus.bus.values import Message
-    from sotbus.comm.snapshot import Snapshot
+    from sotbus.comm.mailbox.reader import Snapshot
 
     Render = Callable[[dict[str, Any]], str]
 

@@ -1,4 +1,7 @@
-"""``sotbus prune``: removal of read messages from mailboxes, and of unused entries from the registry."""
+"""``sotbus prune``: removes read messages, unused registry entries, ended sessions, or every copy of one message.
+
+A message that a subagent left unread exists twice: in the subagent's mailbox, and under another ID in its session's.
+"""
 
 from __future__ import annotations
 
@@ -6,15 +9,26 @@ import json
 import os
 import sys
 import time
+from collections import Counter
+from contextlib import ExitStack
 
-from sotbus.cli import messages, output
+from sotbus.bus.values import message_of
+from sotbus.cli import layout, messages, output
 from sotbus.cli.context import open_client
-from sotbus.comm import pruning
-from sotbus.comm.own_mail import Mailbox
-from sotbus.comm.session import handles, old_rows
+from sotbus.cli.watchdog import watchdog
+from sotbus.comm.mailbox import prune
+from sotbus.comm.registry import handles
+from sotbus.comm.session import old_rows
+from sotbus.comm.session.autostart import node_of
+from sotbus.comm.session.mail import Mailbox, own_mailboxes
+from sotbus.comm.session.subagent_mail import subagent_mailboxes
 from sotbus.doctor.check import counted
-from sotbus.errors import EX_FAILED, FolderError, InboxBusy, SotbusError, UsageError
-from sotbus.text import ago
+from sotbus.errors import EX_FAILED, FolderError, InboxBusy, NeedsNode, Refused, SotbusError, UsageError
+from sotbus.machine import HAS_NODE
+from sotbus.node.messages.ids import canonical_id
+from sotbus.node.messages.lines import moved_id
+from sotbus.text import ago, bounded
+from sotbus.wire.operations import PruneRequest, ThreadRequest
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -22,8 +36,11 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
-    from sotbus.comm.client import Client
-    from sotbus.comm.pruning import Plan
+    from sotbus.comm.mailbox.prune import Plan, Progress
+    from sotbus.comm.session.client import Client
+    from sotbus.comm.session.mail import Mailboxes
+    from sotbus.wire.results import Pruned, PrunedMailbox
+
 
 DAY_S = 86_400
 
@@ -40,8 +57,6 @@ def run_prune(given: Namespace) -> int:
         raise UsageError("sotbus prune: --unread needs --ended")
     client = open_client()
     if given.ended:
-        from sotbus.cli.prune_ended import prune_ended
-
         return prune_ended(client, given.older or 7, unread=given.unread, yes=given.yes, as_json=given.json)
     if given.rows:
         return prune_rows(client, given.older or 7, yes=given.yes, as_json=given.json)
@@ -56,10 +71,10 @@ def run_prune(given: Namespace) -> int:
         names = messages.named_mailboxes(client, given.handle)
         names[1:] = [box for box in names[1:] if os.path.lexists(box.path)]
     if names:
-        pruning.check_manager(names[0].client)
+        prune.check_manager(names[0].client)
     elif not given.json:
         report("There are no inboxes.")
-    progress = Progress()
+    progress = ProgressLine()
     # Search a folder of thousands of inboxes once, and not for each of them.
     killed = {file.rpartition(".jsonl.prune.")[0] for file in files if ".jsonl.prune." in file}
     statuses = {0}
@@ -68,9 +83,9 @@ def run_prune(given: Namespace) -> int:
         try:
             try:
                 if given.yes:
-                    plan = pruning.prune(name.client, name.key, progress, sweep=not given.all or name.key in killed)
+                    plan = prune.prune(name.client, name.key, progress, sweep=not given.all or name.key in killed)
                 else:
-                    plan = pruning.survey(name.client, name.key, progress)
+                    plan = prune.survey(name.client, name.key, progress)
             finally:
                 progress.clear()
         except SotbusError as error:
@@ -90,10 +105,9 @@ def run_prune(given: Namespace) -> int:
 
 
 def _prune_one(client: Client, message_id: str, *, yes: bool, as_json: bool) -> int:
-    from sotbus.cli.prune_message import prune_message
 
     report = output.answer if yes else output.out
-    progress = Progress()
+    progress = ProgressLine()
     try:
         plans, obstacle = prune_message(client, message_id, progress, yes=yes)
     except (InboxBusy, FolderError) as error:
@@ -151,7 +165,7 @@ def _sentence(plan: Plan) -> str:
     return f"{head}{verb} {counted(plan.freed, 'byte')} in {counted(plan.pruned, 'read line')}{tail}"
 
 
-class Progress:
+class ProgressLine:
     """A progress line on standard error that overwrites itself. It is shown only on a terminal."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
@@ -197,3 +211,159 @@ def prune_rows(client: Client, older_days: float, *, yes: bool, as_json: bool) -
     elif not yes:
         report("Nothing was changed; add --yes to prune. Mailboxes and cursors are kept.")
     return 0
+
+
+PAGE_WAIT_S = 65.0
+"""Timeout of the request for one page of results. The node's own limit is 60 s."""
+
+NODE_WAIT_S = 20.0
+"""How long to wait for a node that holds the store to start listening or to exit."""
+
+PAUSE_S = 0.05
+"""Pause before each offline page, during which a starting node can take the store."""
+
+
+def prune_ended(client: Client, older_days: float, *, unread: bool, yes: bool, as_json: bool) -> int:
+    """List ended sessions' data, and remove it if ``yes``. *Errors*: SotbusError, after reporting the progress."""
+    if not HAS_NODE:
+        raise SotbusError("FAILED: prune --ended is not supported on this system; nothing was pruned")
+    watchdog.stop()  # the disk work may take long
+    report = output.answer if yes else output.out
+    request = PruneRequest(client.folder.root, older_days * 86_400, yes, unread)
+    counts: Counter[str] = Counter()
+    mailboxes: list[PrunedMailbox] = []
+    try:
+        while True:
+            page = _page(client, request)
+            counts.update(page.counts)
+            mailboxes += page.mailboxes
+            for box in page.mailboxes if not as_json else ():
+                if box.removed:  # at once, in case this command is interrupted
+                    report(
+                        f"  {_name(box)}: {counted(box.unread, 'unread message')} "
+                        f"{'removed' if yes else 'would be removed'}"
+                    )
+                    output.flush()
+            if page.note:
+                output.err(f"note: {page.note}")
+            if not page.next:
+                break
+            request = request.replace(after=page.next)
+    finally:
+        if as_json:
+            report(json.dumps({"done": yes, "counts": counts, "mailboxes": mailboxes}))
+        elif counts or mailboxes:
+            _summary(report, counts, [box for box in mailboxes if not box.removed], yes=yes)
+    if not (as_json or counts or mailboxes):
+        report(f"Nothing to remove for sessions that ended more than {older_days:g} days ago.")
+    return EX_FAILED if any(box.problem for box in mailboxes) else 0
+
+
+def _page(client: Client, request: PruneRequest) -> Pruned:
+    deadline = time.monotonic() + NODE_WAIT_S
+    while True:
+        try:
+            return node_of(client).call(request, PAGE_WAIT_S)
+        except NeedsNode:
+            from sotbus.node.pruning.offline import prune_offline
+            from sotbus.node.store.database import StoreHeld
+
+        time.sleep(PAUSE_S)
+        try:
+            return prune_offline(client, request)
+        except StoreHeld:
+            if time.monotonic() >= deadline:
+                raise
+
+
+def _summary(report: Callable[[str], None], counts: Counter[str], kept: list[PrunedMailbox], *, yes: bool) -> None:
+    if counts:
+        report("Removed:" if yes else "Would remove:")
+    for kind, count in counts.items():
+        report(f"{count:>9}  {kind}")
+    for box in kept:
+        if box.problem:
+            report(f"Skipped {_name(box)}: {output.shown(box.problem)}")
+    if unread := [box for box in kept if not box.problem]:
+        total = counted(sum(box.unread for box in unread), "unread message")
+        report(f"Kept because of {total} (--unread removes these too):")
+        for box in unread[: layout.FEW]:
+            report(f"{box.unread:>9}  {_name(box)}")
+        if len(unread) > layout.FEW:
+            report(f"           and {len(unread) - layout.FEW} more; --json lists all")
+    if counts and not yes:
+        report("Nothing was changed; add --yes to prune.")
+
+
+def _name(box: PrunedMailbox) -> str:
+    return output.shown({"handle": "@", "subagent": "subagent mailbox "}.get(box.kind, "") + box.key)
+
+
+def prune_message(
+    client: Client, message_id: str, progress: Progress, *, yes: bool
+) -> tuple[list[Plan], SotbusError | None]:
+    """Find every copy of a message, and remove the copies if ``yes``.
+
+    Return the plan for each mailbox, and an error if a copy would remain readable.
+
+    *Errors*: SotbusError if a mailbox cannot be read or replaced; running it again removes the remaining copies.
+    """
+    own = own_mailboxes(client)
+    own.check(client.notify, has_mail=False)
+    children = subagent_mailboxes(client, own)
+    known = _copies_at_node(client, message_id)
+    boxes = [*own[:1], *(box for box in own[1:] if os.path.lexists(box.path)), *children]
+    if known is None:  # otherwise the node has already matched the ID's case
+        message_id = canonical_id(message_id, lambda spelling: any(_holds(box, spelling) for box in boxes))
+    ids = {message_id, *(known or ()), *_both_ids(client, children, message_id)}
+    surveyed = {box: prune.survey(box.client, box.key, progress, ids) for box in boxes}
+    plans = {box: plan for box, plan in surveyed.items() if plan.found or box in own}
+    obstacle = _obstacle(message_id, plans, known)
+    for box, plan in plans.items():  # the subagent's copy goes last: the other ID is computed from its line
+        if yes and plan.found and obstacle is None:
+            plans[box] = prune.prune(box.client, box.key, progress, ids)
+            obstacle = _obstacle(message_id, plans, {})
+    return list(plans.values()), obstacle
+
+
+def _holds(box: Mailbox, message_id: str) -> bool:
+    return bool(prune.survey(box.client, box.key, ids={message_id}).found)
+
+
+def _copies_at_node(client: Client, message_id: str) -> dict[str, str] | None:
+    """Ask the node for the location of each readable copy, by ID. Return None if no node knows the message.
+
+    Asking also makes the node index the message, so that receipts and replies work after its line is gone.
+    """
+    try:
+        return node_of(client).call(ThreadRequest(message_id)).copies
+    except SotbusError:
+        return None
+
+
+def _both_ids(client: Client, children: Mailboxes, message_id: str) -> tuple[str, ...]:
+    """Return both IDs of a message to a subagent, given either one. Return none for any other message."""
+    with ExitStack() as opened:
+        for history in children.histories(opened, client.notify):
+            for line in history.forwards(0, history.end):
+                parsed = message_of(line, "")
+                if parsed and parsed.id and message_id in (both := (parsed.id, moved_id(history.handle, line))):
+                    return both
+    return ()
+
+
+def _obstacle(message_id: str, plans: dict[Mailbox, Plan], known: dict[str, str] | None) -> SotbusError | None:
+    failed = f"FAILED: message {bounded(message_id)} was not removed"
+    found = {copy for plan in plans.values() for copy in plan.found}
+    for box, plan in plans.items():
+        if plan.found and plan.skipped:
+            read = f"sotbus inbox --for {box.key}" if "/" in box.key else "sotbus poll"
+            return Refused(f"{failed}: {plan.skipped}", "conflict", hint=f"run '{read}', then prune again")
+    for copy, location in (known or {}).items():
+        if copy not in found:
+            hint = "a session can prune only its own mailboxes and those of its subagents"
+            return Refused(f"{failed}: it is in {location}", "not_recipient", hint=hint)
+    if not found and known is None:
+        hint = "run 'sotbus log' to list message IDs"
+        return Refused(f"{failed}: it is not in any of this session's mailboxes", "not_found", hint=hint)
+    return None

@@ -18,7 +18,7 @@ from sotbus.plugin.wording import TOOLS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
 
 DENIED = (errno.EROFS, errno.EPERM, errno.EACCES)
 

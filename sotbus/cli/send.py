@@ -11,9 +11,8 @@ import sys
 
 from sotbus.cli import output
 from sotbus.cli.context import open_client, sending_child
-from sotbus.cli.interrupts import interrupts
-from sotbus.cli.watchdog import EX_INTERRUPTED, watchdog
-from sotbus.comm.session.handles import is_handle
+from sotbus.cli.watchdog import EX_INTERRUPTED, interrupts, watchdog
+from sotbus.comm.registry.handles import is_handle
 from sotbus.errors import EX_FAILED, BadRequest, NeedsNode, NotHere, Refused, RegistryUnreadable, SotbusError
 from sotbus.lean_json import dumps
 from sotbus.wire import message
@@ -23,8 +22,8 @@ if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Callable, Sequence
 
-    from sotbus.comm.client import Client
-    from sotbus.comm.sending import Outbox
+    from sotbus.comm.session.client import Client
+    from sotbus.comm.session.outbox import Outbox
     from sotbus.wire.results import SendResult
 
 UNKNOWN = "the outcome is unknown"
@@ -70,7 +69,7 @@ def run_send(given: Namespace) -> int:
         else:
             results.attempt(given.targets, send)
         if outbox:
-            from sotbus.comm.sending import touch
+            from sotbus.comm.session.outbox import touch
 
             touch(client, outbox.sender.handle, outbox.agents)
     return results.status
@@ -90,7 +89,7 @@ def _is_direct(given: Namespace, to: str) -> bool:
 
 
 def _open_outbox(client: Client, given: Namespace) -> Outbox:
-    from sotbus.comm.sending import Outbox
+    from sotbus.comm.session.outbox import Outbox
 
     client.ensure()
     try:
@@ -133,7 +132,7 @@ def _through_node(client: Client, given: Namespace, to: str, text: str) -> str:
 
 def send_request(client: Client, given: Namespace, to: str, text: str) -> SendResult:
     """Have the node send the text. *Errors*: SotbusError; nothing was sent, unless ``outcome_unknown`` is set."""
-    from sotbus.comm.own_daemon import node_of
+    from sotbus.comm.session.autostart import node_of
     from sotbus.wire.operations import SendRequest
 
     request = SendRequest(
@@ -144,7 +143,7 @@ def send_request(client: Client, given: Namespace, to: str, text: str) -> SendRe
 
 def _check_recipients(client: Client, given: Namespace) -> None:
     """Check that every recipient exists, so that an unquoted text containing ``--`` is not taken for recipients."""
-    from sotbus.comm.own_daemon import node_of
+    from sotbus.comm.session.autostart import node_of
     from sotbus.wire.operations import ResolveRequest
 
     if given.id is not None:

@@ -9,8 +9,8 @@ from sotbus.cli.context import this_box
 from sotbus.cli.doctor import place_here
 from sotbus.cli.init import run_init
 from sotbus.cli.watchdog import watchdog
-from sotbus.comm.autostart import stop_marker
 from sotbus.comm.folder import remove_quietly
+from sotbus.comm.session.autostart import stop_marker
 from sotbus.config.documents import ManualEditError
 from sotbus.doctor.check import FAULT, OK
 from sotbus.doctor.prove import round_trip

@@ -8,10 +8,11 @@ from argparse import Namespace
 from sotbus.cli import output
 from sotbus.cli.context import open_client, sending_child
 from sotbus.cli.watchdog import watchdog
-from sotbus.comm import own_daemon
-from sotbus.comm.client import Client
-from sotbus.comm.session.project import project_of
-from sotbus.comm.spawning import IDENTITY_VARIABLES, Spawn, Spawned
+from sotbus.comm.session import register
+from sotbus.comm.session.autostart import node_of
+from sotbus.comm.session.client import Client
+from sotbus.comm.session.session import project_of
+from sotbus.comm.session.spawn import IDENTITY_VARIABLES, Spawn, Spawned
 from sotbus.errors import SotbusError, UsageError
 from sotbus.machine import harnesses, terminals
 from sotbus.wire.operations import StatusRequest
@@ -101,7 +102,7 @@ def _check_exit(terminal: terminals.NewTerminal, spawn: Spawn, name: str) -> Non
 
 def _has_node(client: Client) -> bool:
     try:
-        own_daemon.node_of(client).call(StatusRequest(), own_daemon.WAIT_S)
+        node_of(client).call(StatusRequest(), register.WAIT_S)
     except SotbusError:
         return False
     return True

@@ -11,8 +11,8 @@ from sotbus.cli import output
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.client.connection import RESPONSE_WAIT_S
-from sotbus.comm.autostart import ensure_node, node_of
-from sotbus.comm.session import handles
+from sotbus.comm.registry import handles
+from sotbus.comm.session.autostart import ensure_node, node_of
 from sotbus.errors import EX_FAILED, SotbusError
 from sotbus.lean_json import dumps
 from sotbus.machine.installation import install_hint

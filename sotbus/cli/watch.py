@@ -19,11 +19,11 @@ from sotbus.bus.workers import MailboxReader, keep_live, parts
 from sotbus.cli import messages, output
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
-from sotbus.comm.client import Client
-from sotbus.comm.own_mail import Mailbox
-from sotbus.comm.snapshot import Snapshot
+from sotbus.comm.mailbox.reader import Snapshot
+from sotbus.comm.session.client import Client
+from sotbus.comm.session.mail import Mailbox
 from sotbus.config.nicknames import Nicknames
-from sotbus.runtime.mount_limits import DISK_S, Worker, limiter_of
+from sotbus.runtime.threads import DISK_S, Worker, limiter_of
 from sotbus.runtime.watch import MailWatch
 from sotbus.wire import message
 

@@ -14,29 +14,28 @@ from sotbus.package import public_names
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from sotbus.comm.client import Client as Client
     from sotbus.comm.folder import Folder as Folder
-    from sotbus.comm.inbox import Inbox as Inbox
-    from sotbus.comm.reading import advance as advance
-    from sotbus.comm.reading import look_at as look_at
-    from sotbus.comm.sending import Outbox as Outbox
-    from sotbus.comm.session.membership import join as join
-    from sotbus.comm.session.membership import leave as leave
+    from sotbus.comm.mailbox.inbox import Inbox as Inbox
+    from sotbus.comm.mailbox.reader import advance as advance
+    from sotbus.comm.mailbox.reader import look_at as look_at
+    from sotbus.comm.session.client import Client as Client
+    from sotbus.comm.session.join import join as join
+    from sotbus.comm.session.join import leave as leave
+    from sotbus.comm.session.outbox import Outbox as Outbox
     from sotbus.comm.settings import Settings as Settings
-    from sotbus.comm.topology import Topology as Topology
+    from sotbus.comm.settings import Topology as Topology
     from sotbus.machine.box import Box as Box
 
 __all__, __getattr__, __dir__ = public_names(
     __name__,
     {
-        "sotbus.comm.client": "Client",
+        "sotbus.comm.session.client": "Client",
         "sotbus.comm.folder": "Folder",
-        "sotbus.comm.inbox": "Inbox",
-        "sotbus.comm.reading": "advance look_at",
-        "sotbus.comm.sending": "Outbox",
-        "sotbus.comm.session.membership": "join leave",
-        "sotbus.comm.settings": "Settings",
-        "sotbus.comm.topology": "Topology",
+        "sotbus.comm.mailbox.inbox": "Inbox",
+        "sotbus.comm.mailbox.reader": "advance look_at",
+        "sotbus.comm.session.outbox": "Outbox",
+        "sotbus.comm.session.join": "join leave",
+        "sotbus.comm.settings": "Settings Topology",
         "sotbus.machine.box": "Box",
     },
 )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from sotbus.comm.topology import NO_TOPOLOGY
+from sotbus.comm.settings import NO_TOPOLOGY
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -12,9 +12,8 @@ if TYPE_CHECKING:
     from typing import Any, TypeVar
 
     from sotbus.comm.folder import Folder
-    from sotbus.comm.lock.manager_record import WriterGate
-    from sotbus.comm.settings import Settings
-    from sotbus.comm.topology import Topology
+    from sotbus.comm.lock.gate import WriterGate
+    from sotbus.comm.settings import Settings, Topology
     from sotbus.machine.box import Box
 
     T = TypeVar("T")
@@ -40,7 +39,7 @@ def on_first_use(make: Callable[[Context], T]) -> T:
 
 
 def _make_writer_gate(context: Context) -> WriterGate:
-    from sotbus.comm.lock.manager_record import WriterGate  # a send through the node needs no locks
+    from sotbus.comm.lock.gate import WriterGate  # a send through the node needs no locks
 
     return WriterGate(context.folder, context.box, context.topology)
 

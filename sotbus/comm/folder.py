@@ -12,14 +12,14 @@ import stat
 from sotbus import files
 from sotbus.errors import FolderError
 from sotbus.files import name_of, reason_of, sync_file
-from sotbus.machine import file_systems
+from sotbus.machine import mounts
 from sotbus.text import quoted
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
 
-    from sotbus.comm.lock.protocol import LockManager
+    from sotbus.comm.protocols import LockManager
 
 PRIVATE_FOLDER = 0o700
 PRIVATE_FILE = 0o600
@@ -206,7 +206,7 @@ def create_file(path: str, flags: int = os.O_WRONLY, opener: Callable[[str, int,
 
 def open_regular(path: str, flags: int = os.O_RDONLY, mode: int = PRIVATE_FILE, *, follow: bool = False) -> int:
     """:func:`sotbus.files.open_regular` of a file in a comm folder, as its file system needs. *Errors*: OSError."""
-    return files.open_regular(path, flags, mode, follow=follow, opener=file_systems.open_file)
+    return files.open_regular(path, flags, mode, follow=follow, opener=mounts.open_file)
 
 
 def touch_folder(path: str) -> None:
@@ -257,7 +257,7 @@ def write_whole(fd: int, data: bytes) -> None:
 
 def read_file(path: str, *, follow: bool = False) -> bytes:
     """:func:`sotbus.files.read_regular` of a file in a comm folder, as its file system needs. *Errors*: OSError."""
-    return files.read_regular(path, follow=follow, opener=file_systems.open_file)
+    return files.read_regular(path, follow=follow, opener=mounts.open_file)
 
 
 def read_start(path: str, *, follow: bool = False) -> bytes:

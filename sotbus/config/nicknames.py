@@ -12,7 +12,7 @@ from sotbus.errors import ConfigError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
 
 
 class Nicknames:

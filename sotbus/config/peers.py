@@ -18,8 +18,8 @@ from dataclasses import dataclass, field, fields
 
 from sotbus.address import UUID, Instance, is_service
 from sotbus.address import parse as parse_address
-from sotbus.comm.session.handles import is_handle
-from sotbus.comm.topology import GUEST, HUB, LINKED, PEER
+from sotbus.comm.registry.handles import is_handle
+from sotbus.comm.settings import GUEST, HUB, LINKED, PEER
 from sotbus.config.key import Key, is_dotted, text
 from sotbus.config.loader import peers_file as peers_file
 from sotbus.config.table import Problem, TableReader, parse, quoted, shown

@@ -6,7 +6,7 @@ import os
 from typing import Any
 
 from sotbus.comm.lock.flock import FileLock, LockTimeoutError
-from sotbus.comm.lock.lock_file import acquire
+from sotbus.comm.lock.managers import acquire
 from sotbus.config import documents
 from sotbus.config.peers import KEYS, TABLE, Peer, read_bytes, validate
 from sotbus.errors import ConfigError

@@ -9,15 +9,14 @@ from contextlib import suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
-from sotbus.comm import registry_json
-from sotbus.comm.client import Client
 from sotbus.comm.folder import Folder, read_file
 from sotbus.comm.lock.boots import Boots
 from sotbus.comm.lock.managers import inbox_lock_manager
-from sotbus.comm.registry import Registry
-from sotbus.comm.session.handles import is_handle
-from sotbus.comm.settings import Settings
-from sotbus.comm.topology import NO_TOPOLOGY, Topology
+from sotbus.comm.registry import json_text
+from sotbus.comm.registry.handles import is_handle
+from sotbus.comm.registry.registry import Registry
+from sotbus.comm.session.client import Client
+from sotbus.comm.settings import NO_TOPOLOGY, Settings, Topology
 from sotbus.config import loader as configuration
 from sotbus.doctor.check import NotChecked
 from sotbus.errors import RegistryUnreadable, SotbusError
@@ -28,7 +27,7 @@ from sotbus.plugin.manager import Plugins
 from sotbus.plugin.own_node import OwnNode
 
 if TYPE_CHECKING:
-    from sotbus.comm.lock.protocol import LockManager
+    from sotbus.comm.protocols import LockManager
     from sotbus.config.loader import Config
     from sotbus.config.peers import Peer
     from sotbus.doctor.checks.node_view import NodeView
@@ -204,8 +203,8 @@ class Place:
     def agents(self) -> dict[str, Any]:
         """The registry's entries. *Errors*: :class:`NotChecked` where it cannot be read."""
         try:
-            agents: dict[str, Any] = registry_json.parse(self.registry_text)["agents"]
-        except registry_json.NotARegistryError as error:
+            agents: dict[str, Any] = json_text.parse(self.registry_text)["agents"]
+        except json_text.NotARegistryError as error:
             raise NotChecked("the registry cannot be read (see registry-empty, registry-json)") from error
         return agents
 

@@ -1,21 +1,96 @@
-"""One hook call: the input from the harness, and the conversation that it belongs to."""
+"""One call of a hook: its input, its conversation, its deadline, and the log of its errors.
+
+Hooks need their own file because they run without a node, and a harness does not show their standard error.
+
+A thread cannot abandon a call into a hung file system, so a second thread ends the process.
+"""
 
 from __future__ import annotations
 
+import _thread
 import os
 import sys
+import time
 
-from sotbus.comm.folder import write_whole
+from sotbus.comm.folder import make_folders, open_regular, write_whole
 from sotbus.comm.session.self_file import row_leaf
 from sotbus.lean_json import Decoder
 from sotbus.machine import harnesses
+from sotbus.wire.message import shown, stamp
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from typing import Any
 
+    from sotbus.comm.folder import Folder
     from sotbus.plugin.base_harness import BaseHarness
+
+
+LEAF = "hooks.log"
+
+MAX_BYTES = 256 << 10
+"""Size above which the log file is emptied before the next write."""
+
+
+class HookLog:
+    """The error log of one hook call; call it to log a line. It never raises.
+
+    Lines are written to the file only after ``folder`` has been set.
+
+    :param title: the event and the harness, which prefix each line in the file.
+    """
+
+    def __init__(self, title: str) -> None:
+        self._title = title
+        self.folder: Folder | None = None
+        self.prints = True
+        """Whether to write to standard error too. False for a watcher, whose standard error the woken agent reads."""
+
+    def __call__(self, text: str) -> None:
+        text = shown(text)
+        try:
+            if self.prints:
+                os.write(2, f"sotbus hook: {text}\n".encode("utf-8", "backslashreplace"))
+        except OSError:
+            pass  # the harness has closed it
+        if self.folder is None or not os.path.isdir(self.folder.root):
+            return
+        try:
+            make_folders(self.folder.state)
+            fd = open_regular(f"{self.folder.state}/{LEAF}", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+            try:
+                if os.fstat(fd).st_size > MAX_BYTES:
+                    os.ftruncate(fd, 0)
+                os.write(fd, f"{stamp(time.time())} {self._title}: {text}\n".encode("utf-8", "backslashreplace"))
+            finally:
+                os.close(fd)
+        except OSError:
+            return
+
+
+def end_after(bound_s: float) -> Callable[[], object]:
+    """Exit this process after ``bound_s`` seconds, unless the returned function is called first.
+
+    No cleanup runs, which is safe because every write tolerates a killed process. If no thread can be started, there is
+    no time limit.
+    """
+    done = _thread.allocate_lock()
+    done.acquire()
+
+    def wait() -> None:
+        if not done.acquire(timeout=bound_s):
+            try:
+                os.write(2, f"sotbus hook: timed out after {bound_s:g}s; the turn continues\n".encode())
+            finally:
+                os._exit(0)
+
+    try:
+        _thread.start_new_thread(wait, ())
+    except RuntimeError:
+        pass
+    return done.release
+
 
 MAX_INPUT_BYTES = 16 << 20
 """Maximum size of a hook's input. It is large because the input may contain a tool's result."""

@@ -5,15 +5,14 @@ from __future__ import annotations
 import os
 import time
 
-from sotbus.comm.autostart import ensure_node
-from sotbus.comm.client import Client
 from sotbus.comm.folder import Folder
-from sotbus.comm.session.project import Project
+from sotbus.comm.session.autostart import ensure_node
+from sotbus.comm.session.client import Client
 from sotbus.comm.session.record import IDLE, WORKING
+from sotbus.comm.session.session import Project
 from sotbus.errors import NotJoined, SotbusError
-from sotbus.hook import report
-from sotbus.hook.presence import Presence
-from sotbus.hook.tick import note_event
+from sotbus.hook import session
+from sotbus.hook.presence import Presence, note_event
 from sotbus.plugin.assembly import assemble
 
 TYPE_CHECKING = False
@@ -21,8 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from sotbus.config.loader import Config
-    from sotbus.hook.call import HookCall
-    from sotbus.hook.log import HookLog
+    from sotbus.hook.call import HookCall, HookLog
     from sotbus.machine.box import Box
 
 
@@ -44,12 +42,12 @@ def handle(event: str, call: HookCall, box: Box, config: Config, log: HookLog) -
     if call.folder and not os.path.isdir(call.folder):  # a worktree that the agent has removed
         client.project = Project(os.path.realpath(call.folder), os.path.basename(call.folder))
     if event == "end":
-        report.report_end(call, client)
+        session.report_end(call, client)
         return ""
     if not client.session.harness and _is_orphan():
         return ""
     try:
-        report.report(event, call, client)
+        session.report(event, call, client)
     except (SotbusError, OSError) as error:
         if event not in ("start", "turn-end"):  # these two events can do their job without the report
             raise
@@ -105,7 +103,7 @@ def _end_turn(call: HookCall, client: Client, presence: Presence, note: Callable
             presence.rest(client)
     finally:
         try:
-            report.note_activity(client, WORKING if reason else IDLE)
+            session.note_activity(client, WORKING if reason else IDLE)
         except (NotJoined, OSError) as error:
             note(str(error))
     return reason

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from sotbus.comm.own_daemon import node_of
+from sotbus.comm.session.autostart import node_of
 from sotbus.wire.operations import ToolRequest, TurnRequest
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
     from sotbus.hook.call import HookCall
 
 

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from sotbus.comm import own_record
-from sotbus.comm.attention import has_news, line_counts
-from sotbus.comm.own_mail import own_mailboxes
+from sotbus.comm.session import record as own_record
+from sotbus.comm.session.mail import has_news, line_counts, own_mailboxes
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
 
 
 def notice(client: Client, words: str) -> str:

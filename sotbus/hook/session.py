@@ -1,28 +1,151 @@
-"""Joining, greeting and leaving at the start and the end of a session."""
+"""The hooks' updates of a session: its start, its end, and the record that every hook refreshes first.
+
+No hook relies on an earlier one. Whichever runs first joins, follows a change of conversation, or repeats a report that
+the node could not store. Most hooks find nothing to do, so the modules for joining are imported only when needed.
+"""
 
 from __future__ import annotations
 
 import os
 
-from sotbus.comm import addresses, joining, own_record
-from sotbus.comm.autostart import ensure_node
-from sotbus.comm.registry_entry import SPAWNING
-from sotbus.comm.session import membership
-from sotbus.comm.session.record import Records
+from sotbus.comm.registry.entry import SPAWNING
+from sotbus.comm.session import record as own_record
+from sotbus.comm.session.autostart import ensure_node
+from sotbus.comm.session.record import BLOCKED, IDLE, WORKING, Records
 from sotbus.config import loader
 from sotbus.config.loader import cache_folder
 from sotbus.errors import NotJoined, SlotTaken
-from sotbus.hook.presence import Presence
-from sotbus.hook.tick import Tick, remove_old
+from sotbus.hook.presence import Presence, Tick, gate_path, remove_old
 from sotbus.machine import HAS_NODE
-from sotbus.plugin.own_node import OwnNode
+from sotbus.machine.processes import start_ticks
 from sotbus.plugin.wording import USAGE
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
     from sotbus.comm.session.record import Record
     from sotbus.hook.call import HookCall
+
+
+ACTIVITY = {"start": IDLE, "prompt": WORKING, "tool": WORKING, "blocked": BLOCKED, "turn-abort": IDLE}
+"""The activity that each event of the main agent implies. After ``turn-end`` it depends on whether mail waits."""
+
+CONTINUING_REASONS = ("clear", "resume")
+"""Reasons for an ``end`` event after which the same process continues with another conversation."""
+
+MAX_REMEMBERED = 64
+"""Maximum number of finished subagents, and of tool uses, that a record keeps."""
+
+
+def report(event: str, call: HookCall, client: Client) -> None:
+    """Update the session's record, joining if necessary.
+
+    The node reads records periodically, so it is notified only if the subagents changed or an earlier sync failed.
+
+    *Errors*: SotbusError, OSError.
+    """
+    _check_caller(client)
+    client.folder.ensure()
+    tick, agent_id = _start_tick(client), call.text("agent_id")
+    if event.startswith("subagent") and agent_id:
+        call.restart()
+    with own_record.Editing(client) as record:
+        is_current = own_record.is_current(client, record)
+        is_late = record.process.matches(client.session.running_in) and tick < record.tick
+        if record.instance and not is_current and (is_late or agent_id):
+            return  # it belongs to a conversation that the session has left
+        was_pending, subagents = record.pending, _copy_subagents(record)
+        try:
+            if event == "start" or was_pending or not (is_current and record.handles and record.since):
+                call.restart()
+                is_start = event == "start" and call.text("source") != "compact"
+                establish(client, record, may_rejoin=is_start or not (is_current and record.handles))
+        finally:
+            if not (is_late or agent_id or event == "wait"):  # a watcher starts together with another hook
+                record.tick, record.interactive = tick, call.is_interactive
+                record.gate = gate_path(client.environ, call.key)
+                record.transcript = call.text("transcript_path") or record.transcript
+                if event in ACTIVITY and call.text("source") != "compact":
+                    record.activity, record.active_at = ACTIVITY[event], float(client.clock())
+            _note_subagents(event, call, record)
+    if was_pending or subagents != _copy_subagents(record):
+        _sync(event, call, client)
+
+
+def report_end(call: HookCall, client: Client) -> None:
+    """Mark the conversation as ended and release its handles. *Errors*: SotbusError, OSError."""
+    clean_up(call, client)
+    if call.text("reason") in CONTINUING_REASONS and not client.session.conversation:
+        return
+    _check_caller(client)
+    try:
+        with own_record.Editing(client) as record:
+            record.ended, record.since, record.tick = True, float(client.clock()), _start_tick(client)
+    finally:
+        leave(client)
+    if record.shared:  # its process lives on, so the node cannot see the end
+        _sync("end", call, client)
+
+
+def _start_tick(client: Client) -> int:
+    """Return this process's start time in clock ticks, which orders hooks that run concurrently."""
+    return int(start_ticks(os.getpid(), client.box.proc) or 0)
+
+
+def _sync(event: str, call: HookCall, client: Client) -> None:
+    """Ask the node to apply the record; if it refuses, the next hook retries. *Errors*: SotbusError, OSError."""
+    from sotbus.comm.session import register
+    from sotbus.errors import Refused
+
+    try:
+        register.sync(client)
+    except Refused as error:
+        if error.code == "unknown_op":
+            from sotbus.hook.legacy import send_subagent_event
+
+            send_subagent_event(event, call, client)
+            return
+        with own_record.Editing(client) as record:
+            record.pending = True
+        raise
+
+
+def note_activity(client: Client, activity: str) -> None:
+    """Store the session's activity and the current time in its record. *Errors*: GateRefused, OSError."""
+    _check_caller(client)
+    with own_record.Editing(client) as record:
+        record.activity, record.active_at = activity, float(client.clock())
+
+
+def _check_caller(client: Client) -> None:
+    """Refuse a nested agent that has inherited its parent session's pinned identity. *Errors*: GateRefused."""
+    client.session.check_named()
+    if client.session.guarded:
+        from sotbus.comm.session.register import own_handle
+
+        own_handle(client)
+
+
+def _copy_subagents(record: Record) -> tuple[dict[str, str], ...]:
+    return dict(record.running), dict(record.finished), dict(record.tools)
+
+
+def _note_subagents(event: str, call: HookCall, record: Record) -> None:
+    agent_id, name, tool = call.text("agent_id"), call.text("agent_type"), call.text("tool_use_id")
+    listed = call.fields.get("running_agents")
+    if agent_id and event == "subagent-end":
+        record.finished[agent_id] = record.running.pop(agent_id, name)
+    elif agent_id and event in ("subagent-start", "subagent-tool", "prompt"):
+        record.running[agent_id] = name or record.running.get(agent_id, "")
+        record.finished.pop(agent_id, None)
+        if tool:
+            record.tools[tool] = agent_id
+    elif event == "turn-end" and isinstance(listed, list):
+        for ended in [agent for agent in record.running if agent not in listed]:
+            record.finished[ended] = record.running.pop(ended)
+    record.finished = dict(list(record.finished.items())[-MAX_REMEMBERED:])
+    record.tools = dict(list(record.tools.items())[-MAX_REMEMBERED:])
+
 
 KEPT_S = 30 * 86400
 """How long the hooks' state files are kept after their last write."""
@@ -33,13 +156,15 @@ def establish(client: Client, record: Record, *, may_rejoin: bool) -> None:
 
     :param may_rejoin: false for a session that has joined before; if it has no handle now, it chose to leave.
 
-    *Errors*: see :func:`sotbus.comm.joining.join`.
+    *Errors*: see :func:`sotbus.comm.session.register.join`.
     """
+    from sotbus.comm.session import register
+
     client.ensure()  # a self file may be older than the registry
     handle = _own_handle(client)
     previous = "" if client.session.guarded else own_record.previous_handle(client)
     if handle and previous in ("", *record.handles.values()):
-        addresses.register(client, handle)
+        register.register(client, handle)
     elif may_rejoin:
         _join(client)
 
@@ -58,6 +183,8 @@ def _own_handle(client: Client) -> str:
 
 def start(call: HookCall, client: Client) -> str:
     """Handle a session's start, and return a greeting with its handle and usage instructions. *Errors*: NotJoined."""
+    from sotbus.plugin.own_node import OwnNode
+
     handle = client.identity(reads=True).handle
     Presence(client.environ, call.key, client.clock).stamp(client)
     ensure_node(client, 0)
@@ -84,15 +211,17 @@ def _join(client: Client) -> str:
 
     That is common: a session's child processes inherit the variable, and so do all conversations of one process.
     """
-    expertise = joining.expertise_of(client.environ.get("SOT_COMM_EXPERTISE", ""))
+    from sotbus.comm.session import register
+
+    expertise = register.expertise_of(client.environ.get("SOT_COMM_EXPERTISE", ""))
     try:
-        return joining.join(client, expertise=expertise).handle
+        return register.join(client, expertise=expertise).handle
     except SlotTaken as error:
         if not client.environ.get("SOT_COMM_NAME"):
             raise
         client.notify(str(error))
     client.environ = {**client.environ, "SOT_COMM_NAME": ""}
-    return joining.join(client, expertise=expertise).handle
+    return register.join(client, expertise=expertise).handle
 
 
 def _remove_old_files(client: Client) -> None:
@@ -111,10 +240,12 @@ def clean_up(call: HookCall, client: Client) -> None:
 
 def leave(client: Client) -> None:
     """Release the agent's handle in each project that it has joined."""
+    from sotbus.comm.session import join
+
     for _ in range(max(1, len(own_record.load(client).handles))):
         try:
             client.identity(check=False)
         except NotJoined:
             return
         if os.path.lexists(client.session.own_path):  # otherwise the handle comes from the shared self file
-            membership.leave(client)
+            join.leave(client)

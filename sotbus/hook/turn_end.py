@@ -2,22 +2,21 @@
 
 from __future__ import annotations
 
-from sotbus.comm import own_record
-from sotbus.comm.attention import READS, has_news, line_counts
-from sotbus.comm.offset_hint import Hint
-from sotbus.comm.own_mail import own_mailboxes
-from sotbus.comm.registry_entry import Entry
+from sotbus.comm.mailbox.cursor import Hint
+from sotbus.comm.registry.entry import Entry
+from sotbus.comm.session import record
+from sotbus.comm.session.mail import READS, has_news, line_counts, own_mailboxes
 from sotbus.errors import InboxBusy, NotJoined, RegistryUnreadable, SotbusError
-from sotbus.hook.tick import Tick
+from sotbus.hook.presence import Tick
 from sotbus.wire import message
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from sotbus.comm.client import Client
-    from sotbus.comm.own_mail import Mailbox, Mailboxes
-    from sotbus.comm.snapshot import Snapshot
+    from sotbus.comm.mailbox.reader import Snapshot
+    from sotbus.comm.session.client import Client
+    from sotbus.comm.session.mail import Mailbox, Mailboxes
 
 MARK_WAIT_S = 1.0
 """How long to wait for the registry lock in order to set ``stop_at`` (sot-comm v1, The registry lock)."""
@@ -50,7 +49,7 @@ class TurnEnd:
             boxes = own_mailboxes(self._client)
         except NotJoined:
             return ""
-        instance = own_record.load(self._client).instance
+        instance = record.load(self._client).instance
         if "~" in instance:  # another process runs the same conversation, so the usual key is not unique
             self._key = instance
         handle = boxes[0].owner
@@ -98,7 +97,7 @@ class TurnEnd:
         faults: list[str] = []
         name = boxes[0].key
         tick = Tick(self._client.folder, f"mail-{self._key}")
-        told, reads = _parse_totals(tick.read(), boxes[0].name), own_record.load(self._client).unfinished_reads
+        told, reads = _parse_totals(tick.read(), boxes[0].name), record.load(self._client).unfinished_reads
         if reads > told.get(READS, 0):
             told = {}
         ends = Tick(self._client.folder, f"mail-{self._key}.ends")

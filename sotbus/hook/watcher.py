@@ -9,11 +9,11 @@ import os
 import sys
 import time
 
-from sotbus.comm import own_record
-from sotbus.comm.own_daemon import node_of
-from sotbus.comm.sending import touch
+from sotbus.comm.session import record as own_record
+from sotbus.comm.session.autostart import node_of
+from sotbus.comm.session.outbox import touch
 from sotbus.errors import GateRefused, NeedsNode, SotbusError
-from sotbus.hook import report
+from sotbus.hook import session
 from sotbus.hook.presence import EVERY_S
 from sotbus.machine.processes import ancestry, is_alive
 from sotbus.wire.operations import WaitRequest
@@ -22,7 +22,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
     from sotbus.hook.call import HookCall
 
 LINE = "[sot-comm] you have mail: "
@@ -86,7 +86,7 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
 
 def _take_over(call: HookCall, client: Client) -> bool:
     """Become the session's only watcher, joining if the start hook has not yet. *Errors*: SotbusError, OSError."""
-    report.report("wait", call, client)
+    session.report("wait", call, client)
     with own_record.Editing(client) as record:
         record.watcher = os.getpid()
     return True

@@ -8,7 +8,7 @@ from typing import Any
 
 import tomlkit
 
-from sotbus.comm.topology import GUEST, HUB, LINKED
+from sotbus.comm.settings import GUEST, HUB, LINKED
 from sotbus.config import peers
 from sotbus.config.key import is_dotted
 from sotbus.config.peers import Peer

@@ -12,19 +12,19 @@ from functools import cached_property, partial
 
 import tomli
 
-from sotbus.comm import autostart
 from sotbus.comm.folder import remove_quietly
-from sotbus.comm.lock import manager_record
+from sotbus.comm.lock import gate
 from sotbus.comm.lock.flock import LockTimeoutError
-from sotbus.comm.lock.lock_file import acquire
-from sotbus.comm.topology import PEER
+from sotbus.comm.lock.managers import acquire
+from sotbus.comm.session import autostart
+from sotbus.comm.settings import PEER
 from sotbus.config import documents, key_file, loader, peers, peers_edit
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.files import read_whole
 from sotbus.link import config_edit, endpoints, probes
 from sotbus.link.facts import Facts, read_peers
 from sotbus.link.memo import Memo
-from sotbus.machine import HAS_NODE, NO_NODE, file_systems, installation
+from sotbus.machine import HAS_NODE, NO_NODE, installation, mounts
 from sotbus.machine.box import Box
 from sotbus.machine.terminals import wait_until
 from sotbus.node.setup import read as read_node_setup
@@ -89,7 +89,7 @@ class LocalBox:
 
     def facts(self) -> dict[str, object]:
         config, box, folder = self.node.config, self.node.box, self.node.client.folder
-        identity, record = manager_record.own_identity(folder, box), manager_record.read(folder)
+        identity, record = gate.own_identity(folder, box), gate.read(folder)
         own = OwnNode.of(config, box.declared_host)
         try:
             return Facts(
@@ -102,8 +102,8 @@ class LocalBox:
                 config=self._config,
                 copy_of=self._common if config.path == self._common else "",
                 is_set_up=self._was_set_up,
-                on_own_disk=config.own_folder or file_systems.of_lock(identity).own_disk,
-                can_file=record is None or manager_record.allows(record, identity),
+                on_own_disk=config.own_folder or mounts.of_lock(identity).own_disk,
+                can_file=record is None or gate.allows(record, identity),
             ).to_json()
         except ValueError as error:
             raise ConfigError(f"{config.path}: {error}", hint="correct the file, then try again") from error

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 
-from sotbus.comm.topology import HUB
+from sotbus.comm.settings import HUB
 from sotbus.config.key_file import fingerprint
 from sotbus.config.peers import Peer
 from sotbus.errors import BadRequest, SotbusError

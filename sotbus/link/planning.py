@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
-from sotbus.comm.topology import GUEST, HUB, LINKED, PEER
+from sotbus.comm.settings import GUEST, HUB, LINKED, PEER
 from sotbus.config.key_file import fingerprint
 from sotbus.config.peers import FORWARD, LIST, RELAYED, REPLY, SEND, Peer
 from sotbus.errors import BadRequest

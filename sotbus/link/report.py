@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from sotbus.comm.topology import GUEST, HUB, LINKED, PEER
+from sotbus.comm.settings import GUEST, HUB, LINKED, PEER
 from sotbus.config.key_file import fingerprint
 from sotbus.link import endpoints
 from sotbus.link.facts import Change, Facts

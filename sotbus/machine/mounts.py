@@ -1,8 +1,21 @@
-"""Parsing of mountinfo (proc_pid_mountinfo(5)), to find the mount that contains a path."""
+"""The mount that holds a path (proc_pid_mountinfo(5)), and the capabilities that plugins declare for its file system.
+
+Descriptions are facts about the machine, so each process has a single table of them. Those of the bundled plugins apply
+even if the config omits the plugin: that removes its lock manager, but an NFS mount still needs the same care.
+"""
 
 from __future__ import annotations
 
+import errno
+import os
+import time
+
 from sotbus.machine import IS_MACOS
+from sotbus.package import bundled_plugins
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
 
 
 class Mount:
@@ -63,3 +76,186 @@ def mount_of(path: str, mountinfo: str) -> Mount | None:
         if components >= depth and inside.startswith(fold(f"{prefix}/")) and (mount := parse_line(line)):
             best, depth = mount, components
     return best
+
+
+BUNDLED = {name: f"sotbus_{name}" for name in bundled_plugins("file_systems", "lock_manager")}
+"""The plugins for the file systems of the sot-comm specification, and their packages."""
+
+MOUNTINFO = "/proc/self/mountinfo"
+
+RECENT_S, RECENT_FOLDERS = 1.0, 64
+"""The lifetime and size of the cache of network folders, which saves :func:`open_file` a stat(2) on the server."""
+
+
+class FileSystem:
+    """The description of one kind of file system. Plugins subclass it; the defaults suit an unknown file system."""
+
+    name = "this file system"
+
+    types: frozenset[str] = frozenset()
+    """The values of ``Mount.fstype`` that identify this file system."""
+
+    lock_name = ""
+    """The first word of its lock manager's identities, or ``""`` if it has no lock manager."""
+
+    one_machine = False
+    """Whether only this machine and its containers write to the file system."""
+
+    own_disk = False
+    """Whether it is on a local disk. This machine is then the comm folder's hub and may prune inboxes."""
+
+    network = False
+    """Whether it is served by or shared with other machines. If so, it cannot hold a node's database."""
+
+    volatile = False
+    """Whether its files are lost on reboot."""
+
+    fresh_reads = False
+    """Whether opening a folder and then a file in it gives current data, unless the mount has one of ``stale_options``.
+    """
+
+    stale_options: tuple[str, ...] = ()
+
+    polling = False
+    """Whether its locks must be taken by retrying, instead of by blocking in the kernel."""
+
+    leased = False
+    """Whether its server revokes the locks of a disconnected client without the client noticing."""
+
+    watch_interval_s = 0.2
+    """How often a watcher checks an inbox if it cannot rely on inotify, in seconds."""
+
+    temp_prefixes: tuple[str, ...] = ()
+    """The name prefixes of temporary files that the file system itself creates."""
+
+    checks: Sequence[tuple[str, Callable[[Mount], str]]] = ()
+    """Named checks for ``sotbus doctor``. Each returns its finding, or raises SotbusError with a remedy as the hint."""
+
+    shared_as = mount_options = ""
+    """How boxes that share a folder must mount it, in words and as mount options. Both are used in hints."""
+
+    stale_remedy = "disable caching for this mount on both boxes"
+    client_remedy = "rename one of them, then remount"
+
+    @property
+    def coherent(self) -> bool:
+        """Whether this kernel sees every change immediately, so that inotify reports it and renames are atomic."""
+        return self.one_machine and self.fresh_reads
+
+    def open(self, path: str, flags: int, mode: int) -> int:
+        """Open a file that other writers also use, like open(2). *Errors*: OSError."""
+        return os.open(path, flags, mode)
+
+    def client_name(self) -> str:
+        """Return the name that identifies this machine to the server, or ``""`` if such names cannot clash."""
+        return ""
+
+
+UNKNOWN = FileSystem()
+
+_bundled: list[FileSystem] = []
+_added: dict[str, Sequence[FileSystem]] = {}
+_device_types: dict[int, str] = {}
+_recent: dict[str, tuple[FileSystem, float]] = {}
+
+
+def register(plugin: str, kinds: Sequence[FileSystem]) -> None:
+    """Register the file system descriptions of a third-party plugin."""
+    global _added
+    _added = {**_added, plugin: kinds}  # another thread may be iterating
+
+
+def bundled() -> list[FileSystem]:
+    if not _bundled:
+        _bundled[:] = [kind for package in BUNDLED.values() for kind in __import__(package).FILE_SYSTEMS]
+    return _bundled
+
+
+def known() -> list[FileSystem]:
+    """Return all descriptions by precedence. No third party can override one whose lock sot-comm specifies."""
+    if not _added:
+        return bundled()
+    fixed, others = ([kind for kind in bundled() if bool(kind.lock_name) is has] for has in (True, False))
+    return [*fixed, *(kind for kinds in _added.values() for kind in kinds), *others]
+
+
+def of_type(fstype: str) -> FileSystem:
+    return next((kind for kind in known() if fstype in kind.types), UNKNOWN)
+
+
+def of_mount(mount: Mount | None) -> FileSystem:
+    return UNKNOWN if mount is None else of_type(mount.fstype)
+
+
+def of_lock(identity: str | None) -> FileSystem:
+    """Return the file system of a lock manager's identity, which may come from a record or from another box."""
+    name, space, _ = (identity or "").partition(" ")
+    for kind in known() if name and space else ():
+        if kind.lock_name == name:
+            return kind
+    return UNKNOWN
+
+
+def for_sharing() -> FileSystem:
+    """Return the file system to recommend for a folder that several boxes share."""
+    return next(kind for kind in known() if kind.shared_as)
+
+
+def stale_option(mount: Mount) -> str | None:
+    """Return the mount option that allows stale reads, if the mount has one."""
+    options = (*mount.options, *mount.super_options)
+    return next((option for option in of_mount(mount).stale_options if option in options), None)
+
+
+def stale_read_reason(mount: Mount | None) -> str | None:
+    """Return the reason that reads on a mount may be stale, or None if they are always fresh."""
+    if mount is None or not of_mount(mount).fresh_reads:
+        return f"the comm home's filesystem ({mount.fstype if mount else 'unknown'}) does not prove a fresh read"
+    option = stale_option(mount)
+    return option and f"the comm home is mounted {option}, so no read of it is proved fresh"
+
+
+def open_file(path: str, flags: int, mode: int = 0o777) -> int:
+    """Open a file with its file system's :meth:`FileSystem.open`. *Errors*: OSError, also for a bug in a plugin."""
+    kind = _of_folder(path[: path.rfind("/")])
+    try:
+        return kind.open(path, flags, mode)
+    except Exception as error:
+        if isinstance(error, OSError) or kind is UNKNOWN or kind in _bundled:
+            raise
+        raise OSError(errno.EIO, f"{type(kind).__module__}: open raised {error!r}") from error
+
+
+def _of_folder(folder: str) -> FileSystem:
+    recent = _recent.get(folder)
+    if recent is not None and time.monotonic() < recent[1]:
+        return recent[0]
+    try:
+        device = os.stat(folder).st_dev
+    except OSError:
+        return UNKNOWN  # the open that follows reports the error
+    if os.major(device) and not _added:
+        return UNKNOWN  # a block device, for which no bundled plugin overrides open; this saves reading mountinfo
+    if device not in _device_types:
+        _read_devices()
+    kind = of_type(_device_types.setdefault(device, ""))
+    if kind.network:
+        if len(_recent) >= RECENT_FOLDERS:
+            _recent.clear()
+        _recent[folder] = kind, time.monotonic() + RECENT_S
+    return kind
+
+
+def _read_devices() -> None:
+    """Read the type of each mounted device (proc_pid_mountinfo(5))."""
+    try:
+        with open(MOUNTINFO, "rb") as file:
+            lines = file.read().split(b"\n")
+    except OSError:
+        return
+    for line in lines:
+        left, _, right = line.partition(b" - ")
+        fields = left.split(b" ")
+        major, _, minor = fields[2].partition(b":") if len(fields) > 2 else (b"", b"", b"")
+        if major.isdigit() and minor.isdigit():
+            _device_types[os.makedev(int(major), int(minor))] = os.fsdecode(right.partition(b" ")[0])

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any
 from sotbus.bus import long_texts
 from sotbus.bus.values import as_data, message_of
 from sotbus.bus.workers import parts
-from sotbus.comm import reading
-from sotbus.comm.child_mail import child_mailboxes
-from sotbus.comm.own_mail import merged, note_unfinished_read, own_mailboxes
+from sotbus.comm.mailbox import reader
+from sotbus.comm.session.mail import merged, note_unfinished_read, own_mailboxes
+from sotbus.comm.session.subagent_mail import child_mailboxes
 from sotbus.config.nicknames import Nicknames
 from sotbus.wire import message
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from sotbus.bus.values import Message
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
 
 MAX_MESSAGES, MAX_CHARACTERS = 50, 30_000
 """Limits of one result, counted after escaping. Harnesses pass on at most about 50,000 characters of a result."""
@@ -53,7 +53,7 @@ def read(client: Client, child: str = "") -> tuple[dict[str, Any], list[Callable
         if found and len(escaped({**EMPTY_PAGE, "messages": [*found, data]})) > MAX_CHARACTERS:
             break
         found.append(data)
-        last[box.path] = partial(reading.advance, box.client, box.key, part.seen)
+        last[box.path] = partial(reader.advance, box.client, box.key, part.seen)
     more, after = len(several) > len(found), list(last.values())
     if more and not child:
         after.append(partial(note_unfinished_read, client))

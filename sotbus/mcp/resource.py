@@ -11,7 +11,7 @@ from mcp.server.subscriptions import InMemorySubscriptionBus, ListenHandler, Res
 from mcp.shared.exceptions import MCPError
 
 from sotbus.bus.mail import follow
-from sotbus.comm.own_mail import own_mailboxes
+from sotbus.comm.session.mail import own_mailboxes
 from sotbus.errors import SotbusError
 from sotbus.text import quoted
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from mcp.server.context import ServerRequestContext
 
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
 
     Updated = Callable[[str], Awaitable[None]]
 

@@ -17,9 +17,9 @@ from mcp.server.lowlevel.server import Server
 from mcp.server.stdio import stdio_server
 
 from sotbus.client.kept import ReplyWaits
-from sotbus.comm import own_record
-from sotbus.comm.addresses import register_session, sync
+from sotbus.comm.session import record as own_record
 from sotbus.comm.session.conversation import environ_at_start
+from sotbus.comm.session.register import register_session, sync
 from sotbus.errors import BadRequest, NotJoined, SotbusError
 from sotbus.machine import harnesses
 from sotbus.machine.processes import ancestry
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from mcp.server.context import ServerRequestContext
     from mcp_types import CallToolRequestParams, CallToolResult, ListToolsResult
 
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
 
     OpenClient = Callable[[Mapping[str, str]], Client]
 

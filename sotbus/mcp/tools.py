@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from sotbus.bus.workers import pass_over
-from sotbus.comm import own_record
-from sotbus.comm.own_daemon import node_of
-from sotbus.comm.sending import Outbox, touch
+from sotbus.comm.session import record as own_record
+from sotbus.comm.session.autostart import node_of
+from sotbus.comm.session.outbox import Outbox, touch
 from sotbus.machine import HAS_NODE
 from sotbus.mcp import mail
 from sotbus.wire.operations import AckRequest, MessageRequest, NodeRequest, ResolveRequest, SendRequest
@@ -18,7 +18,7 @@ from sotbus.wire.surface import OPERATIONS
 
 if TYPE_CHECKING:
     from sotbus.client.node import NodeClient
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
     from sotbus.wire.surface import PublishedOperation
 
 ASK_S = 45

@@ -8,10 +8,10 @@ import socket
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.client.node import NodeClient
-from sotbus.comm.lock import manager_record
+from sotbus.comm.lock import gate
 from sotbus.comm.lock.managers import inbox_lock_manager
 from sotbus.comm.session.former_hosts import former_hosts
-from sotbus.comm.topology import GUEST, HUB, LINKED
+from sotbus.comm.settings import GUEST, HUB, LINKED
 from sotbus.config.loader import config_folder
 from sotbus.config.peers import BOTH_LINKED
 from sotbus.errors import RegistryUnreadable, SotbusError
@@ -26,7 +26,7 @@ from sotbus.wire.operations import StatusRequest
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
     from sotbus.node.setup import Setup
     from sotbus.node.sockets.node_lock import RunningNode
 
@@ -101,11 +101,11 @@ def _record(client: Client) -> Line:
     if manager is None:
         return Line("record", "will be created with the comm folder")
     try:
-        record = manager_record.read(folder)
+        record = gate.read(folder)
     except OSError as error:
         text = f"cannot read {folder.manager_record}, so every send will fail: {error.strerror or error}"
         return Line("record", text, WARNING, f"check its permissions with 'ls -l {shlex.quote(folder.manager_record)}'")
-    if manager_record.allows(record, manager.identity):
+    if gate.allows(record, manager.identity):
         return Line("record", f"names this box's lock manager, {manager.identity}")
     if client.topology.role(manager.identity, box.declared_host) == GUEST:
         return Line(
@@ -113,8 +113,8 @@ def _record(client: Client) -> Line:
         )
     if record is None or record.writer == box.machine_id:
         return Line("record", f"will be written: {manager.identity}")
-    hint = "" if client.topology.configured else manager_record.MOUNT_ALIKE
-    return Line("record", manager_record.refusal(folder, box, manager.identity, record), WARNING, hint)
+    hint = "" if client.topology.configured else gate.MOUNT_ALIKE
+    return Line("record", gate.refusal(folder, box, manager.identity, record), WARNING, hint)
 
 
 def _conditions(setup: Setup, client: Client, running: RunningNode | None) -> Iterator[Line]:
@@ -251,7 +251,7 @@ def _needs_hub(client: Client) -> str:
     if topology.is_linked(manager.identity, box.declared_host):
         return "mail for sessions on other boxes cannot be forwarded"
     try:
-        own = manager_record.allows(manager_record.read(folder), manager.identity)
+        own = gate.allows(gate.read(folder), manager.identity)
     except OSError:
         own = False
     if own or topology.role(manager.identity, box.declared_host) != GUEST:

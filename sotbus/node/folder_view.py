@@ -9,16 +9,16 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.comm.lock.boots import REMEDY, clone_in
-from sotbus.comm.lock.manager_record import allows, read, refusal
+from sotbus.comm.lock.gate import allows, read, refusal
 from sotbus.comm.lock.managers import NONE, inbox_lock_manager
-from sotbus.comm.registry_file import RegistryFile
-from sotbus.comm.topology import GUEST
+from sotbus.comm.registry.registry import RegistryFile
+from sotbus.comm.settings import GUEST
 from sotbus.errors import RegistryUnreadable
-from sotbus.runtime.mount_limits import Worker
+from sotbus.runtime.threads import Worker
 
 if TYPE_CHECKING:
-    from sotbus.comm.client import Client
-    from sotbus.comm.lock.protocol import LockManager
+    from sotbus.comm.protocols import LockManager
+    from sotbus.comm.session.client import Client
     from sotbus.resolve.local import Resolution
 
 RECENT_S = 0.05

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.comm.registry_entry import Entry
-from sotbus.comm.registry_file import RegistryFile
+from sotbus.comm.registry.entry import Entry
+from sotbus.comm.registry.registry import RegistryFile
 from sotbus.errors import FolderError, SotbusError
 from sotbus.files import is_there
 from sotbus.runtime.threads import run_in_thread
@@ -23,7 +23,7 @@ from sotbus.wire import message
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
     from sotbus.node.store.rows import Rows
 
 LOOK_S, LOOK_MAX_S = 2.0, 10.0

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.comm.lock.manager_record import WriterGate
+from sotbus.comm.lock.gate import WriterGate
 from sotbus.errors import FilingFailed, NoThread, SotbusError
 from sotbus.node import conditions
 from sotbus.node import setup as setups
@@ -46,14 +46,13 @@ from sotbus.node.standstill import Standstill
 from sotbus.node.store.rows import Rows
 from sotbus.node.store.store import Store
 from sotbus.package import __version__
-from sotbus.runtime.mount_limits import Worker, limiter_of
-from sotbus.runtime.threads import run_in_thread
+from sotbus.runtime.threads import Worker, limiter_of, run_in_thread
 from sotbus.wire.results import NodeStatus
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
 
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
     from sotbus.node.log.log import EventLog
     from sotbus.node.sd_notify import Notifier
     from sotbus.node.setup import Setup

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import trio
 
-from sotbus.comm.session.handles import is_handle
-from sotbus.comm.topology import GUEST, HUB, LINKED, PEER
+from sotbus.comm.registry.handles import is_handle
+from sotbus.comm.settings import GUEST, HUB, LINKED, PEER
 from sotbus.config.peers import RELAYED
 from sotbus.errors import Busy, FilingFailed, FolderError, MountHung, Refused, SotbusError
 from sotbus.node.messages.mutes import Muted

@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING
 
 from sotbus.client.connection import NoDaemonError
 from sotbus.client.node import SOCKET, NodeClient
-from sotbus.comm.client import Client
-from sotbus.comm.lock import manager_record
+from sotbus.comm.lock import gate
 from sotbus.comm.lock.holder import name_in_record
+from sotbus.comm.session.client import Client
 from sotbus.config import loader as configuration
 from sotbus.config.key_file import key_path
 from sotbus.config.peers import Peer, peers_file
 from sotbus.errors import ConfigError, FolderError
-from sotbus.machine import file_systems
+from sotbus.machine import mounts
 from sotbus.machine.box import Box, host_problem
 from sotbus.machine.runtime_folder import NODE_LOCK, runtime_folder
 from sotbus.node.store.database import state_folder
@@ -158,7 +158,7 @@ def own_lock(folder: Folder, box: Box) -> str | None:
 
     It contains the box's name, because containers that share a folder have a node each, and often no machine id.
     """
-    if not file_systems.of_mount(box.mount_of(folder.root)).one_machine:
+    if not mounts.of_mount(box.mount_of(folder.root)).one_machine:
         return None
     return f"{folder.state}/{NODE_LOCK}{name_in_record(box.declared_host)}.{box.machine_id or ''}.lock"
 
@@ -169,4 +169,4 @@ def claim_record(client: Client) -> str:
     *Errors*: :class:`FilingFailed` where this box is the folder's hub and may not use the record. The node runs all the
     same, and refuses every filing with this text.
     """
-    return manager_record.establish(client.folder, client.box, replace=True, topology=client.topology)
+    return gate.establish(client.folder, client.box, replace=True, topology=client.topology)

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import os
 
-from sotbus.comm.client import Client
 from sotbus.comm.folder import Folder
-from sotbus.comm.settings import Settings
-from sotbus.comm.topology import Topology
+from sotbus.comm.session.client import Client
+from sotbus.comm.settings import Settings, Topology
 from sotbus.config import loader as configuration
 from sotbus.plugin import harnesses
 from sotbus.plugin.lock_managers import resolve

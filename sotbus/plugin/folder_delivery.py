@@ -9,12 +9,12 @@ from contextvars import ContextVar
 import trio
 
 from sotbus.comm.folder import Folder
-from sotbus.comm.inbox import Inbox
-from sotbus.comm.lock.manager_record import WriterGate
+from sotbus.comm.lock.gate import WriterGate
 from sotbus.comm.lock.managers import inbox_lock_manager
-from sotbus.comm.message_ids import append_once
-from sotbus.comm.session import handles
-from sotbus.comm.topology import NO_TOPOLOGY, Topology
+from sotbus.comm.mailbox.inbox import Inbox
+from sotbus.comm.mailbox.search import append_once
+from sotbus.comm.registry import handles
+from sotbus.comm.settings import NO_TOPOLOGY, Topology
 from sotbus.errors import BadRequest, FilingFailed, NoThread
 from sotbus.machine.box import Box
 from sotbus.plugin.protocols import BoxFacts, Destination, Filing, Inbound, LockManager, Receipt

@@ -9,8 +9,7 @@ from collections.abc import Sequence
 
 import pluggy
 
-from sotbus.machine.file_systems import FileSystem
-from sotbus.machine.mounts import Mount
+from sotbus.machine.mounts import FileSystem, Mount
 from sotbus.plugin.protocols import Addresses, BoxFacts, Delivery, Harness, Identity, LockManager, Waker
 
 PROJECT = "sotbus"

@@ -7,7 +7,7 @@ module named there is loaded. Any other plugin is loaded only if no earlier one 
 from __future__ import annotations
 
 from sotbus.errors import PluginError
-from sotbus.machine.file_systems import BUNDLED
+from sotbus.machine.mounts import BUNDLED
 from sotbus.package import BUNDLED_PLUGINS
 from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, EntryPoint, cached_entry_points, entry_points, offers
 

@@ -17,7 +17,7 @@ from sotbus.config.schema import PLUGIN
 from sotbus.config.table import Problem, TableReader
 from sotbus.config.typed_table import typed_table
 from sotbus.errors import ConfigError, PluginError, SotbusError
-from sotbus.machine import file_systems, harnesses
+from sotbus.machine import harnesses, mounts
 from sotbus.machine.mounts import Mount
 from sotbus.plugin import hookspecs
 from sotbus.plugin.entry_points import GROUP, LOCK_GROUP, EntryPoint, described, entry_points, offers
@@ -100,9 +100,9 @@ class Plugins:
             )
         try:
             for kinds in map(tuple, plugins._caller(FILE_SYSTEMS_HOOK, name)()):
-                if not all(isinstance(kind, file_systems.FileSystem) and isinstance(kind.types, Set) for kind in kinds):
+                if not all(isinstance(kind, mounts.FileSystem) and isinstance(kind.types, Set) for kind in kinds):
                     raise TypeError("expected instances of FileSystem, each with a set of types")
-                file_systems.register(name, kinds)
+                mounts.register(name, kinds)
         except Exception as error:
             raise PluginError(f"{plugins.loaded[-1].described}: {FILE_SYSTEMS_HOOK}: {_cause(error)}") from error
         return plugins
@@ -146,7 +146,7 @@ class Plugins:
         plugin = _import_plugin(name, point)
         if (
             hasattr(plugin, FILE_SYSTEMS_HOOK)
-            and name not in file_systems.BUNDLED
+            and name not in mounts.BUNDLED
             and not any(hasattr(_import_plugin(name, lock_point), FILE_SYSTEMS_HOOK) for lock_point in declared)
         ):
             raise PluginError(
@@ -203,7 +203,7 @@ class Plugins:
             if identity == specified:
                 return guarded
             if machine_id and is_fallback(specified):
-                if not is_fallback(identity) and file_systems.of_lock(identity) not in file_systems.bundled():
+                if not is_fallback(identity) and mounts.of_lock(identity) not in mounts.bundled():
                     return guarded
                 self._report(
                     PluginError(

@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any, Protocol, runtime_checkable
 
-from sotbus.comm.lock.protocol import LockManager as LockManager
-from sotbus.comm.topology import NO_TOPOLOGY, Topology
+from sotbus.comm.protocols import LockManager as LockManager
+from sotbus.comm.settings import NO_TOPOLOGY, Topology
 from sotbus.errors import SotbusError
 from sotbus.plugin.hook_events import HOOK_EVENTS as HOOK_EVENTS
 from sotbus.plugin.wording import READ_MAIL

@@ -1,11 +1,15 @@
-"""Which recipient of this node a text names (docs/addressing.md).
+"""Resolution of an address to one recipient of this node, and the ranking of the candidates (docs/addressing.md).
 
 An ID is only ever an ID. A name is looked up as a service, then as a handle of the registry, then as a session's label;
 the first kind that has it decides, so that no label changes where a service's or a handle's mail goes.
+
+``to=<P>/<child> agent_id=<agent_id>`` is the first line of the text. A sender's own text that begins like it gets a
+backslash in front, so that nobody can write such a line.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 
@@ -16,10 +20,78 @@ from sotbus.resolve.directory import HANDLE as HANDLE
 from sotbus.resolve.directory import INSTANCE as INSTANCE
 from sotbus.resolve.directory import SERVICE as SERVICE
 from sotbus.resolve.directory import SUBAGENT as SUBAGENT
-from sotbus.resolve.directory import Child, Claim, Directory, RegisteredSession, children_named
+from sotbus.resolve.directory import (
+    Child,
+    Claim,
+    Directory,
+    RegisteredSession,
+    children_named,
+)
 from sotbus.resolve.errors import Ambiguous, Gone, NotFound, Unavailable
-from sotbus.resolve.ranking import BY_LABEL, BY_SERVICE, FORKS, LIVE, claims_on, is_resumable, rank
 from sotbus.text import bounded
+
+LIVE, PARKED, FORKS = "a live session", "a parked conversation", "only forks are live"
+BY_SERVICE, BY_LABEL = "services come first", "a label, since no service or handle matches"
+LIVE_HANDLE, PARKED_HANDLE, ENDED_HANDLE = "a live handle", "a parked handle", "a handle without a session"
+
+
+_RULES = (LIVE, PARKED, FORKS, BY_SERVICE, LIVE_HANDLE, PARKED_HANDLE, ENDED_HANDLE, BY_LABEL)
+"""In order of precedence."""
+
+
+def rank(wanted: Instance | Name, claims: Iterable[Claim]) -> tuple[str, list[Claim]]:
+    """The first rule that any claim meets, and all claims that meet it; ``("", [])`` if none does."""
+    by_rule: dict[str, list[Claim]] = {}
+    for claim in claims:
+        by_rule.setdefault(_rule(wanted, claim), []).append(claim)
+    for rule in _RULES:
+        if found := by_rule.get(rule):
+            return rule, sorted(found, key=lambda one: (one.node, one.recipient)) if len(found) > 1 else found
+    return "", []
+
+
+def _rule(wanted: Instance | Name, claim: Claim) -> str:
+    """The rule by which a claim answers to a name or an ID; ``""`` if it does not."""
+    recipient = claim.recipient
+    if isinstance(wanted, Instance):
+        if recipient == wanted:
+            return LIVE if claim.live else PARKED if claim.parked else ""
+        is_fork = isinstance(recipient, Instance) and recipient.uuid == wanted.uuid and wanted.fork == 1
+        return FORKS if is_fork and claim.live else ""
+    if claim.kind == SERVICE and str(recipient).lower() == wanted.text.lower():
+        return BY_SERVICE
+    if claim.kind == HANDLE and recipient == wanted:
+        return LIVE_HANDLE if claim.live else PARKED_HANDLE if claim.parked else ENDED_HANDLE
+    return BY_LABEL if claim.kind == INSTANCE and claim.label == wanted.text and claim.live else ""
+
+
+def claims_on(wanted: Instance | Name, directory: Directory) -> list[Claim]:
+    """The recipients of one node that may answer to a name or an ID."""
+    node = directory.node
+
+    def live(sessions: Iterable[RegisteredSession], label: str = "") -> list[Claim]:
+        running = filter(directory.is_live, sessions)
+        return [Claim(INSTANCE, one.instance, node, True, False, label, one.harness) for one in running]
+
+    if isinstance(wanted, Instance):
+        found = live(directory.sessions.get(wanted.uuid, ()))
+        if not found and is_resumable(wanted, directory):  # a conversation with a live fork is not parked
+            return [Claim(INSTANCE, wanted, node, live=False, parked=True)]
+        return found
+    found = live(directory.labels.get(wanted.text, ()), wanted.text)
+    if (service := directory.services.get(wanted.text.lower())) is not None:
+        found.append(Claim(SERVICE, Name(service.name), node, service.up))
+    if (handle := directory.handles.get(wanted.text)) is not None:
+        is_parked = handle.dead is not None and is_resumable(handle.dead, directory)
+        found.append(handle._replace(parked=True) if is_parked else handle)
+    return found
+
+
+def is_resumable(wanted: Instance, directory: Directory) -> bool:
+    """Whether mail for a session that is not running may wait for it."""
+    seen = [one for one in directory.sessions.get(wanted.uuid, ()) if one.instance == wanted]
+    return bool(seen) and wanted.fork == 1 and not seen[-1].ended and seen[-1].harness in directory.parkable
+
 
 REMOTE = "remote"
 """The kind of a recipient that another node has yet to resolve."""
@@ -240,3 +312,18 @@ class _Search:
                 "an anonymous sender has no mailbox", hint="run 'sotbus reply ID TEXT' to reply to its message"
             )
         raise NotFound(f"unknown recipient {bounded(text)}", hint=LIST_HINT)
+
+
+LIKE_HEADER = re.compile(r"[\s\\]*to\s*=.*agent_id\s*=", re.IGNORECASE)
+"""A text that a reader could take for the header, with backslashes or without."""
+
+
+def header_of(child: Child) -> str:
+    """The header of mail for a subagent, by its name where it has one."""
+    return f"to={child.parent}/{child.name or child.agent_id} agent_id={child.agent_id}"
+
+
+def for_parent(text: str, header: str = "") -> str:
+    """A text as an instance's mailbox has it. :param header: of the subagent that it was sent to."""
+    body = f"\\{text}" if LIKE_HEADER.match(text) else text
+    return f"{header}\n{body}" if header else body

@@ -9,7 +9,7 @@ from sotbus.address import Address, Instance, Name, Recipient, Subagent
 from sotbus.errors import SotbusError
 from sotbus.resolve.directory import Claim
 from sotbus.resolve.errors import Ambiguous, NotFound, Unavailable
-from sotbus.resolve.ranking import ENDED_HANDLE, FORKS, PARKED, rank
+from sotbus.resolve.local import ENDED_HANDLE, FORKS, PARKED, rank
 from sotbus.text import bounded
 
 OWN_USER = ""

@@ -1,4 +1,4 @@
-"""Blocking work in trio's worker threads, raising :class:`~sotbus.errors.NoThread` if no thread can be started.
+"""Worker threads for blocking work, with a limit for each mount so that a hung mount delays no other.
 
 In that case (RLIMIT_NPROC, a cgroup's ``pids.max``, no memory for a stack) ``trio.to_thread.run_sync`` raises
 RuntimeError, which cannot be distinguished from an error in the work itself.
@@ -6,15 +6,20 @@ RuntimeError, which cannot be distinguished from an error in the work itself.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeVar
+import math
+import os
+import threading
+from contextlib import AbstractContextManager, nullcontext, suppress
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 import trio
 
-from sotbus.errors import SotbusError
+from sotbus.errors import MountHung, SotbusError
 from sotbus.runtime.daemon_thread import no_thread
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
 
 T = TypeVar("T")
 
@@ -71,3 +76,194 @@ def start_thread(work: Callable[[], object], done: Callable[[], object]) -> None
         trio.lowlevel.start_thread_soon(work, lambda _outcome: done())
     except (RuntimeError, MemoryError) as error:
         raise no_thread(error) from error
+
+
+THREADS_PER_MOUNT = 16
+"""Maximum number of concurrent threads for one mount. They mostly wait, but each costs a stack."""
+
+DISK_S = 5.0
+"""The time allowed for one job's system calls on a busy disk, in seconds, excluding waits for locks."""
+
+_limiters: trio.lowlevel.RunVar[dict[int, trio.CapacityLimiter]] = trio.lowlevel.RunVar("sotbus mount limiters")
+
+FREE, BUSY, ENDED, REVOKED = "free", "busy", "ended", "revoked"
+"""The states of a job: not started, running in its thread, finished, or cancelled before it started."""
+
+
+def device_number(path: str) -> int:
+    """Return the device number (``st_dev``) of a path's file system. The path need not exist yet. *Errors*: OSError."""
+    here = os.path.realpath(path)
+    while True:
+        try:
+            return os.stat(here).st_dev
+        except FileNotFoundError:
+            if here == os.path.dirname(here):
+                raise
+            here = os.path.dirname(here)
+
+
+async def limiter_of(path: str) -> trio.CapacityLimiter:
+    """Return the thread limiter of a path's mount, which is shared by the whole trio run. *Errors*: OSError."""
+    key = await run_in_thread(lambda: device_number(path), trio.CapacityLimiter(1))  # stat(2) may hang too
+    try:
+        limiters = _limiters.get()
+    except LookupError:
+        limiters = {}
+        _limiters.set(limiters)
+    return limiters.setdefault(key, trio.CapacityLimiter(THREADS_PER_MOUNT))
+
+
+class Worker:
+    """A runner of blocking jobs in a thread, one at a time, so that threads never share the objects that the jobs use.
+
+    :param limiter: the limiter of the mount that the jobs access.
+    :param grace_s: how long a cancelled call waits for a job that has started, in seconds.
+    :param bound_s: how long any call waits for a job that has started, in seconds; None for no limit.
+    :param reads: whether the jobs only read, so that a KeyboardInterrupt need not wait for them.
+
+    ``begun`` counts the jobs so far.
+    """
+
+    def __init__(
+        self, limiter: trio.CapacityLimiter, grace_s: float, bound_s: float | None = None, *, reads: bool = False
+    ) -> None:
+        self._limiter = limiter
+        self._grace_s = grace_s
+        self._bound_s = math.inf if bound_s is None else bound_s
+        self._mutex = trio.Semaphore(1, max_value=1)
+        self._stuck = False
+        self._reads = reads
+        self.begun = 0
+
+    @property
+    def busy(self) -> bool:
+        """Whether a job is in progress."""
+        return self._mutex.value == 0
+
+    async def run(self, work: Callable[[], T]) -> T:
+        """Run ``work`` in a thread after any earlier job, and return its result or raise its exception.
+
+        *Errors*: :class:`NoThread` if the work could not start. :class:`MountHung` if it is still running after
+        ``bound_s``; it continues in its thread, and calls queued behind it get the same error without starting their
+        work.
+
+        *Cancellation*: work that has not started never starts. Work that has started runs to completion and its result
+        is returned; the caller's next checkpoint raises Cancelled. If it does not finish within ``grace_s`` (a hung
+        mount), Cancelled is raised, and the next call waits until the work ends. A KeyboardInterrupt waits in the same
+        way, unless the work only reads, and is always raised.
+        """
+        await self._acquire()
+        self.begun += 1
+        job = _Job(work, self._release_mutex)
+        with self._deadline() as scope:
+            try:
+                return await run_in_thread(job.run, self._limiter)
+            except (trio.Cancelled, KeyboardInterrupt) as stop:
+                if job.revoked() or (self._reads and isinstance(stop, KeyboardInterrupt)):
+                    raise
+                if scope is None or trio.current_time() < scope.deadline:
+                    with trio.move_on_after(self._grace_s, shield=True):
+                        await job.over.wait()
+                if job.state != ENDED or isinstance(stop, KeyboardInterrupt):
+                    raise
+                return job.result()
+            finally:
+                self._stuck = job.leave()
+        raise self._hung(begun=job.state != REVOKED)
+
+    def _deadline(self) -> AbstractContextManager[trio.CancelScope | None]:
+        """Return a cancel scope for ``bound_s``, or none without a limit: a scope costs a tenth of a thread."""
+        return nullcontext() if self._bound_s == math.inf else trio.move_on_after(self._bound_s)
+
+    async def _acquire(self) -> None:
+        """Wait until the previous job has ended. *Errors*: MountHung if it hangs."""
+        try:
+            self._mutex.acquire_nowait()
+            return  # no checkpoint is needed: running the thread is one
+        except trio.WouldBlock:
+            pass
+        while True:
+            with trio.move_on_after(self._bound_s):
+                await self._mutex.acquire()
+                return
+            if self._stuck:
+                raise self._hung(begun=False)
+
+    def _release_mutex(self) -> None:
+        self._stuck = False
+        self._mutex.release()
+
+    def _hung(self, *, begun: bool) -> MountHung:
+        what = "the outcome is unknown" if begun else "nothing was done"
+        return MountHung(f"the file system did not respond within {self._bound_s:g}s; {what}", outcome_unknown=begun)
+
+
+class _Job(Generic[T]):
+    """The state of one job, shared by the calling task and the thread. Whichever finishes last calls ``release``."""
+
+    def __init__(self, work: Callable[[], T], release: Callable[[], object]) -> None:
+        self._work = work
+        self._release = release
+        self._lock = threading.Lock()
+        self._left = False
+        self._watched = False
+        self._token = trio.lowlevel.current_trio_token()
+        self.state = FREE
+        self.over = trio.Event()
+        self._value: list[T] = []
+        self._error: BaseException | None = None
+
+    def run(self) -> T:
+        """Do the work, unless it was cancelled. This runs in the worker thread."""
+        with self._lock:
+            if self.state == REVOKED:
+                raise RuntimeError("cancelled")  # nobody waits for this result any more
+            self.state = BUSY
+        try:
+            value = self._work()
+            self._value.append(value)
+            return value
+        except BaseException as error:
+            self._error = error
+            raise
+        finally:
+            with self._lock:
+                self.state = ENDED
+                watched = self._watched
+            if watched:
+                with suppress(trio.RunFinishedError):  # then nobody waits
+                    self._token.run_sync_soon(self._ended)
+
+    def _ended(self) -> None:
+        self.over.set()
+        if self._left:
+            self._release()
+
+    def revoked(self) -> bool:
+        """Cancel the job and return True if it has not started. Otherwise have ``over`` set when it ends."""
+        with self._lock:
+            if self.state == FREE:
+                self.state = REVOKED
+                return True
+            self._watched = True
+            if self.state == ENDED:
+                self.over.set()
+            return False
+
+    def result(self) -> T:
+        """Return the finished job's result, or raise its exception."""
+        if self._error is not None:
+            raise self._error
+        return self._value[0]
+
+    def leave(self) -> bool:
+        """Detach the calling task, and return whether the thread is still running.
+
+        If it is, ``release`` is called when it ends; otherwise it is called now.
+        """
+        if self.state == BUSY and not self.over.is_set():
+            self._left = True
+        else:
+            self._error = None  # break the reference cycle through its traceback
+            self._release()
+        return self._left

@@ -16,15 +16,15 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.comm.signature import Signature, signature_of
-from sotbus.machine import file_systems
+from sotbus.comm.mailbox.blocks import Signature, signature_of
+from sotbus.machine import mounts
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from sotbus.comm.own_mail import Mailbox
+    from sotbus.comm.session.mail import Mailbox
     from sotbus.machine.box import Box
-    from sotbus.runtime.mount_limits import Worker
+    from sotbus.runtime.threads import Worker
 
 SLOW_POLL_S = 10.0
 """The polling interval while inotify is in use, in seconds."""
@@ -51,7 +51,7 @@ class MailWatch:
         self._fd = -1
         self._wds = [-1] * len(boxes)
         self._names = [os.fsencode(os.path.basename(box.path)) for box in boxes]
-        self._every_s = file_systems.UNKNOWN.watch_interval_s
+        self._every_s = mounts.UNKNOWN.watch_interval_s
         self._seen: list[Signature | None] = []
         self._next_check: float | None = None
         self.closed = False
@@ -112,7 +112,7 @@ class MailWatch:
         every_s = SLOW_POLL_S
         for at, box in enumerate(self._boxes):
             folder, wd = box.client.folder.inboxes, -1
-            kind = file_systems.of_mount(box.client.box.mount_of(folder))
+            kind = mounts.of_mount(box.client.box.mount_of(folder))
             if kind.coherent and not os.path.islink(box.path) and not self.closed:
                 self._fd, wd = _watch_folder(self._fd, self._wds[at], folder)
             self._wds[at] = wd
@@ -154,7 +154,7 @@ class FolderWatch:
             return None
         events = set(_events(self._fd))
         if self._wd != before:
-            self._is_trusted = file_systems.of_mount(self._box.mount_of(self._folder)).coherent
+            self._is_trusted = mounts.of_mount(self._box.mount_of(self._folder)).coherent
         if self._wd != before or not self._is_trusted or any(mask & IN_Q_OVERFLOW for _, mask, _ in events):
             return None
         return {f"{self._folder}/{os.fsdecode(name)}" for _, _, name in events}

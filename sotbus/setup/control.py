@@ -9,9 +9,9 @@ from pathlib import Path
 
 from sotbus.client.connection import NoDaemonError
 from sotbus.client.node import NodeClient
-from sotbus.comm import autostart
-from sotbus.comm.client import Client
 from sotbus.comm.folder import remove_quietly
+from sotbus.comm.session import autostart
+from sotbus.comm.session.client import Client
 from sotbus.config import loader
 from sotbus.errors import SotbusError
 from sotbus.machine.box import Box

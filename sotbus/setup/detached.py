@@ -1,4 +1,4 @@
-"""The node's side of :mod:`sotbus.comm.autostart`: it holds the start lock, and bounds its log."""
+"""The node's side of :mod:`sotbus.comm.session.autostart`: it holds the start lock, and bounds its log."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import signal
 from collections.abc import Callable
 from contextlib import suppress
 
-from sotbus.comm.autostart import LOG_BYTES, open_log
+from sotbus.comm.session.autostart import LOG_BYTES, open_log
 from sotbus.node.log.sink import STDERR, Sink
 from sotbus.node.sd_notify import Notifier
 

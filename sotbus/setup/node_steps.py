@@ -9,14 +9,15 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from sotbus.comm.autostart import stop_marker
 from sotbus.comm.folder import remove_quietly
+from sotbus.comm.mailbox.state_folder import state_path
+from sotbus.comm.session.autostart import stop_marker
 from sotbus.comm.session.conversation import environ_at_start
-from sotbus.comm.state_mail import state_path
 from sotbus.config import documents, loader
 from sotbus.config.node_name import own_user
 from sotbus.errors import ConfigError
-from sotbus.machine import HAS_NODE, NO_NODE, file_systems
+from sotbus.machine import HAS_NODE, NO_NODE
+from sotbus.machine import mounts as file_systems
 from sotbus.machine.mounts import mount_of
 from sotbus.node.setup import DATABASE
 from sotbus.node.store.database import check_folder, make_folder, network_mount

@@ -6,7 +6,7 @@ import json
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from sotbus.comm.autostart import RECORD_VERSION, read_record
+from sotbus.comm.session.autostart import RECORD_VERSION, read_record
 from sotbus.config import documents
 from sotbus.errors import ConfigError
 

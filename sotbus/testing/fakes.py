@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import trio
 
-from sotbus.comm.session import handles
+from sotbus.comm.registry import handles
 from sotbus.errors import Conflict, FilingFailed, SotbusError
 from sotbus.plugin.protocols import (
     HOOK_EVENTS,

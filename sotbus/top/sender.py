@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from sotbus import aio
 from sotbus.bus.program import client_maker
 from sotbus.bus.values import Message
-from sotbus.comm.session import membership
+from sotbus.comm.session import join
 from sotbus.errors import SlotTaken
 from sotbus.top import unfinished
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from sotbus.bus.values import Sent
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
 
 MOST_NAMES = 20
 """How many numbered handles are tried while other copies of top hold the earlier ones."""
@@ -87,7 +87,7 @@ class UserSender:
             try:
                 unfinished.remember(client, self.handle)
             finally:
-                membership.leave(client)
+                join.leave(client)
 
     async def _opened(self) -> aio.Bus:
         if self._bus is not None:

@@ -11,16 +11,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from sotbus.address import UUID
-from sotbus.comm import own_record
 from sotbus.comm.folder import make_folders, read_file, remove_quietly, replace_file
-from sotbus.comm.own_mail import mailboxes
+from sotbus.comm.session import record as own_record
+from sotbus.comm.session.mail import mailboxes
 from sotbus.comm.session.record import Records
 from sotbus.errors import SotbusError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
 
 
 def remember(client: Client, handle: str) -> None:

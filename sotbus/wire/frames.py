@@ -1,4 +1,7 @@
-"""Encoding and decoding of the frames on a node's socket, without any I/O (docs/protocol.md).
+"""The frames of a node's socket and their strict JSON, converted to and from bytes without I/O (docs/protocol.md).
+
+That includes duplicate keys, NaN and Infinity, numbers too large for a float, lone surrogates, and nesting that is too
+deep for a parser's stack.
 
 A frame is one JSON object on a line, ``{v, id, kind, op, payload}``. A payload with ``blob.len`` is followed by that
 many raw bytes, which are skipped: no operation of a node reads them.
@@ -6,14 +9,78 @@ many raw bytes, which are skipped: no operation of a node reads them.
 
 from __future__ import annotations
 
+import json
+import math
 from dataclasses import dataclass, field
 from typing import Any
 
 from sotbus.errors import BadRequest
 from sotbus.text import bounded
-from sotbus.wire import strict_json
 from sotbus.wire.frame_lines import MAX_BLOB_BYTES, MAX_FRAME_BYTES, FrameLines, LineError, blob_bytes
-from sotbus.wire.strict_json import MAX_DEPTH, JSONError, parse
+from sotbus.wire.message import is_deeper
+
+MAX_DEPTH = 32
+"""Maximum nesting of objects and lists, including the outermost. No operation needs as much."""
+
+TOO_DEEP = f"nested more than {MAX_DEPTH} levels deep"
+
+
+class JSONError(ValueError):
+    """The bytes are not strict JSON. The message gives the reason without quoting them."""
+
+
+def parse_json(data: bytes) -> Any:
+    """Parse a strict JSON document. *Errors*: :class:`JSONError`."""
+    try:
+        text = data.decode("utf-8")
+        value, end = _decoder.raw_decode(text) if text.startswith("{") else (None, -1)
+        if end != len(text):  # decode() also skips white space, which takes as long as a short frame
+            value = _decoder.decode(text)
+    except JSONError:
+        raise
+    except json.JSONDecodeError as error:
+        raise JSONError(f"not JSON: {error.msg} at character {error.pos}") from None
+    except UnicodeDecodeError as error:
+        raise JSONError(f"not UTF-8 at byte {error.start}") from None
+    except ValueError:  # a number with more digits than int() accepts
+        raise JSONError("not JSON: a number is too long") from None
+    except RecursionError:
+        raise JSONError(TOO_DEEP) from None
+    if text.count("{") + text.count("[") > MAX_DEPTH and is_deeper(value, MAX_DEPTH):
+        raise JSONError(TOO_DEEP)
+    if "\\u" in text:
+        try:
+            json.dumps(value, ensure_ascii=False).encode("utf-8")
+        except UnicodeEncodeError:
+            raise JSONError("not Unicode: a lone surrogate") from None
+    return value
+
+
+def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    value = dict(pairs)
+    if len(value) != len(pairs):
+        raise JSONError("duplicate key in an object")
+    return value
+
+
+def _fraction(text: str) -> float:
+    number = float(text)
+    if not math.isfinite(number):
+        raise JSONError("a number is too large")
+    return number
+
+
+def _constant(text: str) -> Any:
+    raise JSONError(f"{text} is not JSON")
+
+
+encode_json = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode
+"""Encode a value as compact JSON, reusing one encoder (json.dumps would build one per call). *Errors*: ValueError for
+NaN.
+"""
+
+_decoder = json.JSONDecoder(object_pairs_hook=_object, parse_float=_fraction, parse_constant=_constant)
+
 
 __all__ = ["MAX_BLOB_BYTES", "MAX_DEPTH", "MAX_FRAME_BYTES", "Decoder", "Frame", "FrameError", "encode"]
 
@@ -110,7 +177,7 @@ def encode(number: int, kind: str, op: str, payload: dict[str, Any]) -> bytes:
     try:
         if blob_bytes(payload):
             raise LineError("blobs are not supported")
-        data = strict_json.encode(frame).encode("utf-8")
+        data = encode_json(frame).encode("utf-8")
     except (ValueError, RecursionError) as error:
         why = str(error) if isinstance(error, LineError) else "it is not valid Unicode or JSON"
         raise FrameError(f"cannot send the payload of {bounded(op)}: {why}") from error
@@ -121,7 +188,7 @@ def encode(number: int, kind: str, op: str, payload: dict[str, Any]) -> bytes:
 
 def _frame(line: bytes) -> Frame:
     """Parse a line as a frame. *Errors*: :class:`LineError`, :class:`JSONError`."""
-    value = parse(line)
+    value = parse_json(line)
     if not isinstance(value, dict):
         raise LineError("not a JSON object")
     version, number, kind = value.get("v"), value.get("id"), value.get("kind")

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from sotbus.errors import BadRequest
 from sotbus.text import quoted
-from sotbus.wire.strict_json import JSONError, encode, parse
+from sotbus.wire.frames import JSONError, encode_json, parse_json
 
 VERSION = 1
 
@@ -40,7 +40,7 @@ def encode_response(payload: dict[str, Any]) -> bytes:
 
 def _encode(document: dict[str, Any]) -> bytes:
     try:
-        data = encode(document).encode("utf-8")
+        data = encode_json(document).encode("utf-8")
     except (UnicodeEncodeError, ValueError) as error:
         raise BadRequest(f"the frame is not valid Unicode or JSON: {error}") from error
     if len(data) > MAX_BYTES:
@@ -70,7 +70,7 @@ def _decode(data: bytes) -> dict[str, Any]:
     if len(data) > MAX_BYTES:
         raise BadRequest(f"the frame is too large for a link: {len(data)} bytes (limit: {MAX_BYTES})")
     try:
-        document = parse(data)
+        document = parse_json(data)
     except JSONError as error:
         raise BadRequest(f"cannot parse the frame: {error}") from error
     if not isinstance(document, dict):

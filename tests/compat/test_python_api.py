@@ -161,11 +161,11 @@ from sotbus.api import BoxFacts, Filing, FlockManager, FolderDelivery
 from sotbus.bus import Receipt, open_bus
 from sotbus.comm import membership
 from sotbus.comm.box import Box
-from sotbus.comm.client import Client
+from sotbus.comm.session.client import Client
 from sotbus.comm.folder import Folder
-from sotbus.comm.sending import Outbox
+from sotbus.comm.session.outbox import Outbox
 from sotbus.comm.settings import Settings
-from sotbus.comm.topology import Topology
+from sotbus.comm.settings import Topology
 
 async def main():
     client = Client(Folder.of(os.environ), Box.here(os.environ), os.environ, Settings.of(os.environ, 99), notify=print)

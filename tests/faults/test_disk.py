@@ -26,9 +26,10 @@ from faults.faultfs import MountedFaultFS
 from support.tools import require_module, require_tool
 from support.world import MACHINE, World
 
-from sotbus.comm import reading, sending
-from sotbus.comm.registry import Registry
-from sotbus.comm.session import membership
+from sotbus.comm.mailbox import reader
+from sotbus.comm.registry.registry import Registry
+from sotbus.comm.session import join
+from sotbus.comm.session import outbox as sending
 from sotbus.comm.settings import Settings
 from sotbus.errors import RegistryUnreadable, SotbusError
 from sotbus.wire import message
@@ -124,17 +125,17 @@ class ThroughApi(Session):
 
     def _poll(self, out: list[str]) -> None:
         handle = self.client.identity().handle
-        seen = reading.look_at(self.client, handle, out.append)
+        seen = reader.look_at(self.client, handle, out.append)
         mail = filter(None, map(message.parse, seen.lines))
         out.extend(f"[{one['ts']}] [{one['from']}:{one['repo']}] {message.text_of(one)}" for one in mail)
-        reading.advance(self.client, handle, seen)
+        reader.advance(self.client, handle, seen)
         sending.touch(self.client, handle)
 
     def _join(self, out: list[str], *name: str) -> None:
-        out.append(membership.join(self.client, name=name[1] if name else None).handle)
+        out.append(join.join(self.client, name=name[1] if name else None).handle)
 
     def _leave(self, out: list[str]) -> None:
-        out.append(" ".join(membership.leave(self.client)))
+        out.append(" ".join(join.leave(self.client)))
 
 
 class Bus:
@@ -150,7 +151,7 @@ class Bus:
         for name in "ba":
             client = behind.client(name)
             client.environ = {**client.environ, "SOT_COMM_SELF_FILE": str(home / "self" / f"pin-{name}.txt")}
-            membership.join(client)
+            join.join(client)
         sending.Outbox(client).send("b-vm", FIRST)
         self.world = World(base, home=home)
         self.api = {name: ThroughApi(self.world, name) for name in "ab"}

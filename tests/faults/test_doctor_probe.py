@@ -18,7 +18,7 @@ from faults.faultfs import MountedFaultFS
 from support.system import pidfd_open
 from support.world import ENTRY, World
 
-from sotbus.comm.lock import manager_record
+from sotbus.comm.lock import gate
 from sotbus.doctor.check import FAULT, OK, SKIPPED, Check
 from sotbus.doctor.place import Place
 from sotbus.doctor.prove import probe
@@ -31,7 +31,7 @@ def made(world: World) -> Place:
     """A comm folder with its record, to be probed."""
     world.folder.ensure()
     box = world.box()
-    manager_record.establish(world.folder, box, replace=True)
+    gate.establish(world.folder, box, replace=True)
     return Place(world.folder, box, plugins=lambda: "none")
 
 

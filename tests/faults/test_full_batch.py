@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 from support.world import MACHINE, World
 
-from sotbus.comm import cursor
-from sotbus.comm.cursor import Cursor
-from sotbus.comm.inbox import Batch, Inbox
 from sotbus.comm.lock.managers import FlockManager
-from sotbus.comm.snapshot import snapshot_of
+from sotbus.comm.mailbox import cursor
+from sotbus.comm.mailbox.cursor import Cursor
+from sotbus.comm.mailbox.inbox import Batch, Inbox
+from sotbus.comm.mailbox.reader import snapshot_of
 from sotbus.errors import FilingFailed
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow]

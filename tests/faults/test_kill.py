@@ -29,19 +29,20 @@ from faults.killpoints import KillPoint, answer, kill_at_each_call
 from support.world import LOCAL, MACHINE, World
 
 from sotbus.cli.main import main
-from sotbus.comm import cursor, offset_hint, reading, registry_json, sending
-from sotbus.comm.client import Client
-from sotbus.comm.inbox import Inbox
-from sotbus.comm.lock import manager_record
-from sotbus.comm.lock.holder import DEAD, own_record, parse, state_of
+from sotbus.comm.lock import gate
+from sotbus.comm.lock.holder import DEAD, link_record, own_record, parse, state_of
 from sotbus.comm.lock.managers import FlockManager
-from sotbus.comm.lock.record_file import link_record
-from sotbus.comm.lock.registry_lock import RegistryLock
-from sotbus.comm.registry import Registry
-from sotbus.comm.session import membership
+from sotbus.comm.mailbox import cursor, reader
+from sotbus.comm.mailbox.inbox import Inbox
+from sotbus.comm.mailbox.reader import snapshot_of
+from sotbus.comm.registry import json_text
+from sotbus.comm.registry.lock import RegistryLock
+from sotbus.comm.registry.registry import Registry
+from sotbus.comm.session import join
+from sotbus.comm.session import outbox as sending
+from sotbus.comm.session.client import Client
 from sotbus.comm.session.session import Session
-from sotbus.comm.snapshot import snapshot_of
-from sotbus.comm.topology import Topology
+from sotbus.comm.settings import Topology
 from sotbus.errors import NotJoined
 from sotbus.machine.processes import ancestry, start_ticks
 from sotbus.wire import message
@@ -191,7 +192,7 @@ def self_file_of(world: World) -> bytes:
 def self_files_of(world: World, client: Client) -> dict[str, bytes]:
     """The self files that a join of the session @a-vm writes, by their paths: sot-comm's three lines."""
     nothing_there(world)
-    by_another_process(lambda: membership.join(client))
+    by_another_process(lambda: join.join(client))
     paths = [path for path in (client.session.own_path, client.session.shared_path) if path]
     files = {path: Path(path).read_bytes() for path in paths}
     assert all(data.startswith(self_file_of(world)) for data in files.values())
@@ -467,10 +468,10 @@ def test_a_comm_folder_is_made_from_whatever_a_dead_maker_left(world: World) -> 
     def check(point: KillPoint) -> None:
         made = [folder.is_dir() for folder in (world.home, *(world.home / name for name in ("inbox", "self", "read")))]
         if registry.exists():
-            assert registry.read_bytes() == registry_json.SKELETON
+            assert registry.read_bytes() == json_text.SKELETON
         assert point.answered is None or (all(made) and registry.exists())
         by_another_process(create)
-        assert registry.read_bytes() == registry_json.SKELETON
+        assert registry.read_bytes() == json_text.SKELETON
         by_another_process(lambda: client.registry.update(add, BOUND_S), create)
         check_registry(world, document(b'{"protocol_version": 1, "agents": {"new-vm": null}}'))
         check_lock_is_free(world)
@@ -494,9 +495,9 @@ def test_the_lock_managers_record_is_whole_or_the_old_one(world: World, name: st
     box = world.box()
 
     def establish() -> str:
-        return manager_record.establish(world.folder, box, replace=True)
+        return gate.establish(world.folder, box, replace=True)
 
-    done = manager_record.CREATED if old is None else manager_record.REPLACED
+    done = gate.CREATED if old is None else gate.REPLACED
 
     def prepare() -> None:
         lay(world, {} if old is None else {record.name: old})
@@ -505,9 +506,9 @@ def test_the_lock_managers_record_is_whole_or_the_old_one(world: World, name: st
         found = record.read_bytes() if record.exists() else None
         assert found in (old, RECORD)
         assert point.answered is None or (point.answered, found) == (done, RECORD)
-        assert by_another_process(establish) == (manager_record.CURRENT if found == RECORD else done)
+        assert by_another_process(establish) == (gate.CURRENT if found == RECORD else done)
         assert record.read_bytes() == RECORD
-        assert manager_record.writer_manager(world.folder, box, Topology("far")).identity == LOCAL
+        assert gate.writer_manager(world.folder, box, Topology("far")).identity == LOCAL
         check_what_lies_about(world)
 
     survive(name, establish, prepare=prepare, check=check, calls=["write", "fsync", put, "answer"])
@@ -599,9 +600,9 @@ def test_a_dead_holders_lock_is_reclaimed_though_its_reclaimer_dies_too(
 
 def poll(client: Client, show: Callable[[str], object]) -> None:
     """What the command does: look, show, and only then move the cursor."""
-    seen = reading.look_at(client, "a-vm", pytest.fail)
+    seen = reader.look_at(client, "a-vm", pytest.fail)
     show(" ".join(texts(seen.lines)))
-    reading.advance(client, "a-vm", seen)
+    reader.advance(client, "a-vm", seen)
 
 
 def check_poll(world: World, client: Client, counted: int, shown: list[str]) -> None:
@@ -649,7 +650,7 @@ def mailbox(world: World, counted: int, now: float = NOW) -> dict[str, bytes]:
 @pytest.mark.spec("S68", "S72")
 def test_a_killed_poll_has_moved_no_cursor_past_what_it_showed(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     """The first poll of all, of an inbox that is long enough for an offset hint to the next poll."""
-    monkeypatch.setattr(offset_hint, "WORTH_BYTES", 1)
+    monkeypatch.setattr(cursor, "HINT_WORTH_BYTES", 1)
     client = client_of(world, "a")
 
     def check(point: KillPoint) -> None:
@@ -678,7 +679,7 @@ def session(world: World, monkeypatch: pytest.MonkeyPatch) -> Client:
     monkeypatch.chdir(world.project("a"))
     client = client_of(world, "a")
     client.clock = time.time
-    monkeypatch.setattr("sotbus.comm.client.session_here", lambda *_: client.session)
+    monkeypatch.setattr("sotbus.comm.session.client.session_here", lambda *_: client.session)
     return client
 
 
@@ -788,7 +789,7 @@ def test_a_killed_join_is_made_whole_by_the_next(world: World, name: str, pinned
     registry, inbox, read = (world.home / path for path in ("registry.json", "inbox/a-vm.jsonl", "read/a-vm.cursor"))
     files = mailbox(world, 2) if there else {}
     old = document(files["registry.json"]) if there else None
-    others = others_of(old or document(registry_json.SKELETON))
+    others = others_of(old or document(json_text.SKELETON))
     self_files = self_files_of(world, client)
 
     def prepare() -> None:
@@ -798,7 +799,7 @@ def test_a_killed_join_is_made_whole_by_the_next(world: World, name: str, pinned
             nothing_there(world)
 
     def join() -> str:
-        return membership.join(client, expertise=["x"]).handle
+        return join.join(client, expertise=["x"]).handle
 
     def check(point: KillPoint) -> None:
         written = False
@@ -818,7 +819,7 @@ def test_a_killed_join_is_made_whole_by_the_next(world: World, name: str, pinned
         assert all(check_self_files(self_files))
         assert inbox.read_bytes() == files.get("inbox/a-vm.jsonl", b"")
         assert (read.read_bytes() if there else None) == files.get("read/a-vm.cursor")
-        assert texts(reading.look_at(client, "a-vm", pytest.fail).lines) == (["three", "four"] if there else [])
+        assert texts(reader.look_at(client, "a-vm", pytest.fail).lines) == (["three", "four"] if there else [])
         check_lock_is_free(world)
         check_what_lies_about(world)
 
@@ -844,7 +845,7 @@ def test_a_folder_that_a_killed_join_was_closing_is_closed_by_the_next(world: Wo
         if point.answered is not None:
             assert point.answered == "None"
             check_what_lies_about(world)
-        assert by_another_process(lambda: membership.join(client).handle) == "a-vm"
+        assert by_another_process(lambda: join.join(client).handle) == "a-vm"
         check_what_lies_about(world)
         assert {name: (world.home / name).read_bytes() for name in kept} == kept
         check_lock_is_free(world)
@@ -870,7 +871,7 @@ def test_a_killed_leave_is_finished_by_the_next_and_takes_no_mail(world: World) 
 
     def leave() -> str:
         try:
-            handle, _ = membership.leave(client)
+            handle, _ = join.leave(client)
         except NotJoined:
             return "not joined"
         return handle

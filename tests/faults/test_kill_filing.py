@@ -21,10 +21,9 @@ from faults.killpoints import KillPoint, answer
 from faults.survival import survive
 from support.world import MACHINE, World
 
-from sotbus.comm.lock.manager_record import WriterGate
+from sotbus.comm.lock.gate import WriterGate
 from sotbus.comm.lock.managers import FlockManager
-from sotbus.comm.settings import Settings
-from sotbus.comm.topology import NO_TOPOLOGY
+from sotbus.comm.settings import NO_TOPOLOGY, Settings
 from sotbus.node.filing.folder_writer import FolderWriter
 from sotbus.node.filing.group_commit import Target
 from sotbus.node.filing.mailbox_writer import Workers

@@ -18,12 +18,12 @@ from support import tools
 from support.paths import SUPPORT
 from support.world import LOCAL, MACHINE, World
 
-from sotbus.comm import cursor, offset_hint, pruning, reading
-from sotbus.comm.client import Client
-from sotbus.comm.inbox import Inbox
-from sotbus.comm.lock.manager_record import WriterGate
+from sotbus.comm.lock.gate import WriterGate
 from sotbus.comm.lock.managers import FlockManager
-from sotbus.comm.snapshot import Snapshot
+from sotbus.comm.mailbox import cursor, prune, reader
+from sotbus.comm.mailbox.inbox import Inbox
+from sotbus.comm.mailbox.reader import Snapshot
+from sotbus.comm.session.client import Client
 from sotbus.errors import FolderError
 from sotbus.wire import message
 
@@ -65,8 +65,8 @@ def lay(world: World, client: Client, data: bytes = BEFORE, text: bytes = CURSOR
     last = SHOWN[-1][:-1]
     end = len(b"".join(SHOWN))
     inode = world.inbox("a-vm").stat().st_ino
-    hint = offset_hint.Hint(inode, len(SHOWN), end - len(last) - 1, end, cursor.cksum(last))
-    offset_hint.write(world.folder, "a-vm", hint)
+    hint = cursor.Hint(inode, len(SHOWN), end - len(last) - 1, end, cursor.cksum(last))
+    cursor.write_hint(world.folder, "a-vm", hint)
 
 
 def texts(lines: list[bytes]) -> list[str]:
@@ -75,8 +75,8 @@ def texts(lines: list[bytes]) -> list[str]:
 
 
 def poll(client: Client) -> list[str]:
-    seen = reading.look_at(client, "a-vm", lambda text: pytest.fail(text))
-    reading.advance(client, "a-vm", seen)
+    seen = reader.look_at(client, "a-vm", lambda text: pytest.fail(text))
+    reader.advance(client, "a-vm", seen)
     return texts(seen.lines)
 
 
@@ -116,10 +116,10 @@ def test_a_prune_that_is_killed_loses_and_repeats_nothing(
         lay(world, client)
         # A new gate each time, so that each run makes the same calls.
         client.writer_gate = WriterGate(world.folder, client.box, client.topology)
-        flying[:] = [reading.look_at(client, "a-vm", lambda text: pytest.fail(text))]
+        flying[:] = [reader.look_at(client, "a-vm", lambda text: pytest.fail(text))]
 
     def operation() -> str:
-        return str(pruning.prune(client, "a-vm").done)
+        return str(prune.prune(client, "a-vm").done)
 
     def check(point: KillPoint) -> None:
         found = inbox.read_bytes()
@@ -137,13 +137,13 @@ def test_a_prune_that_is_killed_loses_and_repeats_nothing(
             assert foreign_poll(world, copy) == "No new messages.\n"
         if in_flight:
             assert texts(flying[0].lines) == texts(UNREAD)
-            reading.advance(client, "a-vm", flying[0])
+            reader.advance(client, "a-vm", flying[0])
         else:
             assert poll(client) == texts(UNREAD)
         assert poll(client) == []
         Inbox(world.folder, "a-vm", FlockManager(LOCAL)).append(line("later"), 5)
         swept.add(len(left_over(world)))
-        again = pruning.prune(client, "a-vm")
+        again = prune.prune(client, "a-vm")
         assert again.done
         assert left_over(world) == []
         assert poll(client) == ["later"]
@@ -183,12 +183,12 @@ def test_a_disk_that_fails_is_a_failed_and_leaves_the_inbox_byte_for_byte(
     lay(world, client)
     faultfs.inject({**fault, "times": 1})
     with pytest.raises(FolderError, match=r"Input/output error|No space left|Operation not permitted"):
-        pruning.prune(client, "a-vm")
+        prune.prune(client, "a-vm")
     assert faultfs.fired() == 1
     faultfs.clear()
     assert world.inbox("a-vm").read_bytes() == BEFORE
     assert left_over(world) == []
-    assert pruning.prune(client, "a-vm").done
+    assert prune.prune(client, "a-vm").done
     assert world.inbox("a-vm").read_bytes() == AFTER
 
 
@@ -197,7 +197,7 @@ def test_a_short_write_is_written_on(faultfs: MountedFaultFS, tmp_path: Path) ->
     client = world.client("a", now=NOW)
     lay(world, client)
     faultfs.inject({"op": "write", "path": "*.prune.*", "short": 3})
-    assert pruning.prune(client, "a-vm").done
+    assert prune.prune(client, "a-vm").done
     assert faultfs.fired() > 100
     faultfs.clear()
     assert world.inbox("a-vm").read_bytes() == AFTER
@@ -218,9 +218,9 @@ def test_a_disk_that_is_really_full_keeps_the_inbox_and_goes_on_once_there_is_ro
     with open(filler, "wb") as file:
         file.write(b"\0" * (room.f_bfree * room.f_bsize - 100_000))
     with pytest.raises(FolderError, match=r"No space left on device\); it is unchanged$"):
-        pruning.prune(client, "a-vm")
+        prune.prune(client, "a-vm")
     assert world.inbox("a-vm").read_bytes() == before
     assert left_over(world) == []
     filler.unlink()
-    assert pruning.prune(client, "a-vm").pruned == 1
+    assert prune.prune(client, "a-vm").pruned == 1
     assert poll(client) == texts(UNREAD)

@@ -13,11 +13,11 @@ from faults.killpoints import KillPoint, answer
 from faults.survival import survive
 from support.world import World, entries
 
-from sotbus.comm import reading
-from sotbus.comm.registry_entry import LIVE_S
-from sotbus.comm.session import membership
-from sotbus.comm.session.project import project_of
-from sotbus.comm.spawning import Spawn
+from sotbus.comm.mailbox import reader
+from sotbus.comm.registry.entry import LIVE_S
+from sotbus.comm.session import join
+from sotbus.comm.session.session import project_of
+from sotbus.comm.session.spawn import Spawn
 from sotbus.errors import SlotTaken
 
 pytestmark = [pytest.mark.faults, pytest.mark.slow]
@@ -28,7 +28,7 @@ def test_a_killed_spawner_leaves_a_handle_that_is_free_after_ten_minutes(world: 
 
     def prepare() -> None:
         shutil.rmtree(world.home, ignore_errors=True)
-        by_another_process(lambda: membership.join(world.client("boss"), name="boss").handle)
+        by_another_process(lambda: join.join(world.client("boss"), name="boss").handle)
 
     def spawner() -> None:
         spawn = Spawn(world.client("boss"), project)
@@ -49,7 +49,7 @@ def test_a_killed_spawner_leaves_a_handle_that_is_free_after_ten_minutes(world: 
                     Spawn(world.client("boss"), project).announce("helper")
             later = world.client("boss", now=time.time() + LIVE_S + 1)
             assert Spawn(later, project).announce("helper") == "helper"
-            assert reading.unread_of(later, "helper") == 0
+            assert reader.unread_of(later, "helper") == 0
             return "done"
 
         assert by_another_process(next_spawner) == "done"

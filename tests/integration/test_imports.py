@@ -56,7 +56,7 @@ def test_a_cold_send_imports_nothing_that_it_does_not_need(world: World, setting
     done = send()
     assert done.stdout == "  filed -> @b-vm\n"
     loaded = {line.rsplit("|", 1)[1].strip() for line in done.stderr.splitlines() if line.startswith("import time:")}
-    assert "sotbus.comm.sending" in loaded
+    assert "sotbus.comm.session.outbox" in loaded
     assert loaded & SLOW == set()
     assert not [name for name in loaded if name.endswith(".harness")]
 
@@ -115,7 +115,7 @@ def test_the_commands_of_a_conversation_import_nothing_slow(desk: Desk, cold: Co
         assert loaded & {*SLOW - allowed, *without} == set(), words
         return out
 
-    run("send", "sender", TEXT, expect="delivered", without=("sotbus.comm.registry", "sotbus_nfs"))
+    run("send", "sender", TEXT, expect="delivered", without=("sotbus.comm.registry.registry", "sotbus_nfs"))
     run("send", "--quiet", "--expires", "2h", "--json", "sender", "-", expect="delivered")
     run("send", "@sender", TEXT, expect="filed", without=("_socket",))
     run(*TURN_END, without=("sotbus.wire.operations",))

@@ -24,12 +24,12 @@ from sotbus import open_bus
 from sotbus.cli.commands import COMMANDS
 from sotbus.cli.main import main
 from sotbus.cli.watchdog import watchdog
-from sotbus.comm.client import Client
-from sotbus.comm.inbox import Batch, Inbox
 from sotbus.comm.lock.managers import FlockManager
-from sotbus.comm.reading import look_at
-from sotbus.comm.sending import Outbox, touch
-from sotbus.comm.session import membership
+from sotbus.comm.mailbox.inbox import Batch, Inbox
+from sotbus.comm.mailbox.reader import look_at
+from sotbus.comm.session import join as membership
+from sotbus.comm.session.client import Client
+from sotbus.comm.session.outbox import Outbox, touch
 from sotbus.config.loader import Config
 from sotbus.errors import FilingFailed, SotbusError
 from sotbus.machine.box import Box

@@ -13,11 +13,12 @@ from contextlib import nullcontext
 from typing import Any
 from unittest.mock import patch
 
-from sotbus.comm import inbox, registry
-from sotbus.comm.inbox import Inbox
-from sotbus.comm.lock import holder, reclaim
+from sotbus.comm.lock import holder
 from sotbus.comm.lock.managers import FlockManager
-from sotbus.comm.lock.registry_lock import RegistryLock
+from sotbus.comm.mailbox import inbox
+from sotbus.comm.mailbox.inbox import Inbox
+from sotbus.comm.registry import reclaim, registry
+from sotbus.comm.registry.lock import RegistryLock
 
 _append = Inbox.append
 

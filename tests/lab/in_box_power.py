@@ -19,11 +19,11 @@ from unittest.mock import patch
 
 from support.world import World
 
-from sotbus.comm import cursor, reading
-from sotbus.comm.client import Client
-from sotbus.comm.lock import manager_record
-from sotbus.comm.sending import Outbox
-from sotbus.comm.session.membership import join, leave
+from sotbus.comm.lock import gate
+from sotbus.comm.mailbox import cursor, reader
+from sotbus.comm.session.client import Client
+from sotbus.comm.session.join import join, leave
+from sotbus.comm.session.outbox import Outbox
 from sotbus.errors import InboxBusy, InboxLockHeld, SotbusError
 from sotbus.machine.box import Box
 from sotbus.wire import message
@@ -120,11 +120,11 @@ def poll_on(number: int, mutant: str = "") -> Iterator[object]:
     yield "ready"
     sys.stdin.readline()
     for serial in itertools.count():
-        while not (seen := until_free(partial(reading.look_at, client, READER, print))).lines:
+        while not (seen := until_free(partial(reader.look_at, client, READER, print))).lines:
             time.sleep(POLL_PAUSE_S)
         yield {"shown": [seen.offset, seen.total, hash_of(seen.lines)]}
         sys.stdin.readline()
-        reading.advance(client, READER, seen)
+        reader.advance(client, READER, seen)
         until_free(partial(outbox.send, ASKER, text_of(READER, number, serial)))
         yield serial
         time.sleep(POLL_PAUSE_S)
@@ -163,7 +163,7 @@ def check(
     faults: list[str] = []
     found: dict[str, Any] = {"faults": faults, "lines": 0, "more": 0, "torn": 0, "again": 0}
     if filed:
-        record = manager_record.read(client.folder)
+        record = gate.read(client.folder)
         if str(record and record.manager) != f"local {client.box.machine_id}":
             faults.append(f"the record is {record!r}")
     lines_of = {to: _check_inbox(client, to, senders, found) for to, senders in filed.items()}
@@ -236,6 +236,6 @@ def _check_cursor(client: Client, lines: list[bytes], shown: Sequence[Sequence[i
         faults.append(f"the cursor stands at {count}, and the last batches shown are {list(shown)[-3:]}")
     if shown:
         found["again"] = shown[-1][1] - count
-    seen = reading.look_at(client, READER, print)
+    seen = reader.look_at(client, READER, print)
     if seen.offset != count or seen.lines != lines[count:]:
         faults.append(f"the next poll shows {len(seen.lines)} lines from {seen.offset}, the cursor stands at {count}")

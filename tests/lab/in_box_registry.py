@@ -16,10 +16,11 @@ from unittest.mock import patch
 from lab.in_box_mutants import MUTANTS
 from lab.in_box_sharing import Notes, client_of, told
 
-from sotbus.comm import registry, sending
 from sotbus.comm.folder import close_quietly
-from sotbus.comm.registry import Registry
-from sotbus.comm.session.membership import join, leave
+from sotbus.comm.registry import registry
+from sotbus.comm.registry.registry import Registry
+from sotbus.comm.session import outbox
+from sotbus.comm.session.join import join, leave
 from sotbus.errors import RegistryLockFailed, SotbusError
 
 TURN_PAUSE_S = 0.01
@@ -102,7 +103,7 @@ class Changer:
         self.model.pop(handle, None)
 
     def _touch(self, handle: str) -> None:
-        sending.touch(self.clients[handle], handle)
+        outbox.touch(self.clients[handle], handle)
 
     def _count(self, handle: str) -> None:
         def change(document: dict[str, Any]) -> bool:

@@ -23,13 +23,14 @@ from lab.job import Job
 from lab.lab import Lab
 from lab.server import EXPORT
 
-from sotbus.comm import cursor, folder, inbox, reading
-from sotbus.comm.client import Client
+from sotbus.comm import folder
 from sotbus.comm.folder import replace_file
-from sotbus.comm.lock import holder, manager_record, record_file
-from sotbus.comm.reading import open_history
-from sotbus.comm.sending import Outbox
-from sotbus.comm.session.membership import join
+from sotbus.comm.lock import gate, holder
+from sotbus.comm.mailbox import cursor, inbox, reader
+from sotbus.comm.mailbox.reader import open_history
+from sotbus.comm.session.client import Client
+from sotbus.comm.session.join import join
+from sotbus.comm.session.outbox import Outbox
 from sotbus.config.loader import Config
 from sotbus.errors import InboxBusy, InboxLockHeld, SotbusError
 from sotbus.machine.box import Box
@@ -155,13 +156,13 @@ class Session:
 
     def poll(self, handle: str) -> list[str]:
         """The texts that a poll shows; the cursor moves."""
-        seen = reading.look_at(self.client, handle, print)
-        reading.advance(self.client, handle, seen)
+        seen = reader.look_at(self.client, handle, print)
+        reader.advance(self.client, handle, seen)
         return [message.text_of(value) for line in seen.lines if (value := message.parse(line))]
 
     def unread(self, handle: str) -> list[int]:
-        seen = reading.look_at(self.client, handle, print)
-        return [seen.total, reading.unread(seen, handle)]
+        seen = reader.look_at(self.client, handle, print)
+        return [seen.total, reader.unread(seen, handle)]
 
     def make_folder(self) -> None:
         """A comm folder without a registry."""
@@ -194,13 +195,13 @@ class Session:
 
     def record(self) -> str | None:
         """The lock manager that the record names, None where there is no record."""
-        record = manager_record.read(self.client.folder)
+        record = gate.read(self.client.folder)
         return record.manager if record else None
 
     def take_registry_lock(self) -> str:
         """Take it and never release it; the record in it."""
         self._kept.append(self.client.registry.lock.hold(0))
-        return record_file.read_first_line(self.client.folder.registry_lock)
+        return holder.read_first_line(self.client.folder.registry_lock)
 
     def release_registry_lock(self) -> None:
         self._kept.pop().release()
@@ -210,7 +211,7 @@ class Session:
 
         fstat(2) is answered from the cache until a request about the file reaches the server, so one is then made.
         """
-        open_record = record_file.open_record
+        open_record = holder.open_record
 
         def pausing(path: str) -> int:
             patcher.stop()
@@ -221,7 +222,7 @@ class Session:
                 os.fchmod(fd, 0o600)
             return fd
 
-        patcher = patch.object(record_file, "open_record", pausing)
+        patcher = patch.object(holder, "open_record", pausing)
         patcher.start()
         return self.join()
 
@@ -275,8 +276,8 @@ def poll_until_told(shared: str, name: str) -> Notes:
     client = client_of(shared, name)
 
     def poll() -> list[bytes]:
-        seen = reading.look_at(client, name, print)
-        reading.advance(client, name, seen)
+        seen = reader.look_at(client, name, print)
+        reader.advance(client, name, seen)
         return seen.lines
 
     join(client, name=name)
@@ -291,7 +292,7 @@ def follow_until_told(shared: str, name: str, of: str) -> Notes:
 
     def follow() -> list[bytes]:
         nonlocal at
-        seen = reading.look_at(client, of, print)
+        seen = reader.look_at(client, of, print)
         counts.append([max(counts[-1][0], seen.total), max(counts[-1][1], seen.offset)])
         assert counts[-1] == [seen.total, seen.offset], f"total or cursor went back from {counts[-2]} to {seen}"
         history = open_history(client, of)

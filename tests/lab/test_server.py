@@ -18,7 +18,7 @@ from lab.job import Job
 from lab.lab import Lab
 
 from sotbus.comm.settings import MOUNT_WAIT_S, TOUCH_WAIT_S
-from sotbus.runtime.mount_limits import DISK_S
+from sotbus.runtime.threads import DISK_S
 
 pytestmark = pytest.mark.lab
 
@@ -44,7 +44,7 @@ PATIENCE_S = 1.0
 """The deadline that a program gives its send, and its leave."""
 
 GRACE_S = WAIT_S + DISK_S
-"""How much longer a cancelled send waits for the answer of work that has begun (sotbus.runtime.mount_limits)."""
+"""How much longer a cancelled send waits for the answer of work that has begun (sotbus.runtime.threads)."""
 
 WAITS = dict.fromkeys(("SOT_INBOX_LOCK_WAIT_SECS", "SOT_INBOX_READ_WAIT_SECS", "SOT_LOCK_WAIT_SECS"), f"{WAIT_S:g}")
 

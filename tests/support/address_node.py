@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 import trio
 
 from sotbus.address import Instance
-from sotbus.comm.client import Client
+from sotbus.comm.session.client import Client
 from sotbus.comm.settings import Settings
 from sotbus.errors import SotbusError
 from sotbus.machine.box import Box

@@ -18,8 +18,8 @@ from typing import Any
 
 import pytest
 
-from sotbus.comm.registry import Registry
-from sotbus.comm.session import membership
+from sotbus.comm.registry.registry import Registry
+from sotbus.comm.session import join
 from sotbus.machine.processes import start_ticks
 from support import fork_server
 from support.raw_client import FILE, HELLO, Wire, request
@@ -157,7 +157,7 @@ class NodeWorld(World):
         The session leader that a join records may be out of sight: of another pid namespace.
         """
         for name in names:
-            membership.join(self.client(name), name=name)
+            join.join(self.client(name), name=name)
             self.amend(name, pid=os.getpid(), start=int(start_ticks(os.getpid()) or 0))
 
     def state(self) -> dict[str, Any]:

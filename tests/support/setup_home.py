@@ -9,7 +9,7 @@ import tempfile
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from sotbus.comm.client import Client
+from sotbus.comm.session.client import Client
 from sotbus.comm.session.conversation import environ_at_start
 from sotbus.config import loader
 from sotbus.machine.box import Box

@@ -15,10 +15,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from sotbus.comm.client import Client
 from sotbus.comm.folder import Folder
-from sotbus.comm.registry import Registry
-from sotbus.comm.session.project import project_of
+from sotbus.comm.registry.registry import Registry
+from sotbus.comm.session.client import Client
+from sotbus.comm.session.session import project_of
 from sotbus.comm.settings import Settings
 from sotbus.machine.box import Box
 from support import fork_server

@@ -15,9 +15,9 @@ from support.tools import require_root
 from support.world import MACHINE, World
 
 from sotbus import files
-from sotbus.comm.inbox import Inbox
 from sotbus.comm.lock.managers import FlockManager
-from sotbus.comm.session import membership
+from sotbus.comm.mailbox.inbox import Inbox
+from sotbus.comm.session import join
 from sotbus.errors import FilingFailed, FolderError
 from sotbus.files import open_regular
 
@@ -115,7 +115,7 @@ def test_a_join_does_not_wait_for_an_inbox_that_is_a_fifo(world: World) -> None:
     world.folder.ensure()
     os.mkfifo(world.folder.inbox("a-vm"))
     with pytest.raises(FolderError, match="it is a FIFO, not a regular file"):
-        membership.join(world.client("a"))
+        join.join(world.client("a"))
 
 
 def test_a_file_is_read_up_to_its_limit(tmp_path: Path) -> None:

@@ -1,1 +1,1 @@
-"""Who may write: the inbox locks, the registry lock, and the record of the lock manager."""
+"""File locks, and the decision of who may write to a mailbox."""

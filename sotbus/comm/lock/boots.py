@@ -15,10 +15,9 @@ import os
 import time
 
 from sotbus.comm.folder import create_file, make_folder, open_regular, remove_quietly, replace_file, touch_folder
-from sotbus.comm.lock.holder import name_in_record
-from sotbus.comm.lock.record_file import open_record
+from sotbus.comm.lock.holder import name_in_record, open_record
 from sotbus.files import sync_file
-from sotbus.machine import file_systems
+from sotbus.machine import mounts
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -59,7 +58,7 @@ class Boots:
     @classmethod
     def on(cls, mount: Mount | None, folder: Folder, box: Box) -> Boots | None:
         """The boots on this mount; None where no other machine can write, or where this one has no name or id."""
-        kind = file_systems.of_mount(mount)
+        kind = mounts.of_mount(mount)
         shared = kind.fresh_reads and not kind.one_machine  # without fresh reads no holder is ever proved dead
         return cls(folder, box) if shared and box.machine_id and box.boot_id and box.declared_host else None
 
@@ -157,7 +156,7 @@ def _stamp_at(path: str) -> tuple[str, float] | None:
 
 def clone_in(folder: Folder, box: Box, identity: str | None) -> str:
     """:meth:`Boots.clone` before an append under a lock manager with this identity."""
-    if identity is None or file_systems.of_lock(identity).own_disk:
+    if identity is None or mounts.of_lock(identity).own_disk:
         return ""
     boots = Boots.on(box.mount_of(folder.root), folder, box)
     return boots.clone() if boots is not None else ""
@@ -176,7 +175,7 @@ def _booted_s(proc: str) -> float:
 def _server_now_s(folder: Folder) -> float:
     """The present time by the clock that stamps the folder's files. *Errors*: OSError."""
     temp = f"{folder.root}/.registry.lock.tmp.now.{os.getpid()}.{os.urandom(4).hex()}"
-    fd = create_file(temp, opener=file_systems.open_file)
+    fd = create_file(temp, opener=mounts.open_file)
     try:
         os.write(fd, b"\n")
         sync_file(fd)

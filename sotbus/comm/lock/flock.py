@@ -12,7 +12,7 @@ import time
 
 from sotbus.comm.folder import close_quietly
 from sotbus.files import open_with_status
-from sotbus.machine import file_systems
+from sotbus.machine import mounts
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -83,7 +83,7 @@ def is_named(file: os.stat_result, path: str) -> bool:
 
 def open_file(path: str, *, polling: bool = False) -> FileLock:
     """Open a lock file, or make it; it is not locked yet. *Errors*: OSError."""
-    opener = file_systems.open_file if polling else os.open
+    opener = mounts.open_file if polling else os.open
     try:  # it nearly always exists; for an empty file, O_CREAT makes root look up the folder's owner
         return FileLock(*open_with_status(path, os.O_RDWR, opener))
     except FileNotFoundError:

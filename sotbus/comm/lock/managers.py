@@ -1,26 +1,76 @@
-"""How this box excludes other writers of a folder: a lock manager, chosen by the mount (sot-comm v1, The lock manager).
+"""Lock managers, which exclude other writers of a folder, and their lock files (sot-comm v1, The inbox).
 
-:class:`sotbus.comm.lock.protocol.LockManager` is the contract.
+:class:`sotbus.comm.protocols.LockManager` is the contract.
 """
 
 from __future__ import annotations
 
+import fcntl
 import os
 import sys
+import time
 
-from sotbus.comm.lock import flock, lock_file
-from sotbus.machine import file_systems
+from sotbus.comm.lock import flock
+from sotbus.comm.lock.flock import FileLock, LockTimeoutError
+from sotbus.machine import mounts
 from sotbus.machine.mounts import mount_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from sotbus.comm.lock.protocol import LockManager
+    from sotbus.comm.protocols import LockManager
     from sotbus.machine.box import Box
     from sotbus.machine.mounts import Mount
 
     Factory = Callable[[Mount | None, str | None], LockManager | None]
+
+
+def acquire(
+    path: str,
+    *,
+    exclusive: bool,
+    bound_s: float,
+    polling: bool,
+    opener: Callable[[str], FileLock] | None = None,
+) -> FileLock:
+    """Take the lock within ``bound_s`` seconds; there is always one try.
+
+    :param polling: try every 15 to 25 ms instead of waiting in the kernel's queue (:mod:`sotbus.comm.lock.waiter`).
+    :param opener: opens what is locked, where that is no lock file.
+
+    A lock file that was removed meanwhile excludes nobody, so the file that has its name by then is locked instead. (On
+    NFS the name can be stale, and the data file's own lock excludes.)
+
+    *Errors*: :class:`LockTimeoutError` past the bound; OSError where the file cannot be opened or locked.
+    *Cancellation*: an exception that arrives while waiting (KeyboardInterrupt) gives the lock up.
+    """
+    kind = fcntl.LOCK_EX if exclusive else fcntl.LOCK_SH
+    deadline = time.monotonic() + bound_s
+    tries = 0
+    while True:
+        lock = opener(path) if opener else flock.open_file(path, polling=polling)
+        try:
+            if flock.try_lock(lock.fd, kind):
+                pass
+            elif bound_s <= 0:
+                raise LockTimeoutError
+            elif polling:
+                flock.poll(lock.fd, kind, deadline)
+            else:
+                from sotbus.comm.lock.waiter import wait_for
+
+                waiting, lock = lock, FileLock(-1)
+                lock = wait_for(waiting, path, kind, deadline, opener or flock.open_file)
+            if polling or lock.is_at(path):
+                return lock
+            tries += 1
+            if tries >= flock.NAME_TRIES and time.monotonic() >= deadline:
+                raise LockTimeoutError
+        except BaseException:
+            lock.release()
+            raise
+        lock.release()
 
 
 NONE = "none"
@@ -42,7 +92,7 @@ class FlockManager:
     """
 
     def __init__(self, identity: str, *, proves_fresh_read: bool = True, fences_data: bool = True) -> None:
-        kind = file_systems.of_lock(identity)
+        kind = mounts.of_lock(identity)
         self.identity = identity
         self.polling = kind.polling
         self.leased = kind.leased or (fences_data and not kind.one_machine and not is_fallback(identity))
@@ -51,7 +101,7 @@ class FlockManager:
 
     def hold(self, path: str, exclusive: bool, bound_s: float) -> flock.FileLock:
         """Take the lock, as :func:`.lock_file.acquire`."""
-        return lock_file.acquire(path, exclusive=exclusive, bound_s=bound_s, polling=self.polling)
+        return acquire(path, exclusive=exclusive, bound_s=bound_s, polling=self.polling)
 
     def fence(self, fd: int, bound_s: float) -> bool:
         """Lock the data file too, so that writes through ``fd`` fail once a lease is lost. Returns ``leased``.
@@ -69,12 +119,12 @@ def choose(mount: Mount | None, machine_id: str | None, factories: Sequence[Fact
     :param factories: by default those of the bundled plugins.
     """
     if factories is None:
-        factories = [__import__(package).lock_manager for package in file_systems.BUNDLED.values()]
+        factories = [__import__(package).lock_manager for package in mounts.BUNDLED.values()]
     for factory in factories:
         manager = factory(mount, machine_id)
         if manager is not None:
             return manager
-    fresh = file_systems.stale_read_reason(mount) is None
+    fresh = mounts.stale_read_reason(mount) is None
     return FlockManager(f"{NONE}@{machine_id}" if machine_id else NONE, proves_fresh_read=fresh)
 
 
@@ -102,4 +152,4 @@ def identity_of(mount: Mount | None, machine_id: str | None) -> str:
 
 def fresh_read_doubt(folder: str, box: Box) -> str | None:
     """Why reads of the comm folder are not proved fresh on its mount, or None where they are."""
-    return file_systems.stale_read_reason(box.mount_of(folder))
+    return mounts.stale_read_reason(box.mount_of(folder))

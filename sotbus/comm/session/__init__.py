@@ -1,1 +1,1 @@
-"""Who takes part: a session, its self file, its handle and its registry entry."""
+"""The calling session: its identity, its handle, its registration with the node, and its mail."""

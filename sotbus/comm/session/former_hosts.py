@@ -9,9 +9,9 @@ import os
 
 from sotbus.comm.folder import read_file
 from sotbus.comm.lock.boots import PREFIX, Boots
-from sotbus.comm.registry_entry import PROCESS_FIELDS, Entry
+from sotbus.comm.registry.entry import PROCESS_FIELDS, Entry
 from sotbus.files import is_there
-from sotbus.machine import file_systems
+from sotbus.machine import mounts
 from sotbus.machine.processes import pid_namespace
 
 TYPE_CHECKING = False
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from sotbus.comm.folder import Folder
-    from sotbus.comm.registry import Registry
+    from sotbus.comm.registry.registry import Registry
     from sotbus.machine.box import Box
 
 CONFIG_ENDINGS = (".links.json", ".peers.toml", ".toml", ".key")
@@ -126,7 +126,7 @@ def _of_config_files(folder: str, machine_id: str | None) -> Iterator[str]:
 
 
 def _is_own_disk(path: str, box: Box) -> bool:
-    return file_systems.of_mount(box.mount_of(path)).own_disk
+    return mounts.of_mount(box.mount_of(path)).own_disk
 
 
 def _names(path: str) -> list[str]:

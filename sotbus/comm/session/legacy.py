@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 
-from sotbus.comm.registry_entry import PROCESS_FIELDS, Entry
+from sotbus.comm.registry.entry import PROCESS_FIELDS, Entry
 from sotbus.comm.session import self_file
 from sotbus.errors import FolderError
 from sotbus.files import read_whole

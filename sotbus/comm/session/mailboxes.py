@@ -9,7 +9,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from sotbus.comm.registry_entry import Entry
+    from sotbus.comm.registry.entry import Entry
     from sotbus.comm.session.record import Record
 
 HANDLE, INSTANCE, SERVICE = "handle", "instance", "service"

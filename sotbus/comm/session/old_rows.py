@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from sotbus.comm.registry_entry import Entry, age_s
+from sotbus.comm.registry.entry import Entry, age_s
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from typing import Any
 
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
 
     Finder = Callable[[Client, Mapping[str, Any], float], dict[str, int]]
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sotbus.comm.registry_entry import Entry
+from sotbus.comm.registry.entry import Entry
 from sotbus.errors import BadRequest
 from sotbus.text import quoted
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from sotbus.comm.folder import read_start, replace_file
-from sotbus.comm.session.handles import HANDLE_BYTES, is_handle
+from sotbus.comm.registry.handles import HANDLE_BYTES, is_handle
 from sotbus.errors import FolderError
 from sotbus.files import reason_of
 

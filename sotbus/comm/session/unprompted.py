@@ -7,10 +7,10 @@ from collections import Counter
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.comm.session import handles
+from sotbus.comm.registry import handles
 from sotbus.comm.session.conversation import environ_at_start
-from sotbus.comm.session.project import project_of
 from sotbus.comm.session.record import Records
+from sotbus.comm.session.session import project_of
 from sotbus.errors import SotbusError
 from sotbus.machine import harnesses
 from sotbus.machine.processes import arguments_of, pid_namespace, read_process

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from sotbus.comm.registry_entry import Entry
+from sotbus.comm.registry.entry import Entry
 from sotbus.errors import BadRequest, NotJoined, TooLarge
 from sotbus.wire import message
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
 
 STATES = ("working", "blocked", "idle", "done")
 """The states that a session may declare; ``done`` becomes ``idle`` once a person has seen it."""

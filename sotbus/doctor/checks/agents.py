@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING
 
-from sotbus.comm.client import Client
-from sotbus.comm.registry_entry import Entry
+from sotbus.comm.mailbox.state_folder import FOLDERS, state_of
+from sotbus.comm.registry.entry import Entry
+from sotbus.comm.session.client import Client
 from sotbus.comm.session.conversation import environ_at_start
 from sotbus.comm.session.record import Record, Records
 from sotbus.comm.session.unprompted import unprompted
 from sotbus.comm.settings import Settings
-from sotbus.comm.state_mail import FOLDERS, state_of
 from sotbus.doctor.check import Check, NotChecked, fault, ok, some
 from sotbus.machine import HAS_NODE
 from sotbus.machine.installation import install_hint

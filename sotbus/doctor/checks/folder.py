@@ -14,7 +14,7 @@ from sotbus.doctor.checks.access import denied, unreadable
 from sotbus.doctor.place import PROBE_FILES, Place
 from sotbus.errors import FolderError
 from sotbus.files import is_there
-from sotbus.machine import file_systems
+from sotbus.machine import mounts
 
 SPACE_BYTES = 1 << 20
 """Minimum free space. With less, appending a large message may fail (the default text limit is 256 KiB)."""
@@ -113,8 +113,8 @@ def mount(place: Place) -> Check:
     what = f"{found.fstype} {found.source} on {found.point}"
     if "ro" in found.options or "ro" in found.super_options:
         return fault(f"{what} is mounted read-only", f"as root: mount -o remount,rw {shlex.quote(found.point)}")
-    doubt = file_systems.stale_read_reason(found)
-    if option := file_systems.stale_option(found):
+    doubt = mounts.stale_read_reason(found)
+    if option := mounts.stale_option(found):
         return fault(f"{what}: {doubt}", f"mount it without {option}")
     return ok(
         f"{what}; {doubt + ', so stale registry locks are not reclaimed' if doubt else 'reads are always current'}"
@@ -125,12 +125,12 @@ def file_system_checks() -> dict[str, Callable[[Place], Check]]:
     """Return the file system plugins' checks by name. Each is skipped unless the folder is on its file system."""
 
     def run(name: str, file_system: str, place: Place) -> Check:
-        check = dict(file_systems.of_mount(place.mount).checks).get(name)
+        check = dict(mounts.of_mount(place.mount).checks).get(name)
         if check is None:
             raise NotChecked(f"the folder is not on {file_system}")
         return ok(str(check(place.mount)))
 
-    return {name: partial(run, name, kind.name) for kind in file_systems.known() for name, _ in kind.checks}
+    return {name: partial(run, name, kind.name) for kind in mounts.known() for name, _ in kind.checks}
 
 
 def space(place: Place) -> Check:

@@ -8,7 +8,7 @@ from sotbus.config import loader
 from sotbus.doctor.check import Check, NotChecked, fault, ok
 from sotbus.doctor.place import Place
 from sotbus.errors import ConfigError, SotbusError
-from sotbus.hook.tick import last_event
+from sotbus.hook.presence import last_event
 from sotbus.plugin.harnesses import is_configured
 from sotbus.plugin.installer import SETUP, Installer
 from sotbus.setup.agent_steps import profiles

@@ -5,11 +5,10 @@ from __future__ import annotations
 import os
 import shlex
 
-from sotbus.comm.lock import manager_record
-from sotbus.comm.lock.holder import ALIVE, DEAD, Holder, own_record, parse, state_of
+from sotbus.comm.lock import gate
+from sotbus.comm.lock.holder import ALIVE, DEAD, Holder, own_record, parse, read_first_line, state_of
 from sotbus.comm.lock.managers import NONE, fresh_read_doubt, is_fallback
-from sotbus.comm.lock.record_file import read_first_line
-from sotbus.comm.topology import GUEST
+from sotbus.comm.settings import GUEST
 from sotbus.doctor.check import Check, NotChecked, fault, ok
 from sotbus.doctor.checks import node as node_checks
 from sotbus.doctor.place import Place
@@ -53,7 +52,7 @@ def record(place: Place) -> Check:
             _remedy(place, f"remove it: rmdir {shlex.quote(path)}"),
         )
     try:
-        found = manager_record.read(place.folder)
+        found = gate.read(place.folder)
     except OSError as error:
         return fault(
             f"{path} cannot be read: {error.strerror or error}",
@@ -81,12 +80,12 @@ def record_manager(place: Place) -> Check:
     if own is None or own == NONE:
         raise NotChecked("this box has no lock manager to compare (see lock-manager)")
     try:
-        found = manager_record.read(place.folder)
+        found = gate.read(place.folder)
     except OSError as error:
         raise NotChecked("the record cannot be read (see record)") from error
     if found is None or not found.manager:
         raise NotChecked("there is no record (see record)")
-    if manager_record.allows(found, own):
+    if gate.allows(found, own):
         return ok(f"the record names this box's lock manager{place.role_described}")
     differs = (
         f"the record names {found.manager}, written by {_writer(found)}, but this box's lock manager is {own}, "
@@ -101,7 +100,7 @@ def record_manager(place: Place) -> Check:
                 f"the record names {found.manager}, so this box cannot file mail directly; its mail goes "
                 f"{way}{place.role_described}"
             )
-        remedy = manager_record.guest_remedy(place.folder, found, place.topology)
+        remedy = gate.guest_remedy(place.folder, found, place.topology)
         return fault(differs, f"{remedy}; or forward mail through this box's node: {problem.remedy}")
     if machine and found.writer == machine:
         return fault(
@@ -124,10 +123,10 @@ def _remedy(place: Place, first: str = "") -> str:
         return FIX_CONFIG
     if place.identity is None and place.role == GUEST:
         return FIX_MOUNT
-    return manager_record.mend(place.topology, place.role, first)
+    return gate.mend(place.topology, place.role, first)
 
 
-def _writer(found: manager_record.ManagerRecord) -> str:
+def _writer(found: gate.ManagerRecord) -> str:
     return f"machine {found.writer}" if found.writer else "an unknown machine"
 
 

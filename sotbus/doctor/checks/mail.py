@@ -6,10 +6,10 @@ import os
 import shlex
 import time
 
-from sotbus.comm.blocks import end_of_last_line, newlines_between
-from sotbus.comm.cursor import Cursor
 from sotbus.comm.folder import open_regular, read_start
 from sotbus.comm.lock.flock import LockTimeoutError
+from sotbus.comm.mailbox.blocks import end_of_last_line, newlines_between
+from sotbus.comm.mailbox.cursor import Cursor
 from sotbus.doctor.check import Check, NotChecked, counted, fault, ok, size, some
 from sotbus.doctor.place import Place
 from sotbus.wire import message
@@ -169,7 +169,7 @@ def cursor_end(place: Place) -> Check:
 
 
 def _read_cursor(path: str) -> Cursor:
-    """Read a cursor. Unlike :func:`sotbus.comm.cursor.read`, raise OSError instead of returning an empty cursor."""
+    """Read a cursor. Unlike ``cursor.read``, raise OSError instead of returning an empty cursor."""
     return Cursor.parse(read_start(path).decode("utf-8", "replace"))
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import shlex
 
-from sotbus.comm.autostart import start_hint
-from sotbus.comm.lock import manager_record
-from sotbus.comm.topology import ENDPOINT, HUB
+from sotbus.comm.lock import gate
+from sotbus.comm.session.autostart import start_hint
+from sotbus.comm.settings import ENDPOINT, HUB
 from sotbus.config.loader import setup_record
 from sotbus.doctor.check import FAULT, Check, NotChecked, counted, fault, ok
 from sotbus.doctor.checks.hooks import programs_with_hooks
@@ -160,7 +160,7 @@ def _trust_first(host: str) -> str:
 def files_itself(place: Place) -> bool:
     """Return whether this box can file mail directly, because ``inbox-lock-manager`` names its lock manager."""
     try:
-        return manager_record.allows(manager_record.read(place.folder), place.identity)
+        return gate.allows(gate.read(place.folder), place.identity)
     except OSError:
         return False
 

@@ -8,8 +8,8 @@ import subprocess
 from collections.abc import Mapping, Sequence
 
 from sotbus.client.node import SOCKET
-from sotbus.comm import autostart
-from sotbus.comm.state_mail import state_of
+from sotbus.comm.mailbox.state_folder import state_of
+from sotbus.comm.session import autostart
 from sotbus.config.loader import config_folder, setup_record
 from sotbus.doctor.check import Check, NotChecked, fault, ok, warning
 from sotbus.doctor.place import Place

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.client.connection import NoDaemonError, NoResponse, version_problem
 from sotbus.client.node import RELAY_ENDPOINT, NodeClient
-from sotbus.comm.topology import HUB
+from sotbus.comm.settings import HUB
 from sotbus.errors import Busy, Refused, SotbusError
 from sotbus.machine.runtime_folder import NODE_LOCK, folders, sockets_of
 from sotbus.wire.operations import StatusRequest

@@ -6,10 +6,10 @@ import os
 import shlex
 import stat
 
-from sotbus.comm import registry_json
 from sotbus.comm.folder import read_file
-from sotbus.comm.registry_entry import Entry, age_s
-from sotbus.comm.session.handles import is_handle
+from sotbus.comm.registry import json_text
+from sotbus.comm.registry.entry import Entry, age_s
+from sotbus.comm.registry.handles import is_handle
 from sotbus.doctor.check import Check, NotChecked, counted, fault, ok, some
 from sotbus.doctor.checks.access import unreadable
 from sotbus.doctor.place import Place
@@ -51,8 +51,8 @@ def registry_json_(place: Place) -> Check:
     if place.registry_text == b"":
         raise NotChecked("the registry is empty (see registry-empty)")
     try:
-        registry_json.parse(place.registry_text)
-    except registry_json.NotARegistryError as error:
+        json_text.parse(place.registry_text)
+    except json_text.NotARegistryError as error:
         return fault(f"{place.folder.registry}: {error}", _aside(place.folder.registry))
     return ok("valid JSON with an 'agents' object")
 

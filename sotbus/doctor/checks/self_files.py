@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 
-from sotbus.comm.registry_entry import Entry
+from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session import self_file
 from sotbus.comm.session.self_file import NOPANE
 from sotbus.doctor.check import Check, counted, fault, ok, some

@@ -11,11 +11,11 @@ from random import uniform
 from typing import TYPE_CHECKING
 
 from sotbus.comm.folder import PRIVATE_FILE, Folder
-from sotbus.comm.inbox import Inbox
 from sotbus.comm.lock.flock import LockTimeoutError
+from sotbus.comm.mailbox.inbox import Inbox
 
 if TYPE_CHECKING:
-    from sotbus.comm.lock.protocol import LockManager
+    from sotbus.comm.protocols import LockManager
 
 FREE_S = 10.0
 """Time within which a free lock must be granted."""

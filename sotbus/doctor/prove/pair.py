@@ -25,7 +25,7 @@ from sotbus.doctor import signals
 from sotbus.doctor.check import Check, NotChecked, NotProved, describe_error
 from sotbus.doctor.place import PROBE_FILES, Place
 from sotbus.doctor.prove.contender import FREE_S, Contender
-from sotbus.machine import file_systems
+from sotbus.machine import mounts
 from sotbus.runtime.daemon_thread import start_daemon_thread
 
 PEER_FILES = f"{PROBE_FILES}peer-"
@@ -87,7 +87,7 @@ class Pair:
         self.parties: Sequence[BoxDescription] = ()
         self.remedy = (
             "this folder is unsafe for concurrent senders: move it to a local disk or to "
-            f"{file_systems.for_sharing().shared_as} (comm.home, or SOT_COMM_HOME), or fix the mount's locking"
+            f"{mounts.for_sharing().shared_as} (comm.home, or SOT_COMM_HOME), or fix the mount's locking"
         )
         self.other: subprocess.Popen[bytes] | None = None
         self._own = self.root

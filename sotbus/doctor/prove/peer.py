@@ -17,7 +17,7 @@ from sotbus.doctor.place import Place
 from sotbus.doctor.prove import proofs
 from sotbus.doctor.prove.pair import PEER_FILES, BoxDescription, Pair
 from sotbus.doctor.prove.probe import Steps, prove_all
-from sotbus.machine import file_systems
+from sotbus.machine import mounts
 from sotbus.machine.mounts import Mount
 from sotbus.package import __version__
 
@@ -63,7 +63,7 @@ def party_here(place: Place, own: Sequence[Check]) -> BoxDescription:
         fstype=mount.fstype,
         source=mount.source,
         point=mount.point,
-        client=file_systems.of_mount(mount).client_name(),
+        client=mounts.of_mount(mount).client_name(),
         faults=[
             (check.name, check.text, check.remedy, check.proved)
             for check in own
@@ -87,7 +87,7 @@ def names(pair: Pair) -> Check:
             "rename one of them, or set SOT_SELF_HOST there",
         )
     if first.boot != second.boot and first.client and first.client == second.client:
-        kind = file_systems.of_type(first.fstype)
+        kind = mounts.of_type(first.fstype)
         return fault(
             f"both boxes' {kind.name} clients have the same name ({first.client.split()[0]}), so the server "
             "confuses them after a restart and drops its locks",
@@ -140,10 +140,10 @@ def mount_advice(parties: Sequence[BoxDescription], labels: Sequence[str]) -> st
     source = parties[0].source
     if _share_lock_manager(parties):
         return f"file mail into this folder from only one box until the locks of {parties[0].lock_manager} work"
-    steps, usual = [], file_systems.for_sharing()
+    steps, usual = [], mounts.for_sharing()
     for party, label in zip(parties, labels, strict=True):
-        kind = file_systems.of_type(party.fstype)
-        if file_systems.of_lock(party.lock_manager).network:
+        kind = mounts.of_type(party.fstype)
+        if mounts.of_lock(party.lock_manager).network:
             continue
         if kind.mount_options:
             steps.append(f"on {label}, mount {party.source} on {party.point} with {kind.mount_options}")

@@ -17,7 +17,7 @@ from sotbus.doctor.check import Check, NotProved, fault, ok
 from sotbus.doctor.checks.registry import SKEW_S
 from sotbus.doctor.prove.contender import FREE_S, Contender, counted_lines, line
 from sotbus.doctor.prove.pair import SIDES, Pair
-from sotbus.machine import file_systems
+from sotbus.machine import mounts
 from sotbus.package import FOLDER
 
 CONTEND_S = 1.0
@@ -154,7 +154,7 @@ def append(pair: Pair) -> Check:
 
 
 def _stale_remedy(pair: Pair) -> str:
-    return file_systems.of_type(pair.parties[0].fstype if pair.parties else "").stale_remedy
+    return mounts.of_type(pair.parties[0].fstype if pair.parties else "").stale_remedy
 
 
 def _read_inbox(mail: Contender) -> bytes:

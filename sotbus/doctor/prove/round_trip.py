@@ -14,11 +14,10 @@ from functools import partial
 from sotbus.bus.program import ProgramClient
 from sotbus.bus.values import message_of
 from sotbus.client.connection import RESPONSE_WAIT_S, RESTART_HINT
-from sotbus.comm.addresses import register_session
-from sotbus.comm.autostart import node_of
-from sotbus.comm.own_mail import in_order, own_mailboxes
-from sotbus.comm.service_claims import SERVICE_VARIABLE
+from sotbus.comm.session.autostart import node_of
+from sotbus.comm.session.mail import SERVICE_VARIABLE, in_order, own_mailboxes
 from sotbus.comm.session.record import Record
+from sotbus.comm.session.register import register_session
 from sotbus.doctor import checkup, signals
 from sotbus.doctor.check import Check, NotChecked, ok
 from sotbus.doctor.checks.node import AGAIN

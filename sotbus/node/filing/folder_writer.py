@@ -19,7 +19,7 @@ from sotbus.runtime.threads import run_in_thread
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from sotbus.comm.lock.protocol import LockManager
+    from sotbus.comm.protocols import LockManager
     from sotbus.node.filing.group_commit import Target
     from sotbus.node.filing.mailbox_writer import Workers
     from sotbus.node.filing.queue import OnFiled

@@ -7,7 +7,7 @@ import time
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from sotbus.comm.inbox import Batch, Inbox
+from sotbus.comm.mailbox.inbox import Batch, Inbox
 from sotbus.errors import Conflict, FilingFailed, InboxLockHeld, SotbusError
 from sotbus.node.filing.queue import DECIDED, TAKEN, Limits
 from sotbus.node.filing.settling import ids_on_disk, line_hash, settle
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
     from sotbus.comm.folder import Folder
-    from sotbus.comm.lock.protocol import LockManager
+    from sotbus.comm.protocols import LockManager
     from sotbus.comm.settings import Settings
     from sotbus.node.filing.queue import FilingQueue, WaitingFiling
     from sotbus.node.filing.unread_limit import UnreadLimit

@@ -11,15 +11,15 @@ import hashlib
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from sotbus.comm.inbox import Inbox
-from sotbus.comm.message_ids import IdSearch
+from sotbus.comm.mailbox.inbox import Inbox
+from sotbus.comm.mailbox.search import IdSearch
 from sotbus.errors import SotbusError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from sotbus.comm.folder import Folder
-    from sotbus.comm.lock.protocol import LockManager
+    from sotbus.comm.protocols import LockManager
     from sotbus.node.store.store import Intent, Store
 
 

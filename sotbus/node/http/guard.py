@@ -14,7 +14,7 @@ import trio
 from sotbus.errors import BadRequest, Refused, TooLarge
 from sotbus.node.http.routes import JSON
 from sotbus.text import quoted
-from sotbus.wire import strict_json
+from sotbus.wire import frames
 from sotbus.wire.frame_lines import MAX_FRAME_BYTES
 
 if TYPE_CHECKING:
@@ -123,8 +123,8 @@ async def body_of(request: Request) -> dict[str, Any]:
     if not data:
         return {}
     try:
-        given = strict_json.parse(_as_utf8(data, request.headers.get("content-type", "")))
-    except strict_json.JSONError as error:
+        given = frames.parse_json(_as_utf8(data, request.headers.get("content-type", "")))
+    except frames.JSONError as error:
         raise BadRequest(f"invalid request body: {error}") from None
     if not isinstance(given, dict | None):
         raise BadRequest(f"the body must be a JSON object, not {quoted(given)}")

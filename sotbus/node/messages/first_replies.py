@@ -8,15 +8,15 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from sotbus.bus.values import message_of
-from sotbus.comm.blocks import end_of_last_line, line_before
 from sotbus.comm.folder import open_regular
-from sotbus.comm.state_mail import FOLDERS
+from sotbus.comm.mailbox.blocks import end_of_last_line, line_before
+from sotbus.comm.mailbox.state_folder import FOLDERS
 from sotbus.resolve.local import HERE, SUBAGENT
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
     from sotbus.node.send.outgoing import Dispatch, Outgoing
 
 MAX_MESSAGES = 1000

@@ -15,9 +15,9 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from sotbus.comm import reading
-from sotbus.comm.blocks import end_of_last_line, whole_lines_between
 from sotbus.comm.folder import open_regular
+from sotbus.comm.mailbox import reader
+from sotbus.comm.mailbox.blocks import end_of_last_line, whole_lines_between
 from sotbus.errors import SotbusError
 from sotbus.node.messages.lines import rows_of
 from sotbus.node.send.sender import Indexed
@@ -29,7 +29,7 @@ from sotbus.wire import message
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
     from sotbus.node.messages.writes import Writes
 
 FILE = "messages.db"
@@ -328,7 +328,7 @@ class MessageIndex:
         """
         path = client.folder.inbox(stem)
         with ExitStack() as opened:
-            with reading.locked_for_reading(client, stem, None):  # what lies before this end was filed, and stays
+            with reader.locked_for_reading(client, stem, None):  # what lies before this end was filed, and stays
                 try:
                     fd = open_regular(path)
                 except FileNotFoundError:

@@ -7,9 +7,9 @@ import time
 from typing import TYPE_CHECKING
 
 from sotbus.bus.values import as_data, message_of
-from sotbus.comm.own_mail import filed_at
-from sotbus.comm.session.handles import is_handle
-from sotbus.comm.state_mail import FOLDERS
+from sotbus.comm.mailbox.state_folder import FOLDERS
+from sotbus.comm.registry.handles import is_handle
+from sotbus.comm.session.mail import filed_at
 from sotbus.errors import Refused
 from sotbus.node.messages.ids import canonical_id
 from sotbus.node.messages.receipts import FILED, state_of

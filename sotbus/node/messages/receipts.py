@@ -6,9 +6,9 @@ import os
 from collections import OrderedDict
 from typing import TYPE_CHECKING
 
-from sotbus.comm import cursor, shown_replies
 from sotbus.comm.folder import open_regular
-from sotbus.comm.state_mail import FOLDERS
+from sotbus.comm.mailbox import cursor, shown_replies
+from sotbus.comm.mailbox.state_folder import FOLDERS
 from sotbus.errors import BadRequest
 from sotbus.label import ANONYMOUS
 from sotbus.node.messages.crossings import Crossings

@@ -6,16 +6,16 @@ from typing import TYPE_CHECKING
 
 from sotbus.bus.values import as_data
 from sotbus.bus.workers import parts
-from sotbus.comm import cursor, offset_hint, reading
-from sotbus.comm.cursor import Cursor, cksum
-from sotbus.comm.snapshot import Position, Snapshot, snapshot_of
+from sotbus.comm.mailbox import cursor, reader
+from sotbus.comm.mailbox.cursor import Cursor, cksum
+from sotbus.comm.mailbox.reader import Position, Snapshot, snapshot_of
 from sotbus.errors import BadRequest
 from sotbus.text import quoted
 from sotbus.wire import message
 from sotbus.wire.results import Message, Messages
 
 if TYPE_CHECKING:
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
 
 AT_MOST, AT_MOST_BYTES = 100, 1 << 19
 """Messages in one response, and what they may have of text; a longer one is alone in its response."""
@@ -42,9 +42,9 @@ class ServiceMailbox:
         *Errors*: BadRequest for what is no position of this mailbox; InboxBusy; SotbusError.
         """
         folder = self._client.folder
-        with reading.locked_for_reading(self._client, self._key, self._client.notify):
+        with reader.locked_for_reading(self._client, self._key, self._client.notify):
             begin = _parsed(after) if after else cursor.read(folder.cursor(self._key))
-            seen = snapshot_of(folder.inbox(self._key), begin, offset_hint.read(folder, self._key))
+            seen = snapshot_of(folder.inbox(self._key), begin, cursor.read_hint(folder, self._key))
             if after and seen.cut_back:  # the position stays valid if its message was pruned
                 seen = snapshot_of(folder.inbox(self._key), Cursor(begin.count, cksum(b""), ""))
             if after and (seen.cut_back or seen.offset != begin.count):
@@ -67,7 +67,7 @@ class ServiceMailbox:
         last = seen.before
         place = Snapshot(Position(seen.offset - 1, seen.start - len(last) - 1), last + b"\n")
         place.inode = seen.inode
-        reading.advance(self._client, self._key, place)
+        reader.advance(self._client, self._key, place)
 
 
 def _parsed(position: str) -> Cursor:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from sotbus.comm.lock.protocol import LockManager
+    from sotbus.comm.protocols import LockManager
 
 
 class Writes:

@@ -7,8 +7,8 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 from sotbus.bus.values import as_data, message_of
-from sotbus.comm import reading
-from sotbus.comm.own_mail import filed_at
+from sotbus.comm.mailbox import reader
+from sotbus.comm.session.mail import filed_at
 from sotbus.node.messages.messages import PAGE_BYTES
 from sotbus.resolve.local import HANDLE
 from sotbus.wire import message
@@ -17,7 +17,7 @@ from sotbus.wire.results import PastMessage
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from sotbus.comm.own_mail import Mailbox
+    from sotbus.comm.session.mail import Mailbox
     from sotbus.node.messages.receipts import Receipts
 
 LATEST = 100
@@ -54,7 +54,7 @@ def history_of(boxes: Iterable[Mailbox], sender: str, receipts: Receipts) -> lis
 
 
 def _received(box: Mailbox) -> Iterator[tuple[bytes, dict[str, Any]]]:
-    history = reading.open_history(box.client, box.key, lambda _warning: None)
+    history = reader.open_history(box.client, box.key, lambda _warning: None)
     if history is not None:
         with history:
             for start, line in reversed(list(islice(history.backwards(), LATEST))):

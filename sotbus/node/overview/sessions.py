@@ -5,9 +5,9 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from sotbus.comm.own_mail import Mailbox
-from sotbus.comm.registry_entry import Entry, age_s
-from sotbus.comm.session.handles import is_handle
+from sotbus.comm.registry.entry import Entry, age_s
+from sotbus.comm.registry.handles import is_handle
+from sotbus.comm.session.mail import Mailbox
 from sotbus.comm.session.record import IDLE, WORKING
 from sotbus.errors import SotbusError
 from sotbus.node.overview.unread import UnreadCounts

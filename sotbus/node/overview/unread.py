@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING
 
-from sotbus.comm import shown_replies
+from sotbus.comm.mailbox import shown_replies
 from sotbus.errors import SotbusError
 from sotbus.node.wake.backlog import Backlog, backlog_of
 
 if TYPE_CHECKING:
-    from sotbus.comm.own_mail import Mailbox
+    from sotbus.comm.session.mail import Mailbox
 
 Version = tuple[int, int, int] | None
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import trio
 
-from sotbus.comm.topology import PEER
+from sotbus.comm.settings import PEER
 from sotbus.errors import BadRequest, Busy, Refused, SotbusError
 from sotbus.node.operation import FILE_S, LINK_S, Caller
 from sotbus.node.peers.status import why_down

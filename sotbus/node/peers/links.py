@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 import trio
 
 from sotbus.address import parse
-from sotbus.comm.settings import Settings
-from sotbus.comm.topology import HUB, LINKED
+from sotbus.comm.settings import HUB, LINKED, Settings
 from sotbus.config.peers import clash
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.node.log.rate import Rate

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from sotbus.address import NODE, Name, parse
-from sotbus.comm.topology import LINKED
+from sotbus.comm.settings import LINKED
 from sotbus.config.peers import MAX_NAME, RELAYED
 from sotbus.errors import BadRequest, Refused
 from sotbus.label import ANONYMOUS as ANON

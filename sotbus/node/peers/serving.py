@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.address import Name, Subagent, parse
-from sotbus.comm.topology import GUEST, HUB
+from sotbus.comm.settings import GUEST, HUB
 from sotbus.config.peers import LIST, RELAYED, REPLY, SEND
 from sotbus.errors import BadRequest, Conflict, Refused
 from sotbus.node.messages.ids import is_made_by

@@ -11,9 +11,8 @@ from sotbus.errors import SotbusError
 from sotbus.node.peers.listing import OK, Listing, list_nodes
 from sotbus.resolve.directory import Claim
 from sotbus.resolve.errors import Ambiguous, NotFound, Unavailable, UnknownNode
-from sotbus.resolve.local import HANDLE, LIST_HINT, REMOTE, Destination, Resolution
+from sotbus.resolve.local import HANDLE, LIST_HINT, REMOTE, Destination, Resolution, rank
 from sotbus.resolve.nodes import KnownNode, select
-from sotbus.resolve.ranking import rank
 from sotbus.resolve.view import OWN_USER, Answer, address_of, choose, decide, decide_own, looked_up
 from sotbus.text import bounded
 

@@ -7,7 +7,7 @@ import re
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from sotbus.comm.registry_entry import Entry
+from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session import old_rows
 from sotbus.comm.session import record as records
 from sotbus.comm.session.record import Records
@@ -17,7 +17,7 @@ from sotbus.machine.processes import is_alive, pid_namespace
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
 
 RECORDS, SELF_FILES, HOOK_FILES, TEMPORARY_FILES = "session records", "self files", "hook files", "temporary files"
 

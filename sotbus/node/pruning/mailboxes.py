@@ -11,10 +11,10 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from sotbus.comm import cursor, offset_hint, shown_replies
 from sotbus.comm.folder import close_quietly, open_regular, sync_folder
 from sotbus.comm.lock import flock
-from sotbus.comm.snapshot import snapshot_of
+from sotbus.comm.mailbox import cursor, shown_replies
+from sotbus.comm.mailbox.reader import snapshot_of
 from sotbus.errors import SotbusError
 from sotbus.files import reason_of
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from sotbus.comm.folder import Folder
-    from sotbus.comm.lock.protocol import LockManager
+    from sotbus.comm.protocols import LockManager
 
 PRUNED = ".pruned"
 """The suffix of a cursor whose mailbox is being removed."""
@@ -61,7 +61,7 @@ def examine(folder: Folder, key: str, lock: LockManager | None, held: ExitStack)
     :param lock: take the mailbox's lock without waiting, until ``held`` closes. None is for a dry run.
     """
     inbox, position = folder.inbox(key), folder.cursor(key)
-    beside = (offset_hint.path_of(folder, key), shown_replies.path_of(folder, key))
+    beside = (cursor.hint_path(folder, key), shown_replies.path_of(folder, key))
     paths = (inbox, position, position + PRUNED, *beside, folder.inbox_lock(key))
     found = Found(key, [path for path in paths if os.path.lexists(path)])
     try:

@@ -8,7 +8,7 @@ import time
 from contextlib import ExitStack, closing
 from typing import TYPE_CHECKING
 
-from sotbus.comm.state_mail import FOLDERS, StateMail, state_of
+from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail, state_of
 from sotbus.machine.process_id import Processes
 from sotbus.node.messages.index import MessageIndex
 from sotbus.node.messages.mutes import Mutes
@@ -20,7 +20,7 @@ from sotbus.node.wake.records import Wakes
 from sotbus.resolve.local import HANDLE
 
 if TYPE_CHECKING:
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
     from sotbus.wire.operations import PruneRequest
     from sotbus.wire.results import Pruned
 

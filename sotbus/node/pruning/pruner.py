@@ -12,10 +12,10 @@ from contextlib import ExitStack, suppress
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any
 
-from sotbus.comm import pruning
+from sotbus.comm.mailbox import prune
+from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.session import old_rows
 from sotbus.comm.session import record as records
-from sotbus.comm.session.handles import is_handle
 from sotbus.comm.session.record import paths_in
 from sotbus.errors import BadRequest, FolderError, SotbusError
 from sotbus.files import reason_of
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     import sqlite3
     from collections.abc import Iterable, Sequence
 
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
     from sotbus.node.messages.index import MessageIndex
     from sotbus.node.messages.mutes import Mutes
     from sotbus.node.pruning.mailboxes import Found
@@ -152,7 +152,7 @@ class _Page:
     def _why_no_inboxes(self) -> str:
         try:
             if os.path.isdir(self._client.folder.inboxes):
-                pruning.check_manager(self._client)
+                prune.check_manager(self._client)
         except SotbusError:
             return "inboxes of handles are kept, because the comm folder does not use this machine's local disk locks"
         return ""

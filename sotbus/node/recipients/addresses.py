@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
+from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail, announce_state, state_of
 from sotbus.comm.settings import Settings
-from sotbus.comm.state_mail import FOLDERS, StateMail, announce_state, state_of
 from sotbus.errors import SotbusError
 from sotbus.machine.harnesses import kind_of, register
 from sotbus.machine.process_id import Processes
@@ -60,7 +60,7 @@ from sotbus.wire.operations import PROBE
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
     from sotbus.comm.settings import Settings
     from sotbus.node.filing.mailbox_writer import Workers
     from sotbus.node.log.log import EventLog

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from sotbus.address import Address, Instance, Name, Subagent, parse
-from sotbus.comm.registry_entry import Entry
+from sotbus.comm.registry.entry import Entry
 from sotbus.errors import BadRequest
 from sotbus.label import clean
 from sotbus.machine import harnesses

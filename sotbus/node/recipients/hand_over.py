@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from sotbus.address import Subagent, parse
-from sotbus.comm import reading
+from sotbus.comm.mailbox import reader
 from sotbus.errors import Conflict, SotbusError
 from sotbus.node.filing.group_commit import GroupCommit
 from sotbus.node.filing.queue import FilingQueue, WaitingFiling
@@ -21,16 +21,15 @@ from sotbus.node.messages.lines import moved_id
 from sotbus.node.pruning import mailboxes
 from sotbus.node.standstill import elapsed_s
 from sotbus.plugin.protocols import Filing
-from sotbus.resolve.child_header import for_parent, header_of
 from sotbus.resolve.directory import Child
-from sotbus.resolve.local import INSTANCE, SUBAGENT
+from sotbus.resolve.local import INSTANCE, SUBAGENT, for_parent, header_of
 from sotbus.wire import message
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from sotbus.comm.client import Client
     from sotbus.comm.folder import Folder
+    from sotbus.comm.session.client import Client
     from sotbus.node.filing.group_commit import Target
     from sotbus.node.recipients.children import Children
 
@@ -75,11 +74,11 @@ class HandOver:
             if child.active:
                 return
             self.waiting.add(mailbox)
-            seen = reading.look_at(self._client, mailbox, _ignore)
+            seen = reader.look_at(self._client, mailbox, _ignore)
             if seen.has_lines:
                 for block in seen.new_blocks():
                     self._file(child, mailbox, block)
-                reading.advance(self._client, mailbox, seen)
+                reader.advance(self._client, mailbox, seen)
             self.waiting.discard(mailbox)
 
     def retry(self) -> None:
@@ -101,7 +100,7 @@ class HandOver:
         """At a node's start: note which mailboxes have unread mail, for the next :meth:`retry`. *Errors*: OSError."""
         for stem in _stems(self._folder):
             try:
-                seen = reading.look_at(self._client, stem, _ignore)
+                seen = reader.look_at(self._client, stem, _ignore)
             except SotbusError:
                 continue  # whoever reads it hears why
             value = message.parse(seen.last) if seen.has_lines else None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from sotbus.comm.registry_entry import Entry, age_s
+from sotbus.comm.registry.entry import Entry, age_s
 from sotbus.comm.session.record import Record
 from sotbus.node.recipients.directory import own_entry
 

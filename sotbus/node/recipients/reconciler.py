@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from sotbus.address import UUID
-from sotbus.comm.registry_entry import Entry
+from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session import record as records
 from sotbus.comm.session.record import Record, Records
 from sotbus.errors import BadRequest, Busy, SotbusError
@@ -22,7 +22,7 @@ from sotbus.resolve.errors import NotFound
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
     from sotbus.node.recipients.children import Children
     from sotbus.node.recipients.hand_over import HandOver
     from sotbus.node.recipients.instances import Instances

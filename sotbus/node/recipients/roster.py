@@ -9,12 +9,11 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.address import Address
-from sotbus.comm import reading
+from sotbus.comm.mailbox import reader
 from sotbus.errors import BadRequest, SotbusError
 from sotbus.node.operation import in_thread
 from sotbus.node.peers.listing import OK, list_nodes
-from sotbus.resolve.local import HANDLE
-from sotbus.resolve.ranking import claims_on, rank
+from sotbus.resolve.local import HANDLE, claims_on, rank
 from sotbus.wire.listing import EVERYBODY, Filter, live_first
 from sotbus.wire.message import counts, parse
 from sotbus.wire.results import Listed, NodeAnswer, Recipients
@@ -23,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from sotbus.address import Instance, Name
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
     from sotbus.config.peers import Peer
     from sotbus.node.folder_view import Snapshot
     from sotbus.node.overview.sessions import LocalSessions
@@ -110,8 +109,8 @@ class Roster:
         for one in parked:
             key = one.address.partition("@")[0]
             with suppress(SotbusError):
-                seen = reading.look_at(self._clients[one.kind], key, lambda _warning: None)
-                if count := reading.unread(seen, key):
+                seen = reader.look_at(self._clients[one.kind], key, lambda _warning: None)
+                if count := reader.unread(seen, key):
                     first = parse(next((line for line in seen.each_line() if counts(line, key)), b"")) or {}
                     one.update(unread=count, unread_since=str(first.get("ts", "")))
 

@@ -17,8 +17,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from sotbus.address import MAX_SERVICE, is_service
-from sotbus.comm import service_claims
 from sotbus.comm.folder import replace_file
+from sotbus.comm.session import mail
 from sotbus.errors import BadRequest, Conflict
 from sotbus.files import read_whole
 from sotbus.machine.process_id import ProcessId
@@ -59,7 +59,7 @@ class Services(Mapping[str, Service]):
 
     Any thread may read; whoever changes them waits for the change before and the disk.
 
-    :param state: the state folder, in which readers find each holder (:mod:`sotbus.comm.service_claims`).
+    :param state: the state folder, in which readers find each holder (:mod:`sotbus.comm.session.mail`).
 
     *Durability*: a change is synced when its method returns.
     *Errors* of all that change them: StoreError; nothing has changed.
@@ -97,15 +97,15 @@ class Services(Mapping[str, Service]):
 
         *Errors*: StoreError, OSError.
         """
-        folder = os.path.dirname(service_claims.path_of(self._state, ""))
+        folder = os.path.dirname(mail.path_of(self._state, ""))
         with self._mutex:
             for leaf in os.listdir(folder) if is_new_store else ():
-                if leaf.endswith(service_claims.SUFFIX):
+                if leaf.endswith(mail.SUFFIX):
                     with suppress(ValueError, TypeError):
                         *fields, token = json.loads(read_whole(f"{folder}/{leaf}").partition(b"\n")[2])
                         self._save(_registered_of(*fields, bytes.fromhex(token)))
             for one in self._registered.values():
-                claim = service_claims.read(self._state, one.name) or ""
+                claim = mail.read(self._state, one.name) or ""
                 if not claim.startswith(f"{one.process.pid} {one.process.start} "):
                     self._write_claim(one.name, one)
 
@@ -113,7 +113,7 @@ class Services(Mapping[str, Service]):
         """Write a new claim, followed by a backup of the registration. *Errors*: StoreError."""
         if not self._state:
             return
-        text, path = "", service_claims.path_of(self._state, name)
+        text, path = "", mail.path_of(self._state, name)
         if holder is not None:
             backup = json.dumps([holder.name, *holder.process, holder.since, holder.token.hex()])
             text = f"{holder.process.pid} {holder.process.start} {secrets.token_hex(8)}\n{backup}\n"

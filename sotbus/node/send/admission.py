@@ -6,7 +6,7 @@ import math
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Any
 
-from sotbus.comm.registry_entry import Entry
+from sotbus.comm.registry.entry import Entry
 from sotbus.errors import EX_TRY_AGAIN, SotbusError
 from sotbus.node.send.sender import ANONYMOUS
 from sotbus.resolve.local import HANDLE

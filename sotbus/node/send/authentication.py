@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import trio
 
 from sotbus.address import Name
-from sotbus.comm.service_claims import SERVICE_VARIABLE
 from sotbus.comm.session.conversation import environ_at_start
+from sotbus.comm.session.mail import SERVICE_VARIABLE
 from sotbus.errors import BadRequest, Refused, SotbusError
 from sotbus.node.operation import in_thread
 from sotbus.node.recipients.callers import Family, Unattested, family_of

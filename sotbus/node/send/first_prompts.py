@@ -12,7 +12,7 @@ from sotbus.errors import NoThread
 from sotbus.runtime.threads import run_in_thread
 
 if TYPE_CHECKING:
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
 
 SCAN_S = 1.0
 """How long a refusal waits for a scan of the processes, and how long the result is reused."""

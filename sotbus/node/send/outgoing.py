@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.node.send.sender import Indexed, Sender, claimed
 from sotbus.plugin.protocols import Filing
-from sotbus.resolve.child_header import for_parent, header_of
-from sotbus.resolve.local import HERE, INSTANCE, SUBAGENT
+from sotbus.resolve.local import HERE, INSTANCE, SUBAGENT, for_parent, header_of
 from sotbus.text import bounded
 from sotbus.wire.message import stamp
 from sotbus.wire.results import Addressed, SendResult

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 import trio
 
 from sotbus.address import Address, AtHandle, Name, Subagent, parse, parse_target
-from sotbus.comm.registry_entry import Entry
-from sotbus.comm.session.handles import is_handle
+from sotbus.comm.registry.entry import Entry
+from sotbus.comm.registry.handles import is_handle
 from sotbus.config.peers import FORWARD, SEND
 from sotbus.errors import BadHandle, FilingFailed, NoLiveSession, NotHere, NoThread, Refused, SotbusError
 from sotbus.label import ANONYMOUS as ANON
@@ -24,8 +24,7 @@ from sotbus.node.peers.view import View, remote
 from sotbus.node.send.outgoing import FIRST_HOP
 from sotbus.node.send.sender import ANONYMOUS
 from sotbus.resolve.errors import Ambiguous, Gone, NotFound, Unavailable, UnknownNode
-from sotbus.resolve.local import ANY_BOX, HANDLE, HERE, INSTANCE, LIST_HINT, Destination, Resolution, resolve
-from sotbus.resolve.ranking import claims_on
+from sotbus.resolve.local import ANY_BOX, HANDLE, HERE, INSTANCE, LIST_HINT, Destination, Resolution, claims_on, resolve
 from sotbus.resolve.view import looked_up
 from sotbus.text import bounded, quoted
 from sotbus.wire.peer_operations import NOT_LIVE

@@ -15,8 +15,7 @@ from sotbus.errors import FolderError, NoThread
 from sotbus.machine.runtime_folder import PeerProcess, check_private_folder, check_socket_path, peer_of
 from sotbus.node.sockets.node_lock import PRIVATE_FILE, NodeRunsError, inode_of
 from sotbus.node.sockets.unix_stream import UnixStream
-from sotbus.runtime.mount_limits import Worker
-from sotbus.runtime.threads import run_in_thread
+from sotbus.runtime.threads import Worker, run_in_thread
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -9,10 +9,10 @@ import time
 from typing import TYPE_CHECKING
 
 from sotbus.comm.folder import OTHERS, PRIVATE_FILE, PRIVATE_FOLDER, sync_folder
-from sotbus.comm.state_mail import state_path
+from sotbus.comm.mailbox.state_folder import state_path
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.files import open_regular
-from sotbus.machine import file_systems
+from sotbus.machine import mounts
 from sotbus.machine.mounts import mount_of
 from sotbus.machine.processes import start_ticks
 
@@ -69,7 +69,7 @@ def network_mount(path: str, mountinfo: str | None) -> Mount | None:
     SQLite's write-ahead log works within one machine only, and a box with the same home must not use this store.
     """
     mount = mount_of(os.path.realpath(path), mountinfo) if mountinfo is not None else None
-    return mount if file_systems.of_mount(mount).network else None
+    return mount if mounts.of_mount(mount).network else None
 
 
 def make_folder(path: str) -> None:

@@ -13,9 +13,9 @@ import threading
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from sotbus.comm.registry_entry import Entry
-from sotbus.comm.session import handles
-from sotbus.comm.session.claim import has_moved, moved_rows, superseded
+from sotbus.comm.registry import handles
+from sotbus.comm.registry.entry import Entry
+from sotbus.comm.session.join import has_moved, moved_rows, superseded
 from sotbus.errors import BadHandle, Refused
 from sotbus.machine.process_id import Processes
 from sotbus.machine.processes import is_alive

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
-from sotbus.comm.registry_entry import Entry
+from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.conversation import environ_at_start
 from sotbus.comm.session.record import BLOCKED, IDLE, WORKING
 from sotbus.machine.processes import is_stopped

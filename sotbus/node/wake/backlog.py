@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.comm import cursor, offset_hint, shown_replies
-from sotbus.comm.attention import FOREVER, asks_until
-from sotbus.comm.cursor import Cursor
-from sotbus.comm.snapshot import snapshot_of
+from sotbus.comm.mailbox import cursor, shown_replies
+from sotbus.comm.mailbox.cursor import Cursor
+from sotbus.comm.mailbox.reader import snapshot_of
+from sotbus.comm.session.mail import FOREVER, asks_until
 from sotbus.wire import message, plain_lines
 
 if TYPE_CHECKING:
-    from sotbus.comm.offset_hint import Hint
-    from sotbus.comm.own_mail import Mailbox
-    from sotbus.comm.snapshot import Snapshot
+    from sotbus.comm.mailbox.cursor import Hint
+    from sotbus.comm.mailbox.reader import Snapshot
+    from sotbus.comm.session.mail import Mailbox
 
 
 class Backlog(NamedTuple):
@@ -56,7 +56,7 @@ def backlog_of(box: Mailbox, before: Backlog | None) -> Backlog:
         seen = snapshot_of(box.path, Cursor(last.count, last.hash, ""), last)
         if (seen.inode, seen.start, seen.cut_back) == (last.inode, last.end, False):
             return _extended(before, seen, box.key, marks)
-    seen = snapshot_of(box.path, read_to, offset_hint.read(folder, box.key))
+    seen = snapshot_of(box.path, read_to, cursor.read_hint(folder, box.key))
     found = _extended(Backlog(read_to, seen.offset), seen, box.key, marks)
     is_exact = not read_to.stamp and seen.offset == (read_to.count or 0)  # else later lines can move the position
     return found if is_exact else found._replace(last=None)

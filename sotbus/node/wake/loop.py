@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from sotbus.comm.registry_entry import Entry
+from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session.conversation import environ_at_start
 from sotbus.comm.session.record import BLOCKED, WORKING
 from sotbus.errors import PluginError, SotbusError

@@ -10,9 +10,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from sotbus.comm.attention import READS
-from sotbus.comm.own_mail import Mailbox
-from sotbus.comm.registry_entry import Entry
+from sotbus.comm.registry.entry import Entry
+from sotbus.comm.session.mail import READS, Mailbox
 from sotbus.comm.session.mailboxes import is_entry_of, list_mailboxes
 from sotbus.comm.session.record import Record
 from sotbus.errors import SotbusError
@@ -21,7 +20,7 @@ from sotbus.resolve.local import INSTANCE
 from sotbus.wire import message
 
 if TYPE_CHECKING:
-    from sotbus.comm.client import Client
+    from sotbus.comm.session.client import Client
     from sotbus.node.recipients.reconciler import Reconciler
     from sotbus.node.recipients.services import Services
     from sotbus.resolve.directory import RegisteredSession

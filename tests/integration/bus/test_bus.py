@@ -17,9 +17,9 @@ from support.world import World, held
 
 import sotbus
 from sotbus import errors
-from sotbus.comm.sending import Outbox
-from sotbus.comm.session import membership
-from sotbus.runtime import mount_limits
+from sotbus.comm.session import join
+from sotbus.comm.session.outbox import Outbox
+from sotbus.runtime import threads
 
 __all__ = ["here"]
 
@@ -121,11 +121,11 @@ async def test_a_mount_that_hangs_stalls_only_those_on_it(
         (tmp_path / name).mkdir()
         worlds.append(World(tmp_path / name))
     hangs, works = worlds
-    monkeypatch.setattr(mount_limits, "THREADS_PER_MOUNT", 1)
-    monkeypatch.setattr(mount_limits, "device_number", lambda path: 7 if apart and path == hangs.folder.root else 8)
+    monkeypatch.setattr(threads, "THREADS_PER_MOUNT", 1)
+    monkeypatch.setattr(threads, "device_number", lambda path: 7 if apart and path == hangs.folder.root else 8)
     async with bus_of(works, "c") as c, bus_of(hangs, "a", inbox_lock_wait_s=20) as a:
-        membership.join(hangs.client("b"), name="b")
-        membership.join(works.client("d"), name="d")
+        join.join(hangs.client("b"), name="b")
+        join.join(works.client("d"), name="d")
         with held(hangs.folder.inbox_lock("b")) as release:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(a.send, "@b", "held up")

@@ -12,9 +12,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from support.world import World, files
 
-from sotbus.comm import blocks, cursor, offset_hint, reading
-from sotbus.comm.reading import open_history
-from sotbus.comm.snapshot import snapshot_of
+from sotbus.comm.mailbox import blocks, cursor, reader
+from sotbus.comm.mailbox.reader import open_history, snapshot_of
 from sotbus.wire import message
 
 STAMP = "2026-01-01T00:00:00Z"
@@ -127,7 +126,7 @@ def test_the_end_of_a_large_inbox_costs_no_more_than_that_of_a_small_one(
     with open(inbox, "wb") as file:
         file.write(line("x" * 2000) * 10_000)
     client = world.client("a")
-    reading.advance(client, "a-vm", reading.look_at(client, "a-vm", world.notes.append))
+    reader.advance(client, "a-vm", reader.look_at(client, "a-vm", world.notes.append))
     with open(inbox, "ab") as file:
         file.write(line("new"))
     pread, sizes = os.pread, []
@@ -178,12 +177,12 @@ def test_the_history_is_what_a_poll_would_see(
     if 0 < hinted <= len(lines):
         start = sum(len(one) + 1 for one in lines[: hinted - 1])
         inode, last = world.inbox("a-vm").stat().st_ino, lines[hinted - 1]
-        hint = offset_hint.Hint(inode, hinted, start, start + len(last) + 1, cursor.cksum(last))
-        offset_hint.write(world.folder, "a-vm", hint)
+        hint = cursor.Hint(inode, hinted, start, start + len(last) + 1, cursor.cksum(last))
+        cursor.write_hint(world.folder, "a-vm", hint)
     seen = snapshot_of(str(world.inbox("a-vm")), cursor.Cursor.parse(text))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(blocks, "BLOCK_BYTES", block)
-        patch.setattr(reading, "BACKWARD_BLOCK_BYTES", block)
+        patch.setattr(reader, "BACKWARD_BLOCK_BYTES", block)
         found = open_history(client, "a-vm")
         assert found is not None
         with found:

@@ -6,9 +6,9 @@ import pytest
 from support.world import World
 
 from sotbus.cli.not_joined import explain
-from sotbus.comm.client import Client
 from sotbus.comm.session import self_file
-from sotbus.comm.session.membership import join
+from sotbus.comm.session.client import Client
+from sotbus.comm.session.join import join
 from sotbus.comm.session.self_file import SelfFile
 from sotbus.comm.session.session import Session
 from sotbus.machine.processes import Ancestry

@@ -17,10 +17,10 @@ from support.world import ENTRY, World, until
 
 from sotbus.bus.bus import HEARTBEAT_S
 from sotbus.cli.watch import wait_for_mail
-from sotbus.comm.own_mail import Mailbox
-from sotbus.comm.registry_entry import is_live
-from sotbus.comm.sending import Outbox
-from sotbus.comm.session.membership import join
+from sotbus.comm.registry.entry import is_live
+from sotbus.comm.session.join import join
+from sotbus.comm.session.mail import Mailbox
+from sotbus.comm.session.outbox import Outbox
 from sotbus.errors import NotJoined
 from sotbus.runtime.watch import MailWatch
 

@@ -17,7 +17,7 @@ from support.world import ENTRY, World
 
 from sotbus.cli import main, output, send
 from sotbus.client.connection import NoResponse
-from sotbus.comm.sending import Outbox
+from sotbus.comm.session.outbox import Outbox
 from sotbus.errors import FilingFailed
 from sotbus.machine.box import Box
 
@@ -74,7 +74,7 @@ def interrupt() -> None:
 
 
 def test_an_interrupt_after_filed_changes_neither_the_answer_nor_the_status(sending: Sending) -> None:
-    sending.patch.setattr("sotbus.comm.sending.touch", lambda *_: interrupt())
+    sending.patch.setattr("sotbus.comm.session.outbox.touch", lambda *_: interrupt())
     assert sending("@b-vm", "x") == (0, ["  filed -> @b-vm"], [])
     assert sending("@nosuch", "x")[0] == 1
 
@@ -219,7 +219,7 @@ def test_a_filing_that_hangs_is_unknown_and_the_rest_of_a_broadcast_was_not_sent
     config = tmp_path / "config.toml"
     config.write_text("[comm]\nmount_wait_s = 0.1\n")
     code = (
-        "import os; from sotbus.comm.sending import Outbox; send = Outbox.send\n"
+        "import os; from sotbus.comm.session.outbox import Outbox; send = Outbox.send\n"
         "def hang(self, to, text, **how):\n"
         f"    if to == 'b-vm': os.open({str(tmp_path / 'hangs')!r}, os.O_RDONLY)\n"
         "    return send(self, to, text, **how)\n"
@@ -238,7 +238,7 @@ def test_a_filing_that_hangs_says_how_to_retry_safely(three: World, tmp_path: Pa
     config = tmp_path / "config.toml"
     config.write_text("[comm]\nmount_wait_s = 0.1\n")
     code = (
-        "import os; from sotbus.comm.sending import Outbox; os.environ.update(SOT_INBOX_LOCK_WAIT_SECS='0')\n"
+        "import os; from sotbus.comm.session.outbox import Outbox; os.environ.update(SOT_INBOX_LOCK_WAIT_SECS='0')\n"
         f"Outbox.send = lambda *_, **how: os.open({str(tmp_path / 'hangs')!r}, os.O_RDONLY)"
     )
     _, err = started(three, "a", "--config", str(config), "send", "@b-vm", "x", code=code).communicate(timeout=20)
@@ -251,7 +251,7 @@ def test_a_hung_file_system_is_a_json_error_with_json(three, tmp_path):
     config = tmp_path / "config.toml"
     config.write_text("[comm]\nmount_wait_s = 0.1\nlock_wait_s = 0.1\n")
     code = (
-        "import os; from sotbus.comm.client import Client\n"
+        "import os; from sotbus.comm.session.client import Client\n"
         f"Client.entries = lambda _: os.open({str(tmp_path / 'hangs')!r}, os.O_RDONLY)"
     )
     process = started(three, "a", "--config", str(config), "list", "--json", code=code)

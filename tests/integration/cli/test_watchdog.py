@@ -187,7 +187,7 @@ def test_a_command_that_works_longer_than_its_bound_is_let_work(tmp_path: Path) 
 
 
 IN_LOCK_QUEUE = """\
-from sotbus.comm.lock.lock_file import LockTimeoutError as Expected, acquire
+from sotbus.comm.lock.managers import LockTimeoutError as Expected, acquire
 held = acquire(fifo + ".lock", exclusive=True, bound_s=0, polling=False)
 wait = lambda: acquire(fifo + ".lock", exclusive=True, bound_s=2, polling=False)
 """

@@ -11,8 +11,8 @@ import pytest
 from support.setup_home import setup_home
 from support.world import until
 
-from sotbus.comm import autostart
-from sotbus.comm.autostart import ensure_node
+from sotbus.comm.session import autostart
+from sotbus.comm.session.autostart import ensure_node
 from sotbus.comm.session.conversation import environ_at_start
 from sotbus.setup import launch
 from sotbus.setup.record import SetupRecord

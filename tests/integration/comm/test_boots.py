@@ -13,10 +13,10 @@ import trio
 from support.world import EXT4, MACHINE, World
 
 from sotbus.comm.lock.boots import ALIVE_S, Boots
-from sotbus.comm.lock.registry_lock import RegistryLock
-from sotbus.comm.registry import Registry
-from sotbus.comm.sending import Outbox
-from sotbus.comm.session.membership import join
+from sotbus.comm.registry.lock import RegistryLock
+from sotbus.comm.registry.registry import Registry
+from sotbus.comm.session.join import join
+from sotbus.comm.session.outbox import Outbox
 from sotbus.doctor.check import FAULT, OK
 from sotbus.doctor.checks import box as box_checks
 from sotbus.doctor.checks import locks as lock_checks

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from support.world import World
 
-from sotbus.comm.sending import Outbox
-from sotbus.comm.session.membership import join
+from sotbus.comm.session.join import join
+from sotbus.comm.session.outbox import Outbox
 from sotbus.comm.settings import Settings
 from sotbus.wire import message
 

@@ -16,7 +16,7 @@ from support.system import running
 from support.world import until
 
 from sotbus.comm.lock.flock import FileLock, LockTimeoutError
-from sotbus.comm.lock.lock_file import acquire
+from sotbus.comm.lock.managers import acquire
 
 __all__ = ["_nothing_is_left_open", "path"]
 

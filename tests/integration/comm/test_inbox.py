@@ -7,7 +7,7 @@ import subprocess
 import pytest
 from support.tools import require_tool
 
-from sotbus.comm.cursor import cksum
+from sotbus.comm.mailbox.cursor import cksum
 
 LINE = b'{"from":"a","to":"b","repo":"r","msg":"hello","ts":"2026-05-29T18:04:00Z"}\n'
 

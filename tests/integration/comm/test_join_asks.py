@@ -20,7 +20,7 @@ from support.node_world import NodeWorld
 from support.world import World, entries, files, until
 
 from sotbus import errors, open_bus
-from sotbus.comm.session import membership
+from sotbus.comm.session import join
 from sotbus.errors import SlotTaken
 from sotbus.machine.processes import start_ticks
 
@@ -123,7 +123,7 @@ def test_a_derived_handle_that_a_row_holds_is_left_to_it(world: World) -> None:
         asked.append(handle)
         return "" if handle == "proj-vm-3" else "held"
 
-    joined = membership.join(world.client("proj"), ask=ask)
+    joined = join.join(world.client("proj"), ask=ask)
     assert (joined.handle, joined.beside) == ("proj-vm-3", "proj-vm")
     assert asked == ["proj-vm", "proj-vm-2", "proj-vm-3"]
     assert list(entries(world)) == ["proj-vm-3"]
@@ -133,7 +133,7 @@ def test_a_session_in_a_row_does_not_ask(world: World) -> None:
     """It declares its handle afterwards, and the daemon decides then."""
     client = world.client("proj")
     client.environ = {"SOT_WORKSPACE_ID": "ws-1"}
-    assert membership.join(client, name="taken", ask=lambda _: pytest.fail("asked")).handle == "taken"
+    assert join.join(client, name="taken", ask=lambda _: pytest.fail("asked")).handle == "taken"
 
 
 def test_a_name_that_a_row_holds_is_refused_to_a_program_too(

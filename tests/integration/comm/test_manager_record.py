@@ -10,13 +10,8 @@ from support.system import running
 from support.world import MACHINE, OTHER
 
 from sotbus.comm.folder import Folder as CommFolder
-from sotbus.comm.lock import manager_record
-from sotbus.comm.lock.manager_record import (
-    CREATED,
-    CURRENT,
-    ManagerRecord,
-    establish,
-)
+from sotbus.comm.lock import gate
+from sotbus.comm.lock.gate import CREATED, CURRENT, ManagerRecord, establish
 from sotbus.errors import FilingFailed
 
 __all__ = ["folder"]
@@ -32,7 +27,7 @@ FORK = multiprocessing.get_context("fork")
 def test_of_20_processes_exactly_one_creates_the_record(machines: int, folder: Folder) -> None:
     start = FORK.Barrier(20)
     answers = FORK.SimpleQueue()
-    real_read = manager_record.read
+    real_read = gate.read
 
     def work(number: int) -> None:
         asked: list[ManagerRecord | None] = []
@@ -44,7 +39,7 @@ def test_of_20_processes_exactly_one_creates_the_record(machines: int, folder: F
                 start.wait(60)
             return record
 
-        manager_record.read = read
+        gate.read = read
         machine = (MACHINE, OTHER)[number % machines]
         try:
             answers.put((machine, establish(folder.folder, folder.world.box(machine=machine), replace=True)))

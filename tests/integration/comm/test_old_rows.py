@@ -11,7 +11,7 @@ import pytest
 from support.world import World
 
 from sotbus.comm.session import old_rows
-from sotbus.comm.session.membership import join
+from sotbus.comm.session.join import join
 from sotbus.machine.processes import start_ticks
 from sotbus.wire import message
 

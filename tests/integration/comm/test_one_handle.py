@@ -9,26 +9,26 @@ import pytest
 from support.node_world import NodeWorld
 from support.world import World, amend, entries, until
 
-from sotbus.comm.sending import Outbox
-from sotbus.comm.session import membership
+from sotbus.comm.session import join
+from sotbus.comm.session.outbox import Outbox
 from sotbus.errors import NotHere, SlotTaken
 
 
 def test_a_join_under_another_name_gives_the_first_handle_back_and_says_what_stays_in_it(world: World) -> None:
-    membership.join(world.client("proj"), name="one")
+    join.join(world.client("proj"), name="one")
     sender = world.client("other")
-    membership.join(sender, name="far")
+    join.join(sender, name="far")
     for text in ("first", "second"):
         Outbox(sender).send("one", text)
     mail = world.inbox("one").read_bytes()
-    joined = membership.join(world.client("proj"), name="two")
+    joined = join.join(world.client("proj"), name="two")
     assert joined.left == {"one": 2}
     assert set(entries(world)) == {"two", "far"}
     assert world.inbox("one").read_bytes() == mail
     with pytest.raises(NotHere):
         Outbox(sender).send("one", "nobody reads this")
-    assert membership.join(sender, name="one").left == {"far": 0}  # which is free at once
-    assert membership.join(world.client("proj"), name="two").left == {}
+    assert join.join(sender, name="one").left == {"far": 0}  # which is free at once
+    assert join.join(world.client("proj"), name="two").left == {}
 
 
 def test_the_command_says_how_many_unread_lines_stay(world: World) -> None:
@@ -41,27 +41,27 @@ def test_the_command_says_how_many_unread_lines_stay(world: World) -> None:
 
 
 def test_a_join_leaves_the_entries_of_other_sessions_projects_and_boxes(world: World) -> None:
-    membership.join(world.client("proj"), name="mine")
+    join.join(world.client("proj"), name="mine")
     mine = entries(world)["mine"]
     amend(world, "box", **{**mine, "host": "far"})
     amend(world, "session", **{**mine, "slot": "vm__other.txt"})
     amend(world, "foreign", **{**{key: mine[key] for key in mine if key != "slot"}, "workspace_id": "ws-9"})
-    assert list(membership.join(world.client("proj"), name="new").left) == ["mine"]
+    assert list(join.join(world.client("proj"), name="new").left) == ["mine"]
     assert set(entries(world)) == {"box", "session", "foreign", "new"}
 
 
 def test_a_handle_that_another_session_has_taken_is_not_given_back_for_it(world: World) -> None:
-    membership.join(world.client("proj"), name="one")
+    join.join(world.client("proj"), name="one")
     amend(world, "one", slot="vm__other.txt")
-    assert membership.join(world.client("proj"), name="two").left == {}
+    assert join.join(world.client("proj"), name="two").left == {}
     assert set(entries(world)) == {"one", "two"}
 
 
 def test_a_pin_that_moves_to_another_project_gives_back_the_handle_of_the_first(world: World) -> None:
-    membership.join(world.client("proj"), name="one")
+    join.join(world.client("proj"), name="one")
     moved = world.client("proj")
     moved._project = world.client("other").project
-    assert membership.join(moved, repin=True).left == {"one": 0}
+    assert join.join(moved, repin=True).left == {"one": 0}
     assert set(entries(world)) == {"other-vm"}
 
 
@@ -69,17 +69,17 @@ def test_the_handle_of_a_row_that_another_program_moved_on_is_free_and_its_next_
     """The 0.6.6 scripts write an entry without a slot, over the row's self file, and leave the old entry."""
     row = world.client("proj")
     row.environ = {**row.environ, "SOT_COMM_SELF_FILE": str(world.home / "self" / "vm__ws-1.txt")}
-    membership.join(row, name="one", pid=os.getpid())
+    join.join(row, name="one", pid=os.getpid())
     one = entries(world)["one"]
     with pytest.raises(SlotTaken):
-        membership.join(world.client("other"), name="one")
+        join.join(world.client("other"), name="one")
     fields = ("host", "workspace_id", "repo", "root", "joined", "last_seen")
     amend(world, "two", **{field: one[field] for field in fields})
     (world.home / "self" / "vm__ws-1.txt").write_text(f"two\nrepo=proj\nroot={one['root']}\n")
-    assert membership.join(world.client("other"), name="one").handle == "one"
+    assert join.join(world.client("other"), name="one").handle == "one"
     again = world.client("proj")
     again.environ = dict(row.environ)
-    assert membership.join(again, name="three", pid=os.getpid()).left == {"two": 0}
+    assert join.join(again, name="three", pid=os.getpid()).left == {"two": 0}
     assert set(entries(world)) == {"one", "three"}
 
 

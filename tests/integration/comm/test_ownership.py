@@ -13,8 +13,8 @@ from support.world import World
 
 from sotbus import files
 from sotbus.comm.folder import Folder
-from sotbus.comm.sending import Outbox
-from sotbus.comm.session import membership
+from sotbus.comm.session import join
+from sotbus.comm.session.outbox import Outbox
 from sotbus.errors import FilingFailed, FolderError
 
 UID = os.geteuid()
@@ -53,7 +53,7 @@ def test_another_users_folder_is_refused_by_every_way_in_and_its_owner_is_named(
         f"trust_owner = {UID} under [comm] in the config"
     )
     with pytest.raises(FolderError, match="belongs to"):
-        membership.join(world.client("proj"))
+        join.join(world.client("proj"))
     assert tree(world.home) == before
 
 
@@ -92,8 +92,8 @@ def test_a_comm_folder_that_another_users_link_leads_to_is_refused(
 
 def test_an_inbox_of_another_user_is_not_appended_to(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     require_root("a file of another user")
-    membership.join(world.client("one"))
-    membership.join(world.client("two"))
+    join.join(world.client("one"))
+    join.join(world.client("two"))
     inbox = world.inbox("two-vm")
     os.chown(inbox, OTHER, OTHER)
     inbox.chmod(0o666)

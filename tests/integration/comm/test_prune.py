@@ -16,7 +16,8 @@ from support.comm.prune import NFS, Mailbox, line, lines
 from support.paths import SUPPORT
 from support.world import ENTRY, MACHINE, World, until
 
-from sotbus.comm import cursor, folder, pruning
+from sotbus.comm import folder
+from sotbus.comm.mailbox import cursor, prune
 from sotbus.wire import message
 
 FOREIGN = SUPPORT / "foreign_comm.sh"
@@ -31,11 +32,11 @@ def at_the_lock(monkeypatch: pytest.MonkeyPatch, meanwhile: Callable[[], None]) 
     sync = folder.sync_folder
 
     def hooked(path: str) -> None:
-        monkeypatch.setattr(pruning, "sync_folder", sync)
+        monkeypatch.setattr(prune, "sync_folder", sync)
         meanwhile()
         sync(path)
 
-    monkeypatch.setattr(pruning, "sync_folder", hooked)
+    monkeypatch.setattr(prune, "sync_folder", hooked)
 
 
 class Others:

@@ -21,9 +21,9 @@ from support.system import refuse, running
 from support.tools import require_root, require_tool, skip_or_fail
 from support.world import EXT4, MACHINE
 
-from sotbus.comm.lock import registry_lock
 from sotbus.comm.lock.flock import FileLock
 from sotbus.comm.lock.holder import Holder
+from sotbus.comm.registry import lock
 from sotbus.errors import RegistryLockFailed
 
 __all__ = ["folder"]
@@ -109,15 +109,15 @@ def test_a_join_outside_the_queue_waits_while_the_lock_changes_hands(
             folder.path.unlink()
 
     folder.hold_as(other)
-    monkeypatch.setattr(registry_lock, "wait_for_head", lambda *_: FileLock(-1))
+    monkeypatch.setattr(lock, "wait_for_head", lambda *_: FileLock(-1))
     clock = Clock(monkeypatch, pass_on)
-    if turns < registry_lock.CROWD_S:
+    if turns < lock.CROWD_S:
         folder.lock.hold(10, 60).release()
         assert sum(clock.sleeps) > 30
     else:
         with pytest.raises(RegistryLockFailed):
             folder.lock.hold(10, 60)
-        assert sum(clock.sleeps) == pytest.approx(registry_lock.CROWD_S)
+        assert sum(clock.sleeps) == pytest.approx(lock.CROWD_S)
 
 
 def test_a_join_waits_for_one_holder_no_longer_than_the_bound(
@@ -301,7 +301,7 @@ HOLDER = """
 import os, sys
 from pathlib import Path
 from support.world import World
-from sotbus.comm.lock.registry_lock import RegistryLock
+from sotbus.comm.registry.lock import RegistryLock
 world = World.__new__(World)
 world.mountinfo = Path({mountinfo!r})
 from sotbus.comm.folder import Folder
@@ -346,7 +346,7 @@ import os, sys, time
 from pathlib import Path
 from support.world import World
 from sotbus.comm.folder import Folder
-from sotbus.comm.lock.registry_lock import RegistryLock
+from sotbus.comm.registry.lock import RegistryLock
 from sotbus.errors import RegistryLockFailed
 world = World.__new__(World)
 world.mountinfo = Path({mountinfo!r})

@@ -16,8 +16,8 @@ from support.paths import SUPPORT
 from support.system import running
 from support.world import World
 
-from sotbus.comm.lock import registry_lock
-from sotbus.comm.lock.registry_lock import RegistryLock
+from sotbus.comm.registry import lock as registry_lock
+from sotbus.comm.registry.lock import RegistryLock
 from sotbus.errors import RegistryLockFailed
 
 pytestmark = pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")

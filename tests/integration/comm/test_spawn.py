@@ -19,11 +19,11 @@ from support.tools import require_tool
 from support.world import ENTRY, World, entries, files, until
 
 from sotbus.api import harness_named
-from sotbus.comm import reading
-from sotbus.comm.sending import Outbox
-from sotbus.comm.session import membership
-from sotbus.comm.session.project import project_of
-from sotbus.comm.spawning import Spawn, Spawned
+from sotbus.comm.mailbox import reader
+from sotbus.comm.session import join
+from sotbus.comm.session.outbox import Outbox
+from sotbus.comm.session.session import project_of
+from sotbus.comm.session.spawn import Spawn, Spawned
 from sotbus.errors import RegistryLockFailed, SlotTaken
 from sotbus.machine import terminals
 from sotbus.machine.launcher import TERMINAL_VARIABLES
@@ -148,7 +148,7 @@ def test_where_nothing_starts_nothing_is_left(
 
 
 def unread(world, handle):
-    return [json.loads(line)["msg"] for line in reading.look_at(world.client("boss"), handle, print).lines]
+    return [json.loads(line)["msg"] for line in reader.look_at(world.client("boss"), handle, print).lines]
 
 
 def test_folder_arguments_and_environment_arrive_unchanged(boss):
@@ -225,7 +225,7 @@ def test_a_program_that_exits_later_without_joining_leaves_no_task_for_the_next_
 @pytest.mark.parametrize("earlier", [[], ["first", "second"]])
 def test_withdrawing_a_task_keeps_other_mail_unread(world, earlier):
     client = world.client("boss")
-    membership.join(client)
+    join.join(client)
     spawn = Spawn(client, project_of(str(world.project("api"))))
     spawn.announce("helper")
     for text in earlier:
@@ -299,9 +299,9 @@ def test_a_spawner_that_is_killed_leaves_a_handle_that_is_free_after_ten_minutes
     assert entry["nonce"]
     with pytest.raises(SlotTaken):
         Spawn(client, project_of(str(world.project("api")))).announce("api-vm")
-    membership.join(world.client("other", now=now + 599))
+    join.join(world.client("other", now=now + 599))
     assert "api-vm" in entries(world)
-    membership.join(world.client("other", now=now + 601))
+    join.join(world.client("other", now=now + 601))
     assert list(entries(world)) == ["other-vm"]
 
 
@@ -323,7 +323,7 @@ def test_undo_leaves_the_entry_and_the_task_of_a_later_spawn(world: World) -> No
     project = project_of(str(world.project("api")))
     first, later = Spawn(client, project), Spawn(client, project)
     first.announce("a")
-    membership.leave(client, "a")
+    join.leave(client, "a")
     later.announce("a")
     later.give_task("the task")
     first.undo()

@@ -29,7 +29,7 @@ from sotbus.api import (
     hookimpl,
 )
 from sotbus.errors import ConfigError, SotbusError
-from sotbus.machine import file_systems
+from sotbus.machine import mounts
 from sotbus.plugin import hookspecs
 from sotbus.plugin import protocols as contracts
 from sotbus.plugin.manager import Plugins
@@ -189,8 +189,8 @@ def test_the_example_of_a_lock_manager_is_asked_for_its_kind_of_mount_alone(tmp_
 
 
 def test_the_example_of_a_file_system_makes_the_example_lock_manager_poll(monkeypatch):
-    monkeypatch.setattr(file_systems, "_added", {})
-    file_systems.register("example", example("sotbus_file_systems").sotbus_file_systems())
+    monkeypatch.setattr(mounts, "_added", {})
+    mounts.register("example", example("sotbus_file_systems").sotbus_file_systems())
     assert example("sotbus_lock_manager").sotbus_lock_manager(Mount("/", "ceph", "mon:/", (), ())).polling
 
 

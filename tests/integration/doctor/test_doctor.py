@@ -22,12 +22,12 @@ from support.paths import ROOT, SUPPORT
 from support.world import EXT4, MACHINE, World
 
 from sotbus.cli.doctor import place_here
-from sotbus.comm import registry
-from sotbus.comm.cursor import cksum
 from sotbus.comm.folder import Folder
 from sotbus.comm.lock.holder import own_record
-from sotbus.comm.lock.registry_lock import RegistryLock
-from sotbus.comm.topology import NO_TOPOLOGY, Topology
+from sotbus.comm.mailbox.cursor import cksum
+from sotbus.comm.registry import registry
+from sotbus.comm.registry.lock import RegistryLock
+from sotbus.comm.settings import NO_TOPOLOGY, Topology
 from sotbus.config.loader import Config
 from sotbus.doctor import checkup
 from sotbus.doctor.check import FAULT, OK, SKIPPED, Check, ok
@@ -48,7 +48,7 @@ HOLDS_AND_DIES = """
 import os, sys
 from sotbus.machine.box import Box
 from sotbus.comm.folder import Folder
-from sotbus.comm.lock.registry_lock import RegistryLock
+from sotbus.comm.registry.lock import RegistryLock
 boot = open("/proc/sys/kernel/random/boot_id").read().strip()
 RegistryLock(Folder(sys.argv[1]), Box("vm", "vm", sys.argv[2], boot, sys.argv[3])).hold(5)
 os._exit(0)

@@ -20,7 +20,7 @@ from support.node_world import NodeWorld
 from support.world import MACHINE, World, until
 
 from sotbus.comm import Outbox, join
-from sotbus.comm.topology import NO_TOPOLOGY, Topology
+from sotbus.comm.settings import NO_TOPOLOGY, Topology
 from sotbus.config.peers import clash
 from sotbus.doctor import checkup
 from sotbus.doctor.check import FAULT, OK, SKIPPED, Check

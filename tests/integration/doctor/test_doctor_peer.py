@@ -23,7 +23,7 @@ from support.world import ENTRY, World, until
 
 from sotbus.api import FlockManager
 from sotbus.comm.folder import read_file
-from sotbus.comm.lock import manager_record
+from sotbus.comm.lock import gate
 from sotbus.doctor.check import FAULT, OK, SKIPPED, Check, NotProved
 from sotbus.doctor.place import Place
 from sotbus.doctor.prove import pair, peer, probe, proofs
@@ -477,7 +477,7 @@ def joined(shared: World) -> World:
     """A comm folder in which the doctor finds no fault, on either box."""
     done = shared.sotbus("a", "join", env=box_environ("box-a"))
     assert done.returncode == 0, done.stderr
-    manager_record.establish(shared.folder, shared.box("box-a", A), replace=True)
+    gate.establish(shared.folder, shared.box("box-a", A), replace=True)
     return shared
 
 

@@ -97,19 +97,19 @@ def test_the_callers_identity_and_unread_mail_are_untouched(box, is_own_process)
     script = f"""
 from sotbus.cli.context import open_client
 from sotbus.cli.doctor import place_here
-from sotbus.comm import addresses, joining, own_mail
+from sotbus.comm.session import autostart, mail, register
 from sotbus.machine.processes import start_ticks
 from sotbus.wire.operations import SendRequest
 client = open_client()
 if {is_own_process}:
     client.session.process = client.session.identify(os.getpid(), start_ticks(os.getpid()))
-joining.join(client, name="me")
-address, node = addresses.register_session(client), addresses.node_of(client)
+register.join(client, name="me")
+address, node = register.register_session(client), autostart.node_of(client)
 node.call(SendRequest(address, "mine"))
 before = client.registry.agents()["me"]["instance"], node.recipients(status="all")
 assert round_trip.run(place_here()).status == "ok"
 assert (client.registry.agents()["me"]["instance"], node.recipients(status="all")) == before
-assert b"mine" in b"".join(own_mail.in_order(own_mail.own_mailboxes(client).read(print)))
+assert b"mine" in b"".join(mail.in_order(mail.own_mailboxes(client).read(print)))
 node.call(SendRequest(address, "still me"))
 sys.exit()
 """

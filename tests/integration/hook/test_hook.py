@@ -16,17 +16,15 @@ from typing import Any
 import pytest
 from support.world import ENTRY, World, held, until
 
-from sotbus.comm.attention import asks
-from sotbus.comm.cursor import Cursor
-from sotbus.comm.session.membership import join
-from sotbus.comm.snapshot import snapshot_of
+from sotbus.comm.mailbox.cursor import Cursor
+from sotbus.comm.mailbox.reader import snapshot_of
+from sotbus.comm.session.join import join
+from sotbus.comm.session.mail import asks
 from sotbus.config.loader import Config
 from sotbus.errors import FolderError
-from sotbus.hook.call import HookCall
+from sotbus.hook.call import HookCall, HookLog
 from sotbus.hook.events import handle
-from sotbus.hook.log import HookLog
-from sotbus.hook.presence import KEPT_S, Presence
-from sotbus.hook.tick import last_event
+from sotbus.hook.presence import KEPT_S, Presence, last_event
 from sotbus.plugin.harnesses import harness_named, unknown
 from sotbus.plugin.hook_events import BOUNDS_S
 from sotbus.wire import message

@@ -68,7 +68,7 @@ HOLD_THE_REGISTRY = """
 import os, sys
 from sotbus.machine.box import Box
 from sotbus.comm.folder import Folder
-from sotbus.comm.lock.registry_lock import RegistryLock
+from sotbus.comm.registry.lock import RegistryLock
 
 box = Box.here(os.environ)
 box.mountinfo_path, box.machine_id = os.environ["TEST_MOUNTINFO"], os.environ["TEST_MACHINE_ID"]

@@ -9,8 +9,8 @@ import pytest
 from support.instances import Node, U, node
 
 from sotbus.address import Instance
-from sotbus.comm.client import Client
 from sotbus.comm.folder import Folder
+from sotbus.comm.session.client import Client
 from sotbus.comm.settings import Settings
 from sotbus.machine.box import Box
 from sotbus.machine.process_id import ProcessId

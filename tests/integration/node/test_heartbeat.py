@@ -16,7 +16,7 @@ from support.node_world import NodeWorld
 from support.world import World, until
 
 from sotbus.comm.lock.holder import own_record
-from sotbus.comm.registry import Registry
+from sotbus.comm.registry.registry import Registry
 from sotbus.errors import RegistryWriteFailed
 from sotbus.machine.processes import start_ticks
 from sotbus.node.heartbeat import LOOK_S, STAMP_S, Heartbeat

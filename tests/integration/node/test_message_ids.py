@@ -6,7 +6,7 @@ import signal
 
 from support.node_world import NodeWorld
 
-from sotbus.comm.session import membership
+from sotbus.comm.session import join
 
 
 def test_a_repeat_is_answered_ok_after_its_recipient_has_left(nodes: NodeWorld) -> None:
@@ -15,7 +15,7 @@ def test_a_repeat_is_answered_ok_after_its_recipient_has_left(nodes: NodeWorld) 
     node = nodes.serve()
     with nodes.wire() as wire:
         assert wire.greet().ask("comm.file", payload) == {"ok": True}
-    membership.leave(nodes.client("far"), "far")
+    join.leave(nodes.client("far"), "far")
     for turn in range(2):
         with nodes.wire() as wire:
             wire.greet()

@@ -13,7 +13,7 @@ from support.hostile import garbage
 from support.node_world import NodeProcess, NodeWorld, Wire, request
 from support.world import until
 
-from sotbus.comm.lock import lock_file
+from sotbus.comm.lock import managers
 
 CLIENTS = 200
 MORE_MEMORY = 24 << 20
@@ -93,7 +93,7 @@ def test_a_mailbox_that_stands_still_holds_up_no_other_and_no_question(nodes: No
     nodes.join("a", "b")
     nodes.serve(env={"SOT_INBOX_LOCK_WAIT_SECS": "6"})  # longer than a busy machine needs for all the others
     with (
-        lock_file.acquire(nodes.folder.inbox_lock("b"), exclusive=True, bound_s=0, polling=False),
+        managers.acquire(nodes.folder.inbox_lock("b"), exclusive=True, bound_s=0, polling=False),
         Wire(str(nodes.socket)) as stuck,
         Wire(str(nodes.socket)) as free,
     ):

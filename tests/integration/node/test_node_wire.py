@@ -15,7 +15,7 @@ import pytest
 from support.node_world import FILE, HELLO, NodeProcess, NodeWorld, Wire, request
 from support.world import until
 
-from sotbus.comm.lock import lock_file
+from sotbus.comm.lock import managers
 from sotbus.machine.processes import start_ticks
 
 MIB = 1 << 20
@@ -414,7 +414,7 @@ def test_raw_bytes_after_a_frame_are_passed_over(nodes: NodeWorld, node: NodePro
 
 def test_a_client_that_goes_before_its_answer_leaves_its_message_filed(nodes: NodeWorld, node: NodeProcess) -> None:
     with (
-        lock_file.acquire(nodes.folder.inbox_lock("far"), exclusive=True, bound_s=0, polling=False),
+        managers.acquire(nodes.folder.inbox_lock("far"), exclusive=True, bound_s=0, polling=False),
         nodes.wire() as wire,
     ):
         wire.say(HELLO + FILE)

@@ -15,9 +15,9 @@ import pytest
 from support.address_node import AddressNode
 from support.agents import Agent, Bench, U, V
 
-from sotbus.comm import reading
-from sotbus.comm.client import Client
 from sotbus.comm.folder import Folder
+from sotbus.comm.mailbox import reader
+from sotbus.comm.session.client import Client
 from sotbus.comm.settings import Settings
 from sotbus.machine.box import Box
 from sotbus.machine.processes import start_ticks
@@ -66,8 +66,8 @@ class Past(AddressNode):
 
     def poll(self, conversation: str) -> list[str]:
         client = self.index.clients["instance"]
-        seen = reading.look_at(client, conversation, print)
-        reading.advance(client, conversation, seen)
+        seen = reader.look_at(client, conversation, print)
+        reader.advance(client, conversation, seen)
         return [json.loads(line)["msg"] for line in seen.lines]
 
     def prune(self, **more: Any) -> tuple[dict[str, int], list[Any]]:

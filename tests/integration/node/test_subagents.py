@@ -17,9 +17,9 @@ from support.instances import Node, node
 from support.subagents import parent
 
 from sotbus.address import Instance
-from sotbus.comm import cursor
-from sotbus.comm.lock.protocol import LockManager
-from sotbus.comm.snapshot import snapshot_of
+from sotbus.comm.mailbox import cursor
+from sotbus.comm.mailbox.reader import snapshot_of
+from sotbus.comm.protocols import LockManager
 from sotbus.errors import BadRequest, Busy, FilingFailed
 from sotbus.machine.box import Box
 from sotbus.machine.process_id import ProcessId
@@ -27,8 +27,8 @@ from sotbus.node.filing.folder_writer import FolderWriter
 from sotbus.node.recipients import children as limits
 from sotbus.node.recipients.children import Children
 from sotbus.plugin.protocols import Filing, Receipt
-from sotbus.resolve.child_header import for_parent
 from sotbus.resolve.errors import Gone
+from sotbus.resolve.local import for_parent
 
 __all__ = ["node"]
 

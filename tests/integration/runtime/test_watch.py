@@ -14,8 +14,8 @@ import pytest
 from support import fork_server
 from support.world import ENTRY, World
 
-from sotbus.comm.sending import Outbox
-from sotbus.comm.session.membership import join
+from sotbus.comm.session.join import join
+from sotbus.comm.session.outbox import Outbox
 
 
 @pytest.fixture

@@ -8,9 +8,7 @@ from pathlib import Path
 import pytest
 from support.world import EXT4, World
 
-from sotbus.comm.lock.manager_record import (
-    establish,
-)
+from sotbus.comm.lock.gate import establish
 from sotbus.errors import FilingFailed
 from sotbus.machine.box import Box
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 from support.world import LOCAL, World
 
-from sotbus.comm import cursor, pruning, reading
-from sotbus.comm.inbox import Inbox
 from sotbus.comm.lock.managers import FlockManager
+from sotbus.comm.mailbox import cursor, prune, reader
+from sotbus.comm.mailbox.inbox import Inbox
 from sotbus.wire import message
 
 NOW = 1_700_000_000.0
@@ -45,13 +45,13 @@ class Mailbox:
         self.cursor.write_bytes(cursor.written_form(len(shown), shown[-1][:-1] if shown else b""))
         return data
 
-    def prune(self) -> pruning.Plan:
-        return pruning.prune(self.client, "a-vm")
+    def prune(self) -> prune.Plan:
+        return prune.prune(self.client, "a-vm")
 
     def poll(self) -> list[str]:
         """The texts that a poll shows now."""
-        seen = reading.look_at(self.client, "a-vm", self.world.notes.append)
-        reading.advance(self.client, "a-vm", seen)
+        seen = reader.look_at(self.client, "a-vm", self.world.notes.append)
+        reader.advance(self.client, "a-vm", seen)
         return texts(seen.lines)
 
     def append(self, data: bytes) -> None:

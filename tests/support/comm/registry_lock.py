@@ -12,7 +12,7 @@ import pytest
 from support.world import MACHINE, World
 
 from sotbus.comm.lock.holder import Holder, own_record
-from sotbus.comm.lock.registry_lock import RegistryLock
+from sotbus.comm.registry.lock import RegistryLock
 from sotbus.errors import RegistryLockFailed
 from sotbus.machine.processes import start_ticks
 

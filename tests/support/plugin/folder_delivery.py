@@ -13,7 +13,7 @@ from support.world import MACHINE
 
 from sotbus.api import Filing, FlockManager, FolderDelivery
 from sotbus.comm.folder import Folder
-from sotbus.comm.lock import lock_file
+from sotbus.comm.lock import managers
 
 NODE = "u.vm"
 MANAGER = FlockManager(f"local {MACHINE}")
@@ -26,7 +26,7 @@ def delivery(folder: Folder, limiter: trio.CapacityLimiter | None = None, **more
 
 def is_free(folder: Folder, handle: str) -> bool:
     """Whether nobody holds the inbox lock, and nobody waits for it."""
-    lock_file.acquire(folder.inbox_lock(handle), exclusive=True, bound_s=0, polling=True).release()
+    managers.acquire(folder.inbox_lock(handle), exclusive=True, bound_s=0, polling=True).release()
     waiting = [thread for thread in threading.enumerate() if thread.name == "sotbus-flock"]
     for thread in waiting:
         thread.join(10)  # one that has been given up is on its way out

@@ -23,12 +23,13 @@ from sotbus import errors
 from sotbus.bus import bus as bus_module
 from sotbus.bus import program
 from sotbus.bus.bus import Bus, open_bus_over
-from sotbus.comm import offset_hint, snapshot
-from sotbus.comm.registry import Registry
-from sotbus.comm.session import membership, self_file
-from sotbus.machine import file_systems
-from sotbus.runtime import mount_limits
-from sotbus.runtime.mount_limits import Worker
+from sotbus.comm.mailbox import cursor, reader
+from sotbus.comm.registry.registry import Registry
+from sotbus.comm.session import join as membership
+from sotbus.comm.session import self_file
+from sotbus.machine import mounts
+from sotbus.runtime import threads
+from sotbus.runtime.threads import Worker
 from sotbus.wire import message
 
 __all__ = ["here"]
@@ -107,15 +108,15 @@ async def test_a_hundred_messages_arrive_once_and_in_order(world: World) -> None
 async def test_the_next_message_of_a_large_mailbox_is_found_without_counting_from_the_start(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    starts, count = [], snapshot._count
-    monkeypatch.setattr(snapshot, "_count", lambda *given: starts.append(given[-1]) or count(*given))
+    starts, count = [], reader._count
+    monkeypatch.setattr(reader, "_count", lambda *given: starts.append(given[-1]) or count(*given))
     async with two_buses(world) as (a, b):
         mail = b.messages(0)
-        for text in ("x" * offset_hint.WORTH_BYTES, "second", "third"):
+        for text in ("x" * cursor.HINT_WORTH_BYTES, "second", "third"):
             await a.send("@b", text)
             assert (await anext(mail)).text == text
     assert len(starts) == 2
-    assert min(starts) > offset_hint.WORTH_BYTES
+    assert min(starts) > cursor.HINT_WORTH_BYTES
 
 
 async def test_a_restart_between_messages_shows_only_the_unfinished_one_again(world: World) -> None:
@@ -238,7 +239,7 @@ async def test_a_join_that_queues_behind_others_is_not_a_hung_mount(world, mock_
         its_turn.set()
 
     monkeypatch.setattr(membership, "join", slow_join)
-    monkeypatch.setattr(file_systems, "of_mount", lambda _: next(one for one in file_systems.known() if one.own_disk))
+    monkeypatch.setattr(mounts, "of_mount", lambda _: next(one for one in mounts.known() if one.own_disk))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(wait_for_a_minute)
         async with open_bus_over(partial(world.client, "a"), join="a") as bus:
@@ -348,9 +349,9 @@ async def _set_when_cancelled(scope: trio.CancelScope, event: threading.Event) -
 def test_an_interrupt_waits_for_the_work_in_its_thread_and_lets_the_next_run(monkeypatch: pytest.MonkeyPatch) -> None:
     go = threading.Event()
     done: list[str] = []
-    real = mount_limits._Job.revoked
+    real = threads._Job.revoked
 
-    def revoked(job: mount_limits._Job[None]) -> bool:
+    def revoked(job: threads._Job[None]) -> bool:
         answer = real(job)
         go.set()
         return answer
@@ -367,13 +368,13 @@ def test_an_interrupt_waits_for_the_work_in_its_thread_and_lets_the_next_run(mon
         assert done == ["ended"]
         assert await worker.run(lambda: 5) == 5
 
-    monkeypatch.setattr(mount_limits._Job, "revoked", revoked)
+    monkeypatch.setattr(threads._Job, "revoked", revoked)
     trio.run(main)
 
 
 async def test_a_mount_is_identified_by_the_nearest_folder_that_exists(tmp_path: Path) -> None:
-    assert mount_limits.device_number(str(tmp_path / "not" / "yet")) == tmp_path.stat().st_dev
-    assert await mount_limits.limiter_of(str(tmp_path)) is await mount_limits.limiter_of(str(tmp_path / "x"))
+    assert threads.device_number(str(tmp_path / "not" / "yet")) == tmp_path.stat().st_dev
+    assert await threads.limiter_of(str(tmp_path)) is await threads.limiter_of(str(tmp_path / "x"))
 
 
 async def test_the_last_use_is_stamped_when_the_block_is_left(world: World, monkeypatch: pytest.MonkeyPatch) -> None:

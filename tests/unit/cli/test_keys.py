@@ -18,7 +18,7 @@ from support.cli.keys import ONE, folder, run
 from support.system import refuse
 
 from sotbus.cli.main import main
-from sotbus.comm.topology import GUEST, HUB, PEER
+from sotbus.comm.settings import GUEST, HUB, PEER
 from sotbus.config import key_file, peers
 from sotbus.config.key_file import KeyFileError, KeyPair
 from sotbus.config.peers import Peer

@@ -7,8 +7,8 @@ from unittest.mock import patch
 
 from support.world import World
 
-from sotbus.comm.inbox import Inbox
 from sotbus.comm.lock.managers import FlockManager
+from sotbus.comm.mailbox.inbox import Inbox
 
 
 def test_an_append_examines_each_file_once_and_syncs_once(world: World) -> None:

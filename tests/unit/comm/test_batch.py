@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 from support.world import LOCAL, World
 
-from sotbus.comm import cursor
-from sotbus.comm.cursor import Cursor
-from sotbus.comm.inbox import Batch, Inbox
-from sotbus.comm.lock import flock, lock_file
+from sotbus.comm.lock import flock, managers
 from sotbus.comm.lock.managers import FlockManager
-from sotbus.comm.snapshot import snapshot_of
+from sotbus.comm.mailbox import cursor
+from sotbus.comm.mailbox.cursor import Cursor
+from sotbus.comm.mailbox.inbox import Batch, Inbox
+from sotbus.comm.mailbox.reader import snapshot_of
 from sotbus.errors import FilingFailed
 
 OLD = b'{"old":1}\n'
@@ -113,7 +113,7 @@ def test_the_lines_are_chosen_under_the_lock_after_the_cut_and_before_the_write(
 
     def choose(offset: int) -> list[bytes]:
         with pytest.raises(flock.LockTimeoutError):
-            lock_file.acquire(inbox.lock_path, exclusive=True, bound_s=0, polling=True)
+            managers.acquire(inbox.lock_path, exclusive=True, bound_s=0, polling=True)
         seen.extend([offset, path_of(inbox).read_bytes()])
         return LINES
 

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 from support.world import World
 
-from sotbus.comm.inbox import Inbox
-from sotbus.comm.lock import lock_file
+from sotbus.comm.lock import managers
 from sotbus.comm.lock.managers import FlockManager
+from sotbus.comm.mailbox.inbox import Inbox
 from sotbus.errors import FilingFailed, InboxLockHeld
 
 OLD = b'{"old":1}\n'
@@ -156,7 +156,7 @@ def test_a_fence_that_another_holds_is_waited_for_within_the_same_bound_and_noth
         with pytest.raises(InboxLockHeld, match=r"the inbox lock for @h was held for 0\.05s — nothing was appended"):
             inbox.append(LINE, 0.05)
     assert Path(inbox.path).read_bytes() == OLD
-    with lock_file.acquire(inbox.lock_path, exclusive=True, bound_s=0.0, polling=True):
+    with managers.acquire(inbox.lock_path, exclusive=True, bound_s=0.0, polling=True):
         pass
     inbox.append(LINE, 0.05)
     assert Path(inbox.path).read_bytes() == OLD + LINE

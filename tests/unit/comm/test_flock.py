@@ -14,7 +14,7 @@ from support.world import until
 
 from sotbus.comm.lock import waiter as lock_waiter
 from sotbus.comm.lock.flock import LockTimeoutError
-from sotbus.comm.lock.lock_file import acquire
+from sotbus.comm.lock.managers import acquire
 
 __all__ = ["_nothing_is_left_open", "path"]
 

@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 from support.world import World
 
-from sotbus.comm import offset_hint
 from sotbus.comm.folder import Folder, replace_file
-from sotbus.comm.inbox import Inbox
-from sotbus.comm.lock.manager_record import establish
+from sotbus.comm.lock.gate import establish
 from sotbus.comm.lock.managers import inbox_lock_manager
+from sotbus.comm.mailbox import cursor
+from sotbus.comm.mailbox.inbox import Inbox
 from sotbus.errors import FolderError
 
 KNOWN_FILES = (
@@ -185,7 +185,7 @@ def test_everything_that_is_written_is_private_even_under_umask_0(world: World) 
     assert manager is not None
     Inbox(world.folder, "b", manager).append(b"{}\n", 1)
     replace_file(world.folder.cursor("b"), b"1 2-3")
-    offset_hint.write(world.folder, "b", offset_hint.Hint(1, 1, 0, 3, "2-3"))
+    cursor.write_hint(world.folder, "b", cursor.Hint(1, 1, 0, 3, "2-3"))
     seen: dict[str, int] = {}
 
     def while_locked(document: dict[str, object]) -> bool:

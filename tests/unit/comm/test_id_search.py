@@ -9,10 +9,11 @@ from collections.abc import Callable
 import pytest
 from support.world import MACHINE, World
 
-from sotbus.comm import blocks, message_ids
-from sotbus.comm.inbox import Inbox
 from sotbus.comm.lock.managers import FlockManager
-from sotbus.comm.message_ids import IdSearch, append_once, find_lines, message_id_of
+from sotbus.comm.mailbox import blocks
+from sotbus.comm.mailbox import search as message_ids
+from sotbus.comm.mailbox.inbox import Inbox
+from sotbus.comm.mailbox.search import IdSearch, append_once, find_lines, message_id_of
 from sotbus.errors import Conflict, FilingFailed, InboxLockHeld
 from sotbus.wire import message
 

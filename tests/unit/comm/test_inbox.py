@@ -17,16 +17,15 @@ from hypothesis import strategies as st
 from support.system import refuse
 from support.world import LOCAL, World
 
-from sotbus.comm import blocks, cursor, offset_hint
-from sotbus.comm.blocks import end_of_last_line
-from sotbus.comm.cursor import Cursor, cksum
 from sotbus.comm.folder import replace_file
-from sotbus.comm.inbox import Inbox
-from sotbus.comm.lock import lock_file
+from sotbus.comm.lock import managers
 from sotbus.comm.lock.managers import FlockManager
-from sotbus.comm.offset_hint import Hint
+from sotbus.comm.mailbox import blocks, cursor
+from sotbus.comm.mailbox.blocks import end_of_last_line
+from sotbus.comm.mailbox.cursor import Cursor, Hint, cksum
+from sotbus.comm.mailbox.inbox import Inbox
+from sotbus.comm.mailbox.reader import Snapshot, snapshot_of
 from sotbus.comm.settings import Settings
-from sotbus.comm.snapshot import Snapshot, snapshot_of
 from sotbus.errors import EX_TRY_AGAIN, FilingFailed, InboxBusy, InboxLockHeld
 from sotbus.wire import message
 
@@ -56,7 +55,7 @@ def append(box: Inbox, line: bytes = LINE, bound_s: float = 0) -> int:
 
 def is_free(box: Inbox) -> bool:
     """Whether nobody holds the inbox lock."""
-    lock_file.acquire(box.folder.inbox_lock(box.handle), exclusive=True, bound_s=0, polling=True).release()
+    managers.acquire(box.folder.inbox_lock(box.handle), exclusive=True, bound_s=0, polling=True).release()
     return True
 
 
@@ -352,7 +351,7 @@ def test_past_the_bound_nothing_is_appended(
         now[0] += for_s
 
     with (
-        lock_file.acquire(world.folder.inbox_lock("b"), exclusive=False, bound_s=0, polling=False),
+        managers.acquire(world.folder.inbox_lock("b"), exclusive=False, bound_s=0, polling=False),
         monkeypatch.context() as patch,
     ):
         patch.setattr(time, "monotonic", lambda: now[0])
@@ -370,7 +369,7 @@ def test_readers_share_the_lock_and_a_held_one_is_try_again(world: World, box: I
     assert Settings.of({"SOT_INBOX_READ_WAIT_SECS": "7"}).inbox_read_wait_s == 7
     with box.locked_for_reading(0), box.locked_for_reading(0), pytest.raises(InboxLockHeld):
         box.append(LINE, 0)
-    with lock_file.acquire(world.folder.inbox_lock("b"), exclusive=True, bound_s=0, polling=False):
+    with managers.acquire(world.folder.inbox_lock("b"), exclusive=True, bound_s=0, polling=False):
         with pytest.raises(InboxBusy) as caught:
             box.locked_for_reading(0.02)
         assert str(caught.value) == "the inbox for @b is being written — nothing was read"
@@ -567,26 +566,26 @@ def test_a_right_hint_spares_the_count_from_the_start(box: Inbox, monkeypatch: p
 
 def test_a_hint_is_kept_beside_the_other_scratch_and_read_back(world: World) -> None:
     world.folder.ensure()
-    assert offset_hint.read(world.folder, "b") is None
-    offset_hint.write(world.folder, "b", Hint(7, 3, 10, 20, "1-2"))
-    kept = offset_hint.read(world.folder, "b")
+    assert cursor.read_hint(world.folder, "b") is None
+    cursor.write_hint(world.folder, "b", Hint(7, 3, 10, 20, "1-2"))
+    kept = cursor.read_hint(world.folder, "b")
     assert kept is not None
     assert (kept.inode, kept.count, kept.start, kept.end, kept.hash) == (7, 3, 10, 20, "1-2")
-    assert offset_hint.path_of(world.folder, "b") == f"{world.folder.state}/sotbus-offset-b"
+    assert cursor.hint_path(world.folder, "b") == f"{world.folder.state}/sotbus-offset-b"
 
 
 @pytest.mark.parametrize("text", ["", "1 2 3 4", "a b c d e", "1 2 3", "\xff 1 2 3 x", "1.5 1 2 3 x"])
 def test_a_malformed_hint_is_none(text: str, world: World) -> None:
     Path(world.folder.state).mkdir(parents=True)
-    Path(offset_hint.path_of(world.folder, "b")).write_bytes(text.encode("latin-1"))
-    assert offset_hint.read(world.folder, "b") is None
+    Path(cursor.hint_path(world.folder, "b")).write_bytes(text.encode("latin-1"))
+    assert cursor.read_hint(world.folder, "b") is None
 
 
 def test_a_hint_that_cannot_be_written_is_no_error(world: World) -> None:
     world.folder.ensure()
     Path(world.folder.state).write_text("a file")
-    offset_hint.write(world.folder, "b", Hint(1, 1, 0, 1, "1-1"))
-    assert offset_hint.read(world.folder, "b") is None
+    cursor.write_hint(world.folder, "b", Hint(1, 1, 0, 1, "1-1"))
+    assert cursor.read_hint(world.folder, "b") is None
 
 
 # ---- the cursor file

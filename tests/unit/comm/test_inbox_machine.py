@@ -23,11 +23,11 @@ from hypothesis.stateful import (
 )
 from support.world import MACHINE, World
 
-from sotbus.comm import offset_hint
-from sotbus.comm.cursor import cksum
-from sotbus.comm.inbox import Inbox
 from sotbus.comm.lock.managers import FlockManager
-from sotbus.comm.reading import advance, look_at, unread
+from sotbus.comm.mailbox import cursor
+from sotbus.comm.mailbox.cursor import cksum
+from sotbus.comm.mailbox.inbox import Inbox
+from sotbus.comm.mailbox.reader import advance, look_at, unread
 from sotbus.errors import FilingFailed
 from sotbus.wire import message
 
@@ -56,8 +56,8 @@ class InboxMachine(RuleBasedStateMachine):
         self.path = Path(self.world.folder.inbox("b"))
         self.cursor = Path(self.world.folder.cursor("b"))
         self.patches = [
-            mock.patch("sotbus.comm.blocks.BLOCK_BYTES", scan_block),
-            mock.patch.object(offset_hint, "WORTH_BYTES", 0),
+            mock.patch("sotbus.comm.mailbox.blocks.BLOCK_BYTES", scan_block),
+            mock.patch.object(cursor, "HINT_WORTH_BYTES", 0),
         ]
         for patch in self.patches:
             patch.start()
@@ -149,7 +149,7 @@ class InboxMachine(RuleBasedStateMachine):
     def _poll_without_lock(self, line: Line) -> None:
         self.torn = b""
         self._filed(line)
-        with mock.patch("sotbus.comm.reading.reads_under_lock", return_value=None):
+        with mock.patch("sotbus.comm.mailbox.reader.reads_under_lock", return_value=None):
             self.poll()
         self.lines.pop()
         self.position -= 1

@@ -11,7 +11,7 @@ from support.comm.manager_record import Folder, folder, foreign
 from support.system import refuse, syncs_and_links
 from support.world import LOCAL, MACHINE, NFS, NFS3_MOUNT, NFS4_MOUNT, OTHER
 
-from sotbus.comm.lock.manager_record import (
+from sotbus.comm.lock.gate import (
     CREATED,
     CURRENT,
     LEFT,
@@ -24,7 +24,7 @@ from sotbus.comm.lock.manager_record import (
     role_of,
     writer_manager,
 )
-from sotbus.comm.topology import GUEST, HUB, NO_TOPOLOGY, Topology
+from sotbus.comm.settings import GUEST, HUB, NO_TOPOLOGY, Topology
 from sotbus.errors import FilingFailed
 from sotbus.machine.box import Box
 

@@ -14,7 +14,8 @@ from support.paths import VECTORS
 from support.world import MACHINE, Answer, World
 
 from sotbus.cli.main import main
-from sotbus.comm.session import handles, membership, self_file
+from sotbus.comm.registry import handles
+from sotbus.comm.session import join, self_file
 from sotbus.errors import BadHandle, FolderError, NotJoined, RegistryLockFailed, RegistryWriteFailed, SotbusError
 
 NOW = 1_780_000_000.0
@@ -104,7 +105,7 @@ def files(folder: Path) -> dict[str, tuple[int, bytes | None]]:
 @pytest.mark.spec("S11", "S12", "S13", "S16")
 def test_a_join_writes_exactly_the_fields_of_the_page_and_those_of_sotbus(world: World) -> None:
     client = world.client("proj", now=NOW)
-    joined = membership.join(client, expertise=["files", "nfs"])
+    joined = join.join(client, expertise=["files", "nfs"])
     assert (joined.handle, joined.others, joined.beside) == ("proj-vm", [], "")
     entry = entries(world)["proj-vm"]
     assert {name: entry[name] for name in PAGE_FIELDS} == {
@@ -127,7 +128,7 @@ def test_a_join_replaces_the_whole_entry(world: World) -> None:
         world, "proj", state="working", summary="busy", status_at=STAMP, stop_at=STAMP, floor={}, nonce="1-2-3", mine=1
     )
     put_entries(world, {"proj-vm": {**old, "status": "spawning"}})
-    membership.join(world.client("proj", now=NOW + 1))
+    join.join(world.client("proj", now=NOW + 1))
     entry = entries(world)["proj-vm"]
     assert set(entry) <= {*PAGE_FIELDS, *OWN_FIELDS}
     assert (entry["status"], entry["host"], entry["joined"]) == ("idle", "vm", "2026-05-28T20:26:41Z")
@@ -135,8 +136,8 @@ def test_a_join_replaces_the_whole_entry(world: World) -> None:
 
 @pytest.mark.spec("S16")
 def test_a_second_join_stamps_joined_anew(world: World) -> None:
-    membership.join(world.client("proj", now=NOW))
-    membership.join(world.client("proj", now=NOW + 60))
+    join.join(world.client("proj", now=NOW))
+    join.join(world.client("proj", now=NOW + 60))
     entry = entries(world)["proj-vm"]
     assert entry["joined"] == entry["last_seen"] == "2026-05-28T20:27:40Z"
 
@@ -147,12 +148,12 @@ def test_unknown_fields_of_other_entries_and_of_the_file_outlive_a_join_and_a_le
     text = json.dumps({"protocol_version": 1, "agents": {"other": other, "odd": None}, "later": {"a": True}, "f": 0})
     put_registry(world, text.replace('"f": 0', '"f": 1.50'))
     before = document(world)
-    membership.join(world.client("proj"))
+    join.join(world.client("proj"))
     after = document(world)
     del after["agents"]["proj-vm"]
     assert after == before
     assert b'"f": 1.50' in (world.home / "registry.json").read_bytes()
-    membership.leave(world.client("proj"))
+    join.leave(world.client("proj"))
     assert document(world) == before
 
 
@@ -160,7 +161,7 @@ def test_unknown_fields_of_other_entries_and_of_the_file_outlive_a_join_and_a_le
 def test_a_join_makes_an_inbox_that_is_private_whatever_the_umask(world: World) -> None:
     before = os.umask(0)
     try:
-        membership.join(world.client("proj"))
+        join.join(world.client("proj"))
     finally:
         os.umask(before)
     inbox = world.inbox("proj-vm")
@@ -173,14 +174,14 @@ def test_a_join_never_truncates_an_inbox_and_leaves_the_cursor(world: World) -> 
     world.inbox("proj-vm").write_bytes(b"one\ntwo\npart")
     cursor = world.home / "read" / "proj-vm.cursor"
     cursor.write_bytes(b"1 x")
-    membership.join(world.client("proj"))
+    join.join(world.client("proj"))
     assert world.inbox("proj-vm").read_bytes() == b"one\ntwo\npart"
     assert cursor.read_bytes() == b"1 x"
 
 
 @pytest.mark.spec("S61", "S62")
 def test_a_join_on_a_fresh_folder_makes_the_record_that_other_programs_append_under(world: World) -> None:
-    membership.join(world.client("a"))
+    join.join(world.client("a"))
     assert Path(world.folder.manager_record).read_text() == f"local {MACHINE}\n{MACHINE}\n"
 
 
@@ -192,7 +193,7 @@ def test_a_join_stands_where_this_box_may_not_make_the_record(world: World, sotb
         assert not record.exists()
     elif reason == "no machine id":
         world.mountinfo.write_text("21 1 0:21 / / rw - tmpfs tmpfs rw\n")
-        membership.join(world.client("proj", box=world.box(machine=None)))
+        join.join(world.client("proj", box=world.box(machine=None)))
         assert not record.exists()
     else:
         world.folder.ensure()
@@ -230,11 +231,11 @@ def test_expertise_comes_from_the_environment_where_none_is_given(world: World, 
 
 
 def test_a_pid_that_is_given_is_recorded_with_its_start_and_one_that_runs_nowhere_is_refused(world: World) -> None:
-    membership.join(world.client("proj"), pid=os.getppid())
+    join.join(world.client("proj"), pid=os.getppid())
     assert entries(world)["proj-vm"]["pid"] == os.getppid()
     before = files(world.home)
     with pytest.raises(FolderError, match="does not exist on this machine"):
-        membership.join(world.client("other"), pid=2**22 + 1)
+        join.join(world.client("other"), pid=2**22 + 1)
     assert files(world.home) == before
 
 
@@ -244,24 +245,24 @@ def test_a_pid_that_is_given_is_recorded_with_its_start_and_one_that_runs_nowher
 @pytest.mark.spec("S81")
 def test_a_name_comes_before_the_environments_before_the_self_files_before_the_derived(world: World) -> None:
     client = world.client("proj")
-    assert membership.join(client).handle == "proj-vm"
+    assert join.join(client).handle == "proj-vm"
     client = world.client("proj")
     client.environ = {**client.environ, "SOT_COMM_NAME": "env"}
-    assert membership.join(client).handle == "env"
-    assert membership.join(client, name="given").handle == "given"
-    assert membership.join(world.client("proj")).handle == "given"
+    assert join.join(client).handle == "env"
+    assert join.join(client, name="given").handle == "given"
+    assert join.join(world.client("proj")).handle == "given"
 
 
 @pytest.mark.spec("S82")
 def test_a_derived_name_that_another_projects_root_holds_is_qualified(world: World) -> None:
     put_entries(world, {"proj-vm": foreign(world)})
-    assert membership.join(world.client("proj")).handle == "proj-projects-vm"
+    assert join.join(world.client("proj")).handle == "proj-projects-vm"
     assert entries(world)["proj-vm"] == foreign(world)
 
 
 def test_a_derived_name_that_is_qualified_because_another_holds_it_live_is_said_loudly(world: World) -> None:
     put_entries(world, {"proj-vm": foreign(world)})
-    membership.join(world.client("proj", now=NOW))
+    join.join(world.client("proj", now=NOW))
     assert len(world.notes) == 1
     assert world.notes[0].startswith("WARNING")
 
@@ -307,7 +308,7 @@ def test_where_other_projects_hold_every_derived_name_nothing_is_written(world: 
 
 def test_a_name_that_was_live_for_another_project_is_taken_with_a_loud_warning(world: World) -> None:
     put_entries(world, {"bob": foreign(world)})
-    assert membership.join(world.client("proj", now=NOW + 599), name="bob").handle == "bob"
+    assert join.join(world.client("proj", now=NOW + 599), name="bob").handle == "bob"
     assert len(world.notes) == 1
     assert world.notes[0].startswith("WARNING: @bob was taken over from a live session")
 
@@ -331,7 +332,7 @@ def test_a_join_that_asks_the_daemon_writes_the_registry_in_one_hold_and_warns_o
         asked.append(handle)
         return ""
 
-    assert membership.join(client, name="bob", ask=ask).handle == "bob"
+    assert join.join(client, name="bob", ask=ask).handle == "bob"
     assert (asked, len(holds), len(world.notes)) == (["bob"], 1, 1)
 
 
@@ -352,7 +353,7 @@ def test_a_join_that_asks_the_daemon_writes_the_registry_in_one_hold_and_warns_o
 )
 def test_another_protocol_version_warns_loudly_and_joins_and_stays(world: World, version: object, said: str) -> None:
     put_entries(world, {}, protocol_version=version)
-    assert membership.join(world.client("proj")).handle == "proj-vm"
+    assert join.join(world.client("proj")).handle == "proj-vm"
     assert len(world.notes) == 1
     assert world.notes[0].startswith(f"WARNING: registry {said} != client v1")
     assert document(world)["protocol_version"] == version
@@ -405,7 +406,7 @@ def test_a_folder_in_the_registrys_place_is_left_alone(world: World) -> None:
     world.folder.ensure()
     (world.home / "registry.json").mkdir()
     with pytest.raises(RegistryWriteFailed, match="so no handle was derived; nothing was written"):
-        membership.join(world.client("proj"))
+        join.join(world.client("proj"))
     assert (world.home / "registry.json").is_dir()
     assert list((world.home / "self").iterdir()) == list((world.home / "inbox").iterdir()) == []
 
@@ -413,19 +414,19 @@ def test_a_folder_in_the_registrys_place_is_left_alone(world: World) -> None:
 @pytest.mark.spec("S27", "S28")
 def test_a_registry_moved_aside_by_hand_is_made_anew_and_each_session_takes_its_handle_again(world: World) -> None:
     for project in ("one", "two"):
-        membership.join(world.client(project), name=project)
+        join.join(world.client(project), name=project)
     put_registry(world, "broken").rename(world.home / "aside")
     for project in ("one", "two"):
-        assert membership.join(world.client(project)).handle == project
+        assert join.join(world.client(project)).handle == project
     assert set(entries(world)) == {"one", "two"}
 
 
 @pytest.mark.spec("S44")
 def test_a_join_or_leave_that_cannot_take_the_registry_lock_writes_nothing(world: World) -> None:
-    membership.join(world.client("proj"))
+    join.join(world.client("proj"))
     (world.home / ".registry.lock").write_text("far:-:-:-:1:-\n")
     before = files(world.home)
-    for act in (membership.join, membership.leave):
+    for act in (join.join, join.leave):
         client = world.client("proj")
         client.settings.lock_wait_s = 0
         with pytest.raises(RegistryLockFailed, match=r"^FAILED: registry lock .* held"):
@@ -444,7 +445,7 @@ def test_a_self_file_that_cannot_be_written_is_named_and_the_entry_is_said_to_st
 
     monkeypatch.setattr(self_file, "write", full)
     with pytest.raises(FolderError, match=r"FAILED: @proj-vm is in the registry, but .*pin-proj.txt could not be"):
-        membership.join(world.client("proj"))
+        join.join(world.client("proj"))
     assert list(entries(world)) == ["proj-vm"]
     assert list((world.home / "self").iterdir()) == []
 
@@ -452,7 +453,7 @@ def test_a_self_file_that_cannot_be_written_is_named_and_the_entry_is_said_to_st
 def test_a_folder_in_the_self_files_place_is_told_and_nothing_is_written(world: World) -> None:
     (world.home / "self" / "pin-proj.txt").mkdir(parents=True)
     with pytest.raises(FolderError, match=r"pin-proj.txt cannot be read \(it is a folder, not a regular file\)"):
-        membership.join(world.client("proj"))
+        join.join(world.client("proj"))
     assert not (world.home / "registry.json").exists()
 
 
@@ -478,7 +479,7 @@ def test_a_leave_of_a_session_that_has_not_joined_does_nothing_and_is_no_failure
     assert (done.status, done.out, done.err) == (0, "Not joined — nothing to do.\n", "")
     assert not world.home.exists()
     with pytest.raises(NotJoined):
-        membership.leave(world.client("proj"))
+        join.leave(world.client("proj"))
 
 
 @pytest.mark.parametrize("name", ["proj-vm", "@proj-vm"])
@@ -634,11 +635,11 @@ def test_a_leave_with_a_name_that_is_no_handle_makes_no_file(world: World, sotbu
 @pytest.mark.spec("S80")
 def test_a_name_that_is_no_handle_is_refused_in_the_library_too(world: World) -> None:
     with pytest.raises(BadHandle) as caught:
-        membership.join(world.client("proj"), name="a/b")
+        join.join(world.client("proj"), name="a/b")
     assert isinstance(caught.value, SotbusError)
     assert caught.value.code == "bad_handle"
     with pytest.raises(BadHandle):
-        membership.leave(world.client("proj"), "a/b")
+        join.leave(world.client("proj"), "a/b")
     assert not world.home.exists()
 
 

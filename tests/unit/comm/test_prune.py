@@ -21,10 +21,11 @@ from support.comm.prune import DAY_S, NFS, NOW, OLD, Mailbox, line, lines, texts
 from support.world import MACHINE, Clock, World
 
 from sotbus.cli import prune
-from sotbus.comm import blocks, cursor, offset_hint, pruning, reading
-from sotbus.comm.client import Client
+from sotbus.comm.mailbox import blocks, cursor, reader
+from sotbus.comm.mailbox import prune as pruning
+from sotbus.comm.mailbox.reader import snapshot_of
+from sotbus.comm.session.client import Client
 from sotbus.comm.settings import Settings
-from sotbus.comm.snapshot import snapshot_of
 from sotbus.errors import FolderError, InboxBusy
 from sotbus.wire import message, plain_lines
 
@@ -331,11 +332,11 @@ def test_a_poll_that_looked_before_the_rename_and_moves_the_cursor_after_it_lose
     mailbox: Mailbox,
 ) -> None:
     mailbox.lay(lines(4), lines(3, "new"))
-    seen = reading.look_at(mailbox.client, "a-vm", mailbox.world.notes.append)
+    seen = reader.look_at(mailbox.client, "a-vm", mailbox.world.notes.append)
     assert mailbox.prune().pruned == 3
     mailbox.append(line("after"))
     assert texts(seen.lines) == ["new0", "new1", "new2"]
-    reading.advance(mailbox.client, "a-vm", seen)
+    reader.advance(mailbox.client, "a-vm", seen)
     assert mailbox.poll() == ["after"]
     assert mailbox.poll() == []
     assert mailbox.prune().pruned == 4
@@ -345,7 +346,7 @@ def test_a_poll_that_looked_before_the_rename_and_moves_the_cursor_after_it_lose
 def test_a_slower_poll_that_sets_the_cursor_back_shows_again_only_what_another_poll_showed(mailbox: Mailbox) -> None:
     """As other clients may: ours leaves a cursor alone that went further."""
     mailbox.lay(lines(2), lines(3, "new"))
-    slow = reading.look_at(mailbox.client, "a-vm", mailbox.world.notes.append)
+    slow = reader.look_at(mailbox.client, "a-vm", mailbox.world.notes.append)
     mailbox.append(line("late"))
     assert mailbox.poll() == ["new0", "new1", "new2", "late"]
     mailbox.append(line("unread"))
@@ -380,7 +381,7 @@ def test_two_prunes_at_once_are_as_good_as_one(mailbox: Mailbox, monkeypatch: py
 def test_the_hint_of_a_large_inbox_goes_with_it_and_an_old_one_misleads_nobody(mailbox: Mailbox) -> None:
     mailbox.lay([], [line("x" * 900 + str(n)) for n in range(100)])
     assert len(mailbox.poll()) == 100
-    hint = Path(offset_hint.path_of(mailbox.world.folder, "a-vm"))
+    hint = Path(cursor.hint_path(mailbox.world.folder, "a-vm"))
     old = hint.read_bytes()
     assert mailbox.prune().pruned == 99
     assert not hint.exists()
@@ -394,7 +395,7 @@ def test_long_work_says_how_far_it_is_on_one_line_of_a_terminal(monkeypatch: pyt
     clock = Clock(0.0)
     with os.fdopen(other, "w") as stderr:
         monkeypatch.setattr(sys, "stderr", stderr)
-        progress = prune.Progress(clock)
+        progress = prune.ProgressLine(clock)
         progress("a-vm", 1, 100)  # too early to be worth a line
         clock.now = 1.0
         progress("a-vm", 50, 100)
@@ -416,7 +417,7 @@ def test_work_says_nothing_where_standard_error_is_no_terminal(monkeypatch: pyte
     stderr = io.StringIO()
     monkeypatch.setattr(sys, "stderr", stderr)
     clock = Clock(0.0)
-    progress = prune.Progress(clock)
+    progress = prune.ProgressLine(clock)
     clock.now = 9.0
     progress("a-vm", 1, 2)
     progress.clear()

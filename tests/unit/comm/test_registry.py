@@ -20,12 +20,12 @@ from support.comm.registry import GOOD, leaves, none_yet, path_of, registry
 from support.system import refuse, syncs_and_links
 from support.world import EXT4, World, until
 
-from sotbus.comm import registry as module
-from sotbus.comm import registry_json
 from sotbus.comm.folder import read_file
-from sotbus.comm.registry import Registry
-from sotbus.comm.registry_entry import Entry
-from sotbus.comm.sending import touch
+from sotbus.comm.registry import json_text
+from sotbus.comm.registry import registry as module
+from sotbus.comm.registry.entry import Entry
+from sotbus.comm.registry.registry import Registry
+from sotbus.comm.session.outbox import touch
 from sotbus.errors import RegistryUnreadable, RegistryWriteFailed
 
 __all__ = ["none_yet", "registry"]
@@ -355,9 +355,9 @@ def document_of(top: list[tuple[str, str]], entry: list[tuple[str, str]]) -> byt
 @example([('"huge"', "1" * 5000), ('"over"', "1e999")], [('"last_seen"', "0"), ('"\\ud800"', '"\\udfff"')])
 def test_what_is_read_is_written_back_digit_for_digit(top: list[tuple[str, str]], entry: list[tuple[str, str]]) -> None:
     data = document_of(top, entry)
-    once = registry_json.dump(registry_json.parse(data))
+    once = json_text.dump(json_text.parse(data))
     assert meaning(once) == meaning(data)
-    assert registry_json.dump(registry_json.parse(once)) == once
+    assert json_text.dump(json_text.parse(once)) == once
     assert once.endswith(b"}\n")
 
 
@@ -382,10 +382,10 @@ AGENTS = st.dictionaries(st.sampled_from(["a", "b", "c", "agents", 'q"', "é", "
 def test_a_write_of_what_changed_is_the_text_of_the_whole(
     agents: dict[str, Any], put: dict[str, Any], left: set[str], version: int
 ) -> None:
-    data = registry_json.dump({"agents": agents, "protocol_version": 0})
-    text = registry_json.Text(data)
+    data = json_text.dump({"agents": agents, "protocol_version": 0})
+    text = json_text.Text(data)
     document = text.document()
-    before = registry_json.Snapshot(text, document)
+    before = json_text.Snapshot(text, document)
     document["protocol_version"] = version
     for handle in left:
         document["agents"].pop(handle, None)
@@ -394,17 +394,17 @@ def test_a_write_of_what_changed_is_the_text_of_the_whole(
             document["agents"][handle].update(entry)
         else:
             document["agents"][handle] = entry
-    assert before.put(document).data == registry_json.dump(document)
+    assert before.put(document).data == json_text.dump(document)
 
 
 def test_a_write_encodes_only_the_entries_that_changed(monkeypatch: pytest.MonkeyPatch) -> None:
-    data = registry_json.dump({"agents": {f"h{n}": {"l": ["x"], "n": n} for n in range(9)}, "protocol_version": 1})
-    text = registry_json.Text(data)
+    data = json_text.dump({"agents": {f"h{n}": {"l": ["x"], "n": n} for n in range(9)}, "protocol_version": 1})
+    text = json_text.Text(data)
     document = text.document()
-    before = registry_json.Snapshot(text, document)
+    before = json_text.Snapshot(text, document)
     document["agents"]["h3"]["l"].append("y")
-    expected = registry_json.dump(document)
-    monkeypatch.setattr(registry_json, "dump", None)
+    expected = json_text.dump(document)
+    monkeypatch.setattr(json_text, "dump", None)
     assert before.put(document).data == expected
 
 
@@ -416,7 +416,7 @@ def test_a_write_encodes_only_the_entries_that_changed(monkeypatch: pytest.Monke
 def test_an_entry_that_is_put_alone_gives_the_text_of_the_whole(
     agents: dict[str, Any], put: dict[str, Any], handle: str
 ) -> None:
-    text = registry_json.Text(registry_json.dump({"protocol_version": 1, "agents": agents}))
+    text = json_text.Text(json_text.dump({"protocol_version": 1, "agents": agents}))
     for _ in range(2):
         found = text.find(handle)
         if found is None:
@@ -425,21 +425,21 @@ def test_an_entry_that_is_put_alone_gives_the_text_of_the_whole(
         agents[handle] = found.entry
         found.entry.update(put)
         text = found.put()
-        assert text.data == registry_json.dump({"protocol_version": 1, "agents": agents})
+        assert text.data == json_text.dump({"protocol_version": 1, "agents": agents})
 
 
 @settings(max_examples=100, deadline=None)
 @given(st.dictionaries(st.text(max_size=3), ENTRY | st.none(), max_size=5), ENTRY)
 def test_a_registry_is_written_as_the_standard_library_writes_it(agents: dict[str, Any], top: dict[str, Any]) -> None:
     document = {**top, "agents": agents}
-    assert registry_json.dump(document) == json.dumps(document, indent=2, ensure_ascii=False).encode() + b"\n"
+    assert json_text.dump(document) == json.dumps(document, indent=2, ensure_ascii=False).encode() + b"\n"
 
 
 def test_text_that_looks_like_an_entry_elsewhere_is_not_taken_for_it() -> None:
     data = b'{\n  "x": {\n    "a": {\n      "n": 1\n    }\n  },\n  "agents": {"a": {"n": 1}}\n}\n'
-    text = registry_json.Text(data)
+    text = json_text.Text(data)
     document = text.document()
-    before = registry_json.Snapshot(text, document)
+    before = json_text.Snapshot(text, document)
     document["agents"]["a"]["n"] = 2
     assert json.loads(before.put(document).data) == {"x": {"a": {"n": 1}}, "agents": {"a": {"n": 2}}}
 
@@ -453,7 +453,7 @@ def test_a_write_changes_only_its_own_field(
     entry = [(key, value) for key, value in entry if json.loads(key) != "last_seen"]
     entry.insert(len(entry) // 2, ('"last_seen"', '"then"'))
     data = document_of(top, entry)
-    plain = registry_json.dump(registry_json.parse(data))
+    plain = json_text.dump(json_text.parse(data))
     path_of(registry).write_bytes(data)
 
     def change(document: dict[str, Any]) -> bool:
@@ -502,13 +502,13 @@ def test_a_registry_that_is_still_what_was_read_is_not_parsed_again(
     registry.update(set_summary, 1)
     path = path_of(registry)
     parsed: list[bytes] = []
-    real = registry_json.parse
+    real = json_text.parse
 
     def parse(data: bytes) -> dict[str, Any]:
         parsed.append(data)
         return real(data)
 
-    monkeypatch.setattr(registry_json, "parse", parse)
+    monkeypatch.setattr(json_text, "parse", parse)
     client = world.client("a", now=1780077840)
     touch(client, "a")
     assert parsed == [path.read_bytes().replace(b"18:04:00Z", b"18:00:00Z")]

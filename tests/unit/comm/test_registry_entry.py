@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from sotbus.comm.registry_entry import Entry
+from sotbus.comm.registry.entry import Entry
 from sotbus.machine.box import Box
 from sotbus.machine.process_id import Processes
 from sotbus.machine.processes import ProcessId, start_ticks

@@ -15,10 +15,9 @@ from support.comm.registry_lock import BY_HAND_CLAUSE, SETTLE_S, Clock, Folder, 
 from support.system import refuse
 from support.world import EXT4
 
-from sotbus.comm.lock import record_file
-from sotbus.comm.lock.holder import Holder
-from sotbus.comm.lock.record_file import link_record
-from sotbus.comm.lock.registry_lock import RegistryLock
+from sotbus.comm.lock import holder
+from sotbus.comm.lock.holder import Holder, link_record
+from sotbus.comm.registry.lock import RegistryLock
 from sotbus.comm.settings import Settings
 from sotbus.errors import RegistryLockFailed
 
@@ -82,7 +81,7 @@ def test_a_process_with_the_same_record_does_not_take_the_others_link_for_its_ow
         if not taken:
             taken.append(False)
             with monkeypatch.context() as patch:  # the other one is at its link, its temp file still there
-                patch.setattr(record_file, "remove_quietly", str)
+                patch.setattr(holder, "remove_quietly", str)
                 taken[0] = link_record(target, home, record)
         real(source, target)
 

@@ -13,10 +13,9 @@ from pathlib import Path
 import pytest
 from support.world import MACHINE, World
 
-from sotbus.comm.inbox import Batch, Inbox
 from sotbus.comm.lock.flock import LockTimeoutError
-from sotbus.comm.lock.lock_file import acquire
-from sotbus.comm.lock.managers import FlockManager
+from sotbus.comm.lock.managers import FlockManager, acquire
+from sotbus.comm.mailbox.inbox import Batch, Inbox
 from sotbus.errors import FilingFailed, InboxLockHeld
 
 OLD, LINE = b'{"old":1}\n', b'{"new":1}\n'

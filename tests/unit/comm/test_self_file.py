@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 from support.world import World, entries, files
 
-from sotbus.comm.client import Client
-from sotbus.comm.session import membership, self_file
-from sotbus.comm.session.project import project_of
+from sotbus.comm.session import join, self_file
+from sotbus.comm.session.client import Client
 from sotbus.comm.session.self_file import SelfFile
+from sotbus.comm.session.session import project_of
 from sotbus.comm.settings import Settings
 from sotbus.errors import BadRequest, FolderError, NotJoined, SlotTaken
 from sotbus.machine.box import Box
@@ -43,7 +43,7 @@ def put(world: World, leaf: str, text: str) -> Path:
 
 @pytest.mark.spec("S76")
 def test_a_join_writes_three_lines_and_no_more(world: World) -> None:
-    membership.join(client_of(world, pinned(world, "mine.txt")), name="alice")
+    join.join(client_of(world, pinned(world, "mine.txt")), name="alice")
     expected = f"alice\nrepo=proj\nroot={world.project('proj')}\n"
     assert (world.home / "self" / "mine.txt").read_bytes() == expected.encode()
 
@@ -54,7 +54,7 @@ def test_the_repo_is_the_folder_as_it_was_written_and_the_root_is_resolved(world
     link.symlink_to(world.project("proj"))
     client = client_of(world, pinned(world, "mine.txt"))
     client._project = project_of(str(link))
-    membership.join(client, name="alice")
+    join.join(client, name="alice")
     assert (world.home / "self" / "mine.txt").read_text() == f"alice\nrepo=a link\nroot={world.project('proj')}\n"
 
 
@@ -65,7 +65,7 @@ def test_a_project_whose_name_no_self_file_can_carry_is_refused_with_nothing_wri
     client = client_of(world, pinned(world, "mine.txt"))
     client._project = project_of(folder)
     with pytest.raises(BadRequest, match="nothing was written"):
-        membership.join(client, name="alice")
+        join.join(client, name="alice")
     assert not world.home.exists()
 
 
@@ -73,7 +73,7 @@ def test_a_project_whose_name_no_self_file_can_carry_is_refused_with_nothing_wri
 def test_a_self_file_is_private_and_its_temp_file_is_gone(world: World) -> None:
     before = os.umask(0)
     try:
-        membership.join(client_of(world, {"SOT_WORKSPACE_ID": "ws-1"}))
+        join.join(client_of(world, {"SOT_WORKSPACE_ID": "ws-1"}))
     finally:
         os.umask(before)
     assert [(path.name, path.stat().st_mode & 0o777) for path in (world.home / "self").iterdir()] == [
@@ -83,9 +83,9 @@ def test_a_self_file_is_private_and_its_temp_file_is_gone(world: World) -> None:
 
 def test_a_self_file_is_replaced_by_a_rename_and_never_written_in_place(world: World) -> None:
     client = client_of(world, pinned(world, "mine.txt"))
-    membership.join(client, name="alice")
+    join.join(client, name="alice")
     with (world.home / "self" / "mine.txt").open() as old:
-        membership.join(client, name="a-much-longer-name")
+        join.join(client, name="a-much-longer-name")
         assert old.read().startswith("alice\n")
 
 
@@ -144,7 +144,7 @@ def test_what_is_no_readable_file_is_told_from_none_and_does_not_block(tmp_path:
 
 @pytest.mark.spec("S77")
 def test_a_pinned_file_of_another_root_is_not_used_and_a_note_says_so(world: World) -> None:
-    membership.join(client_of(world, pinned(world, "mine.txt")), name="alice")
+    join.join(client_of(world, pinned(world, "mine.txt")), name="alice")
     with pytest.raises(NotJoined):
         client_of(world, pinned(world, "mine.txt"), project="other").identity()
     assert len(world.notes) == 1
@@ -157,7 +157,7 @@ def test_a_pinned_file_of_another_root_is_not_used_and_a_note_says_so(world: Wor
 def test_a_file_without_a_root_line_names_nobody_even_where_the_registry_knows_the_handle(
     world: World, leaf: str
 ) -> None:
-    membership.join(client_of(world, pinned(world, leaf)), name="alice")
+    join.join(client_of(world, pinned(world, leaf)), name="alice")
     put(world, leaf, "alice\nrepo=proj\n")
     with pytest.raises(NotJoined):
         client_of(world, pinned(world, leaf)).identity()
@@ -165,7 +165,7 @@ def test_a_file_without_a_root_line_names_nobody_even_where_the_registry_knows_t
 
 @pytest.mark.spec("S77")
 def test_a_project_below_the_root_of_a_self_file_is_another_project(world: World) -> None:
-    membership.join(client_of(world, pinned(world, "mine.txt")), name="alice")
+    join.join(client_of(world, pinned(world, "mine.txt")), name="alice")
     (world.project("proj/inner") / ".git").mkdir()
     (world.project("proj/inner") / ".git" / "HEAD").write_text("ref: refs/heads/main\n")
     with pytest.raises(NotJoined):
@@ -195,7 +195,7 @@ def test_the_bytes_of_a_row_that_no_file_name_should_have_are_written_as_undersc
 
 @pytest.mark.spec("S74", "S75")
 def test_a_row_has_its_own_file_and_its_whole_id_in_the_registry(world: World) -> None:
-    membership.join(client_of(world, {"SOT_WORKSPACE_ID": "ws 1/x"}))
+    join.join(client_of(world, {"SOT_WORKSPACE_ID": "ws 1/x"}))
     assert [path.name for path in (world.home / "self").iterdir()] == ["vm__ws_1_x.txt"]
     assert entries(world)["proj-vm"]["workspace_id"] == "ws 1/x"
 
@@ -227,14 +227,14 @@ def test_a_host_with_the_mark_in_its_own_name_still_finds_its_rows() -> None:
 @pytest.mark.parametrize(("leaf", "row"), [("vm__ws-1.txt", "ws-1"), ("mine.txt", ""), ("vm__nopane.txt", "")])
 def test_the_ambient_row_never_overrides_a_pin(world: World, leaf: str, row: str) -> None:
     client = client_of(world, pinned(world, leaf, SOT_WORKSPACE_ID="ws-9"))
-    membership.join(client)
+    join.join(client)
     assert entries(world)["proj-vm"]["workspace_id"] == row
     assert [path.name for path in (world.home / "self").iterdir()] == [leaf]
 
 
 def test_a_relative_pin_is_taken_from_the_working_directory(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(world.project("proj"))
-    membership.join(client_of(world, {"SOT_COMM_SELF_FILE": "self.txt"}), name="alice")
+    join.join(client_of(world, {"SOT_COMM_SELF_FILE": "self.txt"}), name="alice")
     assert (world.project("proj") / "self.txt").read_text().startswith("alice\n")
 
 
@@ -259,10 +259,10 @@ def test_a_slot_of_another_project_is_refused_with_nothing_written(
     world: World, environ: dict[str, str], name: str | None
 ) -> None:
     environ = filled(world, environ)
-    membership.join(client_of(world, environ), name="alice")
+    join.join(client_of(world, environ), name="alice")
     before = files(world.home)
     with pytest.raises(SlotTaken, match=r"@alice for another project .*nothing was written") as caught:
-        membership.join(client_of(world, environ, project="other"), name=name)
+        join.join(client_of(world, environ, project="other"), name=name)
     assert caught.value.exit_status == 3
     assert "--repin" in caught.value.hint
     assert files(world.home) == before
@@ -272,9 +272,9 @@ def test_a_slot_of_another_project_is_refused_with_nothing_written(
 @pytest.mark.parametrize("environ", GUARDED)
 def test_a_slot_of_another_project_is_taken_when_asked_to(world: World, environ: dict[str, str]) -> None:
     environ = filled(world, environ)
-    membership.join(client_of(world, environ), name="alice")
+    join.join(client_of(world, environ), name="alice")
     client = client_of(world, environ, project="other")
-    assert membership.join(client, repin=True).handle == "other-vm"
+    assert join.join(client, repin=True).handle == "other-vm"
     assert client.identity().handle == "other-vm"
     with pytest.raises(NotJoined):
         client_of(world, environ).identity()
@@ -285,17 +285,17 @@ def test_an_old_file_without_a_root_is_judged_by_its_repo(world: World) -> None:
     put(world, "vm__ws-1.txt", "alice\nrepo=elsewhere\n")
     before = files(world.home)
     with pytest.raises(SlotTaken, match="@alice for another project"):
-        membership.join(client_of(world, {"SOT_WORKSPACE_ID": "ws-1"}))
+        join.join(client_of(world, {"SOT_WORKSPACE_ID": "ws-1"}))
     assert files(world.home) == before
     put(world, "vm__ws-1.txt", "alice\nrepo=proj\n")
-    assert membership.join(client_of(world, {"SOT_WORKSPACE_ID": "ws-1"})).handle == "proj-vm"
+    assert join.join(client_of(world, {"SOT_WORKSPACE_ID": "ws-1"})).handle == "proj-vm"
 
 
 @pytest.mark.spec("S75")
 def test_the_shared_slot_goes_to_whoever_joined_last(world: World) -> None:
     environ = pinned(world, "vm__nopane.txt")
-    membership.join(client_of(world, environ), name="alice")
-    membership.join(client_of(world, environ, project="other"), name="bob")
+    join.join(client_of(world, environ), name="alice")
+    join.join(client_of(world, environ, project="other"), name="bob")
     assert (world.home / "self" / "vm__nopane.txt").read_text().startswith("bob\nrepo=other\n")
 
 
@@ -312,11 +312,11 @@ def test_a_pinned_file_that_is_something_else_is_neither_overwritten_nor_removed
     path.write_text(text)
     environ = {"SOT_COMM_SELF_FILE": str(path)}
     with pytest.raises(FolderError, match=r"mine is not a self file, .*nothing was written") as caught:
-        membership.join(client_of(world, environ), repin=repin)
+        join.join(client_of(world, environ), repin=repin)
     assert "SOT_COMM_SELF_FILE" in caught.value.hint
     assert not world.home.exists()
     with pytest.raises(NotJoined):
-        membership.leave(client_of(world, environ))
+        join.leave(client_of(world, environ))
     assert path.read_text() == text
 
 
@@ -324,13 +324,13 @@ def test_a_pinned_file_that_is_something_else_is_neither_overwritten_nor_removed
 def test_a_pinned_file_that_is_empty_or_an_old_self_file_is_taken(world: World, text: str) -> None:
     path = world.project("proj") / "mine"
     path.write_text(text)
-    assert membership.join(client_of(world, {"SOT_COMM_SELF_FILE": str(path)}), repin=True).handle == "proj-vm"
+    assert join.join(client_of(world, {"SOT_COMM_SELF_FILE": str(path)}), repin=True).handle == "proj-vm"
     assert path.read_text().startswith("proj-vm\n")
 
 
 def test_a_torn_file_among_the_self_files_is_replaced(world: World) -> None:
     put(world, "mine.txt", "\0\0ali")
-    assert membership.join(client_of(world, pinned(world, "mine.txt"))).handle == "proj-vm"
+    assert join.join(client_of(world, pinned(world, "mine.txt"))).handle == "proj-vm"
 
 
 # --- hosts that cannot name a file
@@ -351,7 +351,7 @@ def test_a_host_that_cannot_name_a_file_is_refused_before_anything_is_made(
 ) -> None:
     client = client_of(world, filled(world, environ), host=host)
     with pytest.raises(FolderError, match=r"^FAILED: the host name .*nothing was written$") as caught:
-        membership.join(client)
+        join.join(client)
     assert caught.value.exit_status == 1
     assert not world.home.exists()
 
@@ -365,5 +365,5 @@ def test_a_self_file_whose_name_would_be_too_long_is_refused_before_anything_is_
     world: World, host: str, environ: dict[str, str]
 ) -> None:
     with pytest.raises(FolderError, match=r"(too|bytes) long.*nothing was written"):
-        membership.join(client_of(world, environ, host=host))
+        join.join(client_of(world, environ, host=host))
     assert not world.home.exists()

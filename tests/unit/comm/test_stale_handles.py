@@ -14,11 +14,11 @@ import pytest
 from support.comm.registry_lock import Clock
 from support.world import EXT4, NFS4_MOUNT, OTHER, World, entries
 
-from sotbus.comm import reading
-from sotbus.comm.registry_file import RegistryFile
-from sotbus.comm.sending import Outbox
-from sotbus.comm.session.membership import join, leave
-from sotbus.comm.signature import signature_of
+from sotbus.comm.mailbox import reader
+from sotbus.comm.mailbox.blocks import signature_of
+from sotbus.comm.registry.registry import RegistryFile
+from sotbus.comm.session.join import join, leave
+from sotbus.comm.session.outbox import Outbox
 from sotbus.wire import message
 
 FOREIGN = f"other:{OTHER}:-:-:1:1\n"
@@ -66,8 +66,8 @@ class OtherBox:
 
 
 def poll(client, handle):
-    seen = reading.look_at(client, handle, client.notify)
-    reading.advance(client, handle, seen)
+    seen = reader.look_at(client, handle, client.notify)
+    reader.advance(client, handle, seen)
     return [message.text_of(message.parse(line)) for line in seen.lines]
 
 

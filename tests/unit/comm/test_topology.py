@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from support.world import LOCAL, MACHINE, NFS, World
 
 from sotbus.api import BoxFacts, FolderDelivery
-from sotbus.comm.topology import GUEST, HUB, NO_TOPOLOGY, Topology
+from sotbus.comm.settings import GUEST, HUB, NO_TOPOLOGY, Topology
 from sotbus.config.loader import Config
 from sotbus.errors import FilingFailed
 from sotbus.machine import box as this_box

@@ -10,11 +10,11 @@ import pytest
 from support.paths import VECTORS
 
 from sotbus.api import stale_read_reason
-from sotbus.comm.cursor import Cursor, cksum
 from sotbus.comm.lock.holder import Holder, parse, state_of
 from sotbus.comm.lock.identity import identity_of
-from sotbus.comm.session import handles
-from sotbus.comm.snapshot import snapshot_of
+from sotbus.comm.mailbox.cursor import Cursor, cksum
+from sotbus.comm.mailbox.reader import snapshot_of
+from sotbus.comm.registry import handles
 from sotbus.errors import BadHandle, SotbusError
 from sotbus.machine.mounts import mount_of
 from sotbus.wire import message

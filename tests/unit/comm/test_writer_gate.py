@@ -11,10 +11,10 @@ import pytest
 from support.world import EXT4, LOCAL, MACHINE, NFS, OTHER, World
 
 from sotbus.comm.folder import Folder
-from sotbus.comm.lock import manager_record as writer_gate
-from sotbus.comm.lock.manager_record import WriterGate, writer_manager
+from sotbus.comm.lock import gate as writer_gate
+from sotbus.comm.lock.gate import WriterGate, writer_manager
 from sotbus.comm.lock.managers import FlockManager
-from sotbus.comm.topology import NO_TOPOLOGY, Topology
+from sotbus.comm.settings import NO_TOPOLOGY, Topology
 from sotbus.errors import FilingFailed
 from sotbus.machine.box import Box
 

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from support.system import refuse
 from zmq.utils import z85
 
-from sotbus.comm.topology import GUEST, HUB, PEER
+from sotbus.comm.settings import GUEST, HUB, PEER
 from sotbus.config import peers, peers_edit
 from sotbus.config.peers import Peer, clash
 from sotbus.errors import BadRequest, ConfigError

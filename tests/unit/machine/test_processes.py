@@ -18,12 +18,11 @@ from typing import Any
 import pytest
 from support.world import MACHINE, World, entries, files
 
-from sotbus.comm.client import Client
-from sotbus.comm.registry import Registry
-from sotbus.comm.registry_entry import Entry
-from sotbus.comm.session import membership
-from sotbus.comm.session.project import project_of
-from sotbus.comm.session.session import Session
+from sotbus.comm.registry.entry import Entry
+from sotbus.comm.registry.registry import Registry
+from sotbus.comm.session import join
+from sotbus.comm.session.client import Client
+from sotbus.comm.session.session import Session, project_of
 from sotbus.comm.settings import Settings
 from sotbus.errors import GateRefused, NotJoined, SlotTaken
 from sotbus.machine import harnesses, processes
@@ -412,9 +411,9 @@ def test_an_inherited_claude_session_id_is_a_key_only_where_no_harness_can_be_se
 def test_the_harness_is_recorded_and_lends_its_conversation_id_only_when_it_is_claude(world: World, proc: Proc) -> None:
     environ = {"CLAUDE_CODE_SESSION_ID": SESSION_ID}
     proc.chain(["claude"])
-    claude = membership.join(client_in(world, proc, environ)).handle
+    claude = join.join(client_in(world, proc, environ)).handle
     proc.chain(["claude"], ["bash"], ["hermes"])
-    inner = membership.join(client_in(world, proc, environ)).handle
+    inner = join.join(client_in(world, proc, environ)).handle
     found = entries(world)
     assert (claude, inner) == ("proj-vm", "proj-vm-2")
     assert [found[name]["harness"] for name in (claude, inner)] == ["claude", "hermes"]
@@ -428,13 +427,13 @@ def test_a_session_keeps_its_instance_when_it_joins_again_and_a_new_session_gets
     world: World, proc: Proc
 ) -> None:
     proc.chain(["hermes"])
-    membership.join(client_in(world, proc))
+    join.join(client_in(world, proc))
     first = entries(world)["proj-vm"]["instance"]
-    membership.join(client_in(world, proc))
+    join.join(client_in(world, proc))
     assert entries(world)["proj-vm"]["instance"] == first
     proc.end(1000)
     proc.chain(["hermes"], first=1500)
-    assert membership.join(client_in(world, proc)).handle == "proj-vm"
+    assert join.join(client_in(world, proc)).handle == "proj-vm"
     assert entries(world)["proj-vm"]["instance"] != first
 
 
@@ -451,7 +450,7 @@ def test_of_two_harnesses_in_one_folder_the_second_takes_a_number_and_each_keeps
     proc.add(1600, LEADER, "codex")
     for parent in (1000, 1500, 1600, 1000, 1500, 1600):
         proc.below(parent)
-        handles.append(membership.join(client_in(world, proc, THREAD)).handle)
+        handles.append(join.join(client_in(world, proc, THREAD)).handle)
     assert handles == ["proj-vm", "proj-vm-2", "proj-vm-3"] * 2
     for parent, handle in ((1000, "proj-vm"), (1500, "proj-vm-2"), (1600, "proj-vm-3")):
         proc.below(parent)
@@ -461,18 +460,18 @@ def test_of_two_harnesses_in_one_folder_the_second_takes_a_number_and_each_keeps
 def test_the_second_of_two_sessions_is_told_which_handle_was_left_to_the_first(world: World, proc: Proc) -> None:
     proc.add(1000, LEADER, "claude")
     proc.below(1000)
-    assert membership.join(client_in(world, proc)).beside == ""
+    assert join.join(client_in(world, proc)).beside == ""
     proc.below(LEADER)
-    assert membership.join(client_in(world, proc)).beside == "proj-vm"
+    assert join.join(client_in(world, proc)).beside == "proj-vm"
 
 
 def test_a_number_that_another_project_holds_is_skipped(world: World, proc: Proc) -> None:
     proc.add(1000, LEADER, "claude")
     proc.below(1000)
-    membership.join(client_in(world, proc))
+    join.join(client_in(world, proc))
     proc.below(LEADER)
-    membership.join(client_in(world, proc, project="other"), name="proj-vm-2")
-    assert membership.join(client_in(world, proc)).handle == "proj-vm-3"
+    join.join(client_in(world, proc, project="other"), name="proj-vm-2")
+    assert join.join(client_in(world, proc)).handle == "proj-vm-3"
 
 
 def test_the_handle_of_a_session_that_ended_is_free_again(world: World, proc: Proc) -> None:
@@ -480,30 +479,30 @@ def test_the_handle_of_a_session_that_ended_is_free_again(world: World, proc: Pr
     proc.add(1500, LEADER, "claude")
     for parent in (1000, 1500):
         proc.below(parent)
-        membership.join(client_in(world, proc))
+        join.join(client_in(world, proc))
     proc.end(1000)
     proc.below(LEADER)
-    assert membership.join(client_in(world, proc)).handle == "proj-vm"
+    assert join.join(client_in(world, proc)).handle == "proj-vm"
 
 
 def test_a_reused_pid_does_not_hold_a_handle(world: World, proc: Proc) -> None:
     proc.chain(["claude"])
-    membership.join(client_in(world, proc))
+    join.join(client_in(world, proc))
     proc.add(1000, LEADER, "claude", start=10001)
     proc.below(LEADER)
-    assert membership.join(client_in(world, proc)).handle == "proj-vm"
+    assert join.join(client_in(world, proc)).handle == "proj-vm"
 
 
 def test_a_handle_of_another_host_or_with_no_process_recorded_is_not_left_to_it(world: World, proc: Proc) -> None:
     proc.chain(["claude"])
     client = client_in(world, proc)
-    membership.join(client)
+    join.join(client)
     entry = entries(world)["proj-vm"]
     proc.below(LEADER)
     for change in ({"host": "elsewhere"}, {"pid": None}, {"start": None}):
         document = {"protocol_version": 1, "agents": {"proj-vm": {**entry, **change}}}
         (world.home / "registry.json").write_text(json.dumps(document))
-        assert membership.join(client_in(world, proc)).handle == "proj-vm"
+        assert join.join(client_in(world, proc)).handle == "proj-vm"
 
 
 @pytest.mark.parametrize(("last_seen", "handle"), [("", "proj-vm-2"), ("2026-05-28T20:26:40Z", "proj-vm")])
@@ -511,71 +510,71 @@ def test_a_holder_in_another_pid_namespace_is_judged_by_its_stamp(
     world: World, proc: Proc, last_seen: str, handle: str
 ) -> None:
     proc.chain(["claude"])
-    membership.join(client_in(world, proc))
+    join.join(client_in(world, proc))
     entry = entries(world)["proj-vm"]
     entry["last_seen"] = last_seen or entry["last_seen"]
     document = {"protocol_version": 1, "agents": {"proj-vm": entry}}
     (world.home / "registry.json").write_text(json.dumps(document))
     proc.end(1000)
     proc.below(LEADER, OTHER_NAMESPACE)
-    assert membership.join(client_in(world, proc)).handle == handle
+    assert join.join(client_in(world, proc)).handle == handle
 
 
 def test_the_name_of_a_live_session_is_refused_with_nothing_written_unless_repinned(world: World, proc: Proc) -> None:
     proc.chain(["claude"])
-    membership.join(client_in(world, proc), name="alice")
+    join.join(client_in(world, proc), name="alice")
     before = files(world.home)
     proc.below(LEADER)
     with pytest.raises(SlotTaken, match="@alice is held by another live session") as caught:
-        membership.join(client_in(world, proc), name="alice")
+        join.join(client_in(world, proc), name="alice")
     assert caught.value.exit_status == 3
     assert "--repin" in caught.value.hint
     assert files(world.home) == before
-    assert membership.join(client_in(world, proc), name="alice", repin=True).handle == "alice"
+    assert join.join(client_in(world, proc), name="alice", repin=True).handle == "alice"
     assert entries(world)["alice"]["pid"] == LEADER
 
 
 def test_a_session_whose_handle_was_repinned_neither_acts_as_it_nor_removes_it(world: World, proc: Proc) -> None:
     proc.chain(["claude"])
-    membership.join(client_in(world, proc), name="alice")
+    join.join(client_in(world, proc), name="alice")
     proc.below(LEADER)
-    membership.join(client_in(world, proc), name="alice", repin=True)
+    join.join(client_in(world, proc), name="alice", repin=True)
     entry = entries(world)["alice"]
     proc.below(1000)
     with pytest.raises(NotJoined):
         client_in(world, proc).identity()
     with suppress(NotJoined):
-        membership.leave(client_in(world, proc))
+        join.leave(client_in(world, proc))
     assert entries(world) == {"alice": entry}
 
 
 def test_a_session_that_joined_with_another_pid_keeps_its_handle_when_it_joins_again(world: World, proc: Proc) -> None:
     proc.add(900, 1, "editor")
-    assert membership.join(client_in(world, proc), pid=900).handle == "proj-vm"
+    assert join.join(client_in(world, proc), pid=900).handle == "proj-vm"
     assert entries(world)["proj-vm"]["pid"] == 900
-    assert membership.join(client_in(world, proc)).handle == "proj-vm"
+    assert join.join(client_in(world, proc)).handle == "proj-vm"
 
 
 def test_one_pin_is_one_session_whichever_process_joins_with_it(world: World, proc: Proc) -> None:
-    assert membership.join(client_in(world, proc, pin="vm__ws-1.txt")).handle == "proj-vm"
+    assert join.join(client_in(world, proc, pin="vm__ws-1.txt")).handle == "proj-vm"
     proc.chain(["claude"])
-    assert membership.join(client_in(world, proc, pin="vm__ws-1.txt")).handle == "proj-vm"
+    assert join.join(client_in(world, proc, pin="vm__ws-1.txt")).handle == "proj-vm"
 
 
 def test_a_pin_does_not_take_back_a_handle_that_a_live_session_has_taken_since(world: World, proc: Proc) -> None:
     proc.chain(["claude"], first=1000)
-    assert membership.join(client_in(world, proc, pin="one.txt")).handle == "proj-vm"
+    assert join.join(client_in(world, proc, pin="one.txt")).handle == "proj-vm"
     proc.end(1000)
     proc.chain(["claude"], first=1500)
-    assert membership.join(client_in(world, proc, pin="two.txt")).handle == "proj-vm"
+    assert join.join(client_in(world, proc, pin="two.txt")).handle == "proj-vm"
     proc.chain(["claude"], first=1600)
-    assert membership.join(client_in(world, proc, pin="one.txt")).handle == "proj-vm-2"
+    assert join.join(client_in(world, proc, pin="one.txt")).handle == "proj-vm-2"
 
 
 def test_a_session_that_works_in_two_projects_has_a_handle_in_each_and_keeps_both(world: World, proc: Proc) -> None:
     proc.chain(["claude"])
     for project in ("proj", "other", "proj", "other"):
-        assert membership.join(client_in(world, proc, project=project)).handle == f"{project}-vm"
+        assert join.join(client_in(world, proc, project=project)).handle == f"{project}-vm"
     for project in ("proj", "other"):
         assert client_in(world, proc, project=project).identity().handle == f"{project}-vm"
 
@@ -597,15 +596,15 @@ def test_the_shared_file_holds_the_last_joined_session_for_other_clients(world: 
     proc.add(1000, LEADER, "claude")
     for parent, handle in ((1000, "proj-vm"), (LEADER, "proj-vm-2"), (1000, "proj-vm")):
         proc.below(parent)
-        membership.join(client_in(world, proc))
+        join.join(client_in(world, proc))
         shared = (world.home / "self" / "vm__nopane.txt").read_text()
         assert shared == f"{handle}\nrepo=proj\nroot={world.project('proj')}\n"
 
 
 @pytest.mark.spec("S75")
 def test_a_pin_or_a_row_never_writes_the_shared_file(world: World, proc: Proc) -> None:
-    membership.join(client_in(world, proc, pin="mine.txt"), name="pinned")
-    membership.join(client_in(world, proc, {"SOT_WORKSPACE_ID": "ws-1"}), name="row")
+    join.join(client_in(world, proc, pin="mine.txt"), name="pinned")
+    join.join(client_in(world, proc, {"SOT_WORKSPACE_ID": "ws-1"}), name="row")
     assert sorted(path.name for path in (world.home / "self").iterdir()) == ["mine.txt", "vm__ws-1.txt"]
 
 
@@ -619,7 +618,7 @@ def test_a_shared_file_that_another_client_wrote_names_this_session_in_its_root_
 
 def test_the_shared_file_is_not_taken_while_another_live_session_holds_its_handle(world: World, proc: Proc) -> None:
     proc.chain(["claude"])
-    membership.join(client_in(world, proc))
+    join.join(client_in(world, proc))
     proc.below(LEADER)
     with pytest.raises(NotJoined):
         client_in(world, proc).identity()
@@ -630,7 +629,7 @@ def test_the_shared_file_is_not_taken_while_another_live_session_holds_its_handl
 @pytest.mark.spec("S26")
 def test_the_shared_file_is_not_taken_while_nobody_can_tell_who_holds_its_handle(world: World, proc: Proc) -> None:
     proc.chain(["claude"])
-    membership.join(client_in(world, proc))
+    join.join(client_in(world, proc))
     (world.home / "registry.json").write_text("broken")
     proc.below(LEADER)
     with pytest.raises(NotJoined):
@@ -641,7 +640,7 @@ def test_a_session_that_takes_up_a_dead_sessions_handle_with_a_poll_is_its_only_
     world: World, proc: Proc
 ) -> None:
     proc.chain(["claude"])
-    membership.join(client_in(world, proc))
+    join.join(client_in(world, proc))
     proc.end(1000)
     proc.add(1500, LEADER, "opencode")
     proc.below(LEADER)
@@ -663,13 +662,13 @@ def test_a_leave_removes_the_shared_file_only_where_it_names_the_handle_that_lea
     proc.add(1000, LEADER, "claude")
     for parent in (1000, LEADER):
         proc.below(parent)
-        membership.join(client_in(world, proc))
+        join.join(client_in(world, proc))
     shared = world.home / "self" / "vm__nopane.txt"
     proc.below(1000)
-    assert membership.leave(client_in(world, proc)) == ("proj-vm", "removed")
+    assert join.leave(client_in(world, proc)) == ("proj-vm", "removed")
     assert shared.read_text().startswith("proj-vm-2\n")
     proc.below(LEADER)
-    assert membership.leave(client_in(world, proc)) == ("proj-vm-2", "removed")
+    assert join.leave(client_in(world, proc)) == ("proj-vm-2", "removed")
     assert list((world.home / "self").iterdir()) == []
 
 
@@ -685,7 +684,7 @@ GATED = [
 @pytest.mark.parametrize("where", GATED)
 def test_one_harness_may_act_with_the_pin_or_row_it_was_given(world: World, proc: Proc, where: dict[str, Any]) -> None:
     proc.chain(["claude"], ["bash"])
-    membership.join(client_in(world, proc, **where))
+    join.join(client_in(world, proc, **where))
     proc.chain(["claude"], ["sh"], ["make"])
     assert client_in(world, proc, **where).identity().handle == "proj-vm"
 
@@ -695,11 +694,11 @@ def test_a_harness_below_the_one_that_joined_is_refused_its_pin_or_row(
     world: World, proc: Proc, where: dict[str, Any]
 ) -> None:
     proc.chain(["claude"], ["bash"])
-    membership.join(client_in(world, proc, **where))
+    join.join(client_in(world, proc, **where))
     before = files(world.home)
     proc.chain(["claude"], ["bash"], ["codex"], ["bash"])
     nested = client_in(world, proc, **where)
-    for act in (nested.identity, lambda: membership.join(nested), lambda: membership.join(nested, name="x")):
+    for act in (nested.identity, lambda: join.join(nested), lambda: join.join(nested, name="x")):
         with pytest.raises(GateRefused, match=r"another agent \(codex, pid 1002\).*nothing was written") as caught:
             act()
         assert caught.value.exit_status == 1
@@ -713,13 +712,13 @@ def test_a_harness_below_another_that_never_joined_is_refused_too(
 ) -> None:
     proc.chain(["claude"], ["bash"], ["codex"])
     with pytest.raises(GateRefused):
-        membership.join(client_in(world, proc, **where))
+        join.join(client_in(world, proc, **where))
     assert not world.home.exists()
 
 
 def test_the_gate_counts_from_the_process_that_joined_and_not_from_the_top(world: World, proc: Proc) -> None:
     proc.chain(["bash"])
-    membership.join(client_in(world, proc, pin="vm__ws-1.txt"), pid=1000)
+    join.join(client_in(world, proc, pin="vm__ws-1.txt"), pid=1000)
     proc.add(900, 1, "claude")
     proc.add(1000, 900, "bash")
     proc.add(1001, 1000, "codex")
@@ -731,7 +730,7 @@ def test_the_gate_counts_from_the_process_that_joined_and_not_from_the_top(world
 def test_a_pin_or_row_is_refused_where_an_ancestor_cannot_be_read(
     world: World, proc: Proc, where: dict[str, Any]
 ) -> None:
-    membership.join(client_in(world, proc, **where))
+    join.join(client_in(world, proc, **where))
     proc.chain(["bash"], ["bash"])
     proc.end(1000)
     with pytest.raises(GateRefused, match="cannot read all of"):
@@ -740,12 +739,12 @@ def test_a_pin_or_row_is_refused_where_an_ancestor_cannot_be_read(
 
 def test_without_a_pin_or_a_row_a_nested_harness_is_a_session_of_its_own(world: World, proc: Proc) -> None:
     proc.chain(["claude"], ["bash"])
-    membership.join(client_in(world, proc))
+    join.join(client_in(world, proc))
     proc.chain(["claude"], ["bash"], ["codex"])
     with pytest.raises(NotJoined) as caught:
         client_in(world, proc, THREAD).identity()
     assert type(caught.value) is NotJoined
-    assert membership.join(client_in(world, proc, THREAD)).handle == "proj-vm-2"
+    assert join.join(client_in(world, proc, THREAD)).handle == "proj-vm-2"
 
 
 # --- the conversations of one harness process
@@ -777,27 +776,27 @@ def test_a_hidden_conversation_is_distinguished_from_the_harness_it_inherits_fro
     assert key_of(client_in(world, proc, ONE)) == "vm__sotbus-codex-thread-thread-a"
     both = client_in(world, proc, {**ONE, "CLAUDE_CODE_SESSION_ID": "c"})
     assert key_of(both) == "vm__sotbus-claude-c-codex-thread-thread-a"
-    membership.join(both)
+    join.join(both)
     assert "pid" not in entries(world)["proj-vm"]
 
 
 def test_a_call_of_codex_that_names_no_conversation_is_refused_and_writes_nothing(world: World, proc: Proc) -> None:
     proc.chain(["codex"])
     nameless = client_in(world, proc)
-    for act in (nameless.identity, partial(membership.join, nameless), partial(membership.leave, nameless)):
+    for act in (nameless.identity, partial(join.join, nameless), partial(join.leave, nameless)):
         with pytest.raises(
             GateRefused, match=r"\(pid 1000\).*CODEX_SESSION_ID is not set; nothing was written"
         ) as caught:
             act()
         assert "SOT_COMM_SELF_FILE" in caught.value.hint
     assert not world.home.exists()
-    assert membership.join(client_in(world, proc, pin="mine.txt")).handle == "proj-vm"
+    assert join.join(client_in(world, proc, pin="mine.txt")).handle == "proj-vm"
     assert "pid" not in entries(world)["proj-vm"]
 
 
 def test_a_conversation_is_live_while_its_harness_lives(world: World, proc: Proc) -> None:
     proc.chain(["codex"])
-    membership.join(client_in(world, proc, ONE))
+    join.join(client_in(world, proc, ONE))
     entry = entries(world)["proj-vm"]
     assert (entry["shared_pid"], entry["shared_start"], entry["conversation"]) == (1000, 10000, "thread-a")
     assert {"pid", "start"}.isdisjoint(entry)
@@ -810,7 +809,7 @@ def test_a_conversation_is_live_while_its_harness_lives(world: World, proc: Proc
 
 def test_nobody_takes_up_a_conversations_handle_by_the_shared_file(world: World, proc: Proc) -> None:
     proc.chain(["codex"])
-    membership.join(client_in(world, proc, ONE))
+    join.join(client_in(world, proc, ONE))
     document = json.loads((world.home / "registry.json").read_text())
     document["agents"]["proj-vm"]["last_seen"] = "2020-01-01T00:00:00Z"
     (world.home / "registry.json").write_text(json.dumps(document))
@@ -840,11 +839,11 @@ def test_a_self_file_that_all_conversations_shared_is_retired_and_its_row_is_fre
     with pytest.raises(NotJoined):
         client_in(world, proc, ONE).identity()
     assert "was shared by all conversations of this codex" in world.notes.pop()
-    assert membership.join(client_in(world, proc, ONE)).handle == "proj-vm"
+    assert join.join(client_in(world, proc, ONE)).handle == "proj-vm"
     assert "(as @proj-vm) and was removed" in world.notes.pop()
     assert not retired.exists()
     assert entries(world)["boss"] == {"host": "vm", "root": str(root), "mine": 1}
-    assert membership.join(client_in(world, proc, TWO)).handle == "proj-vm-2"
+    assert join.join(client_in(world, proc, TWO)).handle == "proj-vm-2"
     assert world.notes == []
 
 
@@ -853,12 +852,12 @@ def test_a_daemons_environment_does_not_identify_its_conversations(world: World,
     daemon = proc.chain(["codex", "app-server"])
     given = {name: f"{world.base}/first"}
     (proc.root / str(daemon) / "environ").write_bytes(f"A=b\0{name}={given[name]}\0".encode())
-    assert membership.join(client_in(world, proc, {**given, **ONE})).handle == "proj-vm"
-    assert membership.join(client_in(world, proc, {**given, **TWO})).handle == "proj-vm-2"
+    assert join.join(client_in(world, proc, {**given, **ONE})).handle == "proj-vm"
+    assert join.join(client_in(world, proc, {**given, **TWO})).handle == "proj-vm-2"
     assert client_in(world, proc, {**given, **ONE}).identity().handle == "proj-vm"
     of_the_call = client_in(world, proc, {name: f"{world.base}/own", **TWO})
     assert key_of(of_the_call) != key_of(client_in(world, proc, {**given, **TWO}))
-    assert membership.join(of_the_call).handle == "proj-vm-3"
+    assert join.join(of_the_call).handle == "proj-vm-3"
 
 
 @pytest.mark.parametrize("where", GATED)
@@ -869,13 +868,13 @@ def test_a_pin_or_row_that_all_conversations_inherit_is_kept_by_the_one_that_joi
         return client_in(world, proc, {**where.get("environ", {}), **thread}, pin=where.get("pin", ""))
 
     proc.chain(["codex"])
-    membership.join(client(ONE))
+    join.join(client(ONE))
     before = files(world.home)
-    for act in (client(TWO).identity, partial(membership.join, client(TWO))):
+    for act in (client(TWO).identity, partial(join.join, client(TWO))):
         with pytest.raises(GateRefused, match=r"another conversation of codex .*\(thread-a\)"):
             act()
     assert files(world.home) == before
     assert client(ONE).identity().handle == "proj-vm"
-    assert membership.join(client(TWO), repin=True).handle == "proj-vm"
+    assert join.join(client(TWO), repin=True).handle == "proj-vm"
     with pytest.raises(GateRefused):
         client(ONE).identity()

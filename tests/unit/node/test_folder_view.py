@@ -11,14 +11,14 @@ import trio
 import trio.testing
 from support.world import World
 
-from sotbus.comm.session import membership
+from sotbus.comm.session import join
 from sotbus.node import folder_view
 from sotbus.node.folder_view import FolderView
 
 
 @pytest.fixture
 def view(world: World) -> FolderView:
-    membership.join(world.client("a"), name="a")
+    join.join(world.client("a"), name="a")
     return FolderView(world.client("node"), trio.CapacityLimiter(4))
 
 
@@ -101,7 +101,7 @@ async def test_a_look_that_is_called_off_before_it_begins_gives_its_turn_back_on
 async def test_a_reported_change_ends_the_use_of_a_recent_snapshot(view, world, monkeypatch):
     monkeypatch.setattr(folder_view, "RECENT_S", 60.0)
     await view.look()
-    membership.leave(world.client("a"))
+    join.leave(world.client("a"))
     assert "a" in view.recent().agents
     view.changed()
     assert view.recent() is None

@@ -13,9 +13,9 @@ import trio.testing
 from support.told_view import pipeline_of, response_of, service_of
 from support.world import EXT4, World
 
-from sotbus.comm.client import Client
-from sotbus.comm.lock import manager_record
-from sotbus.comm.topology import Topology
+from sotbus.comm.lock import gate
+from sotbus.comm.session.client import Client
+from sotbus.comm.settings import Topology
 from sotbus.config.peers import Peer
 from sotbus.errors import FilingFailed
 from sotbus.node import setup
@@ -271,7 +271,7 @@ async def test_a_guest_never_writes_the_record_and_forwards_once_what_it_cannot_
     setup.claim_record(client)
 
     def unchanged() -> bool:
-        return manager_record.read(world.folder) is None if record is None else path.read_text() == record
+        return gate.read(world.folder) is None if record is None else path.read_text() == record
 
     assert unchanged(), "never written at the start"
     near = Near(client, {"u.far": "hub", "u.box": "guest"})

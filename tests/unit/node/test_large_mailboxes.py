@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from sotbus.comm import blocks, reading
+from sotbus.comm.mailbox import blocks, reader
 from sotbus.node.filing.unread_limit import UnreadLimit
 from sotbus.node.messages.service_mailbox import ServiceMailbox
 from sotbus.wire import message
@@ -32,7 +32,7 @@ def bytes_read(monkeypatch, work):
 
 
 def test_the_unread_limit_does_not_count_what_was_read(client, monkeypatch):
-    reading.advance(client, "b", reading.look_at(client, "b", print))
+    reader.advance(client, "b", reader.look_at(client, "b", print))
     room, size = bytes_read(monkeypatch, lambda: UnreadLimit(5, 5000).room(client.folder, "b", len(LINE) * COUNT))
     assert room == (5, 5000)
     assert size < 20 * len(LINE)

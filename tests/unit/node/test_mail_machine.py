@@ -12,7 +12,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from support.address_node import AddressNode
 
 from sotbus.address import Instance
-from sotbus.comm import reading
+from sotbus.comm.mailbox import reader as reading
 from sotbus.machine.box import Box
 from sotbus.node.send.sender import Indexed
 

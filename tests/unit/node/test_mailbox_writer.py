@@ -20,13 +20,12 @@ import trio.testing
 from support.system import refuse
 from support.world import MACHINE, World
 
-from sotbus.comm.lock import lock_file
+from sotbus.comm.lock import managers
 from sotbus.comm.lock import waiter as lock_waiter
-from sotbus.comm.lock.manager_record import WriterGate
+from sotbus.comm.lock.gate import WriterGate
 from sotbus.comm.lock.managers import FlockManager
-from sotbus.comm.message_ids import message_id_of
-from sotbus.comm.settings import Settings
-from sotbus.comm.topology import NO_TOPOLOGY
+from sotbus.comm.mailbox.search import message_id_of
+from sotbus.comm.settings import NO_TOPOLOGY, Settings
 from sotbus.errors import BadRequest, Busy, Conflict, FilingFailed, InboxLockHeld, SotbusError
 from sotbus.node.filing import group_commit
 from sotbus.node.filing.folder_writer import IDLE_KEPT, FolderWriter
@@ -147,7 +146,7 @@ class Ask:
 @contextmanager
 def held(world: World, handle: str = "b") -> Iterator[Callable[[], None]]:
     """The inbox lock is another's; gives the call that makes it let go."""
-    lock = lock_file.acquire(world.folder.inbox_lock(handle), exclusive=True, bound_s=0, polling=True)
+    lock = managers.acquire(world.folder.inbox_lock(handle), exclusive=True, bound_s=0, polling=True)
     try:
         yield lock.release
     finally:
@@ -463,7 +462,7 @@ async def test_an_error_that_nobody_foresaw_is_answered_and_told_and_the_next_fi
         def write_whole(fd: int, data: bytes) -> None:
             raise KeyError("a bug")
 
-        patch.setattr("sotbus.comm.inbox.write_whole", write_whole)
+        patch.setattr("sotbus.comm.mailbox.inbox.write_whole", write_whole)
         with pytest.raises(FilingFailed, match="KeyError: 'a bug'; the outcome is unknown") as caught:
             await node.file(filing())
     assert caught.value.outcome_unknown

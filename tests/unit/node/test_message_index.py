@@ -13,7 +13,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from support.address_node import AddressNode
 
-from sotbus.comm import cursor
+from sotbus.comm.mailbox import cursor
 from sotbus.errors import Refused
 from sotbus.machine.box import Box
 from sotbus.node.messages.index import FILE, MessageIndex

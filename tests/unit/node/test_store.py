@@ -16,7 +16,7 @@ from support.node.store import NOW, clock, intent, path, store
 from support.world import EXT4, MACHINE, Clock, World, until
 
 from sotbus.comm.lock.managers import FlockManager
-from sotbus.comm.message_ids import message_id_of
+from sotbus.comm.mailbox.search import message_id_of
 from sotbus.errors import ConfigError, FilingFailed
 from sotbus.machine.process_id import ProcessId
 from sotbus.node.filing.settling import settle_open

@@ -7,10 +7,11 @@ from types import SimpleNamespace
 import pytest
 
 from sotbus.address import Instance
-from sotbus.comm import attention, blocks, reading, shown_replies
-from sotbus.comm.own_mail import Mailbox
-from sotbus.comm.state_mail import StateMail
-from sotbus.machine import file_systems
+from sotbus.comm.mailbox import blocks, reader, shown_replies
+from sotbus.comm.mailbox.state_folder import StateMail
+from sotbus.comm.session import mail as attention
+from sotbus.comm.session.mail import Mailbox
+from sotbus.machine import mounts
 from sotbus.machine.process_id import ProcessId
 from sotbus.node.wake import changes as changes_module
 from sotbus.node.wake.backlog import backlog_of
@@ -44,7 +45,7 @@ def test_the_running_summary_agrees_with_a_full_read(client, seed, monkeypatch):
             lines = file.readlines()
         action = chance.choices(["append", "poll", "prune", "cut back"], [12, 1, 1, 1])[0]
         if action == "poll":
-            reading.advance(client, "a", box.read(print))
+            reader.advance(client, "a", box.read(print))
         elif action == "prune":
             with open(box.path + ".new", "wb") as file:
                 file.writelines(lines[len(lines) // 2 :])
@@ -57,7 +58,7 @@ def test_the_running_summary_agrees_with_a_full_read(client, seed, monkeypatch):
                 more = chance.choice([{}, {"quiet": True}, {"sender": "a"}, expiring, expiring, expiring])
                 append(box.path, f"{step} {number}", **more)
         summary, seen = backlog_of(box, summary), box.read(print)
-        assert (summary.total, summary.unread) == (seen.total, reading.unread(seen, "a"))
+        assert (summary.total, summary.unread) == (seen.total, reader.unread(seen, "a"))
         for after in range(max(0, seen.total - 4), seen.total + 1):
             now = NOW + chance.randrange(10)
             assert summary.asks(message.stamp(now), after) == attention.asks(seen, "a", now, after)
@@ -103,7 +104,7 @@ class Sessions(list):
 
 @pytest.fixture(params=[True, False], ids=["inotify", "polling"])
 def coherent(request, monkeypatch):
-    monkeypatch.setattr(file_systems, "of_mount", lambda _: SimpleNamespace(coherent=request.param))
+    monkeypatch.setattr(mounts, "of_mount", lambda _: SimpleNamespace(coherent=request.param))
     return request.param
 
 
@@ -174,10 +175,10 @@ def test_the_running_summary_leaves_out_the_replies_that_ask_has_shown(client, t
             append(box.path, id=f"m{step}", re="question")
             unread.append(f"m{step}")
         elif action == "poll":
-            reading.advance(box.client, "a", box.read(print))
+            reader.advance(box.client, "a", box.read(print))
             unread.clear()
         elif unread:
             shown_replies.add(folder, "a", unread.pop(chance.randrange(len(unread))), message.stamp(NOW))
         summary = backlog_of(box, summary)
-        assert summary.unread == reading.unread(box.read(print), "a") == len(unread)
+        assert summary.unread == reader.unread(box.read(print), "a") == len(unread)
         assert summary.asks(message.stamp(NOW)) == attention.asks(box.read(print), "a", NOW) == bool(unread)

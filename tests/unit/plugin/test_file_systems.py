@@ -16,7 +16,7 @@ from sotbus.comm.lock.managers import choose
 from sotbus.doctor import checkup
 from sotbus.doctor.place import Place
 from sotbus.errors import PluginError
-from sotbus.machine import file_systems
+from sotbus.machine import mounts
 from sotbus.plugin.lock_managers import resolve
 from sotbus.plugin.manager import Plugins
 
@@ -57,8 +57,8 @@ def sotbus_lock_manager(mount):
 def mount(world, monkeypatch):
     """Pretends that the test's folder is on another file system."""
     for table in ("_added", "_device_types", "_recent"):
-        monkeypatch.setattr(file_systems, table, {})
-    monkeypatch.setattr(file_systems, "MOUNTINFO", str(world.mountinfo))
+        monkeypatch.setattr(mounts, table, {})
+    monkeypatch.setattr(mounts, "MOUNTINFO", str(world.mountinfo))
     device = world.base.stat().st_dev
     return lambda text: world.mountinfo.write_text(f"21 1 {os.major(device)}:{os.minor(device)} / / rw - {text}\n")
 
@@ -96,7 +96,7 @@ def test_a_bug_in_its_open_fails_only_that_append(client):
 
 
 def test_it_cannot_replace_a_file_system_of_the_specification(client):
-    assert file_systems.of_type("ext4").own_disk
+    assert mounts.of_type("ext4").own_disk
 
 
 @pytest.mark.parametrize("result", ["[Lustre]", "Lustre()", "1 / 0"])
@@ -116,12 +116,12 @@ def test_a_description_that_commands_would_miss_is_refused(install):
 def test_omitting_a_bundled_plugin_removes_only_its_lock_manager():
     nfs = Mount("/", "nfs4", "filer:/", (), ("vers=4.2", "local_lock=none"))
     assert choose(nfs, MACHINE, resolve(["filesystem"], pytest.fail)).identity == f"none@{MACHINE}"
-    assert file_systems.of_mount(nfs).network
+    assert mounts.of_mount(nfs).network
     assert stale_read_reason(nfs) is None
 
 
 def test_the_core_names_no_file_system_identity_prefix_or_mount_option():
-    names = {name for kind in file_systems.bundled() for name in kind.types}
+    names = {name for kind in mounts.bundled() for name in kind.types}
     pattern = re.compile(r"^local $|^\.nfs|nfs4|nocto|local_lock|vers=|/nfs/")
     package, found = Path(sotbus.__file__).parent, set()
     for path in package.rglob("*.py"):

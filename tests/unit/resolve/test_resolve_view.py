@@ -8,9 +8,8 @@ from sotbus.address import Instance, Name, Subagent, parse
 from sotbus.errors import SotbusError
 from sotbus.machine.harnesses import parkable
 from sotbus.resolve.directory import Claim, Directory, RegisteredSession, Service
-from sotbus.resolve.local import Destination, resolve
+from sotbus.resolve.local import Destination, claims_on, resolve
 from sotbus.resolve.nodes import KnownNode, select
-from sotbus.resolve.ranking import claims_on
 from sotbus.resolve.view import OWN_USER, Answer, address_of, decide, decide_own
 
 U = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"

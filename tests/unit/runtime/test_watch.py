@@ -18,12 +18,12 @@ import trio.testing
 from support.world import World
 
 from sotbus.cli.watch import follow, report_silence
-from sotbus.comm.own_mail import Mailbox
-from sotbus.comm.sending import Outbox
-from sotbus.comm.session.membership import join
+from sotbus.comm.session.join import join
+from sotbus.comm.session.mail import Mailbox
+from sotbus.comm.session.outbox import Outbox
 from sotbus.errors import SotbusError
 from sotbus.runtime import watch as mailwatch
-from sotbus.runtime.mount_limits import Worker
+from sotbus.runtime.threads import Worker
 from sotbus.runtime.watch import MailWatch
 
 NFS = "21 1 0:50 / / rw,relatime shared:1 - nfs4 server:/export rw,vers=4.2,local_lock=none\n"

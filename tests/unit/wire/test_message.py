@@ -11,7 +11,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from sotbus.comm.registry_entry import LIVE_S, age_s, is_live
+from sotbus.comm.registry.entry import LIVE_S, age_s, is_live
 from sotbus.errors import BadRequest, TooLarge
 from sotbus.node.send.outgoing import Dispatch, Outgoing
 from sotbus.plugin.folder_delivery import line_of

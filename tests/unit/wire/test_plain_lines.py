@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from sotbus.cli import messages
-from sotbus.comm.registry_entry import is_time
+from sotbus.comm.registry.entry import is_time
 from sotbus.wire import message, plain_lines
 
 TEXTS = st.one_of(

@@ -1,0 +1,360 @@
+"""``inbox-lock-manager``: the record of the inboxes' lock manager, which decides who may append.
+
+See "The lock manager" in the sot-comm specification.
+"""
+
+from __future__ import annotations
+
+import _thread
+import os
+import select
+import time
+
+from sotbus.comm.folder import read_start, remove_left_temps, remove_quietly, touch_folder, write_synced
+from sotbus.comm.lock.boots import REMEDY, Boots, clone_in
+from sotbus.comm.lock.managers import NONE, inbox_lock_manager, is_fallback
+from sotbus.comm.settings import GUEST, HUB, NO_TOPOLOGY
+from sotbus.errors import CannotAppend, FilingFailed
+from sotbus.files import is_there, reason_of
+from sotbus.machine import mounts
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from sotbus.comm.folder import Folder
+    from sotbus.comm.protocols import LockManager
+    from sotbus.comm.settings import Topology
+    from sotbus.machine.box import Box
+
+CREATED = "created"
+CURRENT = "current"
+REPLACED = "replaced"
+LEFT = "left"
+"""What :func:`establish` did; ``LEFT``: nothing, because this box is a guest and the record is the hub's."""
+
+MOUNT_ALIKE = (
+    "if the folder belongs to another machine, mount it here as that machine does (same server name, export and "
+    "options)"
+)
+"""The remedy for a record of another lock manager on a box that may be no hub."""
+
+RECENT_S = 0.2
+"""How long a decision is kept without a check, in seconds: a tenth of the longest wait for the inbox lock after it."""
+
+
+class ManagerRecord:
+    """Line 1 is the lock manager, line 2 the machine that wrote it; an empty writer is an unknown one."""
+
+    __slots__ = ("manager", "writer")
+
+    def __init__(self, manager: str, writer: str) -> None:
+        self.manager = manager
+        self.writer = writer
+
+
+def read(folder: Folder) -> ManagerRecord | None:
+    """The record as it is on disk; None where there is none. *Errors*: OSError."""
+    try:
+        touch_folder(folder.root)
+        data = read_start(folder.manager_record)
+    except FileNotFoundError:
+        return None
+    lines = data.decode("utf-8", "surrogateescape").split("\n")
+    return ManagerRecord(lines[0], lines[1] if len(lines) > 1 else "")
+
+
+def allows(record: ManagerRecord | None, own: str | None) -> bool:
+    """Whether a process whose lock manager is ``own`` may append: line 1 byte for byte, and never bare ``none``."""
+    return record is not None and own not in (None, "", NONE) and record.manager == own
+
+
+def own_identity(folder: Folder, box: Box) -> str | None:
+    """The identity of this box's lock manager for the folder's inboxes, None where the mount is not known."""
+    manager = inbox_lock_manager(folder.inboxes, box)
+    return manager.identity if manager is not None else None
+
+
+def role_of(folder: Folder, box: Box, topology: Topology) -> str:
+    """This box's role in the folder now, ``HUB`` or ``GUEST``; a remount changes it."""
+    return topology.role(own_identity(folder, box), box.declared_host)
+
+
+def establish(folder: Folder, box: Box, *, replace: bool, topology: Topology = NO_TOPOLOGY) -> str:
+    """Create the record as a hub, keep a current one, or replace one of this machine's own; a guest writes none.
+
+    Answers ``created``, ``current``, ``replaced`` or ``left``.
+
+    :param replace: whether a stale record of this machine's own may be replaced (a hub's start, ``sotbus init``).
+
+    *Durability*: the record is synced before it is linked or renamed into place.
+    *Errors*: :class:`FilingFailed` with the recovery steps where the record is another machine's, or cannot be made.
+    """
+    own = own_identity(folder, box)
+    if topology.role(own, box.declared_host) == GUEST:
+        return LEFT
+    has_own = own not in (None, NONE)
+    try:
+        record = read(folder)
+        if record is None and has_own:
+            try:
+                _put(folder, box, own, os.link)
+                return CREATED
+            except OSError:
+                record = read(folder)  # which another process made first
+                if record is None:
+                    raise
+        if allows(record, own):
+            return CURRENT
+        if replace and record is not None and has_own and record.writer == (box.machine_id or "-"):
+            _put(folder, box, own, os.rename)
+            return REPLACED
+    except OSError as error:
+        raise FilingFailed(
+            f"the inbox lock record at {folder.manager_record} cannot be used: {reason_of(error)}"
+        ) from error
+    raise FilingFailed(refusal(folder, box, own, record), hint="" if topology.configured else MOUNT_ALIKE)
+
+
+def _put(folder: Folder, box: Box, own: str | None, put: Callable[[str, str], None]) -> None:
+    """Write this machine's record, sync it, and link or rename it into place. *Errors*: OSError."""
+    start = f"{folder.root}/.inbox-lock-manager."
+    temp = f"{start}{box.machine_id or NONE}.{os.getpid()}.{int.from_bytes(os.urandom(4), 'big')}"
+    write_synced(temp, f"{own}\n{box.machine_id or ''}\n".encode("utf-8", "surrogateescape"))
+    try:
+        put(temp, folder.manager_record)
+    finally:
+        remove_quietly(temp)
+    remove_left_temps(folder.manager_record, start)
+
+
+def refusal(folder: Folder, box: Box, own: str | None, record: ManagerRecord | None, role: str = HUB) -> str:
+    """Why this box may not append, and how to fix that."""
+    path = folder.manager_record
+    if role == GUEST:
+        return f"a forwarded frame reached a daemon that is not its folder's hub ({box.declared_host})"
+    if own is None:
+        return f"{_no_mount(folder)}, so its inbox lock is unknown"
+    if own == NONE:
+        return (
+            f"this hub has no machine id, so it cannot own the inbox lock record at {path}: "
+            "give this machine a machine id (/etc/machine-id on Linux), then restart the daemon"
+        )
+    if record is None:
+        return f"no inbox lock record at {path}: restart this daemon to write it"
+    if box.machine_id and record.writer == box.machine_id:
+        return (
+            f"this hub's inbox lock is now {own} but its record says {record.manager}: "
+            "restart this daemon to re-record it after the remount"
+        )
+    writer = f"machine {record.writer}" if record.writer else "an unknown machine"
+    return (
+        f"the inbox lock record names {record.manager}, written by {writer}, a different lock manager from this hub's "
+        f"{own}: stop every daemon on this comm folder, delete {path}, then start the hub"
+    )
+
+
+def _no_mount(folder: Folder) -> str:
+    """Why this box has no lock manager for a folder."""
+    try:
+        if is_there(folder.inboxes):
+            return f"the mount of {folder.inboxes} is unknown"
+    except OSError as error:
+        return f"{folder.inboxes} cannot be read ({error.strerror})"
+    return f"{folder.inboxes} is missing (it was moved, removed or unmounted)"
+
+
+def mend(topology: Topology, role: str, first: str = "") -> str:
+    """What to run for a record that is missing or stale, and where: only the folder's hub writes it.
+
+    :param first: what to do before that.
+    """
+    steps = (f"{first}; then " if first else "") + "run 'sotbus init'"
+    if topology.configured:
+        steps += " (or start its node)"
+    return f"on {topology.hub_name}: {steps}" if role == GUEST else steps
+
+
+def guest_remedy(folder: Folder, record: ManagerRecord | None, topology: Topology) -> str:
+    """How a guest gets to append under this record, or sends its mail without that."""
+    hub = topology.hub_name
+    if record is None:
+        return mend(topology, GUEST)
+    manager = record.manager
+    if not manager:
+        return mend(topology, GUEST, f"delete {folder.manager_record}")
+    kind = mounts.of_lock(manager)
+    if kind.own_disk:
+        return f"send from {hub} if the folder is on its local disk; otherwise run 'sotbus doctor' there"
+    if kind.shared_as:
+        export = manager.partition(" ")[2]
+        return f"mount {export} here as {hub} does ({kind.shared_as}), or send from {hub}"
+    if is_fallback(manager):
+        both = f"mount the folder as {mounts.for_sharing().shared_as} on {hub} and here"
+        return f"{mend(topology, GUEST, both)}; or send from {hub}"
+    return f"mount the folder here as {hub} does, with the same plugins, or send from {hub}"
+
+
+def guest_reason(folder: Folder, own: str | None, record: ManagerRecord | None, topology: Topology) -> str:
+    """Why a guest with this identity does not append under this record, and what to do."""
+    if own is None:
+        hub = topology.hub_name
+        return f"this box counts as a guest of {hub}, because {_no_mount(folder)}"
+    if record is None:
+        why = f"there is no inbox lock record at {folder.manager_record}"
+    else:
+        why = f"the inbox lock record names {record.manager or 'nothing'} and this box's lock manager is {own}"
+    return f"this box is a guest of {topology.hub_name}, and {why}; {guest_remedy(folder, record, topology)}"
+
+
+def writer_manager(folder: Folder, box: Box, topology: Topology) -> LockManager:
+    """The lock manager under which this process may append to the folder's inboxes.
+
+    Where there is no record and no topology, the record is made first, as the hub would.
+
+    *Errors*: :class:`FilingFailed` where it may not; the hint says why, and how to fix it.
+    """
+    manager = inbox_lock_manager(folder.inboxes, box)
+    own = manager.identity if manager is not None else None
+    role = topology.role(own, box.declared_host)
+    try:
+        record = read(folder)
+    except OSError as error:
+        reason = f"the inbox lock record at {folder.manager_record} cannot be read: {reason_of(error)}"
+    else:
+        if manager is not None and allows(record, own):
+            clone = clone_in(folder, box, own)
+            if clone:
+                raise FilingFailed(clone, hint=REMEDY)
+            return manager
+        if role == GUEST:  # a node would forward it; a command has nobody to hand it to
+            reason = guest_reason(folder, own, record, topology)
+        elif record is None and manager is not None and own != NONE and not topology.configured:
+            try:
+                establish(folder, box, replace=False)
+                return manager
+            except FilingFailed as error:
+                reason = str(error)
+        else:
+            reason = _hubs_reason(folder, box, own, record, topology)
+    raise CannotAppend("this box cannot take the inbox lock itself, and no daemon is reachable to file it", hint=reason)
+
+
+def _hubs_reason(folder: Folder, box: Box, own: str | None, record: ManagerRecord | None, topology: Topology) -> str:
+    """Why a command on the folder's hub does not append, and what to run."""
+    if record is None and own not in (None, NONE):
+        described = topology.described(own, box.declared_host)
+        return f"no inbox lock record at {folder.manager_record}, and {described}; {mend(topology, HUB)}"
+    reason = refusal(folder, box, own, record)
+    if own == NONE:
+        return reason + "; or run 'sotbus init', which can store a machine id in the config"
+    if own is not None and record is not None:
+        if box.machine_id and record.writer == box.machine_id:
+            return reason + "; or run 'sotbus init'"
+        if not topology.configured:  # nothing says that this box is the hub, and only that one may delete the record
+            return f"{MOUNT_ALIKE}. If it belongs to this box: {reason}"
+    return reason
+
+
+def reads_under_lock(folder: Folder, box: Box) -> LockManager | None:
+    """The lock manager under whose shared lock this process reads, or None where it reads without one.
+
+    *Errors*: OSError where the record cannot be read.
+    """
+    manager = inbox_lock_manager(folder.inboxes, box)
+    record = read(folder)
+    if manager is None or manager.identity == NONE or (record is not None and not allows(record, manager.identity)):
+        return None
+    return manager
+
+
+class WriterGate:
+    """:func:`writer_manager` before each filing, with its answer kept.
+
+    After ``RECENT_S`` the answer is checked. It is kept while there is no remount, which marks an open mountinfo at
+    once (proc_pid_mountinfo(5)), and no other record or inbox folder. Thread-safe.
+    """
+
+    def __init__(self, folder: Folder, box: Box, topology: Topology) -> None:
+        self.folder = folder
+        self.box = box
+        self.topology = topology
+        self._record = folder.manager_record
+        self._answer: LockManager | None = None
+        self._asked_at = 0.0
+        self._mutex = _thread.allocate_lock()
+        self._facts: tuple[int, ...] | None = None
+        self._local = False
+        self._boots: Boots | None = None
+        self._watched: int | None = None
+        self._poll: select.poll | None = None
+
+    def __del__(self) -> None:
+        if self._watched is not None:
+            os.close(self._watched)
+
+    def manager(self) -> LockManager:
+        """The lock manager to append under. *Errors*: :class:`FilingFailed`, as :func:`writer_manager`."""
+        if self.folder.own_manager is not None:
+            return self.folder.own_manager
+        with self._mutex:
+            return self._ask()
+
+    def _ask(self) -> LockManager:
+        now = time.monotonic()
+        if self._answer is not None:
+            if now < self._asked_at + RECENT_S:
+                return self._answer
+            if not self._mounts_changed() and self._still_holds(self._answer):
+                self._asked_at = now
+                return self._answer
+        self._answer = None
+        self._asked_at = now
+        self._watch()
+        before = self._facts_now()
+        answer = writer_manager(self.folder, self.box, self.topology)
+        self._answer, self._facts = answer, before if before == self._facts_now() else None
+        self._local = mounts.of_lock(answer.identity).own_disk
+        if not self._local:
+            self._boots = Boots.on(self.box.mount_of(self.folder.root), self.folder, self.box)
+        return answer
+
+    def _still_holds(self, answer: LockManager) -> bool:
+        """Whether an answer is still right on the same mounts.
+
+        Off a local disk the record is read: its inode and times do not show another box's change at once.
+        """
+        if self._local:
+            return self._facts is not None and self._facts == self._facts_now()
+        try:
+            inboxes = os.stat(self.folder.inboxes)
+            if self._facts is None or self._facts[:2] != (inboxes.st_dev, inboxes.st_ino):
+                return False
+            clone = self._boots is not None and self._boots.clone()
+            return not clone and allows(read(self.folder), answer.identity)
+        except OSError:
+            return False
+
+    def _facts_now(self) -> tuple[int, ...] | None:
+        """What identifies the inbox folder and the record, or None where one cannot be read."""
+        try:
+            inboxes = os.stat(self.folder.inboxes)
+            record = os.stat(self._record)
+        except OSError:
+            return None
+        return inboxes.st_dev, inboxes.st_ino, record.st_dev, record.st_ino, record.st_ctime_ns, record.st_size
+
+    def _mounts_changed(self) -> bool:
+        return self._poll is None or bool(self._poll.poll(0))
+
+    def _watch(self) -> None:
+        """Watch the mounts from now on, through a new descriptor: an old one may hold a mark."""
+        if self._watched is not None:
+            os.close(self._watched)
+        self._watched = self._poll = None
+        try:
+            self._watched = os.open(self.box.mountinfo_path, os.O_RDONLY)
+        except OSError:
+            return
+        self._poll = select.poll()
+        self._poll.register(self._watched, select.POLLERR | select.POLLPRI)

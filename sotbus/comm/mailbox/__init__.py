@@ -1,0 +1,1 @@
+"""One mailbox file: appending, reading, searching and pruning."""

@@ -1,0 +1,175 @@
+"""The read cursor, a count of the lines already shown (sot-comm v1, The inbox), and the hint of its byte offset.
+
+It is kept in ``state/`` of the comm folder, and used only where the line that it points at still has the same hash.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import time
+import zlib
+
+from sotbus.comm.folder import LEFT_S, make_folder, open_regular, read_start, refresh_folder
+from sotbus.wire import message
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from sotbus.comm.folder import Folder
+
+
+READ_PAUSES_S = (0.0, 0.0, 0.0, 0.02, 0.04, 0.04, 0.1, 0.1)
+"""Pauses before each try of a read."""
+
+MAX_DIGITS = 18
+"""A count of more digits is past the end of any inbox."""
+
+_REVERSED = bytes(int(f"{byte:08b}"[::-1], 2) for byte in range(256))
+_POSIX_START = 0xFFFFFFFF
+"""zlib starts from the complement of what it is given, so this starts cksum's register at 0."""
+
+
+def cksum(line: bytes) -> str:
+    """POSIX cksum(1) of a line (given without its newline) less its NUL bytes, as ``<crc>-<length>``.
+
+    cksum's CRC-32 takes each byte's high bit first, zlib's its low bit first: over bytes mirrored bit by bit zlib's is
+    cksum's mirrored, which keeps this in C.
+    """
+    data = line.replace(b"\0", b"")
+    length = len(data)
+    tail = length.to_bytes((length.bit_length() + 7) // 8, "little")
+    crc = zlib.crc32((data + tail).translate(_REVERSED), _POSIX_START)
+    return f"{int(f'{crc:032b}'[::-1], 2)}-{length}"
+
+
+class Cursor:
+    """A parsed cursor: a ``count``, with a ``hash`` or ``""``, or a ``stamp``; without either it means 0."""
+
+    def __init__(self, count: int | None, hash_: str, stamp: str) -> None:
+        self.count = count
+        self.hash = hash_
+        self.stamp = stamp
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Cursor) and vars(self) == vars(other)
+
+    @classmethod
+    def parse(cls, text: str) -> Cursor:
+        """Parse any text; one that is neither a count nor a stamp means 0: mail may show twice, and is never lost."""
+        text = text.rstrip("\n")
+        word, _, rest = text.partition(" ")
+        if word.isascii() and word.isdigit():
+            digits = word.lstrip("0")
+            return cls(int(digits or "0") if len(digits) <= MAX_DIGITS else 10**MAX_DIGITS, rest, "")
+        if message.is_stamp(text):
+            return cls(None, "", text)
+        return cls(None, "", "")
+
+
+def of(folder: Folder, key: str) -> Cursor:
+    """The cursor of a mailbox. The state folder is on this box's own disk, and may be too large to list."""
+    return read(folder.cursor(key), is_local=folder.own_manager is not None)
+
+
+def read(path: str, *, is_local: bool = False) -> Cursor:
+    """Read a cursor file of up to 64 KiB; one that is missing or unreadable means 0.
+
+    On NFS a file that is being replaced can be stale, or missing for a moment, so that is tried again for 0.3 s.
+    """
+    data = b""
+    for pause in READ_PAUSES_S:
+        if pause:
+            time.sleep(pause)
+        try:
+            data = read_start(path)
+            break
+        except FileNotFoundError:
+            if is_local or not _is_being_replaced(path):
+                break
+        except OSError as error:
+            if error.errno != errno.ESTALE:
+                break
+            refresh_folder(os.path.dirname(path))
+    return Cursor.parse(data.decode("utf-8", "replace"))
+
+
+def _is_being_replaced(path: str) -> bool:
+    """Whether a cursor that was missing is there by now, or has a recent temp file."""
+    folder, leaf = os.path.split(path)
+    try:
+        names = os.listdir(folder)
+    except OSError:
+        return False
+    return leaf in names or any(_is_recent(f"{folder}/{name}") for name in names if name.startswith(f"{leaf}.tmp."))
+
+
+def _is_recent(temp: str) -> bool:
+    """Whether a temp file was written just now, or has been renamed since it was seen."""
+    try:
+        return abs(time.time() - os.lstat(temp).st_mtime) < LEFT_S
+    except OSError:
+        return True
+
+
+def written_form(count: int, last_line: bytes) -> bytes:
+    """The bytes of a cursor file: ``<count> <crc>-<len>``, or ``0``."""
+    return f"{count} {cksum(last_line)}".encode() if count else b"0"
+
+
+HINT_WORTH_BYTES = 64 * 1024
+"""Inboxes shorter than this are counted from the start faster than a hint is written."""
+
+
+class Hint:
+    """Line number ``count`` of the file with this inode spans the bytes ``start`` to ``end`` and hashes to ``hash``."""
+
+    __slots__ = ("count", "end", "hash", "inode", "start")
+
+    def __init__(self, inode: int, count: int, start: int, end: int, hash_: str) -> None:
+        self.inode = inode
+        self.count = count
+        self.start = start
+        self.end = end
+        self.hash = hash_
+
+    def holds(self, fd: int) -> bool:
+        """Whether the open inbox still has that very line there."""
+        now = os.fstat(fd)
+        if now.st_ino != self.inode or self.count < 1 or not 0 <= self.start < self.end <= now.st_size:
+            return False
+        before = 1 if self.start else 0
+        data = os.pread(fd, self.end - self.start + before, self.start - before)
+        line = data[before:-1]
+        framed = data.endswith(b"\n") and (not before or data.startswith(b"\n"))
+        return framed and len(data) == self.end - self.start + before and b"\n" not in line and cksum(line) == self.hash
+
+
+def hint_path(folder: Folder, handle: str) -> str:
+    name = os.path.basename(folder.inbox(handle)).removesuffix(".jsonl")
+    return f"{folder.state}/sotbus-offset-{name}"
+
+
+def read_hint(folder: Folder, handle: str) -> Hint | None:
+    """The hint for a handle; None where it is missing, unreadable or malformed."""
+    try:
+        words = read_start(hint_path(folder, handle)).decode("ascii").split(" ")
+        inode, count, start, end = (int(word) for word in words[:4])
+        return Hint(inode, count, start, end, words[4])
+    except (OSError, ValueError, IndexError):
+        return None
+
+
+def write_hint(folder: Folder, handle: str, hint: Hint) -> None:
+    """Keep a hint. Best effort: without it the next poll counts."""
+    path = hint_path(folder, handle)
+    text = f"{hint.inode} {hint.count} {hint.start} {hint.end} {hint.hash}"
+    try:
+        if not os.path.isdir(folder.state):
+            make_folder(folder.state)
+        fd = open_regular(path, os.O_WRONLY | os.O_CREAT)
+        try:
+            os.ftruncate(fd, os.write(fd, text.encode()))  # ext4 flushes a file that was cut to nothing and rewritten
+        finally:
+            os.close(fd)
+    except OSError:
+        return

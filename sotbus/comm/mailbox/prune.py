@@ -1,0 +1,463 @@
+"""Prune: remove old lines that were shown from an inbox, and keep all counts and hashes valid.
+
+A shown line becomes a bare newline, so that the others keep their numbers. The last shown line stays, since the cursor
+has its hash. Only in the state folder can that line be removed by its ID; the cursor then gets the blank line's hash.
+
+The new inbox is written and synced beside the old one without the inbox's lock: shown lines never change. Senders wait
+only while what was filed meanwhile is copied, and for the rename.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import json
+import os
+from contextlib import ExitStack, suppress
+from functools import lru_cache
+
+from sotbus.comm.folder import (
+    close_quietly,
+    create_file,
+    open_regular,
+    remove_quietly,
+    sync_folder,
+    write_whole,
+)
+from sotbus.comm.lock import gate
+from sotbus.comm.lock.flock import LockTimeoutError, fence, unfence
+from sotbus.comm.lock.managers import NONE
+from sotbus.comm.mailbox import blocks, reader
+from sotbus.comm.mailbox import cursor as cursors
+from sotbus.comm.mailbox import cursor as offset_hint
+from sotbus.comm.mailbox.blocks import blocks_between, line_before, newlines_between, whole_lines_between
+from sotbus.comm.mailbox.reader import History, Position, Snapshot, open_history
+from sotbus.comm.registry.entry import is_time
+from sotbus.errors import FolderError, InboxBusy, SotbusError
+from sotbus.files import reason_of, sync_file
+from sotbus.machine import mounts
+from sotbus.wire import message, plain_lines
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection
+    from contextlib import AbstractContextManager
+
+    from sotbus.comm.context import Context
+
+    Progress = Callable[[str, int, int], object]
+    """Called with a handle, and how many of how many bytes of its inbox are done."""
+
+KEPT_S = 86_400
+"""Lines filed in the last 24 h stay: a node settles its open filings by them."""
+
+LAST_READ = "it is the last message read, which is kept until you read another"
+
+TRIES = 3
+"""How often a prune begins again after another prune, or a cursor that went back."""
+
+SYNC_EVERY_BYTES = 64 << 20
+"""How much is written between two syncs: one sync of it all could exceed the bound of a call into the file system."""
+
+
+class ChangedError(Exception):
+    """The inbox or its cursor has changed since the plan was made."""
+
+
+class Plan:
+    """What a prune of one inbox does. Sizes are in bytes.
+
+    Of ``lines`` a poll has ``shown`` some. ``pruned`` of those go; ``recent`` and ``undated`` ones stay. ``size``
+    becomes smaller by ``freed``. ``skipped`` is why this inbox is not pruned, or ``""``; ``done``: it was replaced.
+    ``found`` has the requested message IDs that the inbox holds; ``blanks_last``: the last shown line goes too.
+    """
+
+    def __init__(self, handle: str) -> None:
+        self.handle = handle
+        self.lines = self.shown = self.pruned = self.recent = self.undated = 0
+        self.size = self.freed = 0
+        self.skipped = ""
+        self.done = self.blanks_last = False
+        self.found: set[str] = set()
+        self.last_start = 0
+        self.pieces: list[tuple[int, int, int]] = []
+        """The new inbox: for each piece so many newlines, then the old inbox's bytes between two offsets."""
+        self._blanks = self._position = 0
+
+    def blank(self, size: int, lines: int = 1) -> None:
+        """Make the next shown lines bare newlines. :param size: theirs in bytes, with the newlines."""
+        self.shown += lines
+        self._blanks += lines
+        self._position += size
+        self.freed += size - lines
+
+    def keep(self, size: int, lines: int = 1) -> None:
+        """Keep the next bytes. :param lines: how many shown lines they are."""
+        self.shown += lines
+        end = self._position + size
+        if self.pieces and not self._blanks:
+            self.pieces[-1] = (*self.pieces[-1][:2], end)
+        else:
+            self.pieces.append((self._blanks, self._position, end))
+        self._blanks, self._position = 0, end
+
+
+def plan_of(context: Context, history: History, progress: Progress | None, ids: Collection[str] = ()) -> Plan:
+    """Decide about each shown line of an open inbox.
+
+    :param ids: of the messages that go, however new they are; by default all go that are old enough.
+
+    *Errors*: FolderError.
+    """
+    plan = Plan(history.handle)
+    oldest = message.stamp(context.clock() - KEPT_S)
+    try:
+        plan.size = os.fstat(history.fd).st_size
+        if history.cursor.stamp:
+            plan.lines = newlines_between(history.fd, 0, history.end)
+            plan.skipped = (
+                "its cursor is a timestamp, which pruning would invalidate; poll once to convert it to a line count"
+            )
+            plan.found = _ids_from(history, 0, ids)
+            return plan
+        done = 0
+        plan.last_start, last = line_before(history.fd, history.new_from)
+        if context.folder.own_manager is not None and _id_of(last) in ids:
+            # Only sotbus reads the state folder's cursors, and a finished subagent never reads another message.
+            plan.last_start, plan.blanks_last = history.new_from, True
+        for block in whole_lines_between(history.fd, 0, plan.last_start):
+            if ids:
+                _plan_ids(plan, block, ids)
+            else:
+                _plan_block(plan, block, oldest)
+            done += len(block)
+            if progress is not None:
+                progress(history.handle, done, history.end)
+        if staying := _ids_from(history, plan.last_start, ids):
+            plan.found |= staying
+            is_last = _id_of(last) in staying
+            plan.skipped = LAST_READ if is_last else "it is unread"
+        if history.new_from and not plan.blanks_last:
+            plan.keep(len(last) + 1)
+        plan.keep(history.end - history.new_from, 0)
+        plan.lines = plan.shown + newlines_between(history.fd, history.new_from, history.end)
+    except OSError as error:
+        raise FolderError(
+            f"FAILED: the inbox of @{history.handle} cannot be read ({reason_of(error)}); nothing was pruned"
+        ) from error
+    return plan
+
+
+_is_time = lru_cache(maxsize=8)(is_time)
+"""Neighbouring lines often have the same time."""
+
+
+def _plan_block(plan: Plan, block: bytes, oldest: str) -> None:
+    """Decide about a block of whole lines that were shown."""
+    for run, is_old in plain_lines.by_age(block, oldest):
+        if is_old:
+            lines = run.count(b"\n")
+            plan.pruned += lines
+            plan.blank(len(run), lines)
+            continue
+        for line in run[:-1].split(b"\n"):
+            if not line or _goes(plan, line, oldest):
+                plan.blank(len(line) + 1)
+            else:
+                plan.keep(len(line) + 1)
+
+
+def _plan_ids(plan: Plan, block: bytes, ids: Collection[str]) -> None:
+    """Remove the messages with these IDs from a block of whole lines that were shown."""
+    if not _mentions(block, ids):
+        plan.keep(len(block), block.count(b"\n"))
+        return
+    for line in block[:-1].split(b"\n"):
+        if (found := _id_of(line)) is not None and found in ids:
+            plan.found.add(found)
+            plan.pruned += 1
+            plan.blank(len(line) + 1)
+        else:
+            plan.keep(len(line) + 1)
+
+
+def _ids_from(history: History, start: int, ids: Collection[str]) -> set[str]:
+    """Which of these messages the inbox holds from a byte offset on."""
+    blocks = whole_lines_between(history.fd, start, history.end) if ids else ()
+    return set(ids) & {_id_of(line) for block in blocks if _mentions(block, ids) for line in block.split(b"\n")}
+
+
+def _mentions(block: bytes, ids: Collection[str]) -> bool:
+    return any(json.dumps(one, ensure_ascii=False).encode(errors="replace") in block for one in ids)
+
+
+def _id_of(line: bytes) -> str | None:
+    more = (message.parse(line) or {}).get("sotbus")
+    found = more.get("id") if isinstance(more, dict) else None
+    return found if isinstance(found, str) else None
+
+
+def _goes(plan: Plan, line: bytes, oldest: str) -> bool:
+    """Whether a shown line is old enough; one without a valid time stays."""
+    ts: object = plain_lines.stamp_of(line)
+    if ts is None and (value := message.parse(line)) is not None:
+        ts = value.get("ts")
+    if not isinstance(ts, str) or not _is_time(ts):
+        plan.undated += 1
+    elif ts >= oldest:
+        plan.recent += 1
+    else:
+        plan.pruned += 1
+        return True
+    return False
+
+
+def check_manager(context: Context) -> None:
+    """Refuse where an inbox may not be replaced. *Errors*: :class:`FolderError`; nothing was changed."""
+    if context.folder.own_manager is not None:
+        return
+    own = gate.own_identity(context.folder, context.box)
+    if own is None or own == NONE:
+        why = gate.refusal(context.folder, context.box, own, None)
+        raise FolderError(f"FAILED: {why}; nothing was pruned")
+    if not mounts.of_lock(own).own_disk:
+        raise FolderError(
+            f"FAILED: pruning needs a local disk, but the inboxes are locked by {own}, so another writer could append "
+            "to a replaced file and lose mail; nothing was pruned"
+        )
+    try:
+        record = gate.read(context.folder)
+    except OSError as error:
+        raise FolderError(
+            f"FAILED: the inbox lock record at {context.folder.manager_record} cannot be read "
+            f"({reason_of(error)}); nothing was pruned"
+        ) from error
+    if record is not None and not gate.allows(record, own):
+        why = gate.refusal(context.folder, context.box, own, record)
+        raise FolderError(f"FAILED: {why}; nothing was pruned")
+
+
+def survey(context: Context, handle: str, progress: Progress | None = None, ids: Collection[str] = ()) -> Plan:
+    """What a prune would do now.
+
+    :param ids: as of :func:`plan_of`.
+
+    *Errors*: :class:`InboxBusy`; :class:`FolderError`.
+    """
+    if not ids:  # an inbox on NFS must not prevent removing a message that is elsewhere
+        check_manager(context)
+    history = open_history(context, handle)
+    if history is None:
+        return Plan(handle)
+    with history:
+        plan = plan_of(context, history, progress, ids)
+    if plan.found:
+        check_manager(context)
+    return plan
+
+
+def prune(
+    context: Context, handle: str, progress: Progress | None = None, ids: Collection[str] = (), *, sweep: bool = True
+) -> Plan:
+    """Prune an inbox; answers what was done.
+
+    :param ids: as of :func:`plan_of`.
+    :param sweep: search the folder for what a killed prune of this inbox left.
+
+    *Durability*: the new inbox is synced before it is renamed over the old one, and the folder before the lock is
+    released. After a power loss one of the two is there.
+    *Errors*: :class:`InboxBusy` where its lock is held past ``settings.inbox_lock_wait_s`` seconds;
+    :class:`FolderError`. The inbox is what it was, unless the text says otherwise.
+    *Cancellation*: an exception that arrives meanwhile (KeyboardInterrupt) leaves the inbox as it was, or pruned.
+    """
+    check_manager(context)
+    if sweep:
+        _sweep(context, handle)
+    for _ in range(TRIES):
+        history = open_history(context, handle)
+        if history is None:
+            return Plan(handle)
+        with history:
+            plan = plan_of(context, history, progress, ids)
+            if plan.skipped or not plan.freed:
+                return plan
+            try:
+                _carry_out(context, plan, history, progress)
+            except ChangedError:
+                continue
+            return plan
+    raise FolderError(
+        f"FAILED: the inbox or cursor of @{handle} changed during each of {TRIES} attempts; nothing was pruned",
+        hint="run the command again",
+    )
+
+
+def _carry_out(context: Context, plan: Plan, history: History, progress: Progress | None) -> None:
+    """Write the new inbox beside the old one, sync it, and put it in place under the lock.
+
+    *Errors*: ChangedError, InboxBusy, FolderError; the temp file is removed.
+    """
+    path = context.folder.inbox(plan.handle)
+    temp = f"{path}.prune.{os.getpid()}.{int.from_bytes(os.urandom(4), 'big')}"
+    try:
+        fd = create_file(temp, os.O_RDWR)
+        try:
+            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)  # tells a sweep that this process is alive
+            _write(fd, plan, history, progress)
+            sync_file(fd)
+            with _locked(context, plan.handle, history.fd):
+                _replace(context, plan, history, fd, temp)
+                unfence(fd)  # whoever appends next locks it
+        finally:
+            remove_quietly(temp)
+            close_quietly(fd)
+    except OSError as error:
+        raise FolderError(
+            f"FAILED: the inbox of @{plan.handle} could not be pruned ({reason_of(error)}); it is unchanged"
+        ) from error
+
+
+def _write(fd: int, plan: Plan, history: History, progress: Progress | None) -> None:
+    """Write the plan's pieces. *Errors*: OSError."""
+    buffer = bytearray()
+    unsynced = 0
+    for blanks, start, end in plan.pieces:
+        buffer += b"\n" * blanks
+        for block in blocks_between(history.fd, start, end):
+            buffer += block
+            start += len(block)
+            if len(buffer) >= blocks.BLOCK_BYTES:
+                write_whole(fd, bytes(buffer))
+                unsynced += len(buffer)
+                buffer.clear()
+                if unsynced >= SYNC_EVERY_BYTES:
+                    sync_file(fd, data_only=True)
+                    unsynced = 0
+                if progress is not None:
+                    progress(plan.handle, start, history.end)
+    write_whole(fd, bytes(buffer))
+
+
+def _replace(context: Context, plan: Plan, history: History, fd: int, temp: str) -> None:
+    """What is done under the lock: check the plan, copy what was filed since, sync, rename, sync the folder.
+
+    The old inbox has a second name meanwhile. *Errors*: ChangedError; OSError: the old inbox is in place; FolderError
+    where it could not be put back.
+    """
+    folder = context.folder
+    path = folder.inbox(plan.handle)
+    size = _check(context, plan, history, path, fd)
+    if size > history.end:  # filed since, and a torn tail, which is the next writer's to cut
+        for block in blocks_between(history.fd, history.end, size):
+            write_whole(fd, block)
+        sync_file(fd)
+    remove_quietly(offset_hint.hint_path(folder, plan.handle))
+    old = temp + ".old"
+    os.link(path, old)
+    try:
+        os.rename(temp, path)
+        sync_folder(folder.inboxes)
+    except BaseException as error:
+        _put_back(plan.handle, old, path, folder.inboxes, error)
+        raise
+    finally:
+        remove_quietly(old)
+    plan.done = True
+    if plan.blanks_last:
+        with suppress(SotbusError):  # with the old hash a reader steps back onto the blank line, and loses nothing
+            reader.advance(context, plan.handle, Snapshot(Position(plan.shown - 1, 0), b"\n"))
+
+
+def _put_back(handle: str, old: str, path: str, folder: str, error: BaseException) -> None:
+    """Give the old inbox its name again. *Errors*: FolderError where that fails."""
+    try:
+        os.rename(old, path)
+    except OSError:
+        why = (error.strerror if isinstance(error, OSError) else None) or str(error) or type(error).__name__
+        raise FolderError(
+            f"FAILED: the inbox of @{handle} was pruned, but its folder could not be synced ({why}) and the old inbox "
+            "could not be restored; a power loss may undo the prune"
+        ) from error
+    try:
+        sync_folder(folder)
+    except OSError:
+        return  # the caller reports the first error
+
+
+def _check(context: Context, plan: Plan, history: History, path: str, fd: int) -> int:
+    """Check that the inbox is still the file that was read, and its cursor not further back; answers the inbox's size.
+
+    *Errors*: ChangedError, OSError.
+    """
+    now = os.lstat(path)
+    if not os.path.samestat(now, os.fstat(history.fd)) or now.st_size < history.end:
+        raise ChangedError
+    cursor = cursors.read(context.folder.cursor(plan.handle))
+    if cursor != history.cursor and not (cursor.hash and plan.shown <= (cursor.count or 0)):
+        raise ChangedError
+    last = min(blocks.BLOCK_BYTES, history.end - plan.last_start)
+    if os.pread(fd, last, os.fstat(fd).st_size - last) != os.pread(history.fd, last, history.end - last):
+        raise ChangedError
+    return now.st_size
+
+
+def _locked(context: Context, handle: str, inbox_fd: int | None = None) -> AbstractContextManager[object]:
+    """Take the inbox's exclusive lock, and lock the open inbox too.
+
+    *Errors*: InboxBusy, FolderError, OSError.
+    """
+    manager = context.writer_gate.manager()
+    if not mounts.of_lock(manager.identity).own_disk:
+        raise FolderError(f"FAILED: the inboxes' lock manager changed to {manager.identity}; nothing was pruned")
+    held = ExitStack()
+    try:
+        held.enter_context(manager.hold(context.folder.inbox_lock(handle), True, context.settings.inbox_lock_wait_s))
+        if inbox_fd is not None:
+            held.callback(unfence, inbox_fd)
+            fence(inbox_fd, context.settings.inbox_lock_wait_s)
+    except LockTimeoutError:
+        held.close()
+        raise InboxBusy(
+            f"the inbox for @{handle} is being written — nothing was pruned; run the command again"
+        ) from None
+    except BaseException:
+        held.close()
+        raise
+    return held
+
+
+def _sweep(context: Context, handle: str) -> None:
+    """Remove what a killed prune of this inbox left. *Errors*: InboxBusy, FolderError."""
+    try:
+        if not _left_over(context, handle):
+            return
+        with _locked(context, handle):
+            for path in _left_over(context, handle):
+                try:
+                    fd = open_regular(path)
+                except FileNotFoundError:
+                    continue
+                try:
+                    fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    remove_quietly(path)
+                except OSError as error:
+                    if error.errno not in (errno.EAGAIN, errno.EACCES):
+                        raise
+                finally:
+                    close_quietly(fd)
+    except OSError as error:
+        raise FolderError(
+            f"FAILED: cannot remove the files that an interrupted prune of @{handle} left behind "
+            f"({reason_of(error)}); nothing was pruned"
+        ) from error
+
+
+def _left_over(context: Context, handle: str) -> list[str]:
+    """Temp files and second names of this inbox, ``<inbox>.prune.<pid>.<n>`` and the same with ``.old``."""
+    start = f"{handle}.jsonl.prune."
+    found = []
+    for name in os.listdir(context.folder.inboxes):
+        words = name.removeprefix(start).removesuffix(".old").split(".") if name.startswith(start) else []
+        if len(words) == 2 and all(word.isascii() and word.isdigit() for word in words):
+            found.append(f"{context.folder.inboxes}/{name}")
+    return found

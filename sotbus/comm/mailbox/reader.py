@@ -1,0 +1,451 @@
+"""Reading one mailbox: a snapshot of its lines, its unread mail, and moving the cursor (sot-comm v1, The inbox)."""
+
+from __future__ import annotations
+
+import os
+
+from sotbus.comm.folder import close_quietly, open_regular, refresh_folder, replace_file
+from sotbus.comm.lock.gate import reads_under_lock
+from sotbus.comm.mailbox import blocks, cursor, shown_replies
+from sotbus.comm.mailbox import cursor as offset_hint
+from sotbus.comm.mailbox.blocks import blocks_between, end_of_last_line, line_before, lines_between, whole_lines_between
+from sotbus.comm.mailbox.cursor import Hint, cksum
+from sotbus.comm.mailbox.inbox import Inbox
+from sotbus.comm.mailbox.shown_replies import is_marked
+from sotbus.errors import FolderError, SotbusError
+from sotbus.files import is_there, reason_of
+from sotbus.wire import message, plain_lines
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+    from contextlib import AbstractContextManager
+    from typing import Any
+
+    from sotbus.comm.context import Context
+    from sotbus.comm.mailbox.cursor import Cursor
+
+
+class Position:
+    """A line end: ``count`` lines are before offset ``at``, and ``last`` is the last of them, or ``b""`` if not read.
+
+    ``cut_back``: the line that the cursor counted last has another hash by now, and this is the position before it.
+    """
+
+    __slots__ = ("at", "count", "cut_back", "last")
+
+    def __init__(self, count: int, at: int, last: bytes = b"", cut_back: bool = False) -> None:
+        self.count = count
+        self.at = at
+        self.last = last
+        self.cut_back = cut_back
+
+
+def position_of(fd: int, cursor: Cursor, hint: Hint | None = None) -> Position:
+    """Find a cursor's position in an open inbox.
+
+    :param hint: where a counted line ended at an earlier poll; a wrong one is ignored.
+
+    *Errors*: OSError.
+    """
+    if cursor.stamp:
+        return _by_stamp(fd, cursor.stamp)
+    wanted = cursor.count or 0
+    if wanted == 0:
+        return Position(0, 0)
+    if hint is not None and cursor.hash and hint.count <= wanted and hint.holds(fd):
+        reached, end = _count(fd, wanted, hint.count, hint.end)
+        if reached == wanted:
+            _, line = line_before(fd, end)
+            if cksum(line) == cursor.hash:
+                return Position(wanted, end, line)
+    reached, end = _count(fd, wanted, 0, 0)
+    start, line = line_before(fd, end)
+    if reached < wanted:
+        one_less = reached == wanted - 1 and bool(cursor.hash)
+        return Position(reached, end, line, cut_back=True) if one_less else Position(0, 0)
+    if cursor.hash and cksum(line) != cursor.hash:
+        return Position(wanted - 1, start, cut_back=True)
+    return Position(wanted, end, line)
+
+
+def _by_stamp(fd: int, stamp: str) -> Position:
+    """The old timestamp form: before the first line with a later ``ts``.
+
+    A stamp in the future means 0: a wrong clock wrote it, and no line would be later.
+    """
+    if stamp > message.stamp():
+        return Position(0, 0)
+    count, at, last = 0, 0, b""
+    for line in lines_between(fd, 0, end_of_last_line(fd, os.fstat(fd).st_size)):
+        value = message.parse(line)
+        ts = value.get("ts") if value is not None else None
+        if isinstance(ts, str) and ts > stamp:
+            break
+        count, at, last = count + 1, at + len(line) + 1, line
+    return Position(count, at, last)
+
+
+def _count(fd: int, wanted: int, count: int, end: int) -> tuple[int, int]:
+    """Count lines up to ``wanted`` from the end of line number ``count``: how many there are, and where they end."""
+    at = end
+    while count < wanted and (block := os.pread(fd, blocks.BLOCK_BYTES, at)):
+        newlines = block.count(b"\n")
+        if count + newlines >= wanted:
+            newline = -1
+            for _ in range(wanted - count):
+                newline = block.find(b"\n", newline + 1)
+            return wanted, at + newline + 1
+        if newlines:
+            count, end = count + newlines, at + block.rfind(b"\n") + 1
+        at += len(block)
+    return count, end
+
+
+class _File:
+    """An open inbox, closed with its last reference."""
+
+    __slots__ = ("fd",)
+
+    def __init__(self, fd: int) -> None:
+        self.fd = fd
+
+    def __del__(self) -> None:
+        close_quietly(self.fd)
+
+
+class Snapshot:
+    """The lines of an inbox at one moment, after the position of a ``cursor``.
+
+    ``total`` counts all lines and ``offset`` those before the position, at byte ``start``. ``last`` is the last line,
+    from ``last_start`` to ``end`` in the file with this ``inode``. ``cut_back`` is as of :class:`Position`, and
+    ``before`` is the line before the position. ``marks`` identify the lines that ``ask`` has already shown.
+
+    At most one block of lines is in memory; the others are read again, since lines never change.
+    """
+
+    def __init__(self, place: Position, first: bytes, file: _File | None = None, lines: int | None = None) -> None:
+        """:param first: whole lines from the position on; all of them, unless there is a file."""
+        self.offset = place.count
+        self.start = place.at
+        self.cut_back = place.cut_back
+        self.before = place.last
+        self.cursor: Cursor | None = None
+        self.marks: frozenset[bytes] = frozenset()
+        self.inode = 0
+        self._first = first
+        self._file = file
+        self.total = place.count + (first.count(b"\n") if lines is None else lines)
+        self.end = place.at + len(first)
+        begin = first.rfind(b"\n", 0, -1) + 1
+        self.last = first[begin:-1] if first else place.last
+        self.last_start = self.end - len(self.last) - 1
+
+    @property
+    def has_lines(self) -> bool:
+        """Whether there is a line after the position."""
+        return self.total > self.offset
+
+    @property
+    def lines(self) -> list[bytes]:
+        """All lines after the position, without their newlines. *Errors*: as of :meth:`blocks`."""
+        return list(self.each_line())
+
+    def each_line(self) -> Iterator[bytes]:
+        """As :attr:`lines`, with one block in memory at a time."""
+        for block in self.blocks():
+            yield from block[:-1].split(b"\n")
+
+    def was_shown(self, line: bytes) -> bool:
+        """Check whether one of the lines is a reply that ``ask`` has shown."""
+        return is_marked(line, self.marks)
+
+    def new_blocks(self) -> Iterator[bytes]:
+        """Like :meth:`blocks`, with a blank line in place of each reply that ``ask`` has shown."""
+        for block in self.blocks():
+            if self.marks:
+                yield b"\n".join(b"" if self.was_shown(line) else line for line in block.split(b"\n"))
+            else:
+                yield block
+
+    def head(self, lines: list[bytes]) -> Snapshot:
+        """Return a snapshot of only these first lines, which moves the cursor no further."""
+        first = Snapshot(Position(self.offset, self.start, self.before), b"".join(line + b"\n" for line in lines))
+        first.cursor, first.inode, first.marks = self.cursor, self.inode, self.marks
+        return first
+
+    @property
+    def hint(self) -> Hint:
+        """Where the last line is, so that the next snapshot need not count from the start."""
+        return Hint(self.inode, self.total, self.last_start, self.end, cksum(self.last))
+
+    @property
+    def shrank(self) -> bool:
+        """Whether the cursor counts more lines than there are, so that all of them are shown again."""
+        counted = self.cursor.count if self.cursor is not None else None
+        return (counted or 0) > self.total and not self.cut_back
+
+    def blocks(self) -> Iterator[bytes]:
+        """The lines after the position with their newlines, many at a time, never part of one.
+
+        *Errors*: SotbusError where they can no longer be read.
+        """
+        if self._first:
+            yield self._first
+        if self._file is None:
+            return
+        try:
+            yield from whole_lines_between(self._file.fd, self.start + len(self._first), self.end)
+        except OSError as error:
+            raise SotbusError(f"cannot finish reading the inbox: {error.strerror}") from error
+
+
+def snapshot_of(path: str, cursor: Cursor, hint: Hint | None = None) -> Snapshot:
+    """Count and read an inbox once, from one descriptor. An absent file has no lines.
+
+    :param hint: as of :func:`sotbus.comm.mailbox.reader.position_of`.
+
+    *Errors*: OSError where the file is there and cannot be read.
+    """
+    try:
+        file = _File(open_regular(path))
+    except FileNotFoundError:
+        return Snapshot(Position(0, 0, cut_back=cursor.count == 1 and bool(cursor.hash)), b"")
+    place = position_of(file.fd, cursor, hint)
+    first = os.pread(file.fd, blocks.BLOCK_BYTES, place.at)
+    at, lines, end = place.at + len(first), first.count(b"\n"), place.at + first.rfind(b"\n") + 1
+    while first and (block := os.pread(file.fd, blocks.BLOCK_BYTES, at)):
+        if newlines := block.count(b"\n"):
+            lines, end = lines + newlines, at + block.rfind(b"\n") + 1
+        at += len(block)
+    first = first[: first.rfind(b"\n") + 1]
+    if end == place.at + len(first):
+        seen = Snapshot(place, first)
+    else:
+        seen = Snapshot(place, first, file, lines)
+        seen.end = end
+        seen.last_start, seen.last = line_before(file.fd, end)
+    seen.inode = os.fstat(file.fd).st_ino
+    return seen
+
+
+BACKWARD_BLOCK_BYTES = 1 << 16
+"""How much is read at a time from the end: a few screens of lines."""
+
+
+class ReadLock:
+    """A context manager that holds the shared inbox lock, where this box appends itself and there is an inbox.
+
+    :param warn: takes the warning that the read goes on without a lock that fails; None makes that an error.
+    :param waits: false to try the lock only once.
+
+    *Errors*: :class:`InboxBusy` where the lock is held past ``settings.inbox_read_wait_s`` seconds; FolderError, also
+    for an OSError of the caller's block.
+    """
+
+    def __init__(
+        self, context: Context, handle: str, warn: Callable[[str], None] | None, *, waits: bool = True
+    ) -> None:
+        self._context, self._handle, self._warn = context, handle, warn
+        self._wait_s = context.settings.inbox_read_wait_s if waits else 0
+        self._held: AbstractContextManager[object] | None = None
+
+    def __enter__(self) -> None:
+        context, folder, handle = self._context, self._context.folder, self._handle
+        refresh_folder(folder.inboxes)
+        try:
+            there = is_there(folder.inbox(handle))
+        except OSError as error:
+            raise _unreadable(handle, error) from error
+        try:
+            manager = folder.own_manager or reads_under_lock(folder, context.box) if there else None
+            if manager is not None:
+                held = Inbox(folder, handle, manager).locked_for_reading(self._wait_s)
+                held.__enter__()
+                self._held = held
+        except OSError as error:
+            if self._warn is None:
+                raise FolderError(f"the inbox lock for @{handle} failed: {reason_of(error)}") from error
+            self._warn(
+                f"WARNING: the inbox lock for @{handle} failed ({error.errno}: {error.strerror}) — reading without it; "
+                "a line may show twice, none is lost"
+            )
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: Any) -> None:
+        if self._held is not None:
+            self._held.__exit__(kind, error, trace)
+        if isinstance(error, OSError):
+            raise _unreadable(self._handle, error) from error
+
+
+locked_for_reading = ReadLock
+
+
+def _unreadable(handle: str, error: OSError) -> FolderError:
+    return FolderError(f"the inbox of @{handle} cannot be read: {reason_of(error)}")
+
+
+def look_at(
+    client: Context, handle: str, warn: Callable[[str], None], *, waits: bool = True, after: Hint | None = None
+) -> Snapshot:
+    """Count and read an inbox from its cursor on. Other parameters and *Errors* as for :class:`ReadLock`.
+
+    :param after: begin after this line instead, if it is still there and beyond the cursor. Not for :func:`advance`.
+    """
+    folder = client.folder
+    with locked_for_reading(client, handle, warn, waits=waits):
+        refresh_folder(folder.cursors)
+        marks, before = shown_replies.read(folder, handle), cursor.of(folder, handle)
+        if after is not None and not before.stamp and (before.count or 0) < after.count:
+            seen = snapshot_of(folder.inbox(handle), cursor.Cursor(after.count, after.hash, ""), after)
+            if seen.offset == after.count and not seen.cut_back:
+                seen.marks = marks
+                return seen
+        seen = snapshot_of(folder.inbox(handle), before, offset_hint.read_hint(folder, handle))
+    seen.cursor, seen.marks = before, marks
+    if seen.cut_back:
+        client.notify(f"note: the last line read from @{handle}'s inbox was cut back; reading from the line before it")
+    return seen
+
+
+def advance(client: Context, handle: str, seen: Snapshot) -> None:
+    """Move the cursor past a snapshot's lines. A poll does so after it has shown them.
+
+    Without new lines only a cursor in the old timestamp form is replaced, which could hide later mail with an earlier
+    stamp.
+
+    *Errors*: :class:`SotbusError` if the cursor cannot be written: the lines are shown again at the next poll.
+    """
+    if not seen.has_lines and not (seen.cursor is not None and seen.cursor.stamp):
+        return
+    path = client.folder.cursor(handle)
+    refresh_folder(client.folder.cursors)
+    now = cursor.of(client.folder, handle)
+    if now != seen.cursor and now.hash and (now.count or 0) > seen.total:
+        return  # another poll of this handle read further meanwhile
+    try:
+        replace_file(path, cursor.written_form(seen.total, seen.last))
+    except OSError as error:
+        raise SotbusError(
+            f"the cursor of @{handle} could not be written ({reason_of(error)}); these messages will be shown again"
+        ) from error
+    if seen.end >= offset_hint.HINT_WORTH_BYTES:
+        offset_hint.write_hint(client.folder, handle, seen.hint)
+    if seen.marks:
+        shown_replies.remove_passed(client.folder, handle, seen.end)
+
+
+def unread(seen: Snapshot, handle: str) -> int:
+    """How many of a snapshot's lines are unread mail for the handle. *Errors*: SotbusError."""
+    return sum(plain_lines.count_unread(block, handle) for block in seen.new_blocks())
+
+
+def waiting(context: Context, handle: str, *, pass_over: bool) -> list[str]:
+    """The sender of each unread line in the mailbox that a join has taken; none where it cannot be read.
+
+    :param pass_over: move the cursor past them. *Errors*: FolderError where that fails.
+    """
+    try:
+        seen = look_at(context, handle, context.notify)
+        if pass_over:
+            advance(context, handle, seen)
+    except SotbusError as error:
+        if pass_over:
+            raise FolderError(
+                f"FAILED: @{handle} has joined, but its existing mail could not be skipped: {error}",
+                hint="run 'sotbus join --fresh' again",
+            ) from error
+        return []
+    found = (message.parse(line) for line in seen.lines if message.counts(line, handle))
+    return [str(value.get("from", "")) for value in found if value is not None]
+
+
+def unread_of(context: Context, handle: str) -> int | None:
+    """How many unread lines are in a handle's mailbox, or None where they cannot be counted now."""
+    try:
+        return unread(look_at(context, handle, context.notify), handle)
+    except SotbusError:
+        return None
+
+
+class History:
+    """An open inbox, as a context manager. Its lines up to ``end`` never change.
+
+    By its ``cursor``, the lines that no poll has shown begin at ``new_from``. Unlike a :class:`Snapshot`
+    it does not count them, so the last lines of a large inbox are cheap.
+    """
+
+    __slots__ = ("cursor", "end", "fd", "handle", "marks", "new_from")
+
+    def __init__(self, handle: str, fd: int, cursor: Cursor, new_from: int, end: int) -> None:
+        self.handle = handle
+        self.fd = fd
+        self.cursor = cursor
+        self.new_from = new_from
+        self.end = end
+        self.marks: frozenset[bytes] = frozenset()
+
+    def is_new(self, start: int, line: bytes) -> bool:
+        """Check whether the next poll will show the line that begins at a byte."""
+        return start >= self.new_from and not shown_replies.is_marked(line, self.marks)
+
+    def __enter__(self) -> History:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        fd, self.fd = self.fd, -1
+        if fd >= 0:
+            close_quietly(fd)
+
+    def forwards(self, start: int, end: int) -> Iterator[bytes]:
+        """The lines between two line ends, first one first, without their newlines. *Errors*: OSError."""
+        return lines_between(self.fd, start, end)
+
+    def backwards(self) -> Iterator[tuple[int, bytes]]:
+        """All lines, last one first, each with the byte that it begins at. *Errors*: OSError."""
+        if self.end == 0:
+            return
+        at = self.end - 1
+        parts: list[bytes] = []
+        while at > 0:
+            start = max(0, at - BACKWARD_BLOCK_BYTES)
+            block = b"".join(blocks_between(self.fd, start, at))
+            first, *more = block.split(b"\n")
+            if more:
+                begin = at - len(more[-1])
+                yield begin, b"".join([more[-1], *reversed(parts)])
+                for line in reversed(more[:-1]):
+                    begin -= len(line) + 1
+                    yield begin, line
+                parts = []
+            parts.append(first)
+            at = start
+        yield 0, b"".join(reversed(parts))
+
+
+def open_history(context: Context, handle: str, warn: Callable[[str], None] | None = None) -> History | None:
+    """Open an inbox and find its cursor's position, under the shared lock; None where there is no inbox.
+
+    :param warn: as of :class:`ReadLock`.
+
+    *Errors*: :class:`sotbus.errors.InboxBusy` where the lock is held past ``settings.inbox_read_wait_s`` seconds;
+    :class:`sotbus.errors.FolderError` where the inbox cannot be read.
+    """
+    folder = context.folder
+    path = folder.inbox(handle)
+    with locked_for_reading(context, handle, warn):
+        refresh_folder(folder.cursors)
+        before = cursor.of(folder, handle)
+        try:
+            fd = open_regular(path)
+        except FileNotFoundError:
+            return None
+        try:
+            end = end_of_last_line(fd, os.fstat(fd).st_size)
+            new_from = position_of(fd, before, offset_hint.read_hint(folder, handle)).at
+            history = History(handle, fd, before, new_from, end)
+            history.marks = shown_replies.read(folder, handle)
+            return history
+        except BaseException:
+            os.close(fd)
+            raise

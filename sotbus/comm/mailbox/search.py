@@ -1,0 +1,204 @@
+"""Finds lines of an inbox by their message ID.
+
+A search of a large inbox takes seconds. So the lines that are there already are searched without the inbox's lock, and
+only those that were filed since under it.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import time
+from json.encoder import encode_basestring
+
+from sotbus.comm.folder import close_quietly, open_regular
+from sotbus.comm.mailbox.blocks import end_of_last_line, read_block
+from sotbus.comm.mailbox.inbox import write_where_told
+from sotbus.errors import Conflict, FilingFailed
+from sotbus.files import sync_file
+from sotbus.wire import message
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
+    from sotbus.comm.mailbox.inbox import Inbox
+
+ID_KEY = b'"sotbus"'
+"""The key of a line that has its message ID."""
+
+BLOCK_BYTES = 1 << 20
+"""How much is searched at a time, from the end."""
+
+OVERLAP_BYTES = 1024
+"""How much two blocks overlap: more than the longest ID takes in a line."""
+
+FEW = 8
+"""Up to so many IDs are searched one by one, which is faster than to list all IDs of a block."""
+
+_IDS = re.compile(rb'"sotbus":\{"id":"(?:[^"\\\n]|\\.)*"')
+
+
+def message_id_of(line: bytes) -> str | None:
+    """The message ID that a stored line carries: ``{..., "sotbus": {"id": ...}}``."""
+    if ID_KEY not in line:
+        return None
+    value = message.parse(line)
+    more = value.get("sotbus") if value is not None else None
+    found = more.get("id") if isinstance(more, dict) else None
+    return found if isinstance(found, str) else None
+
+
+class IdSearch:
+    """Finds the lines of message IDs in an inbox, and syncs them. It is a context manager, and an append's work::
+
+        with IdSearch(inbox.path, {"id": 4096}) as search:
+            inbox.append(search, bound_s)
+
+    :param begins: for each ID the offset where its line probably begins, or None.
+
+    ``found`` has the offset and the line of each ID that was found.
+
+    *Durability*: a found line is on disk when the append returns. It is written again at its offset first: after a
+    failed sync Linux counts unwritten data as clean, and the next sync reports nothing (fsync(2), ERRORS).
+    *Errors*: FilingFailed where the inbox cannot be read; those of an append.
+    """
+
+    def __init__(self, path: str, begins: Mapping[str, int | None]) -> None:
+        self._path = path
+        self._begins = begins
+        self._fd = -1
+        self._end = 0
+        self.found: dict[str, tuple[int, bytes]] = {}
+
+    def __enter__(self) -> IdSearch:
+        """Search the inbox as it is now, without its lock."""
+        try:
+            self._fd = open_regular(self._path)
+        except FileNotFoundError:
+            return self
+        except OSError as error:
+            raise self._unreadable(error) from error
+        try:
+            self._end = end_of_last_line(self._fd, os.fstat(self._fd).st_size)
+            for message_id, begin in self._begins.items():
+                line = line_at(self._fd, begin, self._end) if begin is not None else b""
+                if begin is not None and message_id_of(line) == message_id:
+                    self.found[message_id] = begin, line
+            self.found.update(find_lines(self._fd, self._begins.keys() - self.found.keys(), 0, self._end))
+        except BaseException as error:
+            self.__exit__()
+            if isinstance(error, OSError):
+                raise self._unreadable(error) from error
+            raise
+        return self
+
+    def _unreadable(self, error: OSError) -> FilingFailed:
+        return FilingFailed(f"the inbox {self._path} cannot be read: {error.strerror or error}")
+
+    def __exit__(self, *_: object) -> None:
+        fd, self._fd = self._fd, -1
+        if fd >= 0:
+            close_quietly(fd)
+
+    def under_lock(self, inbox: Inbox, fd: int, length: int, leased: bool) -> None:
+        """Search what was filed since, and sync the found lines."""
+        del inbox, leased
+        begin = self._end
+        if not self._still_holds(fd):  # a prune has put another file in its place, or a writer has cut a line back
+            self.found, begin = {}, 0
+        self.found.update(find_lines(fd, self._begins.keys() - self.found.keys(), begin, length))
+        if self.found:
+            write_where_told(fd)
+            for offset, line in self.found.values():
+                while line:
+                    done = os.pwrite(fd, line, offset)
+                    offset, line = offset + done, line[done:]
+            sync_file(fd, data_only=True)
+
+    def _still_holds(self, fd: int) -> bool:
+        """Whether the locked file is the one that was searched, with the found lines."""
+        if self._fd < 0 or not os.path.sameopenfile(fd, self._fd):
+            return False
+        return all(os.pread(fd, len(line), begin) == line for begin, line in self.found.values())
+
+
+class _FiledOnce(IdSearch):
+    """Files a line unless the inbox has one with its message ID."""
+
+    def __init__(self, path: str, message_id: str, line: bytes) -> None:
+        super().__init__(path, {message_id: None})
+        self._message_id = message_id
+        self._line = line
+
+    def under_lock(self, inbox: Inbox, fd: int, length: int, leased: bool) -> None:
+        super().under_lock(inbox, fd, length, leased)
+        if self._message_id not in self.found:
+            inbox.write(fd, length, self._line, leased)
+        elif _body(self.found[self._message_id][1]) != _body(self._line):
+            raise Conflict.of(self._message_id)
+
+
+def _body(line: bytes) -> list[object]:
+    """What must be equal in two lines with one message ID."""
+    value = message.parse(line) or {}
+    return [value.get(key) for key in ("from", "to", "msg")]
+
+
+def append_once(inbox: Inbox, message_id: str, line: bytes, deadline: float) -> None:
+    """File a line with a message ID, unless the inbox has that ID already. For callers without a store of IDs.
+
+    :param deadline: until when to wait for the inbox lock, by ``time.monotonic``.
+
+    *Durability*: as of :meth:`Inbox.append`, for a line that was found too.
+    *Errors*: as of an append; Conflict where the ID is another message's.
+    """
+    with _FiledOnce(inbox.path, message_id, line) as once:
+        inbox.append(once, max(0.0, deadline - time.monotonic()))
+
+
+def find_lines(fd: int, message_ids: Collection[str], start: int, end: int) -> dict[str, tuple[int, bytes]]:
+    """The last line of each of these IDs between two line ends, with its offset. *Errors*: OSError."""
+    wanted = {b'"sotbus":{"id":' + encode_basestring(message_id).encode(): message_id for message_id in message_ids}
+    found: dict[str, tuple[int, bytes]] = {}
+    while wanted and start < end:
+        begin = max(start, end - BLOCK_BYTES)
+        block = _read(fd, begin, end)
+        there = [key for key in wanted if key in block] if len(wanted) <= FEW else wanted.keys() & _IDS.findall(block)
+        for key in there:
+            at = len(block)
+            while (at := block.rfind(key, 0, at)) >= 0:
+                line_start = end_of_last_line(fd, begin + at)
+                line = line_at(fd, line_start, end)
+                if message_id_of(line) == wanted[key]:  # and not part of something else
+                    found[wanted.pop(key)] = line_start, line
+                    break
+        end = begin + OVERLAP_BYTES if begin > start else start
+    return found
+
+
+def line_at(fd: int, begin: int, end: int) -> bytes:
+    """The whole line at an offset, with its newline; empty where none begins there or ends by ``end``.
+
+    *Errors*: OSError.
+    """
+    if begin and os.pread(fd, 1, begin - 1) != b"\n":
+        return b""
+    parts: list[bytes] = []
+    while begin < end:
+        block = _read(fd, begin, min(end, begin + BLOCK_BYTES))
+        newline = block.find(b"\n") + 1
+        parts.append(block[: newline or None])
+        if newline:
+            return b"".join(parts)
+        begin += len(block)
+    return b""
+
+
+def _read(fd: int, begin: int, end: int) -> bytes:
+    """The bytes between two offsets. *Errors*: OSError."""
+    parts = []
+    while begin < end:
+        parts.append(read_block(fd, end - begin, begin))
+        begin += len(parts[-1])
+    return b"".join(parts)

@@ -1,0 +1,114 @@
+"""The mailboxes of a node's state folder: ``mail/instance``, ``mail/service``, ``mail/turn``.
+
+Their lines, locks and cursors are those of a comm folder, and so is the code; only their places differ, since all files
+of a mailbox lie beside each other.
+"""
+
+from __future__ import annotations
+
+import os
+
+from sotbus.comm.folder import Folder, make_folders, read_file, replace_file
+from sotbus.comm.lock.managers import FlockManager
+from sotbus.errors import FolderError
+from sotbus.files import reason_of
+from sotbus.machine import mounts
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from typing import Protocol
+
+    from sotbus.comm.protocols import LockManager
+    from sotbus.comm.settings import Settings
+    from sotbus.machine.box import Box
+
+    class Located(Protocol):
+        """The part of a client that determines its state folder."""
+
+        folder: Folder
+        box: Box
+        environ: Mapping[str, str]
+        settings: Settings
+
+
+def state_path(environ: Mapping[str, str], configured: str | None) -> str:
+    """The node's state folder: the configured one, else ``$XDG_STATE_HOME/sotbus``.
+
+    It is relative where there is no home folder.
+
+    :param configured: ``node.state`` of the config.
+    """
+    if configured:
+        return os.path.abspath(os.path.expanduser(configured))
+    base = environ.get("XDG_STATE_HOME", "")
+    if not os.path.isabs(base):  # a relative one is ignored (XDG base directories)
+        base = os.path.join(environ.get("HOME") or os.path.expanduser("~"), ".local", "state")
+    return os.path.join(base, "sotbus")
+
+
+def announce_state(client: Located, state: str) -> None:
+    """Tell readers which state folder the node uses; their environment may suggest another. *Errors*: OSError."""
+    if state_of(client) != (state, True):
+        make_folders(client.folder.state)
+        replace_file(_announcement(client), os.fsencode(state))
+
+
+def state_of(client: Located) -> tuple[str, bool]:
+    """The state folder of this box's node, and whether a node has announced it. Until then the config decides."""
+    try:
+        announced = os.fsdecode(read_file(_announcement(client)))
+    except OSError:
+        announced = ""
+    if os.path.isabs(announced):
+        return announced, True
+    return state_path(client.environ, client.settings.node_state), False
+
+
+def _announcement(client: Located) -> str:
+    return f"{client.folder.state}/state-folder.{client.box.declared_host}"
+
+
+FOLDERS = {"instance": "instance", "service": "service", "subagent": "turn"}
+"""The folder of each kind of recipient."""
+
+
+class StateMail(Folder):
+    """The mailboxes of one kind of recipient, by key: an instance's ID, a service's name in lower case, or a subagent's
+    ``P/agent_id``, which is hashed for the names of the files, since it may hold anything.
+    """
+
+    __slots__ = ()
+
+    def __init__(self, state: str, kind: str) -> None:
+        super().__init__(f"{state}/mail/{FOLDERS[kind]}")
+        self.inboxes = self.cursors = self.state = self.root
+        disk = next(one for one in mounts.known() if one.own_disk)  # on any mount, only this box uses the folder
+        self.manager: LockManager = FlockManager(f"{disk.lock_name} state folder")
+        self.own_manager = self.manager
+
+    def inbox(self, key: str) -> str:
+        return f"{self.root}/{_stem(key)}.jsonl"
+
+    def inbox_lock(self, key: str) -> str:
+        return f"{self.root}/{_stem(key)}.lock"
+
+    def cursor(self, key: str) -> str:
+        return f"{self.root}/{_stem(key)}.cursor"
+
+    def ensure(self) -> None:
+        """Make the folder, 0700, where it is not there. *Errors*: FolderError."""
+        self.check_owner()
+        try:
+            if not os.path.isdir(self.root):
+                make_folders(self.root)
+        except OSError as error:
+            raise FolderError(f"cannot create the mail folder {self.root} ({reason_of(error)})") from error
+
+
+def _stem(key: str) -> str:
+    if "/" not in key:
+        return key
+    from hashlib import sha256
+
+    return sha256(key.encode()).hexdigest()[:32]

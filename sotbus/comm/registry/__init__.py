@@ -1,0 +1,1 @@
+"""registry.json: its entries, its text and its lock."""

@@ -1,0 +1,98 @@
+"""Handles: the rule for a name, and the name derived from a project and a host (sot-comm v1, Handles)."""
+
+from __future__ import annotations
+
+import os
+
+from sotbus.errors import BadHandle, SotbusError
+from sotbus.text import quoted
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+HANDLE_BYTES = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._-"
+MAX_BYTES = 64
+FOLDER_BYTES = 20
+HOST_BYTES = 12
+
+
+def is_handle(text: str) -> bool:
+    """1 to 64 bytes of ``A-Za-z0-9._-``, no ``..``, no leading ``-``."""
+    if not text.isascii() or not 0 < len(text) <= MAX_BYTES:
+        return False
+    return not text.encode().translate(None, HANDLE_BYTES) and ".." not in text and text[0] != "-"
+
+
+def check(text: str) -> str:
+    """The handle itself. :raises BadHandle: it is none; the text quotes it, the hint has the rule."""
+    if is_handle(text):
+        return text
+    raise BadHandle(
+        f"not a handle: {quoted(text)}",
+        hint="a handle is 1 to 64 characters from A-Za-z0-9._- with no '..' and no leading '-'",
+    )
+
+
+def component(text: str, max_bytes: int, *, leading: bool = False) -> str:
+    """A folder or host name as part of a handle, clamped to ``max_bytes``; never empty.
+
+    A run of dots becomes one, since no handle has two together.
+
+    :param leading: whether the handle begins with it, which is then without dots before its first letter.
+    """
+    dashed = bytes(byte if byte in HANDLE_BYTES else 0x2D for byte in os.fsencode(text)).decode("ascii")
+    for mark in "-.":
+        while mark * 2 in dashed:
+            dashed = dashed.replace(mark * 2, mark)
+    dashed = dashed.lstrip("-.") if leading else dashed.removeprefix("-")
+    return dashed.removesuffix("-")[:max_bytes].removesuffix("-") or "x"
+
+
+def short_hash(text: str) -> str:
+    """The first six hex digits of the text's SHA-256."""
+    import hashlib
+
+    return hashlib.sha256(os.fsencode(text)).hexdigest()[:6]
+
+
+def tiers(root: str, raw_host: str) -> Iterator[str]:
+    """The three names a project root may have, in the order they are tried; the last one takes a hash.
+
+    :param root: the canonical project root.
+    :param raw_host: first label of the host name, case kept.
+    """
+    host = component(raw_host, HOST_BYTES)
+    if host != raw_host:
+        host += "-" + short_hash(raw_host)
+    folder = component(os.path.basename(root), FOLDER_BYTES, leading=True)
+    parent = component(os.path.basename(os.path.dirname(root)), FOLDER_BYTES)
+    yield f"{folder}-{host}"
+    yield f"{folder}-{parent}-{host}"
+    yield f"{folder}-{short_hash(root)}-{host}"
+
+
+def derive(root: str, raw_host: str, agents: dict[str, object]) -> str:
+    """The first of the three names that nobody, or this very root, holds.
+
+    *Errors*: :class:`SotbusError` where all three are another root's; a name must be given then.
+    """
+    from sotbus.comm.registry.entry import Entry  # a send through the node checks handles, but reads no entries
+
+    for name in tiers(root, raw_host):
+        if name not in agents or Entry.find_or_empty(agents, name).root == root:
+            return name
+    raise SotbusError(
+        f"every name derived from {root} is held by another project; nothing was written",
+        hint="run 'sotbus join --name NAME' to choose a name",
+    )
+
+
+def beside(name: str, free: Callable[[str], bool]) -> str:
+    """``name``, else ``name-2``, ``name-3``, ...: the first that is free."""
+    candidate, number = name, 1
+    while not free(candidate):
+        number += 1
+        ending = f"-{number}"
+        candidate = name[: MAX_BYTES - len(ending)] + ending
+    return candidate

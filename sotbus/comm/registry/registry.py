@@ -1,0 +1,377 @@
+"""All reads and writes of registry.json, and detection of its changes (sot-comm v1, registry.json)."""
+
+from __future__ import annotations
+
+import errno
+import os
+import time
+
+from sotbus.comm.folder import (
+    ROOT_FILES,
+    ROOT_PREFIXES,
+    fresh_stat,
+    read_file,
+    refresh_folder,
+    remove_left_temps,
+    remove_quietly,
+    sync_folder,
+    touch_folder,
+    write_synced,
+)
+from sotbus.comm.lock.boots import REMEDY
+from sotbus.comm.registry import json_text
+from sotbus.comm.registry.entry import Entry
+from sotbus.comm.registry.handles import check, is_handle
+from sotbus.comm.registry.lock import RegistryLock
+from sotbus.errors import RegistryUnreadable, RegistryWriteFailed
+from sotbus.files import is_there, reason_of
+from sotbus.machine import mounts
+from sotbus.wire.message import shown
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+    from typing import Any
+
+    from sotbus.comm.context import Context
+    from sotbus.comm.folder import Folder
+    from sotbus.machine.box import Box
+
+    Signature = tuple[int, int, int, int, int] | None
+
+
+READ_PAUSES_S = (0.0, 0.1, 0.1)
+"""Pauses before the further tries of a read that failed: up to 3 in about 200 ms."""
+
+
+class Registry:
+    """A comm folder's registry. Each read reads the file."""
+
+    __slots__ = ("_text", "box", "folder", "lock")
+
+    def __init__(self, folder: Folder, box: Box, *, settle_s: float | None = None) -> None:
+        self.folder = folder
+        self.box = box
+        self._text: json_text.Text | None = None
+        """What was read or written last; the file is read each time, and parsed only where it is another one."""
+        self.lock = RegistryLock(folder, box) if settle_s is None else RegistryLock(folder, box, settle_s)
+
+    def create(self) -> None:
+        """Link an empty registry into place where there is none; an existing file is never replaced.
+
+        *Durability*: it is synced before it is linked, the folder after.
+        *Errors*: :class:`RegistryWriteFailed`.
+        """
+        path = self.folder.registry
+        if not self._is_missing() or _finish_cut_off_write(self.folder, self.box):
+            return
+        temp = f"{path}.new.{os.getpid()}.{int.from_bytes(os.urandom(4), 'big')}"
+        try:
+            write_synced(temp, json_text.SKELETON)
+            try:
+                os.link(temp, path)
+            except OSError:
+                if self._is_missing():
+                    raise
+            finally:
+                remove_quietly(temp)
+        except OSError as error:
+            raise RegistryWriteFailed(
+                f"FAILED: the registry could not be created ({reason_of(error)}), so nothing was written"
+            ) from error
+        try:
+            sync_folder(self.folder.root)
+        except OSError as error:
+            raise RegistryWriteFailed(
+                f"FAILED: the registry was created, but its folder could not be synced ({reason_of(error)}); "
+                "run the command again"
+            ) from error
+        remove_left_temps(path, f"{path}.new.")
+
+    def _drop_cut_off_write(self) -> None:
+        """Remove a killed writer's temp file, which could replace a registry that is moved aside later.
+
+        Only under the lock, where no writer is alive. *Errors*: OSError.
+        """
+        temp = self.folder.registry + ".tmp"
+        if is_there(temp) and is_there(self.folder.registry):
+            remove_quietly(temp)
+
+    def _is_missing(self) -> bool:
+        """Whether there is no registry, by the server's word and with no write under way.
+
+        Where another process of its box has the old file open, an NFS client renames that to ``.nfs...`` first, and the
+        registry is missing until the second step. That is under the registry lock.
+        """
+        for pause in (0.0, *READ_PAUSES_S):
+            if pause:
+                time.sleep(pause)
+            try:
+                written = self._is_there(self.folder.registry_lock)
+                if self._is_there(self.folder.registry):
+                    return False
+                if not written and not self._is_there(self.folder.registry_lock):
+                    return True
+            except OSError:
+                return False
+        return True
+
+    def _is_there(self, path: str) -> bool:
+        """Whether a name is there, by the server's word. *Errors*: OSError."""
+        refresh_folder(self.folder.root)
+        return is_there(path)
+
+    def read(self) -> dict[str, Any]:
+        """The whole document. *Errors*: :class:`RegistryUnreadable` with the reason, for a missing file too."""
+        return self._load().document()
+
+    def _load(self) -> json_text.Text:
+        """What the file says now. *Errors*: RegistryUnreadable."""
+        data, text = self._bytes(), self._text
+        if text is None or text.data != data:
+            try:
+                text = self._text = json_text.Text(data)
+            except json_text.NotARegistryError as error:
+                raise RegistryUnreadable(
+                    f"{self.folder.registry}: {error}",
+                    hint=f"move {self.folder.registry} aside; the next command creates an empty registry",
+                ) from error
+        return text
+
+    def agents(self) -> dict[str, Any]:
+        """The entries by handle. A value may be anything that the file has, so use :meth:`Entry.find`."""
+        agents: dict[str, Any] = self.read()["agents"]
+        return agents
+
+    def find(self, handle: str) -> Entry | None:
+        """Return a handle's entry, or None if it is missing or not a JSON object. *Errors*: see :meth:`read`."""
+        text = self._load()
+        found = text.find(handle)
+        return Entry(found.entry) if found else Entry.find(text.document()["agents"], handle)
+
+    def entry(self, handle: str) -> dict[str, Any] | None:
+        """Like :meth:`find`, but return the JSON object. Programs use it through ``Client.registry``."""
+        entry = self.find(handle)
+        return entry.fields if entry else None
+
+    def key_of(self, name: str) -> str:
+        """The key for a handle, with or without its ``@``, or for an invalid name as ``sotbus list`` shows it.
+
+        *Errors*: :class:`BadHandle` for a name that is neither; :class:`RegistryUnreadable`.
+        """
+        name = name.removeprefix("@")
+        if is_handle(name):
+            return name
+        agents = self.agents() if is_there(self.folder.registry) else {}
+        if name in agents:
+            return name
+        return next((key for key in agents if shown(key) == name), None) or check(name)
+
+    def _bytes(self) -> bytes:
+        """The file's bytes, after several tries if need be. *Errors*: RegistryUnreadable."""
+        path = self.folder.registry
+        refresh_folder(self.folder.root)
+        try:
+            data = read_file(path)
+            if data:
+                return data
+        except FileNotFoundError:
+            if self._is_missing():
+                raise RegistryUnreadable(f"{path} is missing") from None
+        except OSError:
+            data = b""
+        reason = "it is empty"
+        hint = f"if this persists, move {path} aside; the next command creates an empty registry"
+        for pause in READ_PAUSES_S:
+            time.sleep(pause)
+            try:
+                touch_folder(self.folder.root)
+                data = read_file(path)
+            except OSError as error:
+                reason = error.strerror or errno.errorcode.get(error.errno or 0, "an error")
+                if error.errno == errno.EFBIG:  # some callers show only the hint
+                    hint = f"move {path} aside, because {reason}; the next command creates an empty registry"
+                    break
+                if isinstance(error, PermissionError):  # nothing is wrong with the registry
+                    hint = (
+                        f"give this user (uid {os.geteuid()}) read and write access: run 'chmod u+rw {path}' as the "
+                        "file's owner"
+                    )
+                continue
+            if data:
+                return data
+            reason = "it is empty"
+        raise RegistryUnreadable(f"{path} cannot be read: {reason}", hint=hint)
+
+    def update(self, change: Callable[[dict[str, Any]], bool], bound_s: float, queue_s: float = 0) -> bool:
+        """Read, change and write the document under the registry lock; answers whether anything was written.
+
+        :param change: edits the document, and answers whether it did.
+        :param bound_s, queue_s: as :meth:`RegistryLock.hold`.
+
+        *Durability*: the new text is synced before it is renamed over the old one.
+        *Errors*: :class:`RegistryWriteFailed`, and what ``change`` raises: nothing was written.
+        """
+        with self.lock.hold(bound_s, queue_s):
+            return self._change(self._fresh(), change)
+
+    def update_entry(self, handle: str, change: Callable[[dict[str, Any]], bool], bound_s: float) -> bool:
+        """Like :meth:`edit`, but pass ``change`` the JSON object. Programs use it through ``Client.registry``."""
+        return self.edit(handle, lambda entry: change(entry.fields), bound_s)
+
+    def edit(self, handle: str, change: Callable[[Entry], bool], bound_s: float) -> bool:
+        """Like :meth:`update`, but change only one entry; return False if it is missing or not a JSON object.
+
+        It takes a fraction of the time, the more so where the file is still what this object read or wrote last.
+        """
+        with self.lock.hold(bound_s):
+            text = self._fresh()
+            found = text.find(handle)
+            if found is None:
+                return self._change(text, lambda document: _change_entry(document["agents"], handle, change))
+            if not change(Entry(found.entry)):
+                return False
+            self._replace(found.put)
+            return True
+
+    def _fresh(self) -> json_text.Text:
+        """What the file says, read under the lock. *Errors*: RegistryWriteFailed."""
+        self._check_boot()
+        try:
+            touch_folder(self.folder.root)  # without it no read proves what another box wrote
+            self._drop_cut_off_write()
+            return self._load()
+        except (OSError, RegistryUnreadable) as error:
+            raise RegistryWriteFailed(
+                "FAILED: the registry could not be read or updated, so nothing was written",
+                hint=getattr(error, "hint", ""),
+            ) from error
+
+    def _change(self, text: json_text.Text, change: Callable[[dict[str, Any]], bool]) -> bool:
+        """Change and write the whole document. *Errors*: as :meth:`update`."""
+        document = text.document()
+        before = json_text.Snapshot(text, document)
+        if not change(document):
+            return False
+        self._replace(lambda: before.put(document))
+        return True
+
+    def _check_boot(self) -> None:
+        """On a shared mount: stamp this machine's boot, and refuse where a clone of the machine is alive.
+
+        *Errors*: :class:`RegistryWriteFailed`.
+        """
+        boots = self.lock.boots
+        if boots is None:
+            return
+        clone = boots.clone()
+        if clone:
+            raise RegistryWriteFailed(f"FAILED: {clone}, so nothing was written", hint=REMEDY)
+        try:
+            boots.stamp()
+        except OSError:
+            return  # the write reports what is wrong with the folder
+
+    def _replace(self, make: Callable[[], json_text.Text]) -> None:
+        """Make the new text, write it, sync and rename; any failure removes the temp file."""
+        temp = self.folder.registry + ".tmp"
+        step = "flushed"
+        try:
+            text = make()
+            write_synced(temp, text.data)
+            step = "renamed into place"
+            rename_checked(temp, self.folder.registry)
+        except (OSError, ValueError, RecursionError) as error:
+            remove_quietly(temp)
+            why = (error.strerror if isinstance(error, OSError) else None) or str(error)
+            raise RegistryWriteFailed(
+                f"FAILED: the registry update could not be {step} ({why}), so nothing was written"
+            ) from error
+        except BaseException:
+            remove_quietly(temp)
+            raise
+        self._text = text
+
+
+def rename_checked(temp: str, path: str) -> None:
+    """Rename; an error does not count where ``path`` is the new file by then (a retransmission on NFS).
+
+    *Errors*: OSError.
+    """
+    inode = os.lstat(temp).st_ino
+    try:
+        os.rename(temp, path)
+    except OSError:
+        refresh_folder(os.path.dirname(path))
+        if os.path.lexists(temp) or os.lstat(path).st_ino != inode:
+            raise
+
+
+def _finish_cut_off_write(folder: Folder, box: Box) -> bool:
+    """Link the whole document of a killed writer into place; answers whether there is a registry now.
+
+    Only an NFS client that is killed in the middle of a rename leaves no registry (see ``Registry._is_missing``). Where
+    a person moved the registry aside, an empty one replaces it (sot-comm v1, registry.json).
+    """
+    temp = folder.registry + ".tmp"
+    try:
+        json_text.parse(read_file(temp))
+        if _was_moved_aside(folder, box, os.lstat(temp).st_ctime):
+            return False
+        os.link(temp, folder.registry)
+    except FileExistsError:
+        return True
+    except (OSError, json_text.NotARegistryError):
+        return False
+    return True
+
+
+def _was_moved_aside(folder: Folder, box: Box, since_s: float) -> bool:
+    """Whether the registry is missing because a person moved it. *Errors*: OSError.
+
+    That is so on a machine's own disk, where a rename is one step, and where the folder has a person's file that is
+    newer than the last write.
+    """
+    if mounts.of_mount(box.mount_of(folder.root)).coherent:
+        return True
+    by_programs = (*ROOT_PREFIXES, "VERSION", *(one for kind in mounts.known() for one in kind.temp_prefixes))
+    with os.scandir(folder.root) as entries:
+        return any(
+            entry.is_file(follow_symlinks=False)
+            and entry.name not in ROOT_FILES
+            and not entry.name.startswith(by_programs)
+            and entry.stat(follow_symlinks=False).st_ctime > since_s
+            for entry in entries
+        )
+
+
+def _change_entry(agents: Mapping[str, Any], handle: str, change: Callable[[Entry], bool]) -> bool:
+    entry = Entry.find(agents, handle)
+    return entry is not None and change(entry)
+
+
+RACY_S = 0.1
+"""A registry younger than this, in seconds, may be written again within one tick of its time stamp."""
+
+
+class RegistryFile:
+    """Whether registry.json is still the file that it was."""
+
+    def __init__(self, context: Context) -> None:
+        self._path = context.folder.registry
+        self._known: Signature = None
+
+    def changed(self) -> bool:
+        """Whether it may have changed since the last call."""
+        before, self._known = self._known, self._look()
+        return self._known is None or self._known != before
+
+    def forget(self) -> None:
+        """Answer "changed" the next time."""
+        self._known = None
+
+    def _look(self) -> Signature:
+        now = fresh_stat(self._path)
+        if now is None or abs(time.time() - now.st_mtime) < RACY_S:
+            return None
+        return now.st_dev, now.st_ino, now.st_size, now.st_mtime_ns, now.st_ctime_ns

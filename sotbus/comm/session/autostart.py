@@ -1,0 +1,229 @@
+"""Start this box's node on demand, exactly as ``sotbus setup`` recorded it (docs/setup.md).
+
+A started node inherits the start lock as its standard input, so the lock is held from before its first instruction
+until it exits. The size of the lock file counts the starts since a node was last ready, and its mtime is the time of
+the last one. Neither needs free disk space.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import time
+
+from sotbus.comm.folder import make_folders
+from sotbus.errors import ConfigError, NeedsNode, SotbusError
+from sotbus.files import open_regular, read_to_end
+from sotbus.machine import HAS_NODE, NO_NODE, harnesses
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from typing import Any
+
+    from sotbus.client.node import NodeClient
+    from sotbus.comm.session.client import Client
+
+RECORD_VERSION = 1
+"""The format of the setup record. Version 0.2.0 wrote none, which counts as 0."""
+
+START_S = 10.0
+"""Clients stop waiting for a node that has been starting for this many seconds."""
+
+RETRY_S = (0, 2, 5, 15, 60)
+"""Seconds between two starts, by the number of starts that have failed in a row."""
+
+POLL_S = 0.05
+
+GRACE_S = 0.25
+"""Time for the process that has just taken the start lock to update its mtime."""
+
+LOG_BYTES = 1 << 20
+"""The size at which the log is renamed to ``node.log.1``."""
+
+DETACH = 'exec 3<&0; "$@" <&3 3<&- &'
+"""The shell exits at once, so the node is no descendant of the caller. A plain ``&`` would replace standard input."""
+
+
+def node_of(client: Client, name: str = "") -> NodeClient:
+    """The client of this box's node, which starts it on demand. :param name: the caller's handle."""
+    from sotbus.client.node import NodeClient
+
+    settings = client.settings
+    named = (client.environ.get(name, "") for name in harnesses.shared_variables())
+    return NodeClient(
+        client.environ,
+        client.box.declared_host,
+        socket=settings.node_socket,
+        agent_socket=settings.agent_socket,
+        comm_home=client.folder.root,
+        name=name,
+        conversation=f"@{client.bus_name}" if client.bus_name else next(filter(None, named), ""),
+        start=lambda wait_s: ensure_node(client, wait_s),
+        start_hint=lambda: start_hint(settings.setup_record),
+    )
+
+
+def ensure_node(client: Client, wait_s: float) -> bool:
+    """Start the node unless it runs; return whether it accepts connections. Never raises.
+
+    Returns False at once, without looking for a node, where autostart is off. Nothing is started after ``sotbus node
+    stop``, shortly after a failed start, or for a caller that uses another config or comm folder than setup did.
+
+    :param wait_s: how long to wait for a starting node, in seconds; 0 starts it without waiting.
+    """
+    config, path = client.settings.autostart_config, client.settings.setup_record
+    if config is None or path is None or not HAS_NODE:
+        return False
+    try:
+        if is_up(client):
+            return True
+        launch = read_record(path)["node"]
+        if is_stopped(path) or not serves(launch, client, config):
+            return False
+        return start(launch, client, wait_s)
+    except (SotbusError, OSError, ValueError, LookupError, TypeError, AttributeError):
+        return False
+
+
+def read_record(path: str) -> dict[str, Any]:
+    """Read the setup record; empty if there is none. *Errors*: OSError, ValueError; ConfigError if it is too new."""
+    import json
+
+    try:
+        with open(path, "rb") as file:
+            if os.geteuid() == 0 and os.fstat(file.fileno()).st_uid != 0:
+                raise ValueError("it belongs to another user")  # root with a user's HOME must not run that user's node
+            record = json.loads(read_to_end(file.fileno(), path))
+    except FileNotFoundError:
+        return {}
+    if not isinstance(record, dict):
+        raise ValueError("not a JSON object")
+    version = record.get("version", 0)
+    if not isinstance(version, int):
+        raise ValueError("invalid 'version'")
+    if version > RECORD_VERSION:
+        raise ConfigError(
+            f"{path} was written by a newer sotbus: it has format {version}, and this one reads up to {RECORD_VERSION}",
+            hint="upgrade sotbus, or undo the setup with the newer version's 'sotbus setup --remove'",
+        )
+    return record
+
+
+def serves(launch: Mapping[str, Any], client: Client, config: str) -> bool:
+    """Whether the recorded node is the one that a client with this config file would connect to."""
+    environ, real = launch["environ"], os.path.realpath
+    return bool(
+        real(config) == real(environ["SOTBUS_CONFIG"])
+        and real(client.folder.root) == real(environ["SOT_COMM_HOME"])
+        and not client.environ.get("SOT_SOCKET")
+    )
+
+
+def stop_marker(record_path: str) -> str:
+    """The file that ``sotbus node stop`` leaves."""
+    return record_path.removesuffix(".json") + ".stopped"
+
+
+def is_stopped(record_path: str) -> bool:
+    """Whether the user has stopped the node since this machine booted."""
+    try:
+        return time.time() - os.stat(stop_marker(record_path)).st_mtime < time.clock_gettime(time.CLOCK_BOOTTIME)
+    except OSError:
+        return False
+
+
+def start_hint(record_path: str | None) -> str:
+    """What to tell a user who needs the node and has none."""
+    if not HAS_NODE:
+        return NO_NODE
+    if record_path is None or not os.path.exists(record_path):
+        return "run 'sotbus setup' to start the node, or 'sotbus serve' in the foreground"
+    stopped = "the node was stopped with 'sotbus node stop'; " if is_stopped(record_path) else ""
+    return f"{stopped}run 'sotbus node restart' to start {'it' if stopped else 'the node'}"
+
+
+def is_up(client: Client) -> bool:
+    """Whether the node accepts connections from agents."""
+    try:
+        node_of(client).connect(0, for_agents=True).close()
+    except NeedsNode:
+        return False
+    return True
+
+
+def start(launch: Mapping[str, Any], client: Client, wait_s: float, *, force: bool = False) -> bool:
+    """Start the recorded node unless another process is doing so; return whether it is up within ``wait_s`` seconds.
+
+    :param force: ignore earlier failures, and wait even for a slow start.
+
+    *Errors*: OSError, as in an agent's sandbox, where the state folder is read-only and no node must run.
+    """
+    began, started = time.monotonic(), False
+    make_folders(launch["state"])
+    while True:
+        lock = open_regular(lock_path(launch), os.O_RDWR | os.O_CREAT, 0o600)
+        try:
+            is_free = _try_lock(lock)
+            last = os.fstat(lock)
+            age_s = abs(time.time() - last.st_mtime)
+            if is_free:
+                failures = 0 if force else min(last.st_size, len(RETRY_S) - 1)
+                if started or age_s < RETRY_S[failures] or is_stopped(client.settings.setup_record or ""):
+                    return is_up(client)
+                os.ftruncate(lock, failures + 1)
+                os.utime(lock)
+                _spawn(launch, lock)
+                started = True
+            elif age_s > START_S and not force:
+                wait_s = min(wait_s, GRACE_S)
+        finally:
+            os.close(lock)
+        if time.monotonic() - began >= wait_s:
+            return False
+        time.sleep(POLL_S)
+        if is_up(client):
+            return True
+
+
+def _try_lock(fd: int) -> bool:
+    try:
+        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
+
+
+def _spawn(launch: Mapping[str, Any], lock: int) -> None:
+    import subprocess
+
+    path = log_path(launch)
+    log = open_log(path)
+    try:
+        subprocess.run(
+            ["/bin/sh", "-c", DETACH, "sh", *launch["command"], "serve", "--detached", path],
+            stdin=lock,
+            stdout=subprocess.DEVNULL,
+            stderr=log,
+            env=launch["environ"],
+            cwd="/",
+            start_new_session=True,
+            check=False,
+        )
+    finally:
+        os.close(log)
+
+
+def lock_path(launch: Mapping[str, Any]) -> str:
+    return f"{launch['state']}/start.lock"
+
+
+def log_path(launch: Mapping[str, Any]) -> str:
+    return f"{launch['state']}/node.log"
+
+
+def open_log(path: str) -> int:
+    """Open the node's log for appending, after rotating it if it is full. *Errors*: OSError."""
+    if os.path.exists(path) and os.path.getsize(path) >= LOG_BYTES:
+        os.replace(path, f"{path}.1")
+    return open_regular(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)

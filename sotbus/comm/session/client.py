@@ -1,0 +1,299 @@
+"""A client of one comm folder: the folder, the machine, the session, and who that session is.
+
+The registry and the locks are imported when they are first used: a send through the node needs neither.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+
+from sotbus.comm.context import Context, on_first_use
+from sotbus.comm.session import self_file
+from sotbus.comm.session.self_file import SelfFile
+from sotbus.comm.session.session import Project, Session, project_here, session_here
+from sotbus.comm.settings import NO_TOPOLOGY
+from sotbus.errors import FolderError, NotJoined, RegistryUnreadable, SotbusError
+from sotbus.files import is_there
+from sotbus.machine import harnesses
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+    from typing import Any
+
+    from sotbus.comm.folder import Folder
+    from sotbus.comm.registry.entry import Entry
+    from sotbus.comm.registry.registry import Registry
+    from sotbus.comm.session.record import Record
+    from sotbus.comm.settings import Settings, Topology
+    from sotbus.machine.box import Box
+
+
+def _make_registry(context: Context) -> Registry:
+    from sotbus.comm.registry.registry import Registry
+
+    return Registry(context.folder, context.box)
+
+
+def _not_joined(_client: Client) -> NotJoined:
+    """The error for a session without a handle, in the words of the sot-comm scripts."""
+    return NotJoined("Not joined — run comm-join.sh first.", hint="run 'sotbus join'")
+
+
+class Client(Context):
+    """A comm folder with its settings, its registry and the calling session, shared by the operations of one command.
+
+    :param notify: receives notes and warnings for the user.
+    :param topology: who owns the comm folder; without one this box acts as its hub.
+    :param clock: seconds since the epoch.
+    :param has_others: whether this box's node could ask other boxes; called only if no node is running.
+    """
+
+    registry = on_first_use(_make_registry)
+
+    def __init__(
+        self,
+        folder: Folder,
+        box: Box,
+        environ: Mapping[str, str],
+        settings: Settings,
+        *,
+        notify: Callable[[str], None],
+        topology: Topology = NO_TOPOLOGY,
+        clock: Callable[[], float] = time.time,
+        registry: Registry | None = None,
+        has_others: Callable[[], bool] = lambda: False,
+    ) -> None:
+        super().__init__(folder, box, environ, settings, notify=notify, topology=topology, clock=clock)
+        self.has_others = has_others
+        if registry is not None:
+            self.registry = registry
+        self.not_joined: Callable[[Client], NotJoined] = _not_joined
+        """Makes the error for a session that has no handle here."""
+        self.bus_name = ""
+        """The name of a Python program's bus. One process can open several, and each is a session."""
+        self.edited: Record | None = None
+        """The session's record while :class:`sotbus.comm.session.record.Editing` holds its lock."""
+        self._session: Session | None = None
+        self._project: Project | None = None
+
+    def with_folder(self, folder: Folder) -> Client:
+        """A client to read the mailboxes of another folder with (:mod:`sotbus.comm.session.mail`)."""
+        return Client(folder, self.box, self.environ, self.settings, notify=self.notify, clock=self.clock)
+
+    @property
+    def session(self) -> Session:
+        """This process's session, read once. *Errors*: FolderError for an invalid host name."""
+        if self._session is None:
+            self._session = self._session_in(self.project.root)
+        return self._session
+
+    def _session_in(self, root: str) -> Session:
+        session = session_here(self.folder, self.box, self.environ, root)
+        if session.conversation and session.shared.pid and (parent := self._parent_of(session)):
+            subagent, session = session.conversation, session_here(self.folder, self.box, self.environ, root, parent)
+            session.subagent = subagent
+        elif kind := harnesses.named(session.harness):
+            session.subagent = kind.subagent(self.environ)
+        if session.conversation and session.shared.pid and not session.guarded and self._is_fork(session):
+            session.become_fork()
+        elif session.guarded and session.harness and self._is_script(session):
+            session.become_script()
+        return session
+
+    def _parent_of(self, session: Session) -> str:
+        """The conversation of the same process that has reported this one as its subagent, or ``""``."""
+        if not session.guarded and os.path.lexists(session.own_path):
+            return ""
+        from sotbus.comm.session.record import Records
+
+        for one in Records(self.folder, self.box).live():
+            if one.process.matches(session.shared) and session.conversation in one.running | one.finished:
+                return one.native
+        return ""
+
+    def _is_script(self, session: Session) -> bool:
+        """Whether a pin belongs to a script, because the agent that runs it has a record under another key."""
+        from sotbus.comm.session import record
+
+        def is_agents(one: record.Record | None) -> bool:
+            if one is None or not one.activity or not one.process.matches(session.running_in):
+                return False
+            return session.conversation.lower() in ("", one.conversation)
+
+        records = record.Records(self.folder, self.box)
+        return not is_agents(record.read(records.path(session.key))) and any(map(is_agents, records.live()))
+
+    def _is_fork(self, session: Session) -> bool:
+        """Whether another process has the self file of this conversation, or had it when this one joined."""
+        if os.path.lexists(session.fork_path):
+            return True
+        usual = self_file.read(session.own_path)
+        try:
+            entry = self.registry.find(usual.handle) if usual else None
+        except RegistryUnreadable:
+            return False
+        if entry is None or not entry.is_conversation or entry.process is None or entry.process.matches(session.shared):
+            return False
+        return session.recorded_by(entry) and entry.may_be_alive(session)
+
+    @property
+    def project(self) -> Project:
+        """The project of the working directory, read once. *Errors*: :class:`SotbusError` if it was removed."""
+        if self._project is None:
+            try:
+                self._project = project_here(self.environ)
+            except OSError as error:
+                if not self._follow_agent(self._session_in(""), ""):
+                    raise SotbusError(f"the working directory cannot be read: {error.strerror}") from error
+        assert self._project is not None
+        return self._project
+
+    @project.setter
+    def project(self, project: Project) -> None:
+        self._project = project
+
+    def _follow_agent(self, session: Session, folder: str) -> bool:
+        """Act in the project where this agent joined, since it has no handle in a folder; false if there is none."""
+        if not session.harness:
+            return False
+        from sotbus.comm.session import record as own_record
+
+        before, self._session = self._session, session
+        record = own_record.load(self)
+        self._session = before
+        if session.guarded and not (record.activity and record.process.matches(session.running_in)):
+            return False  # the pin of a script that the agent runs is valid in one project only
+        for root in filter(None, (record.root_for(folder), *record.handles)):
+            there = self._session_in(root)
+            own = self_file.read(there.own_path)
+            if own is not None and own.root == root:
+                self._project, self._session = Project(root, own.repo), there
+                return True
+        return False
+
+    def ensure(self) -> None:
+        """Create the folder and the registry if they are missing. *Errors*: FolderError, RegistryWriteFailed."""
+        self.folder.ensure()
+        self.registry.create()
+
+    def entries(self) -> dict[str, Any]:
+        """The registry's entries for a command that only reads: a missing comm folder is not created.
+
+        *Errors*: those of :meth:`ensure`; RegistryUnreadable; OSError.
+        """
+        if not is_there(self.folder.root):
+            return {}
+        self.ensure()
+        return self.registry.agents()
+
+    def identity(
+        self, agents: Mapping[str, Any] | None = None, *, adopt: bool = False, check: bool = True, reads: bool = False
+    ) -> SelfFile:
+        """This session's handle in this project, after the agent gate for a pin or a row.
+
+        The session's own self file names it. An agent without one keeps the handle of the project where it joined,
+        which becomes this client's project. Otherwise the box's shared file applies, if it names this root and no other
+        live session holds the handle.
+
+        :param agents: the registry's entries, if the caller has already read them.
+        :param adopt: take over a dead session's handle, so that no other session does.
+        :param check: refuse an own handle that another session has taken since.
+        :param reads: the caller only reads mail. That is allowed, with a note, even if the handle is registered to
+            another project.
+
+        *Errors*: :class:`NotJoined`; :class:`GateRefused`.
+        """
+        from sotbus.comm.registry.entry import Entry
+
+        if agents is None:
+            try:
+                agents = self.registry.agents()
+            except RegistryUnreadable:
+                agents = None
+        session, root = self.session, self.project.root
+        session.check_named()
+        own = self_file.read(session.own_path)
+        if own is not None and own.root == root:
+            entry = Entry.find(agents, own.handle) if agents is not None else None
+            session.check_gate(entry)
+            if check:
+                self._check_still_ours(own, entry, reads)
+            return own
+        if self._follow_agent(session, root):
+            return self.identity(agents, check=check, reads=reads)
+        if own is not None:
+            self.notify(f"note: ignoring {session.own_path}: it holds @{own.handle} for another project, {own.root}")
+        elif self_file.legacy(session.own_path)[0]:
+            self.notify(f"note: ignoring {session.own_path}: it has no valid root= line")
+        shared = self._shared()
+        if shared is not None and shared.root == root and agents is not None:
+            entry = Entry.find(agents, shared.handle)
+            if entry is not None and session.may_adopt(entry):
+                self._check_still_ours(shared, entry)
+                if not entry.has_slot or session.recorded_by(entry) or not adopt or self._adopt(shared):
+                    return shared
+        if session.retired:
+            from sotbus.comm.session import legacy
+
+            legacy.warn_of_shared_self_file(session, self.notify)
+        raise self.not_joined(self)
+
+    def _shared(self) -> SelfFile | None:
+        """What the box's shared file names; nothing for a conversation, since another one may have written it."""
+        if self.session.shared_path is None or self.session.conversation:
+            return None
+        try:
+            return self_file.read(self.session.shared_path)
+        except FolderError as error:
+            self.notify(f"note: {error}")
+            return None
+
+    def _check_still_ours(self, identity: SelfFile, entry: Entry | None, reads: bool = False) -> None:
+        """Refuse a handle that another project, or another live session of this box, has taken since."""
+        root = entry.root if entry else ""
+        elsewhere = root not in ("", identity.root)
+        if elsewhere and not reads:
+            raise NotJoined(
+                f"your sot-comm identity '@{identity.handle}' is registered to a DIFFERENT project's root ('{root}'), "
+                "so this session cannot use it",
+                hint="run 'sotbus join' to take a handle for this project",
+            )
+        if entry is not None and self.session.taken_by_another(entry):
+            raise NotJoined(
+                f"@{identity.handle} has been taken by another session ({entry.describe_process()}), so this session "
+                "cannot use it",
+                hint="run 'sotbus join' to take another handle",
+            )
+        if elsewhere:
+            self.notify(
+                f"note: @{identity.handle} is registered to another project's root ({root}); run 'sotbus join' before "
+                "you send"
+            )
+
+    def _adopt(self, shared: SelfFile) -> bool:
+        """Take over a dead session's handle: write this process into its entry, and an own self file."""
+        from sotbus.comm.registry.entry import PROCESS_FIELDS
+        from sotbus.comm.session.record import harness_instance
+
+        session = self.session
+        adopted: list[bool] = []
+
+        def change(entry: Entry) -> bool:
+            if entry.root != shared.root or session.taken_by_another(entry):
+                return False
+            entry.remove(*PROCESS_FIELDS)
+            if entry.harness and (not entry.instance or entry.instance != harness_instance(self)):
+                entry.remove("harness", "instance")  # the ID and its mail stay with the agent's conversation
+            entry.fields.update(session.entry_fields())
+            adopted.append(True)
+            return True
+
+        try:
+            self.registry.edit(shared.handle, change, self.settings.touch_wait_s)
+            if adopted:
+                self_file.write(session.own_path, shared)
+        except (SotbusError, OSError):
+            return False
+        return bool(adopted)

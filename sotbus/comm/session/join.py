@@ -1,0 +1,503 @@
+"""Joining and leaving: how a session chooses a handle, takes it and releases it (sot-comm v1, Handles)."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+
+from sotbus.comm.folder import open_regular, sync_folder
+from sotbus.comm.mailbox import reader
+from sotbus.comm.registry import handles
+from sotbus.comm.registry.entry import LIVE_S, Entry
+from sotbus.comm.registry.json_text import PROTOCOL_VERSION
+from sotbus.comm.session import legacy, self_file
+from sotbus.comm.session import record as own_record
+from sotbus.comm.session.record import Records, harness_instance
+from sotbus.comm.session.self_file import SelfFile
+from sotbus.errors import (
+    FilingFailed,
+    FolderError,
+    RegistryUnreadable,
+    RegistryWriteFailed,
+    SlotTaken,
+)
+from sotbus.files import reason_of, sync_file
+from sotbus.machine import IS_MACOS
+from sotbus.machine.processes import start_ticks
+from sotbus.text import quoted
+from sotbus.wire.message import shown, stamp
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+    from typing import Any
+
+    from sotbus.comm.session.client import Client
+    from sotbus.machine.processes import ProcessId
+
+
+def choose_handle(
+    client: Client, agents: dict[str, Any], wanted: str | None, repin: bool, rows: Mapping[str, bool], previous: str
+) -> tuple[str, str]:
+    """The handle to write, decided under the registry lock, and the derived one that was left to another session.
+
+    :param rows: handles that the daemon was asked about, and whether a row of it holds each.
+    :param previous: the handle that a resumed conversation had, or ``""``.
+    """
+    session, project = client.session, client.project
+
+    def held(handle: str) -> bool:
+        return session.taken_by_another(Entry.find(agents, handle)) and not superseded(agents, handle)
+
+    def free(handle: str) -> bool:
+        root = Entry.find_or_empty(agents, handle).root
+        if rows.get(handle) or other_spelling(agents, handle):
+            return False
+        return handle not in agents or (root == project.root and not held(handle))
+
+    if wanted is not None:
+        check_spelling(agents, wanted)
+        if held(wanted) and not repin:
+            entry = Entry.find_or_empty(agents, wanted)
+            raise SlotTaken(
+                f"@{wanted} is held by another live session on this box ({entry.describe_process()}, in "
+                f"{shown(entry.root)}); nothing was written",
+                hint="choose another name, or take this one with --repin",
+            )
+        return wanted, ""
+    if handles.is_handle(previous) and not (rows.get(previous) or held(previous) or other_spelling(agents, previous)):
+        last = Entry.find(agents, previous)
+        is_same = last is not None and (last.root == project.root or last.instance == harness_instance(client))
+        if last is None or (is_same and last.has_slot and last.is_on(session.host)):
+            return previous, ""
+    own = self_file.read(session.own_path)
+    if own is not None and own.root == project.root and free(own.handle):
+        return own.handle, ""
+    if session.shared_path is not None and not session.conversation:
+        shared = self_file.read(session.shared_path)
+        if shared is not None and shared.root == project.root and free(shared.handle):
+            listed = Entry.find(agents, shared.handle)
+            if listed is not None and session.may_adopt(listed) and not (session.harness and listed.harness):
+                return shared.handle, ""
+    derived = handles.derive(project.root, client.box.raw_host, agents)
+    handle = handles.beside(derived, free)
+    return handle, derived if handle != derived else ""
+
+
+def other_spelling(agents: Mapping[str, Any], handle: str) -> str:
+    """The listed handle whose inbox a new one would share, because macOS ignores case in file names; or ``""``."""
+    if not IS_MACOS or handle in agents:
+        return ""
+    return next((listed for listed in agents if listed.lower() == handle.lower()), "")
+
+
+def check_spelling(agents: Mapping[str, Any], handle: str) -> None:
+    """*Errors*: SlotTaken if there is an :func:`other_spelling`."""
+    if listed := other_spelling(agents, handle):
+        raise SlotTaken(
+            f"@{handle} would share the inbox of @{listed}, because macOS ignores case; nothing was written",
+            hint="choose another name",
+        )
+
+
+def owner_before(client: Client, agents: Mapping[str, Any], handle: str) -> str | None:
+    """Who had a handle before this join: its project's root, ``""`` where it is not known; None for this project."""
+    own, root = self_file.read(client.session.own_path), Entry.find_or_empty(agents, handle).root
+    if root == client.project.root or (own is not None and (own.handle, own.root) == (handle, client.project.root)):
+        return None
+    return root
+
+
+def leave_others(client: Client, agents: dict[str, Any], kept: str) -> list[str]:
+    """Delete this session's other entries, since a session holds one handle; returns their handles.
+
+    A pin or a row is one session whatever project it is in; any other session has a handle in each project.
+    """
+    session, own = client.session, self_file.read(client.session.own_path)
+    host, root, guarded = client.box.declared_host, client.project.root, session.guarded
+    left: list[str] = []
+    for handle, entry in Entry.items(agents):
+        if handle == kept or not entry.is_on(host):
+            continue
+        if not guarded and entry.root != root:
+            continue
+        if entry.has_slot:
+            is_own = session.recorded_by(entry)
+        else:  # another program wrote it
+            row = entry.workspace_id
+            named = own is not None and (own.handle, own.root) == (handle, entry.root)
+            is_own = (named or (row != "" and row == session.row)) and not session.taken_by_another(entry)
+        if is_own:
+            left.append(handle)
+    for handle in left:
+        del agents[handle]
+    return left
+
+
+def superseded(agents: Mapping[str, Any], handle: str) -> bool:
+    """Whether the row of an entry has moved on to another handle (:func:`moved_rows`)."""
+    entry = Entry.find(agents, handle)
+    return entry is not None and has_moved(entry, moved_rows(agents))
+
+
+Row = tuple[str, str, str]
+"""A row in a project: ``workspace_id``, host and root of its entry."""
+
+
+def moved_rows(agents: Mapping[str, Any]) -> dict[Row, str]:
+    """When each row last joined by another program, which leaves the entry of the handle before as it is.
+
+    sotbus removes that entry when a session takes another handle. The other programs' entries have no ``slot``.
+    """
+    found: dict[Row, str] = {}
+    for _, entry in Entry.items(agents):
+        if not entry.has_slot and entry.workspace_id:
+            row = _row_of(entry)
+            found[row] = max(found.get(row, ""), entry.joined)
+    return found
+
+
+def has_moved(entry: Entry, moved: Mapping[Row, str]) -> bool:
+    """Whether the row of this entry, which sotbus wrote, has another handle since. :param moved: of moved_rows."""
+    return entry.has_slot and moved.get(_row_of(entry), "") >= (entry.joined or "0")
+
+
+def _row_of(entry: Entry) -> Row:
+    return entry.workspace_id, entry.host, entry.root
+
+
+def live_bare_name(client: Client, agents: dict[str, Any], handle: str) -> str:
+    """The unqualified name, where a live session of another project has it and this one was qualified; else ``""``."""
+    bare = next(handles.tiers(client.project.root, client.box.raw_host))
+    entry = Entry.find(agents, bare)
+    if entry is None or handle == bare or entry.root == client.project.root:
+        return ""
+    return bare if entry.is_live(client.clock()) else ""
+
+
+def warn_of_live_owner(client: Client, agents: dict[str, Any], wanted: str) -> None:
+    """Warn where a live session of another project has the name until now: a name is taken word for word."""
+    entry = Entry.find_or_empty(agents, wanted)
+    root = entry.root
+    if root in ("", client.project.root) or client.session.recorded_by(entry):
+        return
+    if entry.is_live(client.clock()):
+        client.notify(
+            f"WARNING: @{wanted} was taken over from a live session in {shown(root)} on "
+            f"{shown(entry.host)}; its mail now goes to this session"
+        )
+
+
+def forget_unborn(agents: dict[str, Any], now_s: float) -> None:
+    """Remove the entries of sessions that ``sotbus spawn`` has started and that did not join; their mail stays."""
+    before = stamp(now_s - LIVE_S)
+    for handle, entry in list(Entry.items(agents)):
+        if entry.is_spawning and entry.last_seen < before:
+            del agents[handle]
+
+
+OURS, OTHERS_HANDLE, ABSENT = "removed", "another's", "absent"
+"""What a leave found in the registry."""
+
+NO_HANDLE = "FAILED: the registry could not be read, so no handle was derived; nothing was written"
+NOT_REMOVED = "FAILED: the registry could not be read; nothing was removed"
+
+QUEUE_S = 60.0
+"""How long a join waits, in seconds, while other processes of this machine take the registry lock one after another."""
+
+
+class Joined:
+    """A join's result.
+
+    ``beside`` is the derived handle that another session kept, or ``""``; ``others`` are listed. ``left`` are the
+    handles that this session had before, each with the unread lines that stay in its mailbox, None where they cannot
+    be counted. ``waiting`` are the senders of the unread lines that were in the mailbox, where it was another project's
+    before (``before`` is its root, or ``""``), or where the join passed them over.
+    """
+
+    __slots__ = ("before", "beside", "handle", "left", "others", "waiting")
+
+    def __init__(
+        self,
+        handle: str,
+        others: list[str],
+        beside: str,
+        left: Mapping[str, int | None],
+        before: str,
+        waiting: Sequence[str],
+    ) -> None:
+        self.handle = handle
+        self.others = others
+        self.beside = beside
+        self.left = left
+        self.before = before
+        self.waiting = waiting
+
+
+def join(
+    client: Client,
+    *,
+    name: str | None = None,
+    expertise: Sequence[str] = (),
+    repin: bool = False,
+    fresh: bool = False,
+    pid: int | None = None,
+    watch: Callable[[tuple[int, str]], str] | None = None,
+    ask: Callable[[str], str] | None = None,
+) -> Joined:
+    """Take a handle: write the whole entry, the self file and an empty inbox.
+
+    Also creates a missing lock-manager record if this box may, because other programs do not append without one.
+    The session's previous handle is released in the same registry write; its mailbox and cursor are kept.
+
+    :param name: the exact handle. The default is ``$SOT_COMM_NAME``, then the handle of this session or of the resumed
+        conversation, then a derived one.
+    :param repin: take over another project's self file, or the handle of another live session on this box.
+    :param fresh: mark the mail that is already in the mailbox as read.
+    :param pid: the process that determines the session's lifetime; default the agent, or else the session leader.
+    :param ask: asks this box's daemon whether a row holds a handle; returns its reason if one does, else ``""``.
+        Called for a session outside any row, without the registry lock, before anything is written.
+    :param watch: has this box's node watch that process (pid, start tick); returns the row's ID, or ``""``.
+
+    *Durability*: entry and inbox are synced, and the inbox's folder.
+    *Errors*: :class:`SlotTaken` and :class:`BadHandle`, nothing written; registry errors; :class:`FolderError` if the
+    entry was written, but the self file or the inbox could not be.
+    """
+    session, project = client.session, client.project
+    wanted = name if name is not None else client.environ.get("SOT_COMM_NAME") or None
+    if wanted is not None:
+        handles.check(wanted)
+    project.check()
+    session.check_named()
+    session.check_names()
+    _check_slot(client, repin)
+    own, entry = self_file.read(session.own_path), None
+    if own is not None:
+        with suppress(RegistryUnreadable):
+            entry = client.registry.find(own.handle)
+    session.check_gate(entry, repin=repin)
+    if pid is not None:
+        session.process = _process(client, pid)
+    client.ensure()
+    if session.row or (wanted is not None and repin):
+        ask = None
+    if watch is not None and not session.row and session.process.pid:
+        session.row = watch((session.process.pid, str(session.process.start)))
+    warning = client.folder.tighten()
+    if warning:
+        client.notify(warning)
+    previous = "" if session.guarded and own is not None else own_record.previous_handle(client)
+    taken: dict[str, Any] = {}
+    asked: dict[str, bool] = {}  # each handle that the daemon was asked about, and whether a row holds it
+
+    def choose(agents: dict[str, Any]) -> tuple[str, str]:
+        """The handle, and the derived one that another session keeps; notes where the daemon must be asked first."""
+        legacy.release_shared_entry(session, agents)
+        handle, beside = choose_handle(client, agents, wanted, repin, asked, previous)
+        if ask is not None and handle not in asked and not session.recorded_by(Entry.find(agents, handle)):
+            taken["ask"] = handle
+        return handle, beside
+
+    def put(document: dict[str, Any]) -> bool:
+        agents: dict[str, Any] = document["agents"]
+        handle, beside = choose(agents)
+        if "ask" in taken:
+            return False
+        if wanted is not None:
+            warn_of_live_owner(client, agents, wanted)
+        taken["qualified"] = "" if wanted else live_bare_name(client, agents, handle)
+        taken["before"] = owner_before(client, agents, handle)
+        now = stamp(client.clock())
+        forget_unborn(agents, client.clock())
+        agents[handle] = _entry(client, agents, now, expertise)
+        taken["left"] = leave_others(client, agents, handle)
+        taken.update(handle=handle, beside=beside, others=sorted(other for other in agents if other != handle))
+        taken["version"] = document.get("protocol_version")
+        return True
+
+    if ask is not None:
+        with suppress(RegistryUnreadable):  # the write reports it
+            choose(client.registry.agents())  # so that most joins hold the registry lock only once
+    while not taken or "ask" in taken:
+        if ask is not None and "ask" in taken:
+            handle = taken.pop("ask")
+            held = ask(handle)
+            if held and wanted is not None:
+                raise SlotTaken(
+                    f"@{wanted} cannot be taken: {shown(held)}; nothing was written",
+                    hint="choose another name, or take this one with --repin",
+                )
+            asked[handle] = bool(held)
+        _update(client, put, NO_HANDLE if wanted is None else "", QUEUE_S)
+    if repin:  # only then can the previous holder be alive
+        Records(client.folder, client.box).note_takeover(taken["handle"], session.key, client.settings.lock_wait_s)
+    if taken["qualified"]:
+        client.notify(
+            f"WARNING: @{taken['qualified']} is live in another project, so this session is @{taken['handle']}; mail "
+            "to the shorter name goes to the other project"
+        )
+    version = taken["version"]
+    if version != PROTOCOL_VERSION or isinstance(version, bool):
+        named = "without a protocol version" if version is None else f"protocol v{quoted(version)}"
+        client.notify(
+            f"WARNING: registry {named} != client v{PROTOCOL_VERSION}: "
+            "another release wrote this registry; update sotbus or that release before you rely on delivery"
+        )
+    identity = SelfFile(taken["handle"], project.repo, project.root)
+    _write_identity(client, identity)
+    with suppress(FilingFailed):  # the join is valid; a send reports why this box may not append
+        client.writer_gate.manager()
+    legacy.remove_shared_self_file(session, client.notify)
+    left = {handle: reader.unread_of(client, handle) for handle in taken["left"]}
+    before = taken["before"]
+    waiting = reader.waiting(client, identity.handle, pass_over=fresh) if fresh or before is not None else []
+    return Joined(identity.handle, taken["others"], taken["beside"], left, before or "", waiting)
+
+
+def _update(client: Client, change: Callable[[dict[str, Any]], bool], unreadable: str, queue_s: float = 0) -> None:
+    """:meth:`Registry.update`, with these words, if any, for a registry that cannot be read."""
+    try:
+        client.registry.update(change, client.settings.lock_wait_s, queue_s)
+    except RegistryWriteFailed as error:
+        if unreadable and isinstance(error.__cause__, RegistryUnreadable):
+            raise RegistryWriteFailed(unreadable, hint=error.hint) from error
+        raise
+
+
+def _entry(client: Client, agents: dict[str, Any], now: str, expertise: Sequence[str]) -> dict[str, Any]:
+    """A whole entry, as a join writes it: sot-comm's fields, then those that sotbus adds."""
+    session, project = client.session, client.project
+    entry: dict[str, Any] = {
+        "host": client.box.declared_host,
+        "workspace_id": session.row,
+        "repo": project.repo,
+        "root": project.root,
+        "expertise": list(expertise),
+        "status": "idle",
+        "joined": now,
+        "last_seen": now,
+    }
+    if session.harness:
+        entry["harness"] = session.harness
+    entry["instance"] = own_record.choose_id(client, agents)
+    return entry | session.entry_fields()
+
+
+def _process(client: Client, pid: int) -> ProcessId:
+    """The process to record. *Errors*: FolderError where it runs nowhere here."""
+    try:
+        start = start_ticks(pid, client.box.proc)
+    except OSError:
+        start = None
+    if start is None:
+        raise FolderError(f"FAILED: process {pid} does not exist on this machine, so nothing was written")
+    return client.session.identify(pid, start)
+
+
+def _check_slot(client: Client, repin: bool) -> None:
+    """The conflict guard: a row's or a pin's slot that names another project is refused."""
+    session, project = client.session, client.project
+    if os.path.dirname(session.own_path) != client.folder.selves:  # where every file is a self file, a torn one too
+        self_file.check_replaceable(session.own_path)
+    if repin or not session.guarded:
+        return
+    there = self_file.read(session.own_path)
+    other, repo = self_file.legacy(session.own_path)
+    if there is not None and there.root != project.root:
+        raise SlotTaken(
+            f"{session.own_path} holds @{there.handle} for another project ({there.root}); nothing was written",
+            hint="join from that project, or use --repin to reassign the file to this one",
+        )
+    if there is None and other and repo not in ("", project.repo):
+        raise SlotTaken(
+            f"{session.own_path} holds @{other} for another project; nothing was written",
+            hint="use --repin to reassign the file to this project",
+        )
+
+
+def _write_identity(client: Client, identity: SelfFile) -> None:
+    """The self files and the inbox, after the entry. *Errors*: FolderError, naming what failed."""
+    session, folder = client.session, client.folder
+    step = session.own_path
+    try:
+        self_file.write(session.own_path, identity)
+        if session.shared_path is not None:
+            step = session.shared_path
+            self_file.write(session.shared_path, identity)
+        step = folder.inbox(identity.handle)
+        fd = open_regular(step, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+        try:
+            sync_file(fd)
+        finally:
+            os.close(fd)
+        sync_folder(folder.inboxes)
+    except OSError as error:
+        raise FolderError(
+            f"FAILED: @{identity.handle} is in the registry, but {step} could not be written ({reason_of(error)}); "
+            "fix that and join again"
+        ) from error
+
+
+def leave(client: Client, name: str | None = None) -> tuple[str, str]:
+    """Release a handle: delete its entry and, if it is this session's, its self files. The inbox and cursor are kept.
+
+    :param name: another handle, as ``list`` shows it (even an invalid one); only its entry is removed.
+
+    Returns the handle and what was found: ``removed``, ``absent``, or ``another's`` (the handle has been taken by
+    another session since, whose entry is left alone).
+
+    *Errors*: :class:`NotJoined` and :class:`BadHandle`, no file created; registry errors, nothing written.
+    """
+    identity = client.identity(check=False) if name is None else None
+    try:
+        handle = identity.handle if identity else client.registry.key_of(name or "")
+    except RegistryUnreadable as error:
+        raise RegistryWriteFailed(NOT_REMOVED, hint=error.hint) from error
+    client.ensure()
+    found: list[str] = []
+
+    def drop(document: dict[str, Any]) -> bool:
+        agents: dict[str, Any] = document["agents"]
+        if handle not in agents:
+            found.append(ABSENT)
+            return False
+        entry = Entry.find_or_empty(agents, handle)
+        if identity is not None and (
+            entry.root not in ("", identity.root)
+            or client.session.taken_by_another(entry)
+            or (entry.host and not entry.is_on(client.box.declared_host) and not client.session.recorded_by(entry))
+        ):
+            found.append(OTHERS_HANDLE)
+            return False
+        del agents[handle]
+        found.append(OURS)
+        return True
+
+    _update(client, drop, NOT_REMOVED)
+    if identity is not None:
+        _drop_self_files(client, identity)
+        _record_leave(client, identity)
+    return handle, found[0]
+
+
+def _record_leave(client: Client, identity: SelfFile) -> None:
+    """Note the released handle in the session's record, because the node does not read self files. Best effort."""
+    if os.path.exists(own_record.path_of(client)):
+        with suppress(OSError), own_record.Editing(client) as record:
+            record.left[identity.root] = identity.handle
+
+
+def _drop_self_files(client: Client, identity: SelfFile) -> None:
+    """Remove this session's self files: the shared one where it names the same handle for this root, then its own.
+
+    In this order a leave that dies between the two is finished by the next one.
+    """
+    for path in filter(None, (client.session.shared_path, client.session.own_path)):
+        there = self_file.read(path)
+        if there is not None and (there.handle, there.root) == (identity.handle, identity.root):
+            try:
+                os.unlink(path)
+            except FileNotFoundError:
+                continue
+            except OSError as error:
+                client.notify(f"note: {path} could not be removed ({error.strerror})")

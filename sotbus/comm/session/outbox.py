@@ -1,0 +1,201 @@
+"""Send: file one line in one recipient's inbox, here or by a daemon (sot-comm v1, The inbox)."""
+
+from __future__ import annotations
+
+from sotbus.comm.mailbox.inbox import Inbox
+from sotbus.comm.registry import handles
+from sotbus.comm.registry.entry import Entry
+from sotbus.errors import (
+    CannotAppend,
+    NeedsNode,
+    NoLiveSession,
+    NotHere,
+    NotJoined,
+    RegistryUnreadable,
+    SotbusError,
+)
+from sotbus.machine import HAS_NODE, NO_NODE
+from sotbus.wire import message
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Mapping
+    from typing import Any
+
+    from sotbus.comm.session.client import Client
+    from sotbus.comm.session.self_file import SelfFile
+
+    Alone = Callable[[], SotbusError]
+
+
+class Outbox:
+    """A verified sender, and the registry's entries that it was verified with.
+
+    *Errors* of the constructor: :class:`NotJoined` and GateRefused; nothing was sent.
+    """
+
+    __slots__ = ("_inboxes", "_repo", "agents", "client", "sender")
+
+    def __init__(self, client: Client) -> None:
+        self.client = client
+        self._inboxes: dict[str, Inbox] = {}
+        try:
+            self.agents: dict[str, Any] = client.registry.agents()
+        except RegistryUnreadable as error:
+            who = client.identity({})
+            raise NotJoined(
+                f"the registry could not be read, so identity @{who.handle} is unverified; nothing was sent",
+                hint=error.hint,
+            ) from error
+        self.sender: SelfFile = client.identity(self.agents, adopt=True)
+        self._repo = message.unicode_of(self.sender.repo)
+        me = self.sender.handle
+        if me not in self.agents:
+            raise NotJoined(
+                f"your identity @{me} has no registry row; "
+                f"reclaim it with {client.folder.bin}/comm-join.sh --name {me}",
+                hint=f"run 'sotbus join --name {me}'",
+            )
+
+    def send(self, to: str, text: str, *, broadcast: bool = False, message_id: str | None = None) -> bool:
+        """File one line, here (True) or by a daemon (False).
+
+        A daemon files what this process may not append itself, or this folder does not list: this box's, else the hub's
+        (``$SOT_RELAY_ENDPOINT``). There is no retry (sot-comm v1, The wire).
+
+        :param to: the recipient's handle.
+        :param broadcast: file a broadcast copy, whose ``to`` is empty.
+        :param message_id: file it once, however often this is called; that needs a node.
+
+        *Durability*: when this returns the line is on disk.
+        *Errors*: any :class:`SotbusError`: not filed, and its text is the reason, unless ``outcome_unknown``.
+        """
+        alone = self.file_here(to, text, broadcast=broadcast, message_id=message_id)
+        if alone is None:
+            return True
+        try:
+            self.hand_over(to, text, alone, broadcast=broadcast, message_id=message_id)
+        except SotbusError as error:
+            if error.code == NotHere.code and not error.hint:
+                from sotbus.comm.session.unprompted import first_prompt_hint, unprompted
+
+                terminals = unprompted(self.client.folder, self.client.box, self.client.environ)
+                error.hint = first_prompt_hint(to, terminals, self.client.box.raw_host)
+            raise
+        return False
+
+    def broadcast(self, text: str) -> Iterator[tuple[str, SotbusError | None]]:
+        """File a copy for every other handle; yield each handle with its error, or None."""
+        for to in self.others():
+            try:
+                self.send(to, text, broadcast=True)
+            except SotbusError as error:
+                yield to, error
+            else:
+                yield to, None
+
+    def file_here(self, to: str, text: str, *, broadcast: bool = False, message_id: str | None = None) -> Alone | None:
+        """File one line and return None, if this process may append itself; see :meth:`send`.
+
+        Otherwise file nothing, and return a function that creates the error to raise if no daemon is reachable.
+        """
+        client = self.client
+        if to not in self._inboxes:
+            handles.check(to)
+        message.check_text(text, client.settings.max_text_bytes)
+        if message_id is not None:
+            return lambda: NeedsNode("sending with a message ID needs the node", hint="" if HAS_NODE else NO_NODE)
+        entry = Entry.find_or_empty(self.agents, to)
+        if not entry.host:
+            if broadcast:
+                raise NotHere(f"no such handle: {to}")
+            return lambda: self._not_listed(to)
+        clock_s = client.clock()
+        if not entry.is_live(clock_s):
+            seen = message.shown(entry.last_seen or "an unknown time")
+            raise NoLiveSession(
+                f"no live session holds @{to}",
+                hint=f"@{to} was last seen at {seen}, and this box's clock says {message.stamp(clock_s)}; a session "
+                "is live for ten minutes after its last command, or for as long as a node watches it",
+            )
+        try:
+            inbox = self._inbox(to)
+        except CannotAppend as error:
+            refusal = error
+            return lambda: refusal
+        now = message.stamp(clock_s)
+        line = message.encode(self.sender.handle, "" if broadcast else to, self._repo, text, now)
+        inbox.append(line, client.settings.inbox_lock_wait_s)
+        return None
+
+    def hand_over(
+        self, to: str, text: str, alone: Alone, *, broadcast: bool = False, message_id: str | None = None
+    ) -> None:
+        """Have a daemon file it. *Errors*: the daemon's, or the one from ``alone`` if none is reachable."""
+        from sotbus.client.node import NodeClient
+        from sotbus.comm.session.autostart import START_S, ensure_node, node_of
+        from sotbus.wire.operations import FileRequest
+
+        client, sender = self.client, self.sender.handle
+        if message_id is not None or client.has_others():  # a mistyped handle on a lone box needs no node
+            ensure_node(client, START_S)
+        relay = NodeClient.relay(client.environ, client.box.declared_host, name=sender)
+        for node in filter(None, (node_of(client, sender), relay)):
+            try:
+                node.call(FileRequest(sender, to, text, broadcast, message_id))
+                return
+            except NeedsNode as error:
+                missing = error
+        raise alone() from missing
+
+    def _not_listed(self, to: str) -> SotbusError:
+        """The error for a handle that this folder does not list, where there is no daemon."""
+        if not self.client.has_others():
+            return NotHere(f"no box knows that handle: {to}")
+        return NeedsNode(
+            f"@{to} is not in this comm folder, and other boxes cannot be asked because the node is not running; "
+            "nothing was sent",
+            hint="run 'sotbus serve' to start the node" if HAS_NODE else NO_NODE,
+        )
+
+    def _inbox(self, to: str) -> Inbox:
+        """The recipient's inbox, under the current lock manager. *Errors*: FilingFailed."""
+        manager = self.client.writer_gate.manager()
+        inbox = self._inboxes.get(to)
+        if inbox is None or inbox.manager is not manager:
+
+            def on_cut(cut: int) -> None:
+                self.client.notify(f"note: cut {cut} bytes of an unterminated line a dead writer left in @{to}'s inbox")
+
+            inbox = self._inboxes[to] = Inbox(self.client.folder, to, manager, on_cut)
+        return inbox
+
+    def expects(self, to: str) -> bool:
+        """Whether a broadcast counts a handle among its recipients: it is live, by this reader's clock."""
+        entry = Entry.find(self.agents, to)
+        return entry is not None and entry.is_live(self.client.clock())
+
+    def others(self) -> list[str]:
+        """The candidates for a broadcast: every handle except the sender's."""
+        return [to for to in self.agents if to != self.sender.handle]
+
+
+def touch(client: Client, handle: str, agents: Mapping[str, Any] | None = None) -> None:
+    """Stamp ``last_seen`` of a listed handle, unless that was done this second. Best effort (sot-comm v1, Bounds).
+
+    :param agents: the registry's entries, where the caller has just read them.
+    """
+    now = message.stamp(client.clock())
+
+    def change(entry: Entry) -> bool:
+        if entry.last_seen == now:
+            return False
+        entry.last_seen = now
+        return True
+
+    try:
+        entry = client.registry.find(handle) if agents is None else Entry.find(agents, handle)
+        if entry is not None and entry.last_seen != now:
+            client.registry.edit(handle, change, client.settings.touch_wait_s)
+    except (SotbusError, OSError):
+        return

@@ -1,0 +1,276 @@
+"""A session that another one starts: it has a handle before its program runs, so that mail can wait for it
+(docs/spawn.md).
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+from contextlib import suppress
+
+from sotbus.comm.folder import make_folder, read_file, remove_quietly, replace_file
+from sotbus.comm.mailbox import cursor, reader
+from sotbus.comm.mailbox.inbox import Inbox
+from sotbus.comm.registry import handles
+from sotbus.comm.registry.entry import SPAWNING, Entry
+from sotbus.comm.session import self_file
+from sotbus.comm.session.autostart import node_of
+from sotbus.comm.session.join import check_spelling, forget_unborn, other_spelling
+from sotbus.comm.session.outbox import Outbox
+from sotbus.comm.session.register import register_session
+from sotbus.comm.session.self_file import SelfFile
+from sotbus.errors import GateRefused, NeedsNode, NotHere, NotJoined, SlotTaken, SotbusError
+from sotbus.machine.processes import is_alive
+from sotbus.wire import message
+from sotbus.wire.message import stamp
+from sotbus.wire.operations import SendRequest
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from sotbus.comm.session.client import Client
+    from sotbus.comm.session.session import Project
+
+IDENTITY_VARIABLES = ("SOT_WORKSPACE_ID", "SOT_COMM_NAME", "SOT_COMM_EXPERTISE", "SOTBUS_SERVICE")
+"""Variables that identify the caller's session. A spawned session must not inherit them."""
+
+ANONYMOUS = "sotbus-spawn"
+"""The sender of a task without an ID whose caller has not joined."""
+
+
+class Spawn:
+    """A session to be started in a project. If its program fails, :meth:`undo` reverts what was written for it."""
+
+    def __init__(self, client: Client, project: Project) -> None:
+        self.handle = ""
+        self._client = client
+        self._project = project
+        self._task = ""
+        self._nonce = f"{os.getpid()}-{os.urandom(4).hex()}-{os.urandom(4).hex()}"
+        self.self_file = f"{client.folder.selves}/spawn-{self._nonce}.txt"
+
+    def __repr__(self) -> str:
+        return f"<Spawn of @{self.handle or '?'} in {self._project.root}>"
+
+    def announce(self, name: str | None) -> str:
+        """Take a handle that no entry has, and return it; from now on mail can be sent there.
+
+        :param name: the handle, word for word; else it is named after the project.
+
+        *Durability*: as of a join.
+        *Errors*: SlotTaken and BadHandle; those of the registry, FolderError and OSError.
+        """
+        client, project = self._client, self._project
+        if name is not None:
+            handles.check(name)
+        project.check()
+        client.ensure()
+
+        def put(document: dict[str, Any]) -> bool:
+            agents: dict[str, Any] = document["agents"]
+            now = client.clock()
+            forget_unborn(agents, now)
+            for handle in [key for key, entry in Entry.items(agents) if _exited_before_joining(client, key, entry)]:
+                del agents[handle]
+            if name is not None and name in agents:
+                raise SlotTaken(
+                    f"@{name} is held by another session; nothing was started",
+                    hint=f"choose another name, or run 'sotbus leave --name {name}' to release this one",
+                )
+            self.handle = name or handles.beside(
+                handles.derive(project.root, client.box.raw_host, agents),
+                lambda handle: handle not in agents and not other_spelling(agents, handle),
+            )
+            check_spelling(agents, self.handle)
+            agents[self.handle] = {
+                "host": client.box.declared_host,
+                "workspace_id": "",
+                "repo": project.repo,
+                "root": project.root,
+                "expertise": [],
+                "status": SPAWNING,
+                "joined": stamp(now),
+                "last_seen": stamp(now),
+                "nonce": self._nonce,
+                "slot": self._slot,
+            }
+            return True
+
+        client.registry.update(put, client.settings.lock_wait_s)
+        _drop_record(client, self.handle)  # of an earlier spawn, whose task is not for this session
+        self_file.write(self.self_file, SelfFile(self.handle, project.repo, project.root))
+        return self.handle
+
+    def give_task(self, text: str, child: str = "") -> None:
+        """File the session's first message, with an ID if a node can attest the caller.
+
+        :param child: the subagent that sends it.
+
+        *Errors*: those of :meth:`Outbox.send`; GateRefused, OSError.
+        """
+        outbox = TaskOutbox(self._client)
+        message.check_text(text, self._client.settings.max_text_bytes)
+        self._task = digest(outbox.sender.handle, text)
+        self.record(0, "")  # first, so that the task can be withdrawn even if this process is killed
+        try:
+            self._send_through_node(text, child)
+        except SotbusError as error:
+            if error.outcome_unknown:
+                raise
+            if not isinstance(error, NeedsNode):
+                self._client.notify(f"note: the task has no ID, so it cannot be answered with 'reply': {error}")
+            outbox.send(self.handle, text)
+
+    def _send_through_node(self, text: str, child: str) -> None:
+        """Send the task as the calling session. One without an address gets one, so that a reply can reach it."""
+        node, request = node_of(self._client), SendRequest(f"@{self.handle}", text, child=child)
+        try:
+            sent = node.call(request)
+        except SotbusError as error:
+            if not getattr(error, "unattested", False):
+                raise
+            register_session(self._client)
+            sent = node.call(request)
+        self._task = digest(None, sent.id)
+        self.record(0, "")
+
+    def has_joined(self) -> bool:
+        """Whether the session has replaced its provisional entry. *Errors*: RegistryUnreadable."""
+        entry = self._client.registry.find(self.handle)
+        return entry is None or entry.nonce != self._nonce
+
+    @property
+    def _slot(self) -> str:
+        """What the session's own join writes there (:attr:`Session.slot`), so that it takes over this entry."""
+        return f"{os.path.basename(self.self_file)}-{os.stat(self._client.folder.selves).st_ino}"
+
+    def undo(self) -> None:
+        """Release the handle and withdraw the task, once the program no longer runs. A failure is a warning."""
+        if self.handle:
+            try:
+                _release(self._client, self.handle, self._slot, self.self_file)
+            except (SotbusError, OSError) as error:
+                self._client.notify(f"note: @{self.handle} may stay in the registry for ten minutes: {error}")
+
+    def record(self, pid: int, start: str) -> None:
+        """Store the process and its start tick for :class:`Spawned`. *Errors*: OSError."""
+        found = {"pid": pid, "start": start, "host": self._client.box.declared_host, "task": self._task}
+        path = _record_of(self._client, self.handle)
+        make_folder(os.path.dirname(path))
+        replace_file(path, json.dumps({**found, "slot": self._slot, "self_file": self.self_file}).encode())
+
+
+class Spawned:
+    """A session that this box has started. ``start`` is the tick at which its process began, or ``""``.
+
+    *Errors* of the constructor: NotHere, BadHandle.
+    """
+
+    def __init__(self, client: Client, handle: str) -> None:
+        self.handle = handles.check(handle)
+        self._client = client
+        found = _read_record(client, handle)
+        if found.get("host") != client.box.declared_host:
+            raise NotHere(f"@{handle} was not started by 'sotbus spawn' on this box; nothing was stopped")
+        self.pid = int(found["pid"])
+        self.start = str(found["start"] or "")
+        self._slot = str(found["slot"])
+        self._self_file = str(found["self_file"])
+
+    def forget(self) -> None:
+        """Release the handle and withdraw an unread task. The mailbox stays. *Errors*: the registry's."""
+        _release(self._client, self.handle, self._slot, self._self_file)
+
+
+def _release(client: Client, handle: str, slot: str, own_file: str) -> None:
+    """Remove what one spawn wrote. The entry and the record of a later holder of the handle are left alone."""
+
+    def drop(document: dict[str, Any]) -> bool:
+        agents: dict[str, Any] = document["agents"]
+        if Entry.find_or_empty(agents, handle).slot != slot:
+            return False
+        del agents[handle]
+        return True
+
+    if _read_record(client, handle).get("slot") == slot:
+        _drop_record(client, handle)
+    client.registry.update(drop, client.settings.lock_wait_s)
+    remove_quietly(own_file)
+
+
+def _drop_record(client: Client, handle: str) -> None:
+    if task := _read_record(client, handle).get("task"):
+        try:
+            withdraw(client, handle, task)
+        except (SotbusError, OSError) as error:
+            client.notify(f"warning: an old task may still be unread ({error}); run 'sotbus log @{handle}' to check")
+            return
+    remove_quietly(_record_of(client, handle))
+
+
+def _exited_before_joining(client: Client, handle: str, entry: Entry) -> bool:
+    if entry.status != SPAWNING or not entry.is_on(client.box.declared_host):
+        return False
+    record = _read_record(client, handle)
+    if record.get("slot") != entry.slot or not record.get("pid"):
+        return False
+    return not is_alive(record["pid"], record.get("start"), client.box.proc)
+
+
+def _read_record(client: Client, handle: str) -> dict[str, Any]:
+    with suppress(OSError, ValueError, TypeError):
+        return dict(json.loads(read_file(_record_of(client, handle))))
+    return {}
+
+
+def _record_of(client: Client, handle: str) -> str:
+    return f"{client.folder.state}/spawned-{handle}"
+
+
+class TaskOutbox(Outbox):
+    """An outbox that also works for a caller without a handle. *Errors*: GateRefused, RegistryUnreadable."""
+
+    def __init__(self, client: Client) -> None:
+        try:
+            super().__init__(client)
+        except GateRefused:
+            raise
+        except NotJoined:
+            self.agents = client.registry.agents()
+            self.sender = SelfFile(ANONYMOUS, client.project.repo, client.project.root)
+            self._repo = message.unicode_of(self.sender.repo)
+
+
+def digest(sender: object, text: object) -> str:
+    """Identify a task without storing its text a second time: by its sender and text, or by None and its ID."""
+    return hashlib.sha256(ascii((sender, text)).encode()).hexdigest()
+
+
+def _is_task(line: bytes, task: str) -> bool:
+    value = message.parse(line) or {}
+    more = value.get("sotbus")
+    message_id = more.get("id") if isinstance(more, dict) else None
+    return task in (digest(value.get("from"), value.get("msg")), digest(None, message_id))
+
+
+def withdraw(client: Client, handle: str, task: str) -> None:
+    """Mark the task with this :func:`digest` as read. All other unread mail stays unread, in order.
+
+    A cursor cannot skip a line, so if unread mail precedes the task, the other lines are appended again first.
+
+    *Errors*: SotbusError, OSError.
+    """
+    seen = reader.look_at(client, handle, client.notify)
+    lines = seen.lines
+    at = next((at for at, line in enumerate(lines) if _is_task(line, task)), None)
+    if at is None:
+        return
+    if at == 0:
+        replace_file(client.folder.cursor(handle), cursor.written_form(seen.offset + 1, lines[0]))
+        return
+    inbox = Inbox(client.folder, handle, client.writer_gate.manager())
+    for line in lines[:at] + lines[at + 1 :]:
+        inbox.append(line + b"\n", client.settings.inbox_lock_wait_s)
+    reader.advance(client, handle, seen)
