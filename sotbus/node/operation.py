@@ -56,8 +56,7 @@ class Caller:
     It gives up ``waits_s`` seconds after the request, and the response must be ready within ``bound_s`` seconds. An
     agent's ``process`` is the one that connected; over HTTP, ``sender`` is who calls.
 
-    ``respond_now`` takes the payload of a successful response from any thread, before the handler returns. It may do
-    nothing, and does nothing once the request's task has responded. ``disconnected`` returns once the caller has gone.
+    ``disconnected`` returns once the caller has gone.
     """
 
     kind: str
@@ -65,7 +64,6 @@ class Caller:
     waits_s: float
     bound_s: float
     process: CallingProcess | None = None
-    respond_now: Callable[[dict[str, Any]], object] = lambda _payload: None
     sender: Sender | None = None
     disconnected: Callable[[], Awaitable[object]] = trio.sleep_forever
 

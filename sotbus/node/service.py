@@ -124,7 +124,7 @@ class Service:
         peer = "" if caller.kind == SESSION else caller.name
         new = Outgoing.of_file(request, self.name, peer, trio.current_time() + bound_s, partial(self._relays, peer))
         try:
-            await self.pipeline.send(new, lambda _sent: caller.respond_now({"ok": True}))
+            await self.pipeline.send(new)
         except Muted as error:
             if request.offer:  # to a hub, op_denied does not say that this box lists the handle
                 raise FilingFailed(str(error)) from error

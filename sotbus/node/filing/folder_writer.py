@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from sotbus.comm.protocols import LockManager
     from sotbus.node.filing.group_commit import Target
     from sotbus.node.filing.mailbox_writer import Workers
-    from sotbus.node.filing.queue import OnFiled
     from sotbus.plugin.protocols import Filing, Receipt
 
 IDLE_KEPT = 64
@@ -65,7 +64,6 @@ class FolderWriter:
         self,
         filing: Filing,
         deadline_s: float,
-        on_filed: OnFiled | None = None,
         manager: Callable[[], LockManager] | None = None,
     ) -> Awaitable[Receipt]:
         """File one message for a valid mailbox key; see :meth:`MailboxWriter.write`. Await it at once.
@@ -81,7 +79,7 @@ class FolderWriter:
             writer = MailboxWriter(self.target, filing.to, self._workers, self._now_idle)
             self._drop_idle(IDLE_KEPT - 1)
             self._writers[filing.to] = writer
-        return writer.write(filing, deadline_s, on_filed)
+        return writer.write(filing, deadline_s)
 
     async def was_filed(self, filing: Filing) -> bool:
         """Whether a filing repeats one that is on disk: it is filed then, although its recipient may have gone since.

@@ -90,11 +90,6 @@ class GroupCommit:
                 self._decide_queued(first, FilingFailed(why))
             self._decide(self._taken, FilingFailed(f"{why}; the outcome is unknown", outcome_unknown=True))
 
-    def notify(self) -> None:
-        """Call what waits for a filing that was alone in this batch and is filed. In the thread, after :meth:`run`."""
-        if len(self.decided) == 1:  # for more, each write would hand the GIL to the trio thread and back
-            self.decided[0].notify()
-
     def end(self) -> list[WaitingFiling]:
         """For the trio thread: the filings that have their result; where the run still hangs, all that it took."""
         why = "the node stopped while writing the message; the outcome is unknown"

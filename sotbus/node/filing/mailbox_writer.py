@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from sotbus.node.filing.group_commit import Target
-    from sotbus.node.filing.queue import OnFiled
     from sotbus.plugin.protocols import Filing
 
 GRACE_S = 1.0
@@ -126,15 +125,13 @@ class MailboxWriter:
         now.add(self._counts)
         return now
 
-    async def write(self, filing: Filing, deadline_s: float, on_filed: OnFiled | None = None) -> Receipt:
+    async def write(self, filing: Filing, deadline_s: float) -> Receipt:
         """File one message; messages are in the inbox in the order of the calls.
 
         One with the message ID of a message that was filed before is not filed again. One whose ID is under way waits
         for the same result.
 
         :param deadline_s: seconds from now.
-        :param on_filed: called once the line is on disk, in the writer's thread or the trio thread: before this
-            returns, or after this was cancelled. It must not raise, nor wait.
 
         *Durability*: when this returns the line is on disk.
         *Errors*: BadRequest; :class:`Busy` where too much waits already; :class:`Conflict` for a message ID of another
@@ -153,8 +150,6 @@ class MailboxWriter:
         if not waiting.done:
             wait = Wait(self._now() + deadline_s)
             waiting.waits.append(wait)
-            if on_filed is not None:
-                waiting.on_filed.append(on_filed)
             deadlines.add(wait)
             try:
                 await wait.over()
@@ -245,11 +240,8 @@ class MailboxWriter:
         token = trio.lowlevel.current_trio_token()
 
         def over() -> None:
-            try:
-                commit.notify()  # before the trio thread is woken, which would delay it
-            finally:
-                with suppress(trio.RunFinishedError):  # the whole run is over, and nobody waits
-                    token.run_sync_soon(self._end, commit)
+            with suppress(trio.RunFinishedError):  # the whole run is over, and nobody waits
+                token.run_sync_soon(self._end, commit)
 
         self._commit = commit
         try:

@@ -13,12 +13,10 @@ from sotbus.node.standstill import elapsed_s
 from sotbus.plugin.folder_delivery import line_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Iterable
 
     from sotbus.node.deadlines import Wait
     from sotbus.plugin.protocols import Filing
-
-    OnFiled = Callable[[], object]
 
 QUEUED, TAKEN, DECIDED = "queued", "taken", "decided"
 """A filing can still be removed; it is in a batch, so that its line may be written; it has its result."""
@@ -48,10 +46,7 @@ class WaitingFiling:
     ``done`` in the trio thread.
     """
 
-    __slots__ = (
-        "asked_at", "body_hash", "deadline", "done", "error", "key", "line", "message_id", "on_filed", "state",
-        "waits",
-    )  # fmt: skip
+    __slots__ = ("asked_at", "body_hash", "deadline", "done", "error", "key", "line", "message_id", "state", "waits")
 
     def __init__(self, filing: Filing, key: tuple[str, str], ts: str, deadline: float) -> None:
         self.line = line_of(filing, ts)
@@ -61,22 +56,13 @@ class WaitingFiling:
         self.asked_at = elapsed_s()
         self.deadline = deadline
         self.waits: list[Wait] = []
-        self.on_filed: list[OnFiled] = []
         self.state = QUEUED
         self.error: SotbusError | None = None
         self.done = False
 
-    def notify(self) -> None:
-        """From any thread, once it has its result: if it is filed, call each of ``on_filed``, once."""
-        several, self.on_filed = self.on_filed, []
-        if self.error is None:
-            for on_filed in several:
-                on_filed()
-
     def finish(self) -> None:
-        """Notify and wake its callers: it has its result."""
+        """Wake its callers: it has its result."""
         self.done = True
-        self.notify()
         for wait in self.waits:
             wait.passed()
 

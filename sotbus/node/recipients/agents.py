@@ -235,9 +235,7 @@ class AgentService:
                 if not is_probe(caller.name):
                     self.overview.events.refused(caller.name, request.to or f"re:{request.re}", error)
                 raise
-            sent = await self.pipeline.send(
-                new, lambda one: caller.respond_now({"ok": True, **one.result(new.unreachable)})
-            )
+            sent = await self.pipeline.send(new)
             return sent.result(new.unreachable)
         raise hung(bound_s)
 

@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Iterable, Mapping
 
     from sotbus.node.filing.folder_writer import FolderWriter
-    from sotbus.node.filing.queue import OnFiled
     from sotbus.node.messages.receipts import Receipts
     from sotbus.node.peers.links import Links
     from sotbus.node.recipients.hand_over import HandOver
@@ -56,8 +55,8 @@ class Deliveries:
         self._root = writers[HANDLE].target.folder.root
         self._plugins = list(_for_folder(links.deliveries.values(), self._root, node))
 
-    def deliver(self, new: Outgoing, sent: Dispatch, on_filed: OnFiled | None) -> Awaitable[object]:
-        """Ends once the message is on disk. :param on_filed: see :meth:`MailboxWriter.write`; it may not be called.
+    def deliver(self, new: Outgoing, sent: Dispatch) -> Awaitable[object]:
+        """Ends once the message is on disk.
 
         *Errors*: SotbusError: not filed, unless ``outcome_unknown``.
         """
@@ -65,12 +64,12 @@ class Deliveries:
         if sent.node != HERE:
             return self.remote.file(new, sent)
         if sent.kind == HANDLE:
-            return self._to_folder(new.filing(sent, self._node), not sent.waits, bound_s, on_filed)
+            return self._to_folder(new.filing(sent, self._node), not sent.waits, bound_s)
         if sent.kind == ANONYMOUS:
             return self._to_anonymous(new, sent)
         if sent.kind == SUBAGENT:
             return self._to_subagent(new.filing(sent), bound_s)
-        return self._writers[sent.kind].write(new.filing(sent), bound_s, on_filed)
+        return self._writers[sent.kind].write(new.filing(sent), bound_s)
 
     async def _to_anonymous(self, reply: Outgoing, sent: Dispatch) -> None:
         if not await self.keep(reply, sent.message_id):
@@ -84,15 +83,15 @@ class Deliveries:
             with suppress(SotbusError):  # the message is filed, and handed over later
                 await run_in_thread(partial(self._hand_over.run, filing.to), self._threads)
 
-    def _to_folder(self, filing: Filing, live: bool, bound_s: float, on_filed: OnFiled | None) -> Awaitable[object]:
+    def _to_folder(self, filing: Filing, live: bool, bound_s: float) -> Awaitable[object]:
         """File through the first plugin that reaches the mailbox."""
         writer = self._writers[HANDLE]
         for delivery, plain in self._plugins:
             if plain is not None:
-                return writer.write(filing, bound_s, on_filed, plain.manager)
+                return writer.write(filing, bound_s, plain.manager)
             if delivery.reaches(Destination(self._node, filing.to, live)):
                 return self._lending(writer, delivery, filing, bound_s)
-        return writer.write(filing, bound_s, on_filed)  # a plugin may provide only the lock manager
+        return writer.write(filing, bound_s)  # a plugin may provide only the lock manager
 
     async def _lending(self, writer: FolderWriter, delivery: Delivery, filing: Filing, bound_s: float) -> None:
         """Call a plugin's own ``deliver``, and lend it the node's batching writer meanwhile."""

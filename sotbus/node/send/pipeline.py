@@ -10,7 +10,6 @@ from __future__ import annotations
 import time
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
@@ -37,8 +36,6 @@ if TYPE_CHECKING:
     from sotbus.node.send.sender import Indexed
     from sotbus.resolve.local import Destination, Resolution
 
-    Respond = Callable[[Dispatch], object]
-
 CANCELLED = "the send was cancelled; the outcome is unknown"
 
 
@@ -59,10 +56,8 @@ class Pipeline:
     on_failed: Sequence[Callable[[Outgoing, SotbusError], object]]
     on_begun: Callable[[Outgoing, Dispatch], object] = lambda _new, _sent: None
 
-    async def send(self, new: Outgoing, respond: Respond = lambda _sent: None) -> Dispatch:
+    async def send(self, new: Outgoing) -> Dispatch:
         """File a message here, or have another node file it. A repeat gets the first result, whoever has left since.
-
-        :param respond: may get the result early, from any thread, once the line is synced. It must not block or raise.
 
         *Durability*: the line is synced when this returns.
         *Errors*: SotbusError: nothing was filed, unless ``outcome_unknown``.
@@ -71,13 +66,13 @@ class Pipeline:
         try:
             check_text(new.text, self.router.view.client.settings.max_text_bytes)
             if (once := Once.of(new)) is None:
-                sent = await self._send_new(new, new.id, None, respond)
+                sent = await self._send_new(new, new.id, None)
             else:
                 async with self.repeats.claim(once, new.deadline) as earlier:
                     if earlier is not None and await self.repeats.state(earlier) != NOT_FILED:
-                        sent = await self._repeat(new, earlier, respond)
+                        sent = await self._repeat(new, earlier)
                     else:
-                        sent = await self._send_new(new, earlier.message_id if earlier else new.id, once, respond)
+                        sent = await self._send_new(new, earlier.message_id if earlier else new.id, once)
         except (SotbusError, trio.Cancelled) as error:
             failure = error if isinstance(error, SotbusError) else Refused(CANCELLED, "cancelled", outcome_unknown=True)
             for listener in self.on_failed:
@@ -87,7 +82,7 @@ class Pipeline:
             subscriber(new, sent)
         return sent
 
-    async def _send_new(self, new: Outgoing, message_id: str | None, once: Once | None, respond: Respond) -> Dispatch:
+    async def _send_new(self, new: Outgoing, message_id: str | None, once: Once | None) -> Dispatch:
         slept_s, nodes = asleep_s(), self.router.nodes
         is_plain = new.sender.kind == CLAIMED  # sot-comm has no limits, and its lines get no ID
         if not is_plain:
@@ -96,7 +91,7 @@ class Pipeline:
         message_id = message_id or ""
         if not new.hop.peer and (cached := nodes.cached(new.to)) is not None:
             try:
-                return await self._dispatch(new, message_id, once, respond, slept_s, cached, live_only=True)
+                return await self._dispatch(new, message_id, once, slept_s, cached, live_only=True)
             except SotbusError as error:
                 nodes.forget(new.to)
                 if error.outcome_unknown:  # any other node could file a second copy
@@ -105,7 +100,7 @@ class Pipeline:
         if not found.is_here and (filed := await self.repeats.in_mailbox(new)):
             return filed
         new.unreachable = found.unreachable
-        sent = await self._dispatch(new, message_id, once, respond, slept_s, found.destination())
+        sent = await self._dispatch(new, message_id, once, slept_s, found.destination())
         nodes.remember(new.to, found)
         return sent
 
@@ -121,7 +116,6 @@ class Pipeline:
         new: Outgoing,
         message_id: str,
         once: Once | None,
-        respond: Respond,
         slept_s: float,
         destination: Destination,
         live_only: bool = False,
@@ -136,23 +130,23 @@ class Pipeline:
             new.deadline -= more_s
         self.on_begun(new, sent)
         try:
-            return await self._deliver(new, sent, respond, live_only)
+            return await self._deliver(new, sent, live_only)
         except SotbusError as error:
             if once is not None and sent.node != HERE and not error.outcome_unknown:
                 with suppress(SotbusError):  # no other node has it, so a retry may resolve again
                     await self.repeats.forget(once, sent)
             raise
 
-    async def _deliver(self, new: Outgoing, sent: Dispatch, respond: Respond, live_only: bool = False) -> Dispatch:
+    async def _deliver(self, new: Outgoing, sent: Dispatch, live_only: bool = False) -> Dispatch:
         if sent.kind == REMOTE:
             return await self.deliveries.remote.send(new, sent, live_only=live_only)
-        await self.deliveries.deliver(new, sent, partial(respond, sent))
+        await self.deliveries.deliver(new, sent)
         return sent
 
-    async def _repeat(self, new: Outgoing, sent: Dispatch, respond: Respond) -> Dispatch:
+    async def _repeat(self, new: Outgoing, sent: Dispatch) -> Dispatch:
         """Deliver to the first destination again, which knows the ID. Any other could file a second copy."""
         try:
-            return await self._deliver(new, sent, respond)
+            return await self._deliver(new, sent)
         except SotbusError as error:
             if sent.node != HERE and not error.outcome_unknown:
                 why = f"{error}; an earlier attempt may have been filed, so the outcome is unknown"

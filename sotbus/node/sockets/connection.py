@@ -113,19 +113,18 @@ class Connection:
         :param tasks: runs the other task, and one for each further request that came at the same time.
         """
         slow = Deadline(0.0, partial(tasks.start_soon, self._serve, greeting, tasks))
-        goes_on, had_time = True, False
+        goes_on = True
         while goes_on:
-            data = (had_time and self._stream.receive_now(READ_BYTES)) or await self._read()
+            data = await self._read()
             since = elapsed_s() - self._wire.standstill.age_s()
             goes_on, request = await self._take(data, since, greeting, tasks)
-            had_time = False
             if request is None:
                 continue
             if goes_on:
                 slow.at = self.active_at + self._slow_s
                 self._wire.slow.add(slow)
             try:
-                had_time = await self._respond(request, since)
+                await self._respond(request, since)
             finally:
                 goes_on = self._wire.slow.discard(slow)  # else another task reads on, or nothing more is read
 
@@ -196,11 +195,8 @@ class Connection:
         await self._send(frame.refuse(*refusal))
         return False
 
-    async def _respond(self, frame: Frame, since: float) -> bool:
+    async def _respond(self, frame: Frame, since: float) -> None:
         """Carry out a request that has room.
-
-        Returns whether the response was written while this task waited. The client has then had time to send its next
-        request, and reading it at once saves a pass of the scheduler.
 
         :param since: the earliest time at which it may have been sent, by :func:`elapsed_s`.
         """
@@ -212,19 +208,16 @@ class Connection:
             self.is_watcher = True
         try:
             if op in MAIL and self._stream.has_gone():
-                return False  # the client counts the message as FAILED
-            respond_now = partial(self._writer.respond_now, response)
+                return  # the client counts the message as FAILED
             wire.requests[op if op in OPERATIONS and kind in OPERATIONS[op].callers else "unknown"] += 1
-            caller = Caller(kind, self.name, bound_s, bound_s, self.process, respond_now, None, self.disconnected)
+            caller = Caller(kind, self.name, bound_s, bound_s, self.process, disconnected=self.disconnected)
             payload = await wire.service.respond(op, frame.payload, caller, elapsed_s() - since)
-            if not (was_early := response.begun):
-                respond_now(payload)
+            self._writer.respond_now(response, payload)
             self.active_at = self._now()
             if not self._writer.close(response):
                 await self._send(response.encoded(payload))
             elif self._writer.has_rest:
                 await self._send(b"")
-            return was_early
         finally:
             if not response.closed:
                 self._writer.close(response)

@@ -1,8 +1,4 @@
-"""Writes whole frames to one client, one at a time, from the tasks of its connection and from other threads.
-
-The thread that has filed a message writes the response itself: to wake the request's task for that takes a fifth of the
-time of a lone message. A thread never waits for a client. What the socket does not take at once is left to the task.
-"""
+"""Writes whole frames to one client, one at a time."""
 
 from __future__ import annotations
 

@@ -45,13 +45,6 @@ class UnixStream(trio.abc.Stream):
                 self._fd()  # raises the better error where this end was closed
                 raise trio.BrokenResourceError(f"the connection was lost: {error}") from error
 
-    def receive_now(self, max_bytes: int) -> bytes:
-        """The data that is there, without a checkpoint. Empty for none; :meth:`receive_some` then tells why."""
-        try:
-            return self._sock.recv(max_bytes)
-        except OSError:
-            return b""
-
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         """Write everything. Other tasks run meanwhile only where the socket's buffer is full.
 

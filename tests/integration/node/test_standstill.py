@@ -47,7 +47,7 @@ class Asked:
         self.connection = Connection(self.far, self.wire)
         self._buffer = b""
 
-    async def _file(self, new, _respond) -> None:
+    async def _file(self, new) -> None:
         await trio.lowlevel.checkpoint()
         self.bounds.append(new.deadline - trio.current_time())
 

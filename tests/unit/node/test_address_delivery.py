@@ -15,7 +15,6 @@ from sotbus.address import Instance
 from sotbus.machine.box import Box
 from sotbus.node.filing import unread_limit
 from sotbus.node.filing.unread_limit import MailboxFull
-from sotbus.node.send.outgoing import Dispatch
 from sotbus.node.send.pipeline import Pipeline
 from sotbus.node.send.sender import Indexed
 from sotbus.wire.operations import SendRequest
@@ -37,35 +36,15 @@ def node(tmp_path: Path) -> Iterator[AddressNode]:
 
 
 @pytest.mark.parametrize("named", [{}, {"id": "m1"}, {"key": "k1"}])
-def test_a_sender_has_its_response_from_the_thread_that_filed_the_text(
-    node: AddressNode, named: dict[str, Any]
-) -> None:
-    """It may ask about the message at once."""
-    found: list[Indexed | None] = []
-    responses: list[Dispatch] = []
+def test_a_message_can_be_found_as_soon_as_its_send_returns(node: AddressNode, named: dict[str, Any]) -> None:
+    async def work(delivery: Pipeline) -> Indexed | None:
+        sent = await delivery.send(outgoing(V, SendRequest(U, "x", **named)))
+        assert [line["msg"] for line in node.mail("instance", U)] == ["x"]
+        return node.receipts.index.find(sent.message_id)
 
-    async def work(delivery: Pipeline) -> Dispatch:
-        def respond(sent: Dispatch) -> None:
-            assert [line["msg"] for line in node.mail("instance", U)] == ["x"]
-            found.append(node.receipts.index.find(sent.message_id))
-            responses.append(sent)
-
-        return await delivery.send(outgoing(V, SendRequest(U, "x", **named)), respond)
-
-    sent = node.run(work)
-    assert responses == [sent]
-    assert [(one.kind, one.mailbox) for one in found if one is not None] == [("instance", U)]
-
-
-def test_a_text_for_a_subagent_is_handed_over_before_its_sender_has_the_response(node: AddressNode) -> None:
-    early: list[Dispatch] = []
-
-    async def work(delivery: Pipeline) -> Dispatch:
-        request = SendRequest(f"{U}/a1", "x")
-        return await delivery.send(outgoing(V, request), early.append)
-
-    assert node.run(work).kind == "subagent"
-    assert early == []
+    found = node.run(work)
+    assert found is not None
+    assert (found.kind, found.mailbox) == ("instance", U)
 
 
 def test_a_mailbox_is_not_read_to_know_that_it_takes_another_text(node: AddressNode) -> None:

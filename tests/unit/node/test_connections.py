@@ -16,7 +16,7 @@ from support.told_view import fake_pipeline, service_of
 
 from sotbus.client.connection import RESPONSE_WAIT_S
 from sotbus.machine.runtime_folder import peer_of
-from sotbus.node.sockets.connection import FRAME_S, WRITE_WAIT_S, Connection
+from sotbus.node.sockets.connection import FRAME_S, MAX_IN_FLIGHT, WRITE_WAIT_S, Connection
 from sotbus.node.sockets.connection import Wire as NodeWire
 from sotbus.node.sockets.connections import LOOK_S, Connections
 from sotbus.node.sockets.unix_stream import UnixStream
@@ -146,7 +146,7 @@ async def test_a_filing_is_answered_before_the_session_that_sends_it_gives_up(he
     bounds: list[float] = []
     wire = node_wire()
 
-    async def send(new, _respond):
+    async def send(new):
         bounds.append(new.deadline - trio.current_time())
 
     wire.service.pipeline.send = send
@@ -260,28 +260,20 @@ async def test_a_request_does_not_wait_for_a_slow_one_before_it(autojump_clock, 
             assert json.loads(await line_of(client.stream))["id"] == number + 1
 
 
-async def test_a_request_that_follows_an_early_response_is_read_without_waiting_for_the_socket(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    frame = encode(1, "req", "comm.file", {"from": "a", "to": "b", "text": "x"})
-    filed = trio.Semaphore(0)
+async def test_a_connection_has_a_bounded_number_of_requests_under_way(autojump_clock):
+    begun, filed = [], trio.Semaphore(0)
 
-    async def send(_new: object, respond: Any) -> None:
-        await trio.lowlevel.checkpoint()
-        respond(None)
+    async def send(new):
+        begun.append(new)
         await filed.acquire()
 
-    wire = node_wire()
-    monkeypatch.setattr(wire.service.pipeline, "send", send)
-    async with client_of(wire, HELLO) as client:
-        waits = []
-        receive = client.served.receive_some
-        monkeypatch.setattr(client.served, "receive_some", lambda most: waits.append(most) or receive(most))
+    async with client_of(NodeWire(service_of(fake_pipeline(send)), "vm"), HELLO) as client:
+        payload = {"from": "a", "to": "b", "text": "t"}
+        await client.stream.send_all(b"".join(encode(n, "req", "comm.file", payload) for n in range(MAX_IN_FLIGHT + 2)))
         await trio.testing.wait_all_tasks_blocked()
-        waits.clear()
-        await client.stream.send_all(frame)
-        for _ in range(5):
-            assert json.loads(await client.stream.receive_some())["payload"] == {"ok": True}
-            await client.stream.send_all(frame)
-            filed.release()
-        assert not waits
+        assert len(begun) == MAX_IN_FLIGHT
+        assert not client.connection.is_idle
+        filed.release()
+        assert json.loads(await line_of(client.stream))["payload"] == {"ok": True}
+        await trio.testing.wait_all_tasks_blocked()
+        assert len(begun) == MAX_IN_FLIGHT + 1

@@ -4,20 +4,14 @@ from __future__ import annotations
 
 import json
 import socket
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
-from typing import Any, cast
+from collections.abc import AsyncIterator
 
 import pytest
 import trio
 import trio.testing
-from support.node_world import HELLO
-from support.told_view import fake_pipeline, service_of
 
 from sotbus.client.kept import enter
-from sotbus.errors import FilingFailed
 from sotbus.machine.runtime_folder import peer_of
-from sotbus.node.sockets.connection import MAX_IN_FLIGHT, Connection, Wire
 from sotbus.node.sockets.frame_writer import FrameWriter, Response
 from sotbus.node.sockets.unix_stream import UnixStream
 from sotbus.wire.frames import Frame, encode
@@ -121,80 +115,3 @@ async def test_a_response_that_is_left_to_its_task_is_written_by_no_other_thread
     ends.writer.respond_now(one, FILED)
     await ends.write(encode(2, "res", "comm.file", FILED))
     assert await ends.frames(1) == [(2, 0)]
-
-
-class Filing:
-    """A node whose filings end when the test says so. ``filed`` has what each calls once its line is on disk."""
-
-    def __init__(self) -> None:
-        self.filed: list[Callable[[], object]] = []
-        self.over = trio.Event()
-        self.error: FilingFailed | None = None
-        near, far = socket.socketpair()
-        self.client, self.stream = UnixStream(near, peer_of(near)), UnixStream(far, peer_of(far))
-        self.connection = Connection(self.stream, Wire(service_of(fake_pipeline(self._deliver)), "vm"))
-
-    async def _deliver(self, _new, respond) -> None:
-        self.filed.append(lambda: respond(None))
-        await self.over.wait()
-        if self.error is not None:
-            raise self.error
-
-    async def serve(self) -> None:
-        async with self.stream:
-            await self.connection.run()
-
-    async def send(self, *numbers: int, text: str = "t") -> None:
-        payload = {"from": "a", "to": "b", "text": text}
-        await self.client.send_all(b"".join(encode(number, "req", "comm.file", payload) for number in numbers))
-        await trio.testing.wait_all_tasks_blocked()
-
-    async def response(self) -> tuple[int, Any]:
-        found = json.loads(await self.client.receive_some())
-        return found["id"], found["payload"]
-
-
-@asynccontextmanager
-async def filing() -> AsyncIterator[Filing]:
-    made = Filing()
-    async with made.client, trio.open_nursery() as nursery:
-        nursery.start_soon(made.serve)
-        await made.client.send_all(HELLO)
-        await made.client.receive_some()
-        yield made
-        nursery.cancel_scope.cancel()
-
-
-async def test_a_client_has_its_response_before_the_node_has_woken_the_request() -> None:
-    async with filing() as node:
-        await node.send(1)
-        await trio.to_thread.run_sync(node.filed[0])
-        assert await node.response() == (1, FILED)
-        node.error = FilingFailed("too late to say so")
-        node.over.set()
-        await node.send(2)
-        number, payload = await node.response()
-        assert (number, payload["error"]) == (2, "too late to say so"), "the first has its response already"
-
-
-async def test_a_request_counts_against_its_connection_until_its_task_is_over() -> None:
-    async with filing() as node:
-        await node.send(*range(1, MAX_IN_FLIGHT + 2))
-        assert len(node.filed) == MAX_IN_FLIGHT
-        node.filed[0]()
-        assert (await node.response())[1] == FILED
-        await trio.testing.wait_all_tasks_blocked()
-        assert len(node.filed) == MAX_IN_FLIGHT
-        assert not node.connection.is_idle
-
-
-async def test_a_filing_that_outlives_its_connection_writes_to_no_socket() -> None:
-    """The descriptor of a closed socket may be another client's by then."""
-    async with filing() as node:
-        await node.send(1)
-        node.connection.scope.cancel()
-        assert await node.client.receive_some() == b""
-        sent: list[bytes] = []
-        node.stream.send_now = cast("Any", sent.append)  # type: ignore[method-assign]
-        node.filed[0]()
-        assert sent == []

@@ -52,7 +52,7 @@ class Near:
         self.gate: trio.Event | None = None
         self.error: FilingFailed | None = None
 
-    async def write(self, filing: Filing, bound_s: float, _on_filed: object = None) -> None:
+    async def write(self, filing: Filing, bound_s: float) -> None:
         await trio.lowlevel.checkpoint()
         if self.gate is not None:
             await self.gate.wait()
@@ -314,9 +314,9 @@ def of_links(world: World, clock: Callable[[], float]) -> tuple[Near, list[float
     bounds: list[float] = []
     real = near.pipeline.send
 
-    async def send(new, respond):
+    async def send(new):
         bounds.append(new.deadline - trio.current_time())
-        await real(new, respond)
+        await real(new)
 
     near.pipeline.send = send
     return near, bounds

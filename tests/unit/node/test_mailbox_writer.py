@@ -264,37 +264,6 @@ async def test_nobody_is_answered_before_the_sync(
     assert node.states("id 1") == [FILED]
 
 
-async def test_each_message_is_notified_once_and_only_after_its_sync(
-    world: World, store: Store, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    notified: list[str] = []
-
-    async def file(one: Filing) -> None:
-        await node.own.write(one, LONG_S, lambda: notified.append(f"{one.text} {node.states('id 1')}"))
-
-    async with node_of(world, store) as node:
-        await file(filing("first"))
-        disk = Gatekeeper(monkeypatch, "fdatasync", world.inbox("b"))
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(file, filing("second", "id 1"))
-            await disk.until_reached()
-            await settled()
-            assert notified == ["first [None]"]
-            disk.go_on.set()
-        assert notified == ["first [None]", f"second [{FILED}]"]
-        with held(world) as let_go:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(file, filing("with others"))
-                nursery.start_soon(file, filing("with others"))
-                await settled()
-                let_go()
-        assert notified[2:] == [f"with others [{FILED}]"] * 2
-        node.gate.answer = FilingFailed("refused")
-        with pytest.raises(FilingFailed):
-            await file(filing("not filed"))
-        assert len(notified) == 4
-
-
 async def test_filings_without_ids_ask_nothing_of_the_store(
     world: World, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
