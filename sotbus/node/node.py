@@ -198,7 +198,6 @@ class Node:
                     self.heartbeat.run,
                     self.heartbeat.watch,
                     standstill.run,
-                    self.wire.slow.run,
                     sockets.connections.run,
                     self.reloading.run,
                     self.addresses.run,

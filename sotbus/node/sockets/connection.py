@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import trio
 
 from sotbus.client.kept import enter
-from sotbus.node.deadlines import Deadline, Deadlines
 from sotbus.node.operation import AGENT, ANSWER_S, DAEMON, LINK_S, SESSION, Caller
 from sotbus.node.peers.links import WRITE_WAIT_S
 from sotbus.node.service import OPERATIONS
@@ -46,12 +44,6 @@ HANG_UP_S = 1.0
 
 MAIL = frozenset([FileRequest.op, SendRequest.op])
 
-SLOW_S = 0.005
-"""How long a response may take before the next request of its connection is read."""
-
-SERIAL_SLOW_S = 0.05
-"""The same until a client has overlapped two requests. Most never do, and under load every response is slow."""
-
 
 class Connection:
     """One client: frames in, frames out.
@@ -84,13 +76,11 @@ class Connection:
         self._wire = wire
         self._decoder = Decoder()
         self._writer = FrameWriter(stream)
-        self._room = trio.lowlevel.ParkingLot()
+        self._request_slots = trio.Semaphore(MAX_IN_FLIGHT)
         self._asked: dict[int, tuple[str, trio.Event, list[dict[str, Any]]]] = {}
         self._next_id = 0
         self._over = False
         self._read_all = trio.Event()
-        self._responding = 0
-        self._slow_s = SERIAL_SLOW_S
         self._waited_s = 0.0
         self._waits_since = math.inf
 
@@ -105,28 +95,33 @@ class Connection:
             self._wire.left(self)
 
     async def _serve(self, greeting: trio.CancelScope, tasks: trio.Nursery) -> None:
-        """Read, and respond to a request before the next read; if that is slow, another task reads on.
-
-        A task for each request would begin a pass of the scheduler later, which a lone client waits for.
+        """Read frames until the end of the stream or a protocol error, and start a task for each request.
 
         :param greeting: bounds the time until the hello.
-        :param tasks: runs the other task, and one for each further request that came at the same time.
+        :param tasks: runs the requests, which may outlast the reading.
         """
-        slow = Deadline(0.0, partial(tasks.start_soon, self._serve, greeting, tasks))
-        goes_on = True
-        while goes_on:
-            data = await self._read()
+        while data := await self._read():
             since = elapsed_s() - self._wire.standstill.age_s()
-            goes_on, request = await self._take(data, since, greeting, tasks)
-            if request is None:
-                continue
-            if goes_on:
-                slow.at = self.active_at + self._slow_s
-                self._wire.slow.add(slow)
             try:
-                await self._respond(request, since)
-            finally:
-                goes_on = self._wire.slow.discard(slow)  # else another task reads on, or nothing more is read
+                frames, framing_error = self._decoder.feed(data), ""
+            except FrameError as error:
+                frames, framing_error = error.frames, str(error)
+            for frame in frames:
+                self.active_at, self._waited_s = self._now(), 0.0
+                if not self.hello:
+                    if not await self._greet(frame):
+                        return
+                    greeting.deadline = math.inf
+                elif frame.kind == "res":
+                    self._take_response(frame)
+                elif frame.kind == "req":
+                    await enter(self._request_slots)
+                    tasks.start_soon(self._respond, frame, since)
+            if framing_error:
+                self._wire.malformed += 1
+                await self._send(encode(0, "evt", "error", {"error": framing_error, "code": "bad_frame"}))
+                return
+        self._read_all.set()
 
     async def _read(self) -> bytes:
         """Wait for data; empty at the end of the stream."""
@@ -139,40 +134,6 @@ class Connection:
         finally:
             self._waited_s += max(0.0, self._now() - self._waits_since)
             self._waits_since = math.inf
-
-    async def _take(
-        self, data: bytes, since: float, greeting: trio.CancelScope, tasks: trio.Nursery
-    ) -> tuple[bool, Frame | None]:
-        """Act on what was read; returns whether to go on reading, and the last request, which has room."""
-        if not data:
-            self._read_all.set()
-            return False, None
-        try:
-            frames, wrong = self._decoder.feed(data), ""
-        except FrameError as error:
-            frames, wrong = error.frames, str(error)
-        request: Frame | None = None
-        for frame in frames:
-            self.active_at, self._waited_s = self._now(), 0.0
-            if not self.hello:
-                if not await self._greet(frame):
-                    return False, None
-                greeting.deadline = math.inf
-            elif frame.kind == "res":
-                self._take_response(frame)
-            elif frame.kind == "req":
-                if request is not None:
-                    tasks.start_soon(self._respond, request, since)
-                if self._responding:
-                    self._slow_s = SLOW_S
-                    while self._responding >= MAX_IN_FLIGHT:
-                        await self._room.park()  # other tasks run here, or at the next read
-                self._responding += 1
-                request = frame
-        if wrong:
-            self._wire.malformed += 1
-            await self._send(encode(0, "evt", "error", {"error": wrong, "code": "bad_frame"}))
-        return not wrong, request
 
     async def _greet(self, frame: Frame) -> bool:
         """Respond to the hello; returns whether it was accepted."""
@@ -196,7 +157,7 @@ class Connection:
         return False
 
     async def _respond(self, frame: Frame, since: float) -> None:
-        """Carry out a request that has room.
+        """Carry out a request, write its response, and release its slot.
 
         :param since: the earliest time at which it may have been sent, by :func:`elapsed_s`.
         """
@@ -221,9 +182,7 @@ class Connection:
         finally:
             if not response.closed:
                 self._writer.close(response)
-            if self._responding == MAX_IN_FLIGHT:
-                self._room.unpark()
-            self._responding -= 1
+            self._request_slots.release()
             wire.service.under_way -= 1
 
     async def _send(self, data: bytes) -> None:
@@ -299,7 +258,7 @@ class Connection:
     @property
     def is_idle(self) -> bool:
         """Whether no request is under way; part of a frame may have come."""
-        return not (self._responding or self._asked)
+        return self._request_slots.value == MAX_IN_FLIGHT and not self._asked
 
     def overdue(self, now: float) -> str:
         """Which deadline it is past, or ``""``. :param now: by trio's clock."""
@@ -317,14 +276,12 @@ class Wire:
     :param host: this box's declared host.
     :param standstill: knows how old a request that is read now may be.
 
-    ``requests`` counts them by operation, and ``malformed`` the connections that broke the framing. ``slow`` watches
-    for requests that take long; whoever runs connections runs it.
+    ``requests`` counts them by operation, and ``malformed`` the connections that broke the framing.
     """
 
     def __init__(self, service: Service, host: str, standstill: Standstill | None = None) -> None:
         self.service = service
         self.standstill = standstill or Standstill()
-        self.slow = Deadlines()
         self.malformed = 0
         self.requests: Counter[str] = Counter()
         self.connections: set[Connection] = set()

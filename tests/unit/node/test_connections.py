@@ -249,9 +249,8 @@ async def test_the_one_that_was_idle_longest_gives_way_and_one_that_works_does_n
         assert "none is idle" in ended[-1][1]
 
 
-async def test_a_request_does_not_wait_for_a_slow_one_before_it(autojump_clock, nursery):
+async def test_a_request_does_not_wait_for_a_slow_one_before_it(autojump_clock):
     wire = node_wire(answer_s=1000)
-    await nursery.start(wire.slow.run)
     async with client_of(wire, HELLO) as client:
         for number in (1, 3):
             await client.stream.send_all(encode(number, "req", "comm.file", {"from": "a", "to": "b", "text": "t"}))
