@@ -12,7 +12,6 @@ from sotbus.client.kept import enter
 from sotbus.node.operation import AGENT, ANSWER_S, DAEMON, LINK_S, SESSION, Caller
 from sotbus.node.peers.links import WRITE_WAIT_S
 from sotbus.node.service import OPERATIONS
-from sotbus.node.sockets.frame_writer import FrameWriter, Response
 from sotbus.node.standstill import Standstill, elapsed_s
 from sotbus.package import __version__
 from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
@@ -75,7 +74,9 @@ class Connection:
         self._stream = stream
         self._wire = wire
         self._decoder = Decoder()
-        self._writer = FrameWriter(stream)
+        self._write_turn = trio.Semaphore(1)
+        self._torn = False  # a frame was cut off, so the client would misread any further one
+        self._writes_since = math.inf
         self._request_slots = trio.Semaphore(MAX_IN_FLIGHT)
         self._asked: dict[int, tuple[str, trio.Event, list[dict[str, Any]]]] = {}
         self._next_id = 0
@@ -163,7 +164,6 @@ class Connection:
         """
         wire, op = self._wire, frame.op
         wire.service.under_way += 1
-        response = Response(frame)
         kind, bound_s = (DAEMON, LINK_S) if self.is_link else (SESSION if self.process is None else AGENT, ANSWER_S)
         if op == WaitRequest.op:
             self.is_watcher = True
@@ -173,36 +173,39 @@ class Connection:
             wire.requests[op if op in OPERATIONS and kind in OPERATIONS[op].callers else "unknown"] += 1
             caller = Caller(kind, self.name, bound_s, bound_s, self.process, disconnected=self.disconnected)
             payload = await wire.service.respond(op, frame.payload, caller, elapsed_s() - since)
-            self._writer.respond_now(response, payload)
-            self.active_at = self._now()
-            if not self._writer.close(response):
-                await self._send(response.encoded(payload))
-            elif self._writer.has_rest:
-                await self._send(b"")
+            try:
+                response = frame.response(payload)
+            except FrameError as error:
+                response = frame.refuse(str(error), "too_large")
+            await self._send(response)
         finally:
-            if not response.closed:
-                self._writer.close(response)
             self._request_slots.release()
             wire.service.under_way -= 1
 
     async def _send(self, data: bytes) -> None:
         """Write one whole frame, unless the client has gone. *Cancellation*: as of :meth:`_write`."""
-        await enter(self._writer.room)
+        await enter(self._write_turn)
         await self._write(data)
 
     async def _write(self, data: bytes) -> None:
-        """The same for a caller that has acquired the writer's ``room``.
+        """Write one whole frame and release ``_write_turn``, which the caller has acquired.
 
         *Cancellation*: part of it may be written. The next frame would be misread then, so the connection ends.
         """
+        self._writes_since = self._now()
         try:
-            await self._writer.write(data)
-            self.active_at = self._now()
+            if not self._torn:
+                await self._stream.send_all(data)
+                self.active_at = self._now()
         except (trio.BrokenResourceError, trio.ClosedResourceError):
-            return
+            self._torn = True
         except BaseException:
+            self._torn = True
             self.scope.cancel()
             raise
+        finally:
+            self._writes_since = math.inf
+            self._write_turn.release()
 
     async def ask(self, op: str, payload: dict[str, Any], bound_s: float) -> dict[str, Any]:
         """Send the client a request: a box of another release that dialled in for offers.
@@ -217,11 +220,11 @@ class Connection:
         number, over, responses = self._next_id, trio.Event(), list[dict[str, Any]]()
         data = encode(number, "req", op, payload)
         with trio.move_on_after(WRITE_WAIT_S) as waiting:
-            await enter(self._writer.room)
+            await enter(self._write_turn)
         if waiting.cancelled_caught:
             raise NotSentError(f"{self.name} is not reading from its connection; nothing was sent")
-        if self._writer.torn or self._over:
-            self._writer.room.release()
+        if self._torn or self._over:
+            self._write_turn.release()
             raise NotSentError(f"the connection to {self.name} is closing; nothing was sent")
         self._asked[number] = (op, over, responses)
         try:
@@ -262,7 +265,7 @@ class Connection:
 
     def overdue(self, now: float) -> str:
         """Which deadline it is past, or ``""``. :param now: by trio's clock."""
-        if now - self._writer.writes_since > FRAME_S:
+        if now - self._writes_since > FRAME_S:
             return f"the client has not read any data for {FRAME_S:g}s"
         if self._waited_s + now - self._waits_since > FRAME_S:
             return f"the client left a frame incomplete for {FRAME_S:g}s"

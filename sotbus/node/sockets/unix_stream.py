@@ -63,7 +63,7 @@ class UnixStream(trio.abc.Stream):
                 raise trio.BrokenResourceError(f"the connection was lost: {error}") from error
 
     def send_now(self, data: bytes | bytearray | memoryview) -> int:
-        """From any thread: write what the socket takes at once, nothing where it has failed; returns how many bytes."""
+        """Write as much as the socket takes at once, and return the number of bytes: 0 if it is full or has failed."""
         try:
             return self._sock.send(data)
         except OSError:

@@ -276,3 +276,20 @@ async def test_a_connection_has_a_bounded_number_of_requests_under_way(autojump_
         assert json.loads(await line_of(client.stream))["payload"] == {"ok": True}
         await trio.testing.wait_all_tasks_blocked()
         assert len(begun) == MAX_IN_FLIGHT + 1
+
+
+async def test_responses_that_do_not_fit_into_the_socket_are_not_interleaved(monkeypatch):
+    async def respond(*_):
+        await trio.lowlevel.checkpoint()
+        return LARGE
+
+    wire = node_wire()
+    monkeypatch.setattr(wire.service, "respond", respond)
+    async with client_of(wire, HELLO) as client:
+        await client.stream.send_all(b"".join(encode(number, "req", "node", {}) for number in (1, 2, 3)))
+        await trio.testing.wait_all_tasks_blocked()
+        data = b""
+        while data.count(b"\n") < 3:
+            data += await client.stream.receive_some()
+    responses = {frame["id"]: frame["payload"] for frame in map(json.loads, data.splitlines())}
+    assert responses == dict.fromkeys((1, 2, 3), LARGE)
