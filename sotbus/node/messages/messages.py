@@ -43,7 +43,6 @@ class Messages:
     def __init__(self, receipts: Receipts) -> None:
         self.receipts = receipts
         self._index = receipts.index
-        self._first_replies = receipts.first_replies
         self._crossings = receipts.crossings
 
     def canonical(self, typed: str) -> str:
@@ -136,16 +135,8 @@ class Messages:
 
     def first_reply(self, sender: Sender, message_id: str) -> str | None:
         """The line of the first reply to a message of this sender: None without one, ``""`` if all were pruned."""
-        one = self.receipts.recent.get(message_id)
-        if one and sender.has_sent(one) and (line := self._first_replies.line_of(message_id, self._index.clients)):
-            return _text_of(line)
         lines = self._reply_lines(sender, message_id)
         return next((_text_of(line) for _, line in _parsed(lines)), "" if lines else None)
-
-    def is_unanswered(self, sender: Sender, message_id: str) -> bool:
-        """Whether this sender has sent a message recently, and this node has filed no reply since. No I/O."""
-        one = self.receipts.recent.get(message_id)  # None until the send has ended
-        return (one is None or sender.has_sent(one)) and self._first_replies.is_unanswered(message_id)
 
     def _reply_lines(self, sender: Sender, message_id: str) -> list[bytes]:
         """The line of each reply; empty for one that was pruned."""

@@ -12,7 +12,6 @@ from sotbus.comm.mailbox.state_folder import FOLDERS
 from sotbus.errors import BadRequest
 from sotbus.label import ANONYMOUS
 from sotbus.node.messages.crossings import Crossings
-from sotbus.node.messages.first_replies import FirstReplies
 from sotbus.node.send.sender import CLAIMED, Indexed
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE
 from sotbus.wire import message
@@ -58,14 +57,12 @@ class Receipts:
         self.node = node
         self.crossings = Crossings(store, node)
         self.recent: OrderedDict[str, Indexed] = OrderedDict()
-        self.first_replies = FirstReplies()
         self._store = store
         self._mutes = mutes
         self._clock = clock
 
     def filed(self, new: Outgoing, sent: Dispatch) -> None:
         """Add an attested message to ``recent``, without its position. No I/O. A subagent's may still be moved."""
-        self.first_replies.filed(new, sent)
         if new.sender.kind == CLAIMED or not sent.mailbox or sent.kind not in (HANDLE, INSTANCE, SERVICE):
             return
         thread, re = (new.replied_to.thread, new.replied_to.message_id) if new.replied_to else (sent.message_id, "")

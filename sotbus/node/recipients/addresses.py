@@ -183,7 +183,6 @@ class Addresses:
             Deliveries(self.recipients.node, router.links, self.writers, receipts, self._hand_over),
             on_filed=(self.counters.filed, receipts.filed, self.waiters.filed, self.wakes.filed, overview.filed),
             on_failed=(self.counters.failed, self.waiters.failed, show_failure),
-            on_begun=receipts.first_replies.begun,
         )
         auth = Authenticator(self._callers, router, mail)
         return AgentService(

@@ -306,8 +306,6 @@ class AgentService:
         message_id = await self._canonical(request.id, bound_s)
 
         async def look() -> str | None:
-            if self.messages.is_unanswered(sender, message_id) and not self._waiters.may_miss:
-                return None
             return await in_thread(partial(self.messages.first_reply, sender, message_id), bound_s, self._searching)
 
         topic, wait_s = (REPLY, request.id), request.wait_s

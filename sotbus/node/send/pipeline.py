@@ -45,7 +45,6 @@ class Pipeline:
 
     :param on_filed: the subscribers of the "filed" event, which follows every successful send. They and ``on_failed``
         run on the trio thread, and must neither block nor raise.
-    :param on_begun: the same, before a new message is delivered.
     """
 
     repeats: Repeats
@@ -54,7 +53,6 @@ class Pipeline:
     deliveries: Deliveries
     on_filed: Sequence[Callable[[Outgoing, Dispatch], object]]
     on_failed: Sequence[Callable[[Outgoing, SotbusError], object]]
-    on_begun: Callable[[Outgoing, Dispatch], object] = lambda _new, _sent: None
 
     async def send(self, new: Outgoing) -> Dispatch:
         """File a message here, or have another node file it. A repeat gets the first result, whoever has left since.
@@ -128,7 +126,6 @@ class Pipeline:
             await self.repeats.record(once, sent)
         if (more_s := asleep_s() - slept_s) > 0:  # trio's clock stops during a suspend; the sender's does not
             new.deadline -= more_s
-        self.on_begun(new, sent)
         try:
             return await self._deliver(new, sent, live_only)
         except SotbusError as error:
