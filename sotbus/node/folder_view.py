@@ -19,7 +19,6 @@ from sotbus.runtime.threads import Worker
 if TYPE_CHECKING:
     from sotbus.comm.protocols import LockManager
     from sotbus.comm.session.client import Client
-    from sotbus.resolve.local import Resolution
 
 RECENT_S = 0.05
 """How long a snapshot is used, in seconds: less than the wait for the inbox lock that follows. Before a message is
@@ -36,11 +35,9 @@ class Snapshot:
     :param guest: whether this box is a guest of the folder.
     :param agents: the registry's entries; without a readable registry ``trouble`` is ``MISSING`` or ``UNREADABLE``.
     :param at: when it was taken, by trio's clock.
-
-    ``routes`` has each ``@name`` that the router has found to be filed here, for as long as the snapshot is used.
     """
 
-    __slots__ = ("agents", "at", "guest", "manager", "refusal", "routes", "trouble")
+    __slots__ = ("agents", "at", "guest", "manager", "refusal", "trouble")
 
     def __init__(
         self, manager: LockManager | None, refused: str, guest: bool, agents: dict[str, Any], trouble: str, at: float
@@ -51,7 +48,6 @@ class Snapshot:
         self.agents = agents
         self.trouble = trouble
         self.at = at
-        self.routes: dict[str, Resolution] = {}
 
 
 class FolderView:

@@ -7,7 +7,6 @@ address that may be on another node goes to :class:`sotbus.node.peers.view.View`
 from __future__ import annotations
 
 from dataclasses import replace
-from functools import lru_cache
 from typing import TYPE_CHECKING
 
 import trio
@@ -42,11 +41,6 @@ if TYPE_CHECKING:
     from sotbus.node.send.sender import Indexed
 
 STEPS = {HERE: "live", ANY_BOX: "not registered here; a send would be offered to the linked boxes"}
-
-SHORT_TARGET = 256
-"""Characters of a target whose parsed form is kept: sessions write to the same few addresses again and again."""
-
-_parse_short = lru_cache(1024)(parse_target)
 
 
 def route(
@@ -142,19 +136,19 @@ class Router:
 
     async def resolve(self, to: str, deadline: float, hop: Hop = FIRST_HOP) -> Resolution:
         """Where a message for a target would go."""
-        if (recent := self.view.recent()) is not None and (kept := recent.routes.get(to)):
-            return kept
-        target = _parse_short(to) if len(to) <= SHORT_TARGET else parse_target(to)
+        target = parse_target(to)
         if isinstance(target, AtHandle):
             if not is_handle(target.name):
                 raise BadHandle(f"not a handle: {quoted(target.name)}")
         elif target.node and (far := self.nodes.explicit(target)) is not None:
             return Resolution(far)
         found, snapshot = await self._find_fresh(target, hop, deadline)
-        if isinstance(target, AtHandle):
-            if found.is_here:
-                snapshot.routes[to] = found
-        elif not target.node and self.links.federated and not _polled_handle(target, snapshot):
+        if (
+            isinstance(target, Address)
+            and not target.node
+            and self.links.federated
+            and not _polled_handle(target, snapshot)
+        ):
             found = await self._over_view(target, found, snapshot, deadline)
         return await self._with_hint(found, target, deadline)
 
