@@ -3,6 +3,9 @@
 A command imports some 70 of them, and the general machinery takes longer for each than the module's own code
 (docs/adr/0002-cold-start.md). This reads the interpreter's own bytecode files and keeps no cache. Whatever is unusual,
 such as a missing or outdated file, is left to that machinery.
+
+Without it, ``send``, ``reply`` and ``poll`` take 6 to 12 % longer, and ``poll`` exceeds its target of 2.5 times a bare
+Python (``benchmarks.cold``: 2.54 instead of 2.29).
 """
 
 from __future__ import annotations
