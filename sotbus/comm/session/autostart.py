@@ -1,4 +1,4 @@
-"""Start this box's node on demand, exactly as ``sotbus setup`` recorded it (docs/setup.md).
+"""Starting this box's node on demand, exactly as ``sotbus setup`` recorded it (docs/setup.md).
 
 A started node inherits the start lock as its standard input, so the lock is held from before its first instruction
 until it exits. The size of the lock file counts the starts since a node was last ready, and its mtime is the time of
@@ -25,28 +25,34 @@ if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
 
 RECORD_VERSION = 1
-"""The format of the setup record. Version 0.2.0 wrote none, which counts as 0."""
+"""The format version of the setup record. Release 0.2.0 wrote no version, which counts as 0."""
 
 START_S = 10.0
-"""Clients stop waiting for a node that has been starting for this many seconds."""
+"""Seconds after which clients stop waiting for a node that is still starting."""
 
 RETRY_S = (0, 2, 5, 15, 60)
-"""Seconds between two starts, by the number of starts that have failed in a row."""
+"""The minimum delay between starts, in seconds, indexed by the number of consecutive failed starts."""
 
 POLL_S = 0.05
 
 GRACE_S = 0.25
-"""Time for the process that has just taken the start lock to update its mtime."""
+"""Seconds allowed for a process that has just taken the start lock to update the lock file's mtime."""
 
 LOG_BYTES = 1 << 20
 """The size at which the log is renamed to ``node.log.1``."""
 
 DETACH = 'exec 3<&0; "$@" <&3 3<&- &'
-"""The shell exits at once, so the node is no descendant of the caller. A plain ``&`` would replace standard input."""
+"""A shell script that starts the node in the background and exits, so that the node is not the caller's descendant.
+
+Descriptor 3 preserves standard input, which a plain ``&`` would replace with /dev/null.
+"""
 
 
 def node_of(client: Client, name: str = "") -> NodeClient:
-    """The client of this box's node, which starts it on demand. :param name: the caller's handle."""
+    """Return a client for this box's node, which starts the node on demand.
+
+    :param name: the caller's handle.
+    """
     from sotbus.client.node import NodeClient
 
     settings = client.settings
@@ -111,7 +117,7 @@ def read_record(path: str) -> dict[str, Any]:
 
 
 def serves(launch: Mapping[str, Any], client: Client, config: str) -> bool:
-    """Whether the recorded node is the one that a client with this config file would connect to."""
+    """Check whether the node in the setup record is the one that a client with this config file would connect to."""
     environ, real = launch["environ"], os.path.realpath
     return bool(
         real(config) == real(environ["SOTBUS_CONFIG"])
@@ -121,12 +127,12 @@ def serves(launch: Mapping[str, Any], client: Client, config: str) -> bool:
 
 
 def stop_marker(record_path: str) -> str:
-    """The file that ``sotbus node stop`` leaves."""
+    """Return the path of the marker file that ``sotbus node stop`` creates."""
     return record_path.removesuffix(".json") + ".stopped"
 
 
 def is_stopped(record_path: str) -> bool:
-    """Whether the user has stopped the node since this machine booted."""
+    """Check whether the user has stopped the node since this machine booted."""
     try:
         return time.time() - os.stat(stop_marker(record_path)).st_mtime < time.clock_gettime(time.CLOCK_BOOTTIME)
     except OSError:
@@ -134,7 +140,7 @@ def is_stopped(record_path: str) -> bool:
 
 
 def start_hint(record_path: str | None) -> str:
-    """What to tell a user who needs the node and has none."""
+    """Return the hint that tells the user how to start the node."""
     if not HAS_NODE:
         return NO_NODE
     if record_path is None or not os.path.exists(record_path):
@@ -144,7 +150,7 @@ def start_hint(record_path: str | None) -> str:
 
 
 def is_up(client: Client) -> bool:
-    """Whether the node accepts connections from agents."""
+    """Check whether the node accepts connections from agents."""
     try:
         node_of(client).connect(0, for_agents=True).close()
     except NeedsNode:
@@ -157,7 +163,7 @@ def start(launch: Mapping[str, Any], client: Client, wait_s: float, *, force: bo
 
     :param force: ignore earlier failures, and wait even for a slow start.
 
-    *Errors*: OSError, as in an agent's sandbox, where the state folder is read-only and no node must run.
+    *Errors*: OSError, for example in an agent's sandbox, where the state folder is read-only and no node should start.
     """
     began, started = time.monotonic(), False
     make_folders(launch["state"])

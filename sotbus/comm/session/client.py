@@ -1,4 +1,4 @@
-"""A client of one comm folder: the folder, the machine, the session, and who that session is.
+"""The client of a comm folder, which identifies the calling session and finds its handle.
 
 The registry and the locks are imported when they are first used: a send through the node needs neither.
 """
@@ -37,7 +37,7 @@ def _make_registry(context: Context) -> Registry:
 
 
 def _not_joined(_client: Client) -> NotJoined:
-    """The error for a session without a handle, in the words of the sot-comm scripts."""
+    """Return the error for a session without a handle, worded as in the sot-comm scripts."""
     return NotJoined("Not joined — run comm-join.sh first.", hint="run 'sotbus join'")
 
 
@@ -45,9 +45,9 @@ class Client(Context):
     """A comm folder with its settings, its registry and the calling session, shared by the operations of one command.
 
     :param notify: receives notes and warnings for the user.
-    :param topology: who owns the comm folder; without one this box acts as its hub.
+    :param topology: which box owns the comm folder; by default this box acts as its hub.
     :param clock: seconds since the epoch.
-    :param has_others: whether this box's node could ask other boxes; called only if no node is running.
+    :param has_others: checks whether this box's node could forward to other boxes; called only if no node is running.
     """
 
     registry = on_first_use(_make_registry)
@@ -70,7 +70,7 @@ class Client(Context):
         if registry is not None:
             self.registry = registry
         self.not_joined: Callable[[Client], NotJoined] = _not_joined
-        """Makes the error for a session that has no handle here."""
+        """A function that builds the error for a session without a handle."""
         self.bus_name = ""
         """The name of a Python program's bus. One process can open several, and each is a session."""
         self.edited: Record | None = None
@@ -79,17 +79,18 @@ class Client(Context):
         self._project: Project | None = None
 
     def with_folder(self, folder: Folder) -> Client:
-        """A client to read the mailboxes of another folder with (:mod:`sotbus.comm.session.mail`)."""
+        """Return a client with the same settings for another folder, such as a mail folder of the node."""
         return Client(folder, self.box, self.environ, self.settings, notify=self.notify, clock=self.clock)
 
     @property
     def session(self) -> Session:
-        """This process's session, read once. *Errors*: FolderError for an invalid host name."""
+        """The calling session, identified on first use. *Errors*: FolderError for an invalid host name."""
         if self._session is None:
             self._session = self._session_in(self.project.root)
         return self._session
 
     def _session_in(self, root: str) -> Session:
+        """Identify the calling session in a project, allowing for subagents, forks and scripts."""
         session = session_here(self.folder, self.box, self.environ, root)
         if session.conversation and session.shared.pid and (parent := self._parent_of(session)):
             subagent, session = session.conversation, session_here(self.folder, self.box, self.environ, root, parent)
@@ -103,7 +104,7 @@ class Client(Context):
         return session
 
     def _parent_of(self, session: Session) -> str:
-        """The conversation of the same process that has reported this one as its subagent, or ``""``."""
+        """Return the ID of the parent conversation if the session is a subagent in the same process, else ``""``."""
         if not session.guarded and os.path.lexists(session.own_path):
             return ""
         from sotbus.comm.session.record import Records
@@ -114,7 +115,7 @@ class Client(Context):
         return ""
 
     def _is_script(self, session: Session) -> bool:
-        """Whether a pin belongs to a script, because the agent that runs it has a record under another key."""
+        """Check whether a pin belongs to a script that an agent runs: the agent then has a record under another key."""
         from sotbus.comm.session import record
 
         def is_agents(one: record.Record | None) -> bool:
@@ -126,7 +127,7 @@ class Client(Context):
         return not is_agents(record.read(records.path(session.key))) and any(map(is_agents, records.live()))
 
     def _is_fork(self, session: Session) -> bool:
-        """Whether another process has the self file of this conversation, or had it when this one joined."""
+        """Check whether another process owns this conversation's self file, or did when this process joined."""
         if os.path.lexists(session.fork_path):
             return True
         usual = self_file.read(session.own_path)
@@ -155,7 +156,10 @@ class Client(Context):
         self._project = project
 
     def _follow_agent(self, session: Session, folder: str) -> bool:
-        """Act in the project where this agent joined, since it has no handle in a folder; false if there is none."""
+        """Switch to a project in which this agent has joined, preferably one that contains ``folder``.
+
+        This lets an agent keep its handle after it changes directory. Returns False if there is no such project.
+        """
         if not session.harness:
             return False
         from sotbus.comm.session import record as own_record
@@ -179,7 +183,7 @@ class Client(Context):
         self.registry.create()
 
     def entries(self) -> dict[str, Any]:
-        """The registry's entries for a command that only reads: a missing comm folder is not created.
+        """Return the registry's entries without creating a missing comm folder, for read-only commands.
 
         *Errors*: those of :meth:`ensure`; RegistryUnreadable; OSError.
         """
@@ -191,15 +195,15 @@ class Client(Context):
     def identity(
         self, agents: Mapping[str, Any] | None = None, *, adopt: bool = False, check: bool = True, reads: bool = False
     ) -> SelfFile:
-        """This session's handle in this project, after the agent gate for a pin or a row.
+        """Return this session's handle and project, after checking that it may use them.
 
-        The session's own self file names it. An agent without one keeps the handle of the project where it joined,
-        which becomes this client's project. Otherwise the box's shared file applies, if it names this root and no other
-        live session holds the handle.
+        The handle comes from the session's own self file. An agent without one here keeps the handle of the project
+        where it joined, which becomes this client's project. Otherwise the box's shared self file applies, if it names
+        this project and no other live session holds the handle.
 
         :param agents: the registry's entries, if the caller has already read them.
         :param adopt: take over a dead session's handle, so that no other session does.
-        :param check: refuse an own handle that another session has taken since.
+        :param check: fail if another session has since taken this session's handle.
         :param reads: the caller only reads mail. That is allowed, with a note, even if the handle is registered to
             another project.
 
@@ -241,7 +245,7 @@ class Client(Context):
         raise self.not_joined(self)
 
     def _shared(self) -> SelfFile | None:
-        """What the box's shared file names; nothing for a conversation, since another one may have written it."""
+        """Read the box's shared self file. Return None for a conversation, since another one may have written it."""
         if self.session.shared_path is None or self.session.conversation:
             return None
         try:
@@ -251,7 +255,7 @@ class Client(Context):
             return None
 
     def _check_still_ours(self, identity: SelfFile, entry: Entry | None, reads: bool = False) -> None:
-        """Refuse a handle that another project, or another live session of this box, has taken since."""
+        """Check that no other project, and no other live session on this box, has taken the handle."""
         root = entry.root if entry else ""
         elsewhere = root not in ("", identity.root)
         if elsewhere and not reads:
@@ -273,7 +277,10 @@ class Client(Context):
             )
 
     def _adopt(self, shared: SelfFile) -> bool:
-        """Take over a dead session's handle: write this process into its entry, and an own self file."""
+        """Take over a dead session's handle, and return whether that succeeded.
+
+        Records this process in the registry entry and writes this session's own self file.
+        """
         from sotbus.comm.registry.entry import PROCESS_FIELDS
         from sotbus.comm.session.record import harness_instance
 

@@ -1,7 +1,7 @@
-"""The conversations of a harness whose one process runs several.
+"""Conversation IDs, for harnesses that run several conversations in one process.
 
-Such a harness names the conversation in the environment of each tool call. Where the nearest harness is one of these,
-its process never identifies a session: the conversation does, or the call is refused.
+Such a harness puts the conversation's ID in the environment of each tool call. Its process cannot identify a session,
+so a call without that ID is refused.
 """
 
 from __future__ import annotations
@@ -16,26 +16,26 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
 MAX_NAME_CHARACTERS = 64
-"""A longer ID is replaced by its hash, since it becomes part of a file's name."""
+"""Maximum length of a conversation ID in a file name. A longer ID is replaced by its hash."""
 
 
 ENVIRON_BYTES = 1 << 21
-"""More than a process's arguments and environment can have together by default (execve(2), Limits)."""
+"""Maximum number of bytes to read of a process's environment; see the default limit in execve(2)."""
 
 
 def conversation_of(harness: str, environ: Mapping[str, str], below: Iterable[int] = (), proc: str = "/proc") -> str:
-    """The conversation that this call belongs to, fit for a file's name; ``""`` where the harness names none.
+    """Return the calling conversation's ID in a form that is safe in a file name, or ``""`` if there is none.
 
-    :param environ: this process's.
-    :param below: as of :func:`named_above`, without this process.
+    :param environ: this process's environment.
+    :param below: the processes between the harness and this process, outermost first; see :func:`named_above`.
     """
     return _plain(named_above(harness, below, proc) or named_in(harness, environ))
 
 
 def environ_of_daemon(harness: str, pid: int, proc: str = "/proc") -> dict[str, str]:
-    """The environment that a harness's daemon was started with; empty where the process is no daemon, or hides it.
+    """Return the initial environment of a harness's daemon; empty if the process is not one, or cannot be read.
 
-    It is that of whichever terminal came first, so a pin or a row in it belongs to none of the conversations.
+    The daemon inherited it from whichever terminal started it, so a pin or a row in it belongs to no conversation.
     """
     try:
         arguments = arguments_of(pid, proc)
@@ -46,12 +46,12 @@ def environ_of_daemon(harness: str, pid: int, proc: str = "/proc") -> dict[str, 
 
 
 def named_above(harness: str, below: Iterable[int], proc: str = "/proc") -> str:
-    """The conversation that a harness named in the environment of what it started; ``""`` where it did not.
+    """Return the conversation ID that a harness gave to one of the caller's ancestors, or ``""``.
 
-    The outermost process that names one decides: those below it may have been given any environment. A process can
-    change what it sees of its environment, and not what was put there at its start (proc_pid_environ(5)).
+    The outermost process with an ID decides, because its descendants may have been given any environment. The initial
+    environment is used, which setenv(3) does not change (proc_pid_environ(5)).
 
-    :param below: the processes between the harness and the call, the one that it started first.
+    :param below: the processes between the harness and the caller, outermost first.
     """
     for pid in below:
         named = named_in(harness, environ_at_start(pid, proc))
@@ -61,7 +61,7 @@ def named_above(harness: str, below: Iterable[int], proc: str = "/proc") -> str:
 
 
 def environ_at_start(pid: int, proc: str) -> dict[str, str]:
-    """What a process was started with; empty where it has ended, or hides it (PR_SET_DUMPABLE(2const))."""
+    """Return a process's initial environment; empty if it has exited or is not dumpable (PR_SET_DUMPABLE(2const))."""
     try:
         if IS_MACOS:
             from sotbus.machine import macos
@@ -76,13 +76,13 @@ def environ_at_start(pid: int, proc: str) -> dict[str, str]:
 
 
 def named_in(harness: str, environ: Mapping[str, str]) -> str:
-    """The conversation of a harness that an environment names, or ``""``."""
+    """Return the harness's conversation ID from an environment, or ``""``."""
     kind = harnesses.named(harness)
     return kind.conversation(environ) if kind is not None else ""
 
 
 def uuid_of(harness: str, conversation: str) -> str:
-    """A conversation's ID on the bus: its own if that is a UUID, else one that is derived from it."""
+    """Return a conversation's session ID: the conversation ID if that is a UUID, else a UUID derived from it."""
     digits = conversation.replace("-", "").lower()
     if len(digits) == 32 and not digits.strip("0123456789abcdef"):
         return _hyphenated(digits)
@@ -92,7 +92,10 @@ def uuid_of(harness: str, conversation: str) -> str:
 
 
 def uuid4_of(digits: str) -> str:
-    """A UUID from random hex digits. The module ``uuid`` takes longer to load than a join holds the registry."""
+    """Format random hex digits as a version 4 UUID.
+
+    The ``uuid`` module is avoided because importing it takes longer than a join holds the registry lock.
+    """
     return _hyphenated(f"{digits[:12]}4{digits[13:16]}{'89ab'[int(digits[16], 16) % 4]}{digits[17:32]}")
 
 
@@ -101,7 +104,7 @@ def _hyphenated(digits: str) -> str:
 
 
 def _plain(named: str) -> str:
-    """An ID as it is, or the hash of one that is too long or has bytes that a file's name should not have."""
+    """Return an ID unchanged if it is short and safe in a file name, or else its hash."""
     if not named:
         return ""
     if len(named) <= MAX_NAME_CHARACTERS and row_leaf(named) == named:
@@ -113,7 +116,7 @@ def _plain(named: str) -> str:
 
 
 def unnamed(harness: str, pid: int) -> GateRefused:
-    """The refusal of a call whose conversation is not known."""
+    """Return the error for a call that does not identify its conversation."""
     kind = harnesses.named(harness)
     why = f": {kind.variables[0]} is not set" if kind is not None and kind.variables else ""
     return GateRefused(

@@ -1,6 +1,6 @@
-"""The files of a machine whose host name has changed: self files, registry entries and config are named after it.
+"""Recovery after a change of host name, which appears in self files, registry entries and config file names.
 
-They are found by the machine id, or because they are on this machine's own disk.
+Old names are recognized by the machine ID, or because their files are on this machine's local disk.
 """
 
 from __future__ import annotations
@@ -24,21 +24,21 @@ if TYPE_CHECKING:
     from sotbus.machine.box import Box
 
 CONFIG_ENDINGS = (".links.json", ".peers.toml", ".toml", ".key")
-"""A host's files in the config folder. Those that prove the old name are moved last."""
+"""The suffixes of a host's config files, in the order of renaming. Those that reveal the old name come last."""
 
 COMMON_CONFIG = "config.toml"
-"""The config of every host without a file of its own."""
+"""The config file for hosts that have none of their own."""
 
 MARK = "__"
-"""Stands after the host in a self file's name."""
+"""The separator after the host name in a self file's name."""
 
 
 def former_hosts(folder: Folder, box: Box, config_folder: str, agents: dict[str, Any]) -> list[str]:
-    """The host names that this machine had, by its files.
+    """Return the host names that this machine had before, judging by its files.
 
-    On a disk of this machine these are the hosts of key files, of configs with its id, and of sessions that ran in this
-    pid namespace (a container that mounts the folder has another one) and whose self file is named after the host. On a
-    shared mount only a host whose stamp has this machine's id, and is not a clone's.
+    On a local disk, a name counts if it has a key file, a config file with this machine's ID, or a session that ran in
+    this PID namespace and has a self file named after it. The namespace test excludes containers that mount the folder.
+    On a shared mount, a name counts only if its boot stamp has this machine's ID and was not written by a clone.
 
     :param agents: the registry's entries.
     """
@@ -64,9 +64,9 @@ def former_hosts(folder: Folder, box: Box, config_folder: str, agents: dict[str,
 
 
 def move(folder: Folder, registry: Registry, box: Box, config_folder: str, old: str, bound_s: float) -> Iterator[str]:
-    """Rename what this machine has under an old host name; yields each file that was moved.
+    """Move this machine's files and registry entries from an old host name to the current one; yield each new path.
 
-    A file that exists under the new name already is kept, and so is the old one. After an error it may be run again.
+    If a file already exists under the new name, both files are kept. The move can be repeated after an error.
 
     :param bound_s: how long to wait for the registry lock, in seconds.
 
@@ -106,14 +106,14 @@ def move(folder: Folder, registry: Registry, box: Box, config_folder: str, old: 
             os.rename(path, target)
             yield target
     if listed:
-        registry.update(change, bound_s)  # after the files: while it names the old host, a second run finds that host
+        registry.update(change, bound_s)  # last, so that a retry still finds the old name in the registry
     stamp = f"{folder.state}/{PREFIX}{old}.{box.machine_id}"
     if is_there(stamp):
         os.unlink(stamp)
 
 
 def _of_config_files(folder: str, machine_id: str | None) -> Iterator[str]:
-    """The hosts with a key in a config folder, or with a config that has this machine's id."""
+    """Yield the hosts that have a key file in a config folder, or a config file that contains this machine's ID."""
     for name in _names(folder):
         if name.endswith(".key"):
             yield name.removesuffix(".key")
@@ -130,7 +130,7 @@ def _is_own_disk(path: str, box: Box) -> bool:
 
 
 def _names(path: str) -> list[str]:
-    """The sorted names in a folder; an empty list where it cannot be listed."""
+    """Return the sorted names in a folder, or an empty list if it cannot be listed."""
     try:
         return sorted(os.listdir(path))
     except OSError:

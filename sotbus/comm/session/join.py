@@ -1,4 +1,8 @@
-"""Joining and leaving: how a session chooses a handle, takes it and releases it (sot-comm v1, Handles)."""
+"""Joining and leaving: how a session chooses, takes and releases a handle (sot-comm v1, Handles and registry.json).
+
+The handle is chosen under the registry lock, so two sessions cannot both get it. This module changes only the comm
+folder; :mod:`sotbus.comm.session.register` adds the calls to the node.
+"""
 
 from __future__ import annotations
 
@@ -35,13 +39,28 @@ if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
     from sotbus.machine.processes import ProcessId
 
+OURS, OTHERS_HANDLE, ABSENT = "removed", "another's", "absent"
+"""The outcomes of :func:`leave`: the entry was removed, belongs to another session, or did not exist."""
+
+NO_HANDLE = "FAILED: the registry could not be read, so no handle was derived; nothing was written"
+NOT_REMOVED = "FAILED: the registry could not be read; nothing was removed"
+
+QUEUE_S = 60.0
+"""Maximum time that a join queues for the registry lock behind other processes of this machine, in seconds."""
+
+Row = tuple[str, str, str]
+"""The key of a row within a project: the ``workspace_id``, host and root of its registry entry."""
+
 
 def choose_handle(
     client: Client, agents: dict[str, Any], wanted: str | None, repin: bool, rows: Mapping[str, bool], previous: str
 ) -> tuple[str, str]:
-    """The handle to write, decided under the registry lock, and the derived one that was left to another session.
+    """Choose the handle for a join. Call with the registry lock held.
 
-    :param rows: handles that the daemon was asked about, and whether a row of it holds each.
+    Returns the handle, and the derived handle if that had to be left to another session (else ``""``). The order of
+    preference is ``wanted``, ``previous``, the session's self file, the box's shared self file, then a derived name.
+
+    :param rows: for each handle that the daemon has been asked about, whether one of its rows holds it.
     :param previous: the handle that a resumed conversation had, or ``""``.
     """
     session, project = client.session, client.project
@@ -85,14 +104,17 @@ def choose_handle(
 
 
 def other_spelling(agents: Mapping[str, Any], handle: str) -> str:
-    """The listed handle whose inbox a new one would share, because macOS ignores case in file names; or ``""``."""
+    """On macOS, return the registered handle that differs from a new one only in case; otherwise return ``""``.
+
+    The two would share an inbox, because macOS ignores case in file names.
+    """
     if not IS_MACOS or handle in agents:
         return ""
     return next((listed for listed in agents if listed.lower() == handle.lower()), "")
 
 
 def check_spelling(agents: Mapping[str, Any], handle: str) -> None:
-    """*Errors*: SlotTaken if there is an :func:`other_spelling`."""
+    """Check that a new handle would not share another's inbox; see :func:`other_spelling`. *Errors*: SlotTaken."""
     if listed := other_spelling(agents, handle):
         raise SlotTaken(
             f"@{handle} would share the inbox of @{listed}, because macOS ignores case; nothing was written",
@@ -101,7 +123,7 @@ def check_spelling(agents: Mapping[str, Any], handle: str) -> None:
 
 
 def owner_before(client: Client, agents: Mapping[str, Any], handle: str) -> str | None:
-    """Who had a handle before this join: its project's root, ``""`` where it is not known; None for this project."""
+    """Return the root of the project that last held a handle: ``""`` if unknown, None if it was this project."""
     own, root = self_file.read(client.session.own_path), Entry.find_or_empty(agents, handle).root
     if root == client.project.root or (own is not None and (own.handle, own.root) == (handle, client.project.root)):
         return None
@@ -109,9 +131,10 @@ def owner_before(client: Client, agents: Mapping[str, Any], handle: str) -> str 
 
 
 def leave_others(client: Client, agents: dict[str, Any], kept: str) -> list[str]:
-    """Delete this session's other entries, since a session holds one handle; returns their handles.
+    """Delete this session's entries other than ``kept``, and return their handles.
 
-    A pin or a row is one session whatever project it is in; any other session has a handle in each project.
+    A pin or a row has one handle across all projects. Any other session has one per project, so only its entries in
+    this project are deleted.
     """
     session, own = client.session, self_file.read(client.session.own_path)
     host, root, guarded = client.box.declared_host, client.project.root, session.guarded
@@ -135,19 +158,16 @@ def leave_others(client: Client, agents: dict[str, Any], kept: str) -> list[str]
 
 
 def superseded(agents: Mapping[str, Any], handle: str) -> bool:
-    """Whether the row of an entry has moved on to another handle (:func:`moved_rows`)."""
+    """Check whether the row that held a handle has since joined under another; see :func:`moved_rows`."""
     entry = Entry.find(agents, handle)
     return entry is not None and has_moved(entry, moved_rows(agents))
 
 
-Row = tuple[str, str, str]
-"""A row in a project: ``workspace_id``, host and root of its entry."""
-
-
 def moved_rows(agents: Mapping[str, Any]) -> dict[Row, str]:
-    """When each row last joined by another program, which leaves the entry of the handle before as it is.
+    """Return the time at which each row last joined through another sot-comm program.
 
-    sotbus removes that entry when a session takes another handle. The other programs' entries have no ``slot``.
+    When a session changes its handle, sotbus removes the old entry, but other programs leave it behind. Their entries
+    are recognized by having no ``slot``.
     """
     found: dict[Row, str] = {}
     for _, entry in Entry.items(agents):
@@ -158,7 +178,10 @@ def moved_rows(agents: Mapping[str, Any]) -> dict[Row, str]:
 
 
 def has_moved(entry: Entry, moved: Mapping[Row, str]) -> bool:
-    """Whether the row of this entry, which sotbus wrote, has another handle since. :param moved: of moved_rows."""
+    """Check whether an entry that sotbus wrote is outdated, because its row has since joined under another handle.
+
+    :param moved: the result of :func:`moved_rows`.
+    """
     return entry.has_slot and moved.get(_row_of(entry), "") >= (entry.joined or "0")
 
 
@@ -167,7 +190,7 @@ def _row_of(entry: Entry) -> Row:
 
 
 def live_bare_name(client: Client, agents: dict[str, Any], handle: str) -> str:
-    """The unqualified name, where a live session of another project has it and this one was qualified; else ``""``."""
+    """Return the project's unqualified handle if a live session of another project holds it, else ``""``."""
     bare = next(handles.tiers(client.project.root, client.box.raw_host))
     entry = Entry.find(agents, bare)
     if entry is None or handle == bare or entry.root == client.project.root:
@@ -176,7 +199,7 @@ def live_bare_name(client: Client, agents: dict[str, Any], handle: str) -> str:
 
 
 def warn_of_live_owner(client: Client, agents: dict[str, Any], wanted: str) -> None:
-    """Warn where a live session of another project has the name until now: a name is taken word for word."""
+    """Warn if an explicitly requested handle is about to be taken from a live session of another project."""
     entry = Entry.find_or_empty(agents, wanted)
     root = entry.root
     if root in ("", client.project.root) or client.session.recorded_by(entry):
@@ -189,30 +212,22 @@ def warn_of_live_owner(client: Client, agents: dict[str, Any], wanted: str) -> N
 
 
 def forget_unborn(agents: dict[str, Any], now_s: float) -> None:
-    """Remove the entries of sessions that ``sotbus spawn`` has started and that did not join; their mail stays."""
+    """Remove the expired entries of spawned sessions that never joined. Their mail is kept."""
     before = stamp(now_s - LIVE_S)
     for handle, entry in list(Entry.items(agents)):
         if entry.is_spawning and entry.last_seen < before:
             del agents[handle]
 
 
-OURS, OTHERS_HANDLE, ABSENT = "removed", "another's", "absent"
-"""What a leave found in the registry."""
-
-NO_HANDLE = "FAILED: the registry could not be read, so no handle was derived; nothing was written"
-NOT_REMOVED = "FAILED: the registry could not be read; nothing was removed"
-
-QUEUE_S = 60.0
-"""How long a join waits, in seconds, while other processes of this machine take the registry lock one after another."""
-
-
 class Joined:
-    """A join's result.
+    """The result of :func:`join`.
 
-    ``beside`` is the derived handle that another session kept, or ``""``; ``others`` are listed. ``left`` are the
-    handles that this session had before, each with the unread lines that stay in its mailbox, None where they cannot
-    be counted. ``waiting`` are the senders of the unread lines that were in the mailbox, where it was another project's
-    before (``before`` is its root, or ``""``), or where the join passed them over.
+    :param handle: the session's handle.
+    :param others: the other handles in the registry.
+    :param beside: the derived handle, if it was unavailable because another session holds it; else ``""``.
+    :param left: the handles that the join released, each with its number of unread lines (None if unknown).
+    :param before: the root of the other project that last held the handle, or ``""``.
+    :param waiting: the senders of the unread mail that the join took over with the handle, or skipped for ``fresh``.
     """
 
     __slots__ = ("before", "beside", "handle", "left", "others", "waiting")
@@ -257,7 +272,7 @@ def join(
     :param pid: the process that determines the session's lifetime; default the agent, or else the session leader.
     :param ask: asks this box's daemon whether a row holds a handle; returns its reason if one does, else ``""``.
         Called for a session outside any row, without the registry lock, before anything is written.
-    :param watch: has this box's node watch that process (pid, start tick); returns the row's ID, or ``""``.
+    :param watch: asks this box's node to watch a process (PID, start tick); returns the row's ID, or ``""``.
 
     *Durability*: entry and inbox are synced, and the inbox's folder.
     *Errors*: :class:`SlotTaken` and :class:`BadHandle`, nothing written; registry errors; :class:`FolderError` if the
@@ -291,7 +306,7 @@ def join(
     asked: dict[str, bool] = {}  # each handle that the daemon was asked about, and whether a row holds it
 
     def choose(agents: dict[str, Any]) -> tuple[str, str]:
-        """The handle, and the derived one that another session keeps; notes where the daemon must be asked first."""
+        """Call :func:`choose_handle`, and set ``taken["ask"]`` if the daemon must be asked about the result first."""
         legacy.release_shared_entry(session, agents)
         handle, beside = choose_handle(client, agents, wanted, repin, asked, previous)
         if ask is not None and handle not in asked and not session.recorded_by(Entry.find(agents, handle)):
@@ -317,7 +332,7 @@ def join(
 
     if ask is not None:
         with suppress(RegistryUnreadable):  # the write reports it
-            choose(client.registry.agents())  # so that most joins hold the registry lock only once
+            choose(client.registry.agents())  # ask before locking, so that most joins take the lock only once
     while not taken or "ask" in taken:
         if ask is not None and "ask" in taken:
             handle = taken.pop("ask")
@@ -355,7 +370,7 @@ def join(
 
 
 def _update(client: Client, change: Callable[[dict[str, Any]], bool], unreadable: str, queue_s: float = 0) -> None:
-    """:meth:`Registry.update`, with these words, if any, for a registry that cannot be read."""
+    """Call :meth:`Registry.update`. If the registry is unreadable, use ``unreadable``, if set, as the error message."""
     try:
         client.registry.update(change, client.settings.lock_wait_s, queue_s)
     except RegistryWriteFailed as error:
@@ -365,7 +380,7 @@ def _update(client: Client, change: Callable[[dict[str, Any]], bool], unreadable
 
 
 def _entry(client: Client, agents: dict[str, Any], now: str, expertise: Sequence[str]) -> dict[str, Any]:
-    """A whole entry, as a join writes it: sot-comm's fields, then those that sotbus adds."""
+    """Build the session's registry entry: the sot-comm fields, followed by those that sotbus adds."""
     session, project = client.session, client.project
     entry: dict[str, Any] = {
         "host": client.box.declared_host,
@@ -384,7 +399,7 @@ def _entry(client: Client, agents: dict[str, Any], now: str, expertise: Sequence
 
 
 def _process(client: Client, pid: int) -> ProcessId:
-    """The process to record. *Errors*: FolderError where it runs nowhere here."""
+    """Return the identity of the process with this PID. *Errors*: FolderError if there is no such process."""
     try:
         start = start_ticks(pid, client.box.proc)
     except OSError:
@@ -395,9 +410,13 @@ def _process(client: Client, pid: int) -> ProcessId:
 
 
 def _check_slot(client: Client, repin: bool) -> None:
-    """The conflict guard: a row's or a pin's slot that names another project is refused."""
+    """Check that the join may overwrite the session's self file.
+
+    *Errors*: SlotTaken if a pin's or a row's file belongs to another project; FolderError if it is not a self file.
+    """
     session, project = client.session, client.project
-    if os.path.dirname(session.own_path) != client.folder.selves:  # where every file is a self file, a torn one too
+    # In the self-file folder, even a damaged file is a self file. Elsewhere, it could be anything.
+    if os.path.dirname(session.own_path) != client.folder.selves:
         self_file.check_replaceable(session.own_path)
     if repin or not session.guarded:
         return
@@ -416,7 +435,7 @@ def _check_slot(client: Client, repin: bool) -> None:
 
 
 def _write_identity(client: Client, identity: SelfFile) -> None:
-    """The self files and the inbox, after the entry. *Errors*: FolderError, naming what failed."""
+    """Write the self files and create the inbox, once the registry entry exists. *Errors*: FolderError."""
     session, folder = client.session, client.folder
     step = session.own_path
     try:
@@ -488,9 +507,9 @@ def _record_leave(client: Client, identity: SelfFile) -> None:
 
 
 def _drop_self_files(client: Client, identity: SelfFile) -> None:
-    """Remove this session's self files: the shared one where it names the same handle for this root, then its own.
+    """Remove the box's shared self file and then the session's own, each only if it names this handle and project.
 
-    In this order a leave that dies between the two is finished by the next one.
+    With this order, a leave that is interrupted between the two can be repeated.
     """
     for path in filter(None, (client.session.shared_path, client.session.own_path)):
         there = self_file.read(path)

@@ -39,7 +39,7 @@ def _read_note(state: str, session: Session, suffix: str) -> str:
 
 
 def release_shared_entry(session: Session, agents: Mapping[str, Any]) -> None:
-    """Remove the process from the entry that all its conversations shared, so that it no longer keeps the handle live.
+    """Detach the harness process from the entry that all its conversations shared, so that the handle can go stale.
 
     :param agents: the registry's entries, which are changed in place.
     """
@@ -51,7 +51,7 @@ def release_shared_entry(session: Session, agents: Mapping[str, Any]) -> None:
 
 
 def warn_of_shared_self_file(session: Session, notify: Callable[[str], None]) -> None:
-    """Tell the user that the self file of all conversations is ignored, if there is one."""
+    """Warn that the old self file shared by all conversations is ignored, if it exists."""
     if session.retired and os.path.lexists(session.retired):
         notify(
             f"note: {session.retired} was shared by all conversations of this {session.harness}, so it is no "
@@ -60,7 +60,7 @@ def warn_of_shared_self_file(session: Session, notify: Callable[[str], None]) ->
 
 
 def remove_shared_self_file(session: Session, notify: Callable[[str], None]) -> None:
-    """Remove the self file of all conversations, if there is one, and tell the user."""
+    """Remove the old self file shared by all conversations, if it exists, and notify the user."""
     try:
         shared = self_file.read(session.retired) if session.retired else None
         if shared is None:

@@ -1,10 +1,13 @@
-"""A session's mail: all of its mailboxes as one stream, and the part of it that needs attention.
-
-At each registration the node writes a new claim beside the mailbox: ``PID START NONCE``, or nothing after a release.
-The registering session copies the claim into its record, and reads the mailbox for as long as the two agree.
+"""A session's mail: finding its mailboxes, reading them as one stream, and deciding which mail needs attention.
 
 A session has its handle's inbox in the comm folder, and the mailboxes of its ID and its services in the node's state
 folder. Its record names them, so they can be read while no node runs.
+
+A *claim* decides who may read a service's mailbox. At each registration the node writes a new claim beside the mailbox:
+``PID START NONCE``, or nothing after a release. The registering session copies the claim into its record, and reads the
+mailbox for as long as the two agree.
+
+Unread mail *needs attention*, and so may wake a session or keep its turn from ending, unless it is quiet or expired.
 """
 
 from __future__ import annotations
@@ -38,17 +41,27 @@ if TYPE_CHECKING:
 
 
 SERVICE_VARIABLE = "SOTBUS_SERVICE"
-"""Names the service that a command runs as, for whatever it starts (``sotbus service run``)."""
+"""The variable that ``sotbus service run`` sets to the service's name, for its command and that command's children."""
 
 SUFFIX = ".claim"
 
+ULID_LENGTH = 26
+"""Length of a ULID, in characters. A ULID begins with the time in milliseconds, so ULIDs sort by age."""
+
+FOREVER = "~"
+"""The expiry of a message that never expires. It sorts after every time stamp."""
+
+READS = "/reads"
+"""The extra key, in a batch's line counts, that holds the session's ``unfinished_reads``."""
+
 
 def path_of(state: str, name: str) -> str:
+    """Return the path of a service's claim file in the node's state folder."""
     return f"{StateMail(state, 'service').root}/{name.lower()}{SUFFIX}"
 
 
 def read(state: str, name: str) -> str | None:
-    """The current claim, which is the file's first line; None if the node is too old to write one."""
+    """Return a service's current claim, or None if it has no claim file (older nodes write none)."""
     try:
         return read_whole(path_of(state, name)).partition(b"\n")[0].decode("ascii", "replace").strip()
     except FileNotFoundError:
@@ -56,9 +69,10 @@ def read(state: str, name: str) -> str | None:
 
 
 def holds(session: Session, state: str, name: str, claim: str) -> bool:
-    """Whether a session holds a service now. *Errors*: OSError.
+    """Check whether a session currently holds a service. *Errors*: OSError.
 
-    :param claim: the session's copy. Without one, as under ``service run``, the holder must be one of its processes.
+    :param claim: the session's copy of the claim. If it is empty, as under ``service run``, the current claim must name
+        this process, the session's process or an ancestor.
     """
     current = read(state, name)
     if current is None or claim:
@@ -69,11 +83,12 @@ def holds(session: Session, state: str, name: str, claim: str) -> bool:
 
 
 class Mailbox:
-    """One mailbox, as its reader needs it.
+    """One mailbox that a session reads.
 
-    :param client: of the folder that the mailbox is in.
-    :param key: a handle, an instance's ID, or a service's name in lower case.
-    :param is_ours: checked before each read, because a service or a conversation can move while a reader waits.
+    :param client: a client of the folder that contains the mailbox.
+    :param key: a handle, a session ID, or a service's name in lower case.
+    :param is_ours: checks that the session still owns the mailbox. It is called before each read, because a service or
+        a conversation can move while a reader waits.
     """
 
     __slots__ = ("client", "is_ours", "key")
@@ -89,34 +104,37 @@ class Mailbox:
 
     @property
     def owner(self) -> str | None:
-        """The handle whose mailbox it is; None for one of the state folder."""
+        """The handle that owns the mailbox, or None for a mailbox in the node's state folder."""
         return self.key if self.client.folder.own_manager is None else None
 
     @property
     def name(self) -> str:
-        """Its key, made unique among a session's mailboxes: a service and a handle can share a key."""
+        """A name that is unique among a session's mailboxes. The key is not: a service and a handle can share one."""
         return (
             f"service/{self.key}" if self.owner is None and self.client.folder.root.endswith("/service") else self.key
         )
 
     def read(self, warn: Callable[[str], None], *, waits: bool = True, after: Hint | None = None) -> Snapshot:
-        """What is there from its cursor on. Parameters and *Errors* as of :func:`reading.look_at`."""
+        """Return the unread lines, or an empty snapshot if the session no longer owns the mailbox.
+
+        See :func:`sotbus.comm.mailbox.reader.look_at` for the parameters and errors.
+        """
         if not self.is_ours():
             return Snapshot(Position(0, 0), b"")
         return reader.look_at(self.client, self.key, warn, waits=waits, after=after)
 
 
 class Mailboxes(list[Mailbox]):
-    """Mailboxes that are read together; a handle's comes first.
+    """A list of mailboxes that are read together, with the handle's inbox first.
 
-    ``missing`` is the error for a mailbox that belongs here and cannot be found. The others are still read, with a
-    warning, but an empty result becomes that error: it would wrongly say that there is no mail.
+    ``missing`` is the error for a mailbox that should be in the list but is unavailable. If the others have mail, it is
+    reported as a warning. Otherwise it is raised, because "no mail" might be wrong.
     """
 
     missing: SotbusError | None = None
 
     def read(self, warn: Callable[[str], None]) -> list[Snapshot]:
-        """The new lines of each. *Errors*: InboxBusy, FolderError, ``missing``."""
+        """Return a snapshot of each mailbox's unread lines. *Errors*: InboxBusy, FolderError, ``missing``."""
         several = [box.read(warn) for box in self]
         self.check(warn, has_mail=any(seen.has_lines for seen in several))
         return several
@@ -127,13 +145,13 @@ class Mailboxes(list[Mailbox]):
             reader.advance(box.client, box.key, seen)
 
     def totals(self, warn: Callable[[str], None]) -> tuple[int, int]:
-        """The number of lines, and of unread messages among them. *Errors*: as for :meth:`read`."""
+        """Return the total number of lines and the number of unread messages. *Errors*: see :meth:`read`."""
         several = self.read(warn)
         unread = sum(reader.unread(seen, box.key) for box, seen in zip(self, several, strict=True))
         return sum(seen.total for seen in several), unread
 
     def histories(self, opened: ExitStack, warn: Callable[[str], None]) -> list[History]:
-        """Open the mailboxes that exist, until ``opened`` closes. *Errors*: as for :meth:`read`."""
+        """Open the history of each existing mailbox, to be closed with ``opened``. *Errors*: see :meth:`read`."""
         from sotbus.comm.mailbox.reader import open_history
 
         found = (open_history(box.client, box.key, warn) for box in self)
@@ -142,7 +160,7 @@ class Mailboxes(list[Mailbox]):
         return histories
 
     def check(self, warn: Callable[[str], None], *, has_mail: bool) -> None:
-        """Raise ``missing``, if any; only warn if the caller has mail to show."""
+        """Raise ``missing`` if it is set, or only warn about it if the caller has mail to show."""
         if self.missing is not None:
             if not has_mail:
                 raise self.missing
@@ -150,24 +168,25 @@ class Mailboxes(list[Mailbox]):
 
 
 def own_mailboxes(client: Client, *, adopt: bool = False, waits: bool = False) -> Mailboxes:
-    """The mailboxes of this session, with or without a handle.
+    """Return the calling session's mailboxes, whether or not it has a handle.
 
-    :param adopt: as of :meth:`Client.identity`.
-    :param waits: whether the caller waits for mail, so that the first node of this box may start meanwhile.
+    :param adopt: see :meth:`Client.identity`.
+    :param waits: the caller will wait for mail. Include the mailboxes in the state folder even if no node has run yet,
+        since one may start meanwhile.
 
-    *Errors*: NotJoined if it has none; GateRefused.
+    *Errors*: NotJoined if the session has no mailbox; GateRefused.
     """
     try:
         handle = client.identity(adopt=adopt, reads=True).handle
     except GateRefused:
         raise
     except NotJoined as error:
-        client.session.check_gate(None)  # the record of a pin or a row is not for an agent that inherited it
+        client.session.check_gate(None)  # an agent that only inherited a pin or a row may not use its record
         found = mailboxes(client, "", waits=False)
         if not found:
             raise
         if os.path.lexists(client.session.own_path) and not client.environ.get(SERVICE_VARIABLE):
-            found.missing = error  # it has not left: it has lost its handle
+            found.missing = error  # the self file still exists, so the handle was lost rather than released
         return found
     found = mailboxes(client, handle, waits=waits)
     if not found:
@@ -176,9 +195,9 @@ def own_mailboxes(client: Client, *, adopt: bool = False, waits: bool = False) -
 
 
 def mailboxes(client: Client, handle: str, *, waits: bool = True) -> Mailboxes:
-    """The mailboxes of this session, given its handle or ``""``. Their files may not exist yet.
+    """Return the calling session's mailboxes, given its handle or ``""``. Their files may not exist yet.
 
-    :param waits: as of :func:`own_mailboxes`.
+    :param waits: see :func:`own_mailboxes`.
     """
     state, is_announced = state_of(client)
     exists = os.path.isdir(f"{state}/mail")
@@ -213,6 +232,7 @@ def mailboxes(client: Client, handle: str, *, waits: bool = True) -> Mailboxes:
 
 
 def _id_mailbox(client: Client, state: str, instance: str) -> Mailbox:
+    """Return the mailbox of a session ID. It warns, and reads nothing more, if the session's ID changes."""
     path, was_ours = own_record.path_of(client), True
 
     def is_ours() -> bool:
@@ -230,6 +250,7 @@ def _id_mailbox(client: Client, state: str, instance: str) -> Mailbox:
 
 
 def _service_mailbox(client: Client, state: str, name: str, claim: str) -> Mailbox:
+    """Return a service's mailbox, which is readable only while the session holds the service."""
     folder = client.with_folder(StateMail(state, "service"))
 
     def is_ours() -> bool:
@@ -240,7 +261,10 @@ def _service_mailbox(client: Client, state: str, name: str, claim: str) -> Mailb
 
 
 def _borrowed_id(client: Client, handle: str) -> str:
-    """The ID that comes with a handle from the shared self file. An agent's ID stays with its conversation."""
+    """Return the ID in the registry entry of a handle that was found through the shared self file.
+
+    Returns ``""`` for an agent's entry, because an agent's ID stays with its conversation.
+    """
     entry = _entry(client, handle)
     return "" if entry is None or entry.harness else entry.instance
 
@@ -253,7 +277,7 @@ def _entry(client: Client, handle: str) -> Entry | None:
 
 
 def note_unfinished_read(client: Client) -> None:
-    """Make the mail that a bounded read has left a new batch, so that it wakes the session again. Best effort."""
+    """Record that a size-limited read left mail unread, so that the rest wakes the session again. Best effort."""
     if os.path.exists(own_record.path_of(client)):
         try:
             with own_record.Editing(client) as record:
@@ -262,12 +286,8 @@ def note_unfinished_read(client: Client) -> None:
             return
 
 
-ULID_LENGTH = 26
-"""A ULID begins with the time in milliseconds."""
-
-
 def filed_at(value: Mapping[str, Any]) -> str:
-    """When a message was filed, as text that sorts: its stamp, and within that second the ID that a node has made."""
+    """Return a sort key for a message's filing time: its time stamp, then its node-assigned ID to break ties."""
     ts, more = value.get("ts"), value.get("sotbus")
     made = more.get("id") if isinstance(more, dict) and "origin" in more else None
     if not isinstance(ts, str):
@@ -276,7 +296,7 @@ def filed_at(value: Mapping[str, Any]) -> str:
 
 
 def merged(several: Iterable[Iterable[T]], value_of: Callable[[T], Mapping[str, Any]]) -> Iterator[T]:
-    """The items of several mailboxes by filing time. Each mailbox keeps its own order, whatever its stamps say.
+    """Merge the items of several mailboxes by filing time, preserving the order within each mailbox.
 
     :param value_of: returns the parsed message of an item.
     """
@@ -286,17 +306,20 @@ def merged(several: Iterable[Iterable[T]], value_of: Callable[[T], Mapping[str, 
 
 
 def merged_lines(several: Iterable[Iterable[bytes]], *, few: bool = False) -> Iterator[bytes]:
-    """:func:`merged` for stored lines without their newlines. :param few: too few to be worth a regular expression."""
+    """Merge the raw lines (without newlines) of several mailboxes by filing time.
+
+    :param few: parse each line, because there are too few to justify compiling a regular expression.
+    """
     stamp_of = (lambda _: None) if few else plain_lines.stamp_of
     return merged(several, lambda line: {"ts": ts} if (ts := stamp_of(line)) else message.parse(line) or {})
 
 
 def in_order(several: Sequence[Snapshot]) -> Iterator[bytes]:
-    """The lines of several snapshots by the time at which they were filed, in blocks, each line with its newline.
+    """Yield the unread lines of several snapshots in order of filing time, as blocks of newline-terminated lines.
 
-    A reply that ``ask`` has shown is a blank line.
+    A reply that ``ask`` has already shown is replaced by a blank line.
 
-    *Errors*: SotbusError where they can no longer be read.
+    *Errors*: SotbusError if a mailbox can no longer be read.
     """
     new = [seen for seen in several if seen.has_lines]
     if len(new) == 1:
@@ -307,15 +330,8 @@ def in_order(several: Sequence[Snapshot]) -> Iterator[bytes]:
         yield from (line + b"\n" for line in merged_lines(lines, few=few))
 
 
-FOREVER = "~"
-"""Sorts after every time stamp."""
-
-READS = "/reads"
-"""The key under which a batch's line counts keep the session's ``unfinished_reads``."""
-
-
 def has_news(boxes: Sequence[Mailbox], several: Sequence[Snapshot], before: Mapping[str, int]) -> bool:
-    """Whether these snapshots hold a new batch of such mail. *Errors*: SotbusError.
+    """Check whether mail that needs attention has arrived since the previous batch. *Errors*: SotbusError.
 
     :param before: the :func:`line_counts` at the previous batch.
     """
@@ -327,13 +343,14 @@ def has_news(boxes: Sequence[Mailbox], several: Sequence[Snapshot], before: Mapp
 
 
 def line_counts(boxes: Sequence[Mailbox], several: Sequence[Snapshot]) -> dict[str, int]:
+    """Return the total number of lines in each mailbox, by mailbox name."""
     return {box.name: seen.total for box, seen in zip(boxes, several, strict=True)}
 
 
 def asks(seen: Snapshot, handle: str, now_s: float, after: int = 0) -> bool:
-    """Whether a snapshot has an unread line that asks for attention. It reads on only until it finds one.
+    """Check whether a snapshot has an unread message that needs attention. Reading stops at the first one.
 
-    :param after: how many lines of the mailbox, from its first, are passed over.
+    :param after: the number of lines to skip, counted from the start of the mailbox.
 
     *Errors*: SotbusError.
     """
@@ -359,7 +376,7 @@ def _asks(line: bytes, handle: str, now_s: float) -> bool:
 
 
 def asks_until(line: bytes, handle: str) -> str:
-    """The time stamp until which a line asks for attention: its expiry, ``FOREVER``, or ``""`` if it never does."""
+    """Return the time stamp until which a line needs attention: its expiry, ``FOREVER``, or ``""`` for never."""
     if not message.counts(line, handle):
         return ""
     more = (message.parse(line) or {}).get("sotbus")

@@ -1,6 +1,7 @@
-"""The list of a session's mailboxes, which its reader, the wake loop and the authenticator all use. No I/O.
+"""The rule for which mailboxes belong to a session. This module does no I/O.
 
-A session reads, is woken for, and may answer the mail of the same mailboxes.
+The reader, the wake loop and the authenticator all use it, so a session reads, is woken for and may answer exactly the
+same mail.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ if TYPE_CHECKING:
     from sotbus.comm.session.record import Record
 
 HANDLE, INSTANCE, SERVICE = "handle", "instance", "service"
-"""The kinds of mailbox, which are named after their recipients."""
+"""The kinds of mailbox, by the kind of recipient."""
 
 
 def list_mailboxes(
@@ -25,7 +26,7 @@ def list_mailboxes(
     """Return the kind and key of each mailbox of a session: its handles first, then its IDs, then its services.
 
     :param handles: handles that may be the session's although its record lacks them. They come first.
-    :param services: the names whose claim the session has now.
+    :param services: the names of the services that the session currently holds.
     :param find_entry: looks a handle up in the registry. Without it, handles that the session has lost are included.
     """
     candidates = filter(None, dict.fromkeys((*handles, *record.handles.values())))

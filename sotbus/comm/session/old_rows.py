@@ -1,4 +1,4 @@
-"""Registry rows that nobody has used for days: which ones they are, and their removal."""
+"""Finding and removing registry entries that have long been unused, for ``sotbus prune --rows``."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ if TYPE_CHECKING:
 
 
 def find(client: Client, agents: Mapping[str, Any], older_s: float) -> dict[str, int]:
-    """The rows not seen for ``older_s`` seconds, each with its age in seconds.
+    """Return the handles that have not been seen for ``older_s`` seconds, each with its age in seconds.
 
-    Without this session's own row, those whose session still runs on this box, and those without a readable time.
+    Excludes this session's own entry, sessions that still run on this box, and entries without a valid time stamp.
     """
     now, session = client.clock(), client.session
     found = {}
@@ -31,9 +31,11 @@ def find(client: Client, agents: Mapping[str, Any], older_s: float) -> dict[str,
 
 
 def remove(client: Client, older_s: float, find: Finder = find) -> dict[str, int]:
-    """Remove in one registry write what ``find`` finds then; mailboxes and cursors stay.
+    """Remove the entries that ``find`` selects under the registry lock, and return them with their ages.
 
-    *Errors*: the registry's; nothing was removed.
+    Mailboxes and cursors are kept.
+
+    *Errors*: registry errors; nothing was removed.
     """
     found: dict[str, int] = {}
 

@@ -1,4 +1,4 @@
-"""Send: file one line in one recipient's inbox, here or by a daemon (sot-comm v1, The inbox)."""
+"""Sending a message to a handle's inbox, directly or through a daemon (sot-comm v1, The inbox)."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 class Outbox:
-    """A verified sender, and the registry's entries that it was verified with.
+    """A sender of messages to handles. It verifies the session's identity, and reads the registry, once.
 
     *Errors* of the constructor: :class:`NotJoined` and GateRefused; nothing was sent.
     """
@@ -58,17 +58,18 @@ class Outbox:
             )
 
     def send(self, to: str, text: str, *, broadcast: bool = False, message_id: str | None = None) -> bool:
-        """File one line, here (True) or by a daemon (False).
+        """Send a message; return True if this process filed it, or False if a daemon did.
 
-        A daemon files what this process may not append itself, or this folder does not list: this box's, else the hub's
-        (``$SOT_RELAY_ENDPOINT``). There is no retry (sot-comm v1, The wire).
+        A daemon is used if this process may not append to the inbox, or the handle is not in this comm folder. This
+        box's daemon is tried first, then the hub's (``$SOT_RELAY_ENDPOINT``). There is no retry (sot-comm v1, The
+        wire).
 
         :param to: the recipient's handle.
         :param broadcast: file a broadcast copy, whose ``to`` is empty.
-        :param message_id: file it once, however often this is called; that needs a node.
+        :param message_id: an idempotency key: repeated calls file the message only once. Needs a node.
 
         *Durability*: when this returns the line is on disk.
-        *Errors*: any :class:`SotbusError`: not filed, and its text is the reason, unless ``outcome_unknown``.
+        *Errors*: any :class:`SotbusError`. The message was not filed, unless the error has ``outcome_unknown`` set.
         """
         alone = self.file_here(to, text, broadcast=broadcast, message_id=message_id)
         if alone is None:
@@ -95,7 +96,7 @@ class Outbox:
                 yield to, None
 
     def file_here(self, to: str, text: str, *, broadcast: bool = False, message_id: str | None = None) -> Alone | None:
-        """File one line and return None, if this process may append itself; see :meth:`send`.
+        """Append the message to the inbox and return None, if this process may do so; see :meth:`send`.
 
         Otherwise file nothing, and return a function that creates the error to raise if no daemon is reachable.
         """
@@ -131,13 +132,13 @@ class Outbox:
     def hand_over(
         self, to: str, text: str, alone: Alone, *, broadcast: bool = False, message_id: str | None = None
     ) -> None:
-        """Have a daemon file it. *Errors*: the daemon's, or the one from ``alone`` if none is reachable."""
+        """Ask a daemon to file the message. *Errors*: the daemon's, or the result of ``alone`` if none is reachable."""
         from sotbus.client.node import NodeClient
         from sotbus.comm.session.autostart import START_S, ensure_node, node_of
         from sotbus.wire.operations import FileRequest
 
         client, sender = self.client, self.sender.handle
-        if message_id is not None or client.has_others():  # a mistyped handle on a lone box needs no node
+        if message_id is not None or client.has_others():  # on a single box, a mistyped handle must not start a node
             ensure_node(client, START_S)
         relay = NodeClient.relay(client.environ, client.box.declared_host, name=sender)
         for node in filter(None, (node_of(client, sender), relay)):
@@ -149,7 +150,7 @@ class Outbox:
         raise alone() from missing
 
     def _not_listed(self, to: str) -> SotbusError:
-        """The error for a handle that this folder does not list, where there is no daemon."""
+        """Return the error for a handle that is not in this comm folder, when no daemon is reachable."""
         if not self.client.has_others():
             return NotHere(f"no box knows that handle: {to}")
         return NeedsNode(
@@ -159,7 +160,7 @@ class Outbox:
         )
 
     def _inbox(self, to: str) -> Inbox:
-        """The recipient's inbox, under the current lock manager. *Errors*: FilingFailed."""
+        """Return the recipient's inbox, set up with the current lock manager. *Errors*: FilingFailed."""
         manager = self.client.writer_gate.manager()
         inbox = self._inboxes.get(to)
         if inbox is None or inbox.manager is not manager:
@@ -171,19 +172,19 @@ class Outbox:
         return inbox
 
     def expects(self, to: str) -> bool:
-        """Whether a broadcast counts a handle among its recipients: it is live, by this reader's clock."""
+        """Check whether a broadcast should reach a handle, that is, whether it is live by this box's clock."""
         entry = Entry.find(self.agents, to)
         return entry is not None and entry.is_live(self.client.clock())
 
     def others(self) -> list[str]:
-        """The candidates for a broadcast: every handle except the sender's."""
+        """Return the candidates for a broadcast: every handle except the sender's."""
         return [to for to in self.agents if to != self.sender.handle]
 
 
 def touch(client: Client, handle: str, agents: Mapping[str, Any] | None = None) -> None:
-    """Stamp ``last_seen`` of a listed handle, unless that was done this second. Best effort (sot-comm v1, Bounds).
+    """Update a handle's ``last_seen``, at most once per second. Best effort (sot-comm v1, Bounds).
 
-    :param agents: the registry's entries, where the caller has just read them.
+    :param agents: the registry's entries, if the caller has just read them.
     """
     now = message.stamp(client.clock())
 

@@ -1,7 +1,10 @@
-"""Session records, one JSON file for each session (docs/adr/0011-session-records.md), and the caller's own record.
+"""Session records: one JSON file per session, with its identity and activity (docs/adr/0011-session-records.md).
 
-A session's hooks and commands write its record, and the node reads it. A record holds current state rather than
-events, so a reader that missed one version is up to date again with the next.
+A session's hooks and commands write its record, and the node reads it. A record holds current state rather than events,
+so a reader that missed one version is up to date again with the next.
+
+The first half of this module stores the records of a box. The second loads and edits the calling session's own record,
+and chooses its ID.
 """
 
 from __future__ import annotations
@@ -30,7 +33,7 @@ if TYPE_CHECKING:
     from sotbus.machine.box import Box
 
     class Caller(Located, Protocol):
-        """A client whose handle may not be known yet: it needs the record to find that."""
+        """The parts of a client that are needed to find its record. Its handle may not be known yet."""
 
         registry: Registry
         project: Project
@@ -44,45 +47,45 @@ if TYPE_CHECKING:
 IDLE, WORKING, BLOCKED = "idle", "working", "blocked"
 
 ENDED_KEPT_S = 86_400
-"""Long enough for late hooks, and for the node, to learn that a conversation has ended."""
+"""Seconds to keep the record of an ended conversation, so that late hooks and the node see that it has ended."""
 
 MAX_KEY_BYTES = 160
-"""A longer key is hashed, to leave room in the file name for the suffix of a temporary file."""
+"""Maximum length of a key in a file name. Longer keys are hashed, to leave room for a temporary file's suffix."""
 
 
 class Record:
-    """One session: a conversation in a process, a terminal, or a script."""
+    """The stored state of one session, which is an agent's conversation, a terminal or a script."""
 
     def __init__(self) -> None:
         self.harness = ""
         self.conversation = ""
         """The harness's ID of the conversation, in lower case."""
         self.native = ""
-        """The same as the harness writes it, where its process runs several conversations."""
+        """The conversation ID in its original case; set only if the process runs several conversations."""
         self.pid = 0
         self.start = 0
         self.pidns = ""
         self.boot = ""
         self.shared = False
-        """Whether the process runs other conversations too."""
+        """True if the process runs other conversations too."""
         self.instance = ""
         """The session's ID, which also names its mailbox in the state folder."""
         self.former = ""
-        """A temporary ID that it used until a node assigned its fork number. It still reads that mailbox."""
+        """The temporary ID that the session used until a node assigned its fork number. That mailbox is still read."""
         self.label = ""
         self.handle = ""
-        """The handle that it joined under most recently."""
+        """The handle that the session joined under most recently."""
         self.handles: dict[str, str] = {}
-        """Its handle in each project root, in the order of joining."""
+        """The session's handle for each project root, in the order of joining."""
         self.left: dict[str, str] = {}
-        """The part of ``handles`` that it has released since, or that another session has taken."""
+        """The items of ``handles`` that the session has since released, or lost to another session."""
         self.services: dict[str, str] = {}
-        """Its claim to each service name (:mod:`sotbus.comm.session.mail`)."""
+        """The session's claim for each service name; see :mod:`sotbus.comm.session.mail`."""
         self.since = 0.0
-        """When it last registered or ended, in seconds since the epoch."""
+        """The time at which the session last registered or ended, in seconds since the epoch."""
         self.ended = False
         self.pending = False
-        """Whether the node failed to store the last report, so that the next hook must repeat it."""
+        """True if the node has not stored the last registration, so that the next hook must repeat it."""
 
         self.activity = ""
         """``IDLE``, ``WORKING`` or ``BLOCKED``; empty for a session without hooks."""
@@ -94,17 +97,17 @@ class Record:
         self.running: dict[str, str] = {}
         """The names of the subagents that are in a turn, by agent ID."""
         self.finished: dict[str, str] = {}
-        """The same for the subagents that finished most recently."""
+        """The names of the subagents that finished most recently, by agent ID."""
         self.tools: dict[str, str] = {}
-        """The agent ID behind each recent tool-use ID."""
+        """The ID of the agent that made each recent tool call, by tool-use ID."""
         self.watcher = 0
-        """The pid of the current ``hook wait``."""
+        """The PID of the session's current ``sotbus hook wait`` process."""
         self.gate = ""
-        """The file whose modification time says when the tool hook next has work. The node resets it for mail."""
+        """The path of a file whose modification time is when the tool hook must next run. New mail resets that time."""
         self.told: dict[str, int] = {}
-        """The line count of each mailbox when the agent was last told of mail."""
+        """The line count of each mailbox when the agent was last notified of mail."""
         self.unfinished_reads = 0
-        """How many bounded reads have left mail unread. After each, that mail counts as a new batch."""
+        """The number of size-limited reads that left mail unread. After each one, the rest counts as a new batch."""
 
     def __repr__(self) -> str:
         return f"<Record {self.instance or 'without ID'}, @{self.handle}, pid {self.pid}>"
@@ -121,13 +124,13 @@ class Record:
         return ProcessId(self.pid, self.start, self.pidns, self.boot)
 
     def root_for(self, folder: str) -> str:
-        """The project whose handle applies in a folder: the nearest one that contains it, else the first one."""
+        """Return the root of the innermost joined project that contains a folder, or else of the first one joined."""
         around = [root for root in self.handles if f"{folder}/".startswith(f"{root}/")]
         return max(around, key=len) if around else next(iter(self.handles), "")
 
 
 class Records:
-    """The records of one box, in ``state/sessions/<host>`` of the comm folder.
+    """The session records of one box, stored in ``state/sessions/<host>`` of the comm folder.
 
     ``current`` has a record for each session key. ``by_id`` has a copy for each agent ID, which outlives the process.
 
@@ -141,6 +144,7 @@ class Records:
         self._box = box
 
     def path(self, key: str) -> str:
+        """Return the path of the record for a session key."""
         if len(os.fsencode(key)) > MAX_KEY_BYTES:
             from hashlib import sha256
 
@@ -148,19 +152,21 @@ class Records:
         return f"{self.current}/{key}.json"
 
     def path_of_id(self, instance: str) -> str:
+        """Return the path of the record's copy that is stored under an agent's ID."""
         return f"{self.by_id}/{instance}.json"
 
     def live(self) -> Iterator[Record]:
-        """The records of the sessions that are running."""
+        """Iterate over the records of the running sessions."""
         found = map(read, paths_in(self.current))
         return (record for record in found if record is not None and not record.ended and self._runs(record))
 
     def note_takeover(self, handle: str, taker: str, wait_s: float) -> None:
-        """Note in the other sessions' records that they have lost a handle. Best effort.
+        """Mark a handle as lost in the records of the sessions that held it before. Best effort.
 
-        The registry shows that only until the taker leaves, and the mail that it leaves unread is not theirs.
+        The registry shows a takeover only until the new holder leaves. Without this mark, the earlier holders would
+        then read the mail that it left unread.
 
-        :param taker: the key of the session that has the handle now.
+        :param taker: the key of the session that holds the handle now.
         """
         for path in paths_in(self.current):
             if path == self.path(taker) or handle not in (read(path) or Record()).handles.values():
@@ -174,11 +180,11 @@ class Records:
                 continue
 
     def remove_old(self, before_s: float = 0) -> None:
-        """Remove the records that nobody can use any more. Best effort.
+        """Remove obsolete records. Best effort.
 
-        A key that names a process is useless once that process has ended. A pinned key or an ID can be used again,
-        so its record stays unless it was last written before ``before_s``, in seconds since the epoch. A process that
-        runs many conversations may live for months, so the record of one that has ended goes after ``ENDED_KEPT_S``.
+        A record whose key names a process is removed once that process has exited. A pinned key or an ID can be reused,
+        so its record is removed only if last written before ``before_s`` (seconds since the epoch). A process with many
+        conversations may run for months, so an ended conversation's record is removed after ``ENDED_KEPT_S``.
         """
         here = pid_namespace(os.getpid(), self._box.proc) or ""
         for path in paths_in(self.current) + (paths_in(self.by_id) if before_s else []):
@@ -197,7 +203,7 @@ class Records:
 
 
 def paths_in(folder: str) -> list[str]:
-    """The record files in a folder; empty if it cannot be listed."""
+    """Return the paths of the record files in a folder, or an empty list if it cannot be listed."""
     try:
         return [f"{folder}/{name}" for name in os.listdir(folder) if name.endswith(".json")]
     except OSError:
@@ -205,7 +211,7 @@ def paths_in(folder: str) -> list[str]:
 
 
 def read(path: str) -> Record | None:
-    """A stored record; None if it is missing or damaged."""
+    """Read a record; return None if the file is missing or damaged."""
     try:
         stored = Decoder(parse_constant=float).decode(read_file(path).decode("ascii"))
     except (OSError, ValueError, RecursionError):
@@ -238,7 +244,7 @@ def write(path: str, record: Record) -> None:
 
 
 def lock(path: str, wait_s: float) -> flock.FileLock:
-    """Exclude other writers of a record. *Errors*: OSError if the lock file cannot be opened.
+    """Lock a record against other writers. *Errors*: OSError if the lock file cannot be opened.
 
     After ``wait_s`` seconds, or on a mount without locks, the caller goes ahead unlocked: the next hook repairs a lost
     update, whereas a stopped lock holder would disable the session.
@@ -253,11 +259,12 @@ def lock(path: str, wait_s: float) -> flock.FileLock:
 
 
 def path_of(client: Caller) -> str:
+    """Return the path of the calling session's record."""
     return Records(client.folder, client.box).path(client.session.key)
 
 
 def load(client: Caller) -> Record:
-    """This session's record; a blank one if it has never joined or registered."""
+    """Return the calling session's record; a blank one if it has never joined or registered."""
     return client.edited or read(path_of(client)) or _derived(client)
 
 
@@ -295,7 +302,7 @@ class Editing:
 
 
 def _derived(client: Caller) -> Record:
-    """The record of a session that has none on disk, from its registry entries and the notes of release 0.1.0."""
+    """Build a record for a session that has none on disk, from its registry entries and the files of release 0.1.0."""
     from sotbus.comm.session import legacy
 
     session, record, state = client.session, Record(), state_of(client)[0]
@@ -317,7 +324,7 @@ def _derived(client: Caller) -> Record:
 
 
 def describe_process(client: Caller, record: Record) -> None:
-    """Put the session's process into a record. What the hooks of another process reported no longer applies."""
+    """Store the session's process in a record, and clear the activity that a previous process reported."""
     session = client.session
     process = session.running_in
     if session.harness and not record.process.matches(process):
@@ -329,19 +336,19 @@ def describe_process(client: Caller, record: Record) -> None:
 
 
 def conversation_of(client: Caller) -> str:
-    """The harness's ID of the session's conversation, ``""`` where it names none."""
+    """Return the harness's ID for the calling conversation, or ``""`` if the harness provides none."""
     session = client.session
     return session.conversation or ("" if session.shared.pid else named_in(session.harness, client.environ))
 
 
 def harness_instance(client: Caller) -> str:
-    """The ID that belongs to this conversation; ``""`` where the harness names none."""
+    """Return the session ID derived from the harness's conversation ID, or ``""`` if the harness provides none."""
     conversation = conversation_of(client)
     return conversation and uuid_of(client.session.harness, conversation)
 
 
 def is_current(client: Caller, record: Record) -> bool:
-    """Whether a record's ID belongs to the conversation and the process that are calling."""
+    """Check whether a record's ID belongs to the calling conversation and process."""
     session = client.session
     if not record.instance or record.ended or (session.harness and not record.process.matches(session.running_in)):
         return False
@@ -349,7 +356,7 @@ def is_current(client: Caller, record: Record) -> bool:
 
 
 def previous_handle(client: Caller) -> str:
-    """The handle that a resumed conversation had before; empty if this session is not resuming one."""
+    """Return the handle that a resumed conversation had before, or ``""`` if this session is not resuming one."""
     named = harness_instance(client)
     if not named or is_current(client, load(client)):
         return ""
@@ -358,7 +365,7 @@ def previous_handle(client: Caller) -> str:
 
 
 def choose_id(client: Caller, agents: dict[str, Any]) -> str:
-    """The session's ID, unless a node assigns another one.
+    """Choose the calling session's ID. A node may later assign a different one.
 
     An ID names a mailbox, so no two running sessions may share one. A second process on a conversation therefore gets
     a random ID: only a node can assign fork numbers.

@@ -1,4 +1,8 @@
-"""A session's registration with this box's node, which gives it an address (docs/addressing.md)."""
+"""A session's registration with this box's node, which gives it an address (docs/addressing.md).
+
+:func:`join` and :func:`leave` wrap those of :mod:`sotbus.comm.session.join` and keep the node informed. The requests
+about rows also work with another sot-comm daemon (sot-comm v1, The wire: ``agent.join``).
+"""
 
 from __future__ import annotations
 
@@ -23,26 +27,29 @@ if TYPE_CHECKING:
 
 
 WAIT_S = 2.0
-"""How long a join waits for each answer of the daemon, in seconds; it goes on without it then."""
+"""Seconds that a join waits for each response from the daemon before it continues without one."""
 
 HELD = "held_by_row"
-"""The code of the refusal that keeps a session from taking a handle."""
+"""The error code with which a daemon reports that one of its rows holds a handle."""
 
 NO_ANSWER = ("unknown_op", "unknown_workspace")
-"""Codes of daemons that do not know the question."""
+"""The error codes of daemons that do not support asking whether a row holds a handle."""
+
+NODE_WAIT_S = 8.0
+"""Seconds that a join waits for the node to start. It is well within the deadline of the session-start hook."""
 
 
 def has_socket(client: Client) -> bool:
-    """Whether a daemon may be running. Cheaper than importing the client to find out."""
+    """Check whether a daemon's socket is configured or exists. This is cheaper than importing the node client."""
     environ = client.environ
     named = environ.get("SOT_SOCKET") or client.settings.node_socket
     return bool(named) or os.path.exists(socket_path(environ)) or any(sockets_of(environ, client.folder.root))
 
 
 def held_by_row(client: Client, handle: str) -> str:
-    """The daemon's refusal where a row of this box holds a handle, else ``""``; a failure is a warning.
+    """Ask the daemon whether one of its rows holds a handle; return its reason if so, else ``""``.
 
-    A session outside any row asks with ``agent.join`` and an empty ``workspace_id``.
+    The request is ``agent.join`` with an empty ``workspace_id``. A failure is only a warning.
     """
     if not has_socket(client):
         return ""
@@ -60,7 +67,7 @@ def held_by_row(client: Client, handle: str) -> str:
 
 
 def watch(client: Client, process: tuple[int, str]) -> str:
-    """Have the node watch a process and keep its handle live; returns the row's workspace ID, or ``""``."""
+    """Ask the node to watch a process and keep its handle live; return the row's workspace ID, or ``""``."""
     if not has_socket(client):
         return ""
     from sotbus.wire.operations import RowRequest
@@ -86,7 +93,7 @@ def declare(client: Client, handle: str) -> None:
 
 
 def _registration(client: Client, handle: str, conversation: str) -> RegisterRequest:
-    """The request that registers this session's process. *Errors*: FolderError, GateRefused."""
+    """Build the request that registers this session's process. *Errors*: FolderError, GateRefused."""
     from sotbus.wire.operations import RegisterRequest
 
     session = client.session
@@ -102,14 +109,15 @@ def _registration(client: Client, handle: str, conversation: str) -> RegisterReq
 
 
 def register(client: Client, handle: str) -> None:
-    """Record who a joined session is, and tell the node if one runs. A node that starts later reads the record.
+    """Write the record of a session that has joined, and register it with the node if one is running.
 
-    The handle is its label, unless it has another. A failure is a warning only: the session has its handle.
+    A node that starts later reads the record. The handle becomes the session's label, unless it has one. A failure is
+    only a warning, because the session already has its handle.
     """
     has_node = has_socket(client)
     needs_record = has_node or client.session.harness or client.bus_name or client.edited
     if not (needs_record or os.path.exists(own_record.path_of(client))):
-        return  # the registry entry says all there is to say
+        return  # a record would add nothing to the registry entry
     try:
         with own_record.Editing(client) as record:
             instance = own_record.choose_id(client, client.registry.agents())
@@ -125,7 +133,7 @@ def register(client: Client, handle: str) -> None:
 
 
 def _ask_for_id(client: Client, handle: str, proposed: str) -> str:
-    """The ID that the node assigns; the proposed one if no node responds. *Errors*: Refused."""
+    """Register with the node and return the ID that it assigns, or ``proposed`` without a node. *Errors*: Refused."""
     conversation = own_record.harness_instance(client) or proposed.partition("~")[0]
     try:
         return node_of(client).call(_registration(client, handle, conversation), WAIT_S).id
@@ -146,7 +154,7 @@ def sync(client: Client) -> None:
 
 
 def own_handle(client: Client) -> str:
-    """This session's handle, ``""`` where it has none. *Errors*: GateRefused for a pin or a row of another session."""
+    """Return this session's handle, or ``""``. *Errors*: GateRefused if its pin or row belongs to another session."""
     try:
         return client.identity().handle
     except GateRefused:
@@ -157,7 +165,7 @@ def own_handle(client: Client) -> str:
 
 
 def _keep_id(client: Client, record: Record, instance: str, handle: str, conversation: str) -> None:
-    """Put the session's ID into its record and into all its registry entries. *Errors*: the registry's."""
+    """Store the session's ID in its record and in all its registry entries. *Errors*: registry errors."""
     conversation = conversation.lower() or record.conversation
     if instance != record.instance:
         is_same = conversation == record.conversation and own_record.is_current(client, record)
@@ -190,11 +198,11 @@ def _keep_id(client: Client, record: Record, instance: str, handle: str, convers
 
 
 def register_session(client: Client, **named: str) -> str:
-    """Give this session its address, whether it has a handle or not; returns the address.
+    """Register this session with the node, with or without a handle, and return its address.
 
-    :param named: what it says of itself: ``label``, ``harness``, ``conversation``.
+    :param named: explicit values for ``label``, ``harness`` and ``conversation``.
 
-    *Errors*: NeedsNode; Refused; OSError; the registry's.
+    *Errors*: NeedsNode; Refused; OSError; registry errors.
     """
     conversation = "" if "harness" in named else own_record.conversation_of(client)
     handle = own_handle(client)
@@ -206,15 +214,11 @@ def register_session(client: Client, **named: str) -> str:
     return found.address
 
 
-NODE_WAIT_S = 8.0
-"""How long a join waits for a node that it starts, in seconds; well within the deadline of the start hook."""
-
-
 def join(client: Client, **wanted: Any) -> membership.Joined:
-    """Take a handle as :func:`membership.join` does, whose parameters and *Errors* these are.
+    """Take a handle and register with the node; see :func:`sotbus.comm.session.join.join` for parameters and errors.
 
-    Where a node runs, it watches the session's process, is asked whether a row holds the handle, and gives the session
-    its address. A node that does not answer is a warning.
+    If a node is running, it watches the session's process, checks that no row holds the handle, and assigns the
+    session's address. A node that does not respond causes only a warning.
     """
     autostart.ensure_node(client, NODE_WAIT_S)
     joined = membership.join(
@@ -226,15 +230,18 @@ def join(client: Client, **wanted: Any) -> membership.Joined:
 
 
 def leave(client: Client, name: str | None = None) -> tuple[str, str]:
-    """:func:`membership.leave`, and tell the node, whose view of the registry may be 0.1 s old."""
+    """Release a handle, then notify the node, whose cached registry may be up to 0.1 s old.
+
+    See :func:`sotbus.comm.session.join.leave` for the result and errors.
+    """
     left = membership.leave(client, name)
     try:
         sync(client)
     except SotbusError:
-        pass  # it notices by itself
+        pass  # the node notices at its next pass
     return left
 
 
 def expertise_of(text: str) -> list[str]:
-    """What a session knows, from a list with commas (``$SOT_COMM_EXPERTISE``)."""
+    """Split a comma-separated list of topics, such as ``$SOT_COMM_EXPERTISE``, and drop the empty items."""
     return [word for part in text.split(",") if (word := part.strip())]

@@ -1,4 +1,4 @@
-"""Filters of the registry's handles, for ``sotbus list`` and ``Bus.list``."""
+"""Filtering of the registry's handles by status and name, for ``sotbus list`` and ``Bus.list``."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ STATUSES = ("live", "stale", "all")
 
 
 def select(agents: Mapping[str, Any], now_s: float, status: str, name: str) -> tuple[list[str], int]:
-    """The matching handles, live ones first, and how many were left out for their status alone.
+    """Return the matching handles, live ones first, and the number that only the status filter excluded.
 
-    :param name: part of the handle or of its project's name, in any case.
+    :param name: a substring of the handle or of its project's name; case is ignored.
 
     *Errors*: BadRequest for an unknown status.
     """

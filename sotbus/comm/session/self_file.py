@@ -1,4 +1,4 @@
-"""The self file: a session's handle between commands, three lines (sot-comm v1, The self file)."""
+"""The self file, whose three lines store a session's handle between commands (sot-comm v1, The self file)."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from sotbus.errors import FolderError
 from sotbus.files import reason_of
 
 NOPANE = "__nopane.txt"
-"""The end of the file's name that every session outside a row shares."""
+"""The name suffix of the self file that all of a box's sessions without a row or a pin share."""
 
 TEMP_BYTES = len(".tmp.") + 6
-"""What a temp file's name adds to a self file's."""
+"""The number of bytes that a temporary file's name adds to the self file's name."""
 
 
 class SelfFile:
-    """What a self file names: a handle, for a process in ``root``."""
+    """The contents of a self file: a handle, and the name and root of the project in which it is valid."""
 
     __slots__ = ("handle", "repo", "root")
 
@@ -28,9 +28,9 @@ class SelfFile:
 
 
 def read(path: str) -> SelfFile | None:
-    """The file, read once and whole; None where it names nobody: absent, no ``root=`` line, no handle.
+    """Read a self file; return None if it is missing, incomplete or has no valid handle.
 
-    *Errors*: :class:`FolderError` where it is there and cannot be read, which is not the same as nobody.
+    *Errors*: :class:`FolderError` if the file exists but cannot be read.
     """
     lines = _lines(path)
     if len(lines) < 3 or not lines[2].startswith("root=") or not lines[1].startswith("repo="):
@@ -40,17 +40,17 @@ def read(path: str) -> SelfFile | None:
 
 
 def legacy(path: str) -> tuple[str, str]:
-    """Handle and repo of an old file that has no root, for the conflict guard; ``""`` for what is not there."""
+    """Return the handle and repo of a self file, even an old one without ``root=``; ``""`` for a missing part."""
     lines = _lines(path)
     return lines[0].strip(), lines[1][5:] if len(lines) > 1 and lines[1].startswith("repo=") else ""
 
 
 def check_replaceable(path: str) -> None:
-    """Refuse to put a self file in the place of a file that is something else, such as a script or a token.
+    """Check that writing a self file would not overwrite an unrelated file, such as a script or a token.
 
-    An empty file may be replaced, and a self file of any release that wrote a ``repo=`` line.
+    An empty file may be replaced, and so may a self file of any release that wrote a ``repo=`` line.
 
-    *Errors*: :class:`FolderError`, also where the file cannot be read.
+    *Errors*: :class:`FolderError`, also if the file cannot be read.
     """
     lines = _lines(path)
     if len(lines) > 1 and lines[1].startswith("repo=") and not os.fsencode(lines[0]).translate(None, HANDLE_BYTES):
@@ -63,7 +63,7 @@ def check_replaceable(path: str) -> None:
 
 
 def _lines(path: str) -> list[str]:
-    """The file's lines, read once; one empty line where there is none. At most 64 KiB are looked at.
+    """Return the lines in a file's first 64 KiB, or one empty line if the file does not exist.
 
     *Errors*: :class:`FolderError`.
     """
@@ -79,7 +79,7 @@ def _lines(path: str) -> list[str]:
 
 
 def write(path: str, identity: SelfFile) -> None:
-    """Put a self file in place by a rename, so that no reader mixes two versions.
+    """Write a self file atomically, so that no reader sees a mix of two versions.
 
     *Durability*: not synced; after a power loss a session joins again.
     *Errors*: OSError; the old file is kept then.
@@ -88,12 +88,12 @@ def write(path: str, identity: SelfFile) -> None:
 
 
 def row_leaf(row: str) -> str:
-    """A row id as part of a file name: bytes outside ``A-Za-z0-9._-`` are ``_``; an empty one is ``nopane``."""
+    """Make a row ID safe for a file name: replace bytes outside ``A-Za-z0-9._-`` with ``_``; ``nopane`` if empty."""
     return bytes(byte if byte in HANDLE_BYTES else 0x5F for byte in os.fsencode(row)).decode("ascii") or "nopane"
 
 
 def row_of(path: str, host: str) -> str:
-    """The row that a pinned file's name names, or ``""`` (none, or a private file's name)."""
+    """Return the row ID in a pinned self file's name (``HOST__ROW.txt``), or ``""`` if it has none."""
     leaf = os.path.basename(path)
     if not leaf.endswith(".txt") or "__" not in leaf:
         return ""

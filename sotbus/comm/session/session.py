@@ -1,10 +1,13 @@
 """The calling session: its project, its self file, and the process or conversation that it belongs to.
 
-Two sessions of one box and one folder must never take each other's handle, whether or not a launcher pinned anything.
-:mod:`sotbus.comm.session.session` finds out which session this process belongs to.
+Two sessions on one box that use one comm folder must never take each other's handle, so each has a self file of its
+own. :func:`session_here` names that file after the first of these that applies:
 
-The key is the pin, else the row, else the nearest agent harness, or its conversation where one process of it runs
-several, else the tmux pane, else the terminal's session leader.
+1. a *pin*: a path that a launcher has set in ``$SOT_COMM_SELF_FILE``;
+2. a *row*: a session that a daemon watches, with its ID in ``$SOT_WORKSPACE_ID``;
+3. the nearest agent harness among the ancestors, or its conversation if one harness process runs several;
+4. the tmux pane;
+5. the terminal's session leader.
 """
 
 from __future__ import annotations
@@ -28,9 +31,23 @@ if TYPE_CHECKING:
     from sotbus.machine.box import Box
     from sotbus.machine.processes import Process
 
+REPIN_HINT = "unset SOT_COMM_SELF_FILE and SOT_WORKSPACE_ID, then run 'sotbus join'"
+
+ROOT_SUFFIX = len("-01234567.txt")
+"""Length of the suffix of a self file's name, which holds a checksum of the project root."""
+
+SHARED_PID = "SOTBUS_SHARED_PID"
+"""The variable that an extension sets to its PID to declare that its process runs several conversations.
+
+It is needed for harnesses in which only some processes do.
+"""
+
 
 class Project:
-    """``root`` is canonical, ``repo`` the folder's name as it was written before links were resolved."""
+    """The project that a process works in: the enclosing git checkout, or else its working directory.
+
+    ``root`` is the canonical path. ``repo`` is the folder's name; outside a checkout, before symlinks are resolved.
+    """
 
     __slots__ = ("repo", "root")
 
@@ -39,7 +56,7 @@ class Project:
         self.repo = repo
 
     def check(self) -> None:
-        """Refuse a folder whose path a self file or a registry could not carry. *Errors*: BadRequest."""
+        """Check that the path can be stored in a self file and in the registry. *Errors*: BadRequest."""
         for path in (self.root, self.repo):
             if any(c < " " or c == "\x7f" for c in path):
                 raise BadRequest(
@@ -50,7 +67,10 @@ class Project:
 
 
 def project_of(folder: str, logical: str | None = None) -> Project:
-    """The project around a folder. :param logical: the same folder as the shell names it, with its links."""
+    """Return the project that contains a folder.
+
+    :param logical: the folder's path as the shell shows it, with symlinks unresolved.
+    """
     here = os.path.realpath(folder)
     top = here
     while not _is_checkout(top):
@@ -62,9 +82,9 @@ def project_of(folder: str, logical: str | None = None) -> Project:
 
 
 def project_here(environ: Mapping[str, str]) -> Project:
-    """The project around this process's directory.
+    """Return the project that contains the working directory.
 
-    *Errors*: OSError where the directory is gone.
+    *Errors*: OSError if the directory has been removed.
     """
     here = os.getcwd()
     logical = environ.get("PWD", "")
@@ -78,32 +98,23 @@ def project_here(environ: Mapping[str, str]) -> Project:
 
 
 def _is_checkout(folder: str) -> bool:
-    """Whether git takes this folder for the top of a work tree: a ``.git`` file, or a ``.git`` folder with a HEAD."""
+    """Check whether a folder is the top of a git work tree: it has a ``.git`` file, or a ``.git/HEAD``."""
     git = folder + "/.git"
     return os.path.isfile(git) or os.path.lexists(git + "/HEAD")
 
 
-REPIN_HINT = "unset SOT_COMM_SELF_FILE and SOT_WORKSPACE_ID, then run 'sotbus join'"
-
-ROOT_SUFFIX = len("-01234567.txt")
-"""Length of the end of a self file's name that tells one session's projects apart."""
-
-
 class Session:
-    """This process's session.
+    """The identity of the calling session, and the checks that decide which registry entries it may use.
 
-    :param own_path: the self file that is this session's alone.
-    :param shared_path: the box's ``nopane`` file, written for other clients; None for a pin or a row.
-    :param row: the workspace id its registry entry gets, or ``""``.
-    :param process: pid and start tick that a join records; ``(0, "")`` where it is not known, or runs other
-        conversations too.
+    :param own_path: the session's own self file. Empty if its conversation is unknown, in which case
+        :meth:`check_named` refuses the call.
+    :param shared_path: the box's shared ``nopane`` self file, kept for other sot-comm clients; None for a pin or a row.
+    :param row: the workspace ID for its registry entry, or ``""``.
+    :param process: the PID and start tick that a join records; ``(0, "")`` if the process is unknown or shared.
     :param harness: the name of the nearest harness among the ancestors, or ``""``.
-    :param conversation: the harness's conversation, where its process runs several; ``""`` otherwise.
-    :param shared: pid and start tick of the process that runs this conversation and others.
+    :param conversation: the harness's conversation ID if its process runs several conversations, else ``""``.
+    :param shared: the PID and start tick of the process that runs this conversation and others.
     :param retired: the self file that earlier releases gave to all conversations of that process, or ``""``.
-
-    ``slot`` names the session's self file in its registry entry, which shows whose entry it is. ``own_path`` is ``""``
-    where the call's conversation is not known; such a session may do nothing.
     """
 
     def __init__(
@@ -129,13 +140,13 @@ class Session:
         self.box = box
         self.pidns = pid_namespace(os.getpid(), box.proc) or ""
         self.process = self.identify(*process)
-        """Its own process; the PID is 0 if it has none."""
+        """The session's own process; the PID is 0 if it has none."""
         self.conversation = conversation
         self.shared = self.identify(*shared)
-        """The process that it shares with other conversations; the PID is 0 if there is none."""
+        """The process that this session shares with other conversations; the PID is 0 if there is none."""
         self.retired = retired
         self.subagent = ""
-        """The ID of the subagent that calls, where the harness gives it a conversation ID of its own."""
+        """The ID of the calling subagent, if the harness identifies it; else ``""``."""
         self._agent_key = ""
         if harness and not self.guarded:
             pid, start = process if process[0] else shared
@@ -143,7 +154,7 @@ class Session:
 
     @property
     def host(self) -> str:
-        """The host name in its registry entry."""
+        """The host name that the session's registry entry records."""
         return self.box.declared_host
 
     def identify(self, pid: int, start: str) -> ProcessId:
@@ -156,21 +167,21 @@ class Session:
 
     @property
     def running_in(self) -> ProcessId:
-        """Its process, whether or not other conversations share it."""
+        """The process that the session runs in, whether or not other conversations share it."""
         return self.process if self.process.pid else self.shared
 
     @property
     def key(self) -> str:
-        """The name of its record. An agent's key is the same in every directory."""
+        """The name under which the session's record is stored. An agent's key is the same in every directory."""
         return self._agent_key or self.slot
 
     @property
     def fork_path(self) -> str:
-        """Its self file if another process runs the same conversation, and has the usual file."""
+        """The self file to use if another process runs the same conversation and already owns the usual file."""
         return f"{self.own_path[:-ROOT_SUFFIX]}-{self.shared.pid}-{self.shared.start}{self.own_path[-ROOT_SUFFIX:]}"
 
     def become_script(self) -> None:
-        """Act as a script that lives as long as the harness's tool call, and not as the agent."""
+        """Identify the session as a script that lives as long as the harness's tool call, instead of as the agent."""
         chain = self.ancestry.chain
         below = chain[: chain.index(self.ancestry.layers()[0])]
         pid = below[-1].pid if below else os.getpid()
@@ -178,12 +189,17 @@ class Session:
         self.harness, self.conversation, self.shared = "", "", self.identify(0, "")
 
     def become_fork(self) -> None:
+        """Switch to the self file at :attr:`fork_path`, because another process runs the same conversation."""
         self.own_path = self.fork_path
         self._leaf = unicode_of(os.path.basename(self.own_path))
 
     @property
     def slot(self) -> str:
-        """The self file's name; for a private file with its folder's inode, the same through every mount of it."""
+        """The name of the self file, as the registry entry records it to identify its owner.
+
+        A file that is not named after this host gets its folder's inode number appended. Unlike the path, that is the
+        same through every mount.
+        """
         leaf = self._leaf
         if not leaf.startswith(self.box.declared_host + "__"):
             try:
@@ -194,14 +210,17 @@ class Session:
 
     @property
     def guarded(self) -> bool:
-        """Whether the environment gave the slot (a pin, a row): the conflict guard and the agent gate hold there."""
+        """True if the self file comes from a pin or a row.
+
+        Child processes inherit both, so they need extra checks: :meth:`check_gate`, and a project check at each join.
+        """
         return self.shared_path is None and not self.own_path.endswith(NOPANE)
 
     def entry_fields(self) -> dict[str, Any]:
-        """The registry entry's fields about the session: its slot, its conversation and its process.
+        """Return the registry fields that identify the session: its slot, its conversation and its process.
 
-        ``pidns`` is the pid namespace in which the pid means anything. A conversation has no ``pid`` of its own:
-        the process that it shares with others is ``shared_pid``.
+        ``pidns`` is the PID namespace in which the PID is valid. A conversation has no ``pid`` of its own: the process
+        that it shares with others is ``shared_pid``.
         """
         fields: dict[str, Any] = {"slot": self.slot}
         if self.conversation:
@@ -217,11 +236,11 @@ class Session:
     def recorded_by(self, entry: Entry | None) -> bool:
         """Check whether a registry entry is this session's in this project."""
         if entry is None or (entry.slot and not entry.slot.startswith(self._leaf)):
-            return False  # without reading self.slot, which may ask the file system
+            return False  # decided without self.slot, which may need a stat call
         return bool(entry.belongs_to(slot=self.slot, process=self.process))
 
     def has_joined_as(self, entry: Entry) -> bool:
-        """Check whether a registry entry is this session's; for an agent, in any project."""
+        """Check whether a registry entry is this session's. For an agent, entries of other projects count too."""
         if self.recorded_by(entry):
             return True
         if not self._agent_key or not entry.has_process(self.running_in.pid, self.running_in.start):
@@ -237,27 +256,27 @@ class Session:
         return entry is not None and not self.recorded_by(entry) and entry.may_be_alive(self)
 
     def may_adopt(self, entry: Entry) -> bool:
-        """Check whether this session may use an entry that only the box's shared self file names.
+        """Check whether this session may use a registry entry that it found through the box's shared self file.
 
-        It never may use a conversation's, which can be resumed at any time and has a self file of its own.
+        A conversation's entry is never adopted: it has its own self file, and can be resumed at any time.
         """
         return not entry.is_conversation and not self.taken_by_another(entry)
 
     def check_named(self) -> None:
-        """Refuse a call whose harness runs several conversations and does not name this one. *Errors*: GateRefused."""
+        """Check that the conversation is known, if the harness process runs several. *Errors*: GateRefused."""
         if not self.own_path:
             from sotbus.comm.session.conversation import unnamed
 
             raise unnamed(self.harness, self.shared.pid)
 
     def check_gate(self, entry: Entry | None, *, repin: bool = False) -> None:
-        """Refuse a pin or a row that a nested agent or another conversation merely inherited.
+        """Check that this process has not merely inherited its pin or row from another agent or conversation.
 
-        At most one harness may lie between this process and the one that joined, that one included; where no joined
-        process is among the ancestors, between this process and the top of its tree. All conversations of one process
-        inherit its environment; the one that joined with the pin keeps it.
+        At most one harness may lie between this process and the process that joined, inclusive. If that process is not
+        an ancestor, the limit applies to the whole chain of ancestors. All conversations of one process inherit its
+        environment, so a pin belongs to the conversation that joined with it.
 
-        :param repin: take it over from another conversation.
+        :param repin: allow taking the pin over from another conversation.
 
         *Errors*: :class:`GateRefused`.
         """
@@ -290,7 +309,7 @@ class Session:
             )
 
     def check_names(self) -> None:
-        """Refuse a self file whose name no file system takes, before anything is written. *Errors*: FolderError."""
+        """Check that the self file's name is short enough for the file system. *Errors*: FolderError."""
         if len(os.fsencode(os.path.basename(self.own_path))) + TEMP_BYTES > MAX_LEAF_BYTES:
             raise FolderError(
                 f"FAILED: the self file's name is too long ({self.own_path}); nothing was written",
@@ -298,18 +317,14 @@ class Session:
             )
 
 
-SHARED_PID = "SOTBUS_SHARED_PID"
-"""Set by an extension to its process's pid, where only some processes of a harness run several conversations."""
-
-
 def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str, parent: str = "") -> Session:
-    """This process's session, by the environment and its ancestors.
+    """Identify the calling session from the environment and the process's ancestors.
 
-    :param root: the project root; it is part of the own file's name, so that a terminal that moves between two projects
-        keeps the handle it has in each.
-    :param parent: the conversation to use instead of the one that the environment names, which is its subagent.
+    :param root: the project root. The self file's name depends on it, so a terminal that moves between projects keeps a
+        handle in each.
+    :param parent: the parent conversation, to use when the environment names one of its subagents.
 
-    *Errors*: :class:`FolderError` where the declared host cannot name a file; nothing was made.
+    *Errors*: :class:`FolderError` if the declared host name cannot be part of a file name.
     """
     problem = host_problem(box.declared_host)
     pin, row = environ.get("SOT_COMM_SELF_FILE", ""), environ.get("SOT_WORKSPACE_ID", "")
@@ -372,9 +387,10 @@ def _conversation(harness: str, environ: Mapping[str, str], below: Sequence[int]
 
 
 def _hidden_harnesses(environ: Mapping[str, str]) -> tuple[str, str]:
-    """The key of a session whose harness may be out of sight, and its conversation if that shares a process.
+    """Identify a session by its environment alone, for when its harness may not be visible among the ancestors.
 
-    One ID in the environment may be inherited from an outer harness, but all of them together are the innermost one's.
+    Returns the session's key, and its conversation ID if the harness process runs several. Any one ID may be inherited
+    from an outer harness, so the key combines them all, which is unique to the innermost one.
     """
     parts, conversations = [], []
     for kind in harnesses.known():
@@ -388,10 +404,10 @@ def _hidden_harnesses(environ: Mapping[str, str]) -> tuple[str, str]:
 
 
 def leader(ancestors: Ancestry, proc: str = "/proc") -> tuple[int, str]:
-    """Pid and start tick of the session leader (setsid(2)), or ``(0, "")`` where it cannot be seen.
+    """Return the PID and start tick of the session leader (setsid(2)), or ``(0, "")`` if it is not visible.
 
-    A shell that entered this pid namespace from outside (nsenter(1), some container tools) left its leader there: the
-    outermost ancestor of that session stands for it.
+    If the shell entered this PID namespace from outside (nsenter(1), some container tools), its leader is outside too,
+    and the outermost visible ancestor in the session is used instead.
     """
     pid = os.getsid(0)
     if pid == 0:
@@ -404,7 +420,10 @@ def leader(ancestors: Ancestry, proc: str = "/proc") -> tuple[int, str]:
 
 
 def _outermost(ancestors: Ancestry) -> tuple[int, str]:
-    """The outermost ancestor in this process's session, or ``(0, "")``. It replaces an exited or hidden leader."""
+    """Return the PID and start tick of the outermost ancestor in this process's Unix session, or ``(0, "")``.
+
+    It substitutes for a session leader that has exited or is not visible.
+    """
     found, session = (0, ""), os.getsid(0)
     for process in ancestors.chain if ancestors.readable else ():
         if process.session != session:
@@ -414,7 +433,7 @@ def _outermost(ancestors: Ancestry) -> tuple[int, str]:
 
 
 def _key(environ: Mapping[str, str], ancestors: Ancestry, process: tuple[int, str], proc: str) -> str:
-    """The part of the own self file's name that identifies a session outside a row; ``""`` where nothing does."""
+    """Return the part of the self file's name that identifies a session without a pin or a row, or ``""``."""
     layers = ancestors.layers()
     if layers:
         return f"{layers[0].harness}-{layers[0].pid}-{layers[0].start}"
@@ -430,9 +449,10 @@ def _key(environ: Mapping[str, str], ancestors: Ancestry, process: tuple[int, st
 
 
 def _tmux_server(environ: Mapping[str, str], ancestors: Ancestry) -> Process | None:
-    """The tmux server whose pane this process works in; None in a terminal that only inherited a pane's variables.
+    """Return the tmux server if this process runs in one of its panes, else None.
 
-    The pane's own process is the server's child; another terminal opened from it has another controlling terminal.
+    A terminal that was opened from a pane inherits the pane's variables. It is recognized, and rejected, by having a
+    different controlling terminal from the pane's process.
     """
     words = environ.get("TMUX", "").split(",")
     pane = environ.get("TMUX_PANE", "")
@@ -447,7 +467,7 @@ def _tmux_server(environ: Mapping[str, str], ancestors: Ancestry) -> Process | N
 
 
 def _terminal() -> int:
-    """The device number of the terminal on a standard stream, 0 without one."""
+    """Return the device number of the terminal on stdin, stdout or stderr, or 0 if there is none."""
     for fd in (0, 1, 2):
         try:
             if os.isatty(fd):

@@ -1,5 +1,6 @@
-"""A session that another one starts: it has a handle before its program runs, so that mail can wait for it
-(docs/spawn.md).
+"""The registry entry, first task and spawn record of a session that ``sotbus spawn`` starts (docs/spawn.md).
+
+The session gets its handle before its program runs, so that mail can be sent to it at once.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ IDENTITY_VARIABLES = ("SOT_WORKSPACE_ID", "SOT_COMM_NAME", "SOT_COMM_EXPERTISE",
 """Variables that identify the caller's session. A spawned session must not inherit them."""
 
 ANONYMOUS = "sotbus-spawn"
-"""The sender of a task without an ID whose caller has not joined."""
+"""The sender name for a task that is filed without a node by a caller that has not joined."""
 
 
 class Spawn:
@@ -55,12 +56,12 @@ class Spawn:
         return f"<Spawn of @{self.handle or '?'} in {self._project.root}>"
 
     def announce(self, name: str | None) -> str:
-        """Take a handle that no entry has, and return it; from now on mail can be sent there.
+        """Reserve an unused handle with a provisional registry entry, and return it. It can receive mail at once.
 
-        :param name: the handle, word for word; else it is named after the project.
+        :param name: the exact handle; by default it is derived from the project.
 
-        *Durability*: as of a join.
-        *Errors*: SlotTaken and BadHandle; those of the registry, FolderError and OSError.
+        *Durability*: the registry entry is synced, as for a join.
+        *Errors*: SlotTaken, BadHandle, FolderError, OSError and registry errors.
         """
         client, project = self._client, self._project
         if name is not None:
@@ -99,12 +100,12 @@ class Spawn:
             return True
 
         client.registry.update(put, client.settings.lock_wait_s)
-        _drop_record(client, self.handle)  # of an earlier spawn, whose task is not for this session
+        _drop_record(client, self.handle)  # an earlier spawn's task must not reach this session
         self_file.write(self.self_file, SelfFile(self.handle, project.repo, project.root))
         return self.handle
 
     def give_task(self, text: str, child: str = "") -> None:
-        """File the session's first message, with an ID if a node can attest the caller.
+        """Send the session its first message. The message gets an ID if a node can authenticate the caller.
 
         :param child: the subagent that sends it.
 
@@ -124,7 +125,7 @@ class Spawn:
             outbox.send(self.handle, text)
 
     def _send_through_node(self, text: str, child: str) -> None:
-        """Send the task as the calling session. One without an address gets one, so that a reply can reach it."""
+        """Send the task through the node. A caller without an address is registered, so that it can get a reply."""
         node, request = node_of(self._client), SendRequest(f"@{self.handle}", text, child=child)
         try:
             sent = node.call(request)
@@ -137,13 +138,13 @@ class Spawn:
         self.record(0, "")
 
     def has_joined(self) -> bool:
-        """Whether the session has replaced its provisional entry. *Errors*: RegistryUnreadable."""
+        """Check whether the session has replaced its provisional entry. *Errors*: RegistryUnreadable."""
         entry = self._client.registry.find(self.handle)
         return entry is None or entry.nonce != self._nonce
 
     @property
     def _slot(self) -> str:
-        """What the session's own join writes there (:attr:`Session.slot`), so that it takes over this entry."""
+        """The :attr:`Session.slot` that the new session will have, so that its join takes over this entry."""
         return f"{os.path.basename(self.self_file)}-{os.stat(self._client.folder.selves).st_ino}"
 
     def undo(self) -> None:
@@ -155,7 +156,7 @@ class Spawn:
                 self._client.notify(f"note: @{self.handle} may stay in the registry for ten minutes: {error}")
 
     def record(self, pid: int, start: str) -> None:
-        """Store the process and its start tick for :class:`Spawned`. *Errors*: OSError."""
+        """Write the spawn record, which :class:`Spawned` reads, with a PID and start tick. *Errors*: OSError."""
         found = {"pid": pid, "start": start, "host": self._client.box.declared_host, "task": self._task}
         path = _record_of(self._client, self.handle)
         make_folder(os.path.dirname(path))
@@ -163,7 +164,9 @@ class Spawn:
 
 
 class Spawned:
-    """A session that this box has started. ``start`` is the tick at which its process began, or ``""``.
+    """A session that ``sotbus spawn`` has started on this box, loaded from its spawn record.
+
+    ``start`` is the start tick of its process, or ``""``.
 
     *Errors* of the constructor: NotHere, BadHandle.
     """
@@ -180,12 +183,12 @@ class Spawned:
         self._self_file = str(found["self_file"])
 
     def forget(self) -> None:
-        """Release the handle and withdraw an unread task. The mailbox stays. *Errors*: the registry's."""
+        """Release the handle and withdraw the task if it is unread. The mailbox is kept. *Errors*: registry errors."""
         _release(self._client, self.handle, self._slot, self._self_file)
 
 
 def _release(client: Client, handle: str, slot: str, own_file: str) -> None:
-    """Remove what one spawn wrote. The entry and the record of a later holder of the handle are left alone."""
+    """Remove a spawn's entry, record and self file. Those of a later holder of the handle are kept."""
 
     def drop(document: dict[str, Any]) -> bool:
         agents: dict[str, Any] = document["agents"]
@@ -201,6 +204,7 @@ def _release(client: Client, handle: str, slot: str, own_file: str) -> None:
 
 
 def _drop_record(client: Client, handle: str) -> None:
+    """Withdraw a spawn's task and remove its record. If that fails, warn and keep the record for a retry."""
     if task := _read_record(client, handle).get("task"):
         try:
             withdraw(client, handle, task)
@@ -244,7 +248,7 @@ class TaskOutbox(Outbox):
 
 
 def digest(sender: object, text: object) -> str:
-    """Identify a task without storing its text a second time: by its sender and text, or by None and its ID."""
+    """Hash a task's sender and text, or None and its message ID, to recognize it later without storing the text."""
     return hashlib.sha256(ascii((sender, text)).encode()).hexdigest()
 
 

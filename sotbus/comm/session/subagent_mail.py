@@ -1,4 +1,4 @@
-"""The mailboxes of subagents. Only their session reads them: a subagent has no identity apart from it."""
+"""The mailboxes of subagents. A subagent has no identity of its own, so only its parent session reads them."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ if TYPE_CHECKING:
 
 
 def child_mailboxes(client: Client, named: str) -> Mailboxes:
-    """What a subagent of this session gets in its turns.
+    """Return a list that holds the mailbox of one of this session's subagents.
 
-    :param named: ``P/child``, or the child alone: its ID or its name. The node is asked about a name, and about an
-        ID that has had no mail.
+    :param named: the subagent's ID or name, optionally prefixed with ``PARENT/``. The node is needed to resolve a name,
+        or the ID of a subagent that is not running and has had no mail.
 
-    *Errors*: NotJoined; BadRequest; Refused under ``not_recipient`` where another session is its parent; NeedsNode.
+    *Errors*: NotJoined; BadRequest; NeedsNode; Refused (``not_recipient``) if the parent is another session.
     """
     boxes = own_mailboxes(client, adopt=True)
     record = own_record.load(client)
@@ -51,7 +51,10 @@ def child_mailboxes(client: Client, named: str) -> Mailboxes:
 
 
 def subagent_mailboxes(client: Client, own: Mailboxes) -> Mailboxes:
-    """Every subagent's mailbox with a message, given the session's ``own``; needs no node. *Errors*: FolderError."""
+    """Return the non-empty mailboxes of this session's subagents, without asking the node. *Errors*: FolderError.
+
+    :param own: the session's own mailboxes, which give its IDs.
+    """
     folder = StateMail(state_of(client)[0], "subagent")
     parents = tuple(f"{box.key}/" for box in own if box.owner is None)
     try:
@@ -65,7 +68,7 @@ def subagent_mailboxes(client: Client, own: Mailboxes) -> Mailboxes:
 
 
 def _recipient(path: str) -> str:
-    """Whose mailbox a file is, or ``""``. Its name is a hash, so only its messages tell."""
+    """Return a mailbox file's recipient, or ``""``. The file name is a hash, so this reads the first message."""
     with suppress(FileNotFoundError), open(open_regular(path), "rb") as file:
         for line in file:
             if value := message.parse(line.rstrip(b"\n")):

@@ -1,4 +1,4 @@
-"""Finds the agents that are open but have not joined, because they run no hook before their first prompt."""
+"""Detection of agents that are open but have not joined, because they run no hook before their first prompt."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ if TYPE_CHECKING:
 
 
 class Terminal(NamedTuple):
-    """An agent's terminal. ``root`` is its project, and ``name`` the handle that its environment asks for, or empty."""
+    """An agent that is open in a terminal.
+
+    ``root`` is its project's root, and ``name`` is its ``$SOT_COMM_NAME``, or ``""``.
+    """
 
     title: str
     harness: str
@@ -33,9 +36,10 @@ class Terminal(NamedTuple):
 
 
 def unprompted(folder: Folder, box: Box, environ: Mapping[str, str]) -> list[Terminal]:
-    """Return the terminals that will join this comm folder at their first prompt. It reads all of /proc.
+    """Return the terminals that will join this comm folder at their first prompt. Scans all of /proc.
 
-    A daemon's conversation does not name its terminal. So each accounts for one in its project, oldest first.
+    A conversation that runs in a harness's daemon does not identify its terminal, so each is matched with one terminal
+    of the same project, oldest first.
     """
     terminals = list(_terminals(folder, box, environ))
     pids = {terminal.pid for terminal in terminals}
@@ -55,7 +59,7 @@ def unprompted(folder: Folder, box: Box, environ: Mapping[str, str]) -> list[Ter
 
 
 def first_prompt_hint(name: str, terminals: Sequence[Terminal], raw_host: str) -> str:
-    """Return the hint for an unknown recipient that an unprompted agent may become; ``""`` for any other name."""
+    """Return a hint if an unknown recipient could be an agent that awaits its first prompt, else ``""``."""
     base, _, number = name.rpartition("-")
     wanted = {name, base} if number.isdigit() else {name}
     for terminal in terminals:
@@ -68,7 +72,7 @@ def first_prompt_hint(name: str, terminals: Sequence[Terminal], raw_host: str) -
 
 
 def _terminals(folder: Folder, box: Box, environ: Mapping[str, str]) -> Iterator[Terminal]:
-    """Yield this user's terminals whose agents join at a prompt, whether or not they have had one."""
+    """Yield this user's terminals whose agents join at their first prompt, including those that have joined."""
     try:
         pids = sorted(int(name) for name in os.listdir(box.proc) if name.isdigit())
     except OSError:
@@ -80,6 +84,7 @@ def _terminals(folder: Folder, box: Box, environ: Mapping[str, str]) -> Iterator
 
 
 def _terminal(pid: int, folder: Folder, box: Box, environ: Mapping[str, str]) -> Terminal | None:
+    """Describe a process if it is an agent in a terminal that joins this comm folder at its first prompt."""
     process = read_process(pid, box.proc)
     kind = harnesses.named(process.harness) if process and process.terminal and not process.wrapper else None
     start = kind.harness.unprompted_folder(arguments_of(pid, box.proc)) if kind else None

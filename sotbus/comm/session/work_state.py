@@ -1,4 +1,4 @@
-"""Work-state: what a session is doing, as it declares in its registry entry (sot-comm v1, registry.json)."""
+"""The work state that a session declares in its registry entry, with ``sotbus status`` (sot-comm v1, registry.json)."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ STATES = ("working", "blocked", "idle", "done")
 """The states that a session may declare; ``done`` becomes ``idle`` once a person has seen it."""
 
 MAX_SUMMARY_CHARACTERS = 500
-"""A summary is one line of a list, not a message."""
+"""Maximum length of a summary, which must fit on one line of ``sotbus list``."""
 
 
 def check_summary(text: str) -> str:
-    """A summary as it is kept: one line, without the blanks around it.
+    """Validate a summary, and return it without surrounding whitespace.
 
     *Errors*: :class:`BadRequest` for a control character, a line or paragraph separator, and text that is not Unicode;
     :class:`TooLarge` over :data:`MAX_SUMMARY_CHARACTERS`. Nothing is replaced or cut.
@@ -41,19 +41,19 @@ def check_summary(text: str) -> str:
 
 
 def declare(client: Client, state: str, summary: str = "") -> dict[str, str]:
-    """Write this session's work-state; returns its handle and the new fields.
+    """Write this session's work state, and return its handle and the new fields.
 
-    Writes ``state``, ``summary``, ``status_at`` and, as any command does, ``last_seen`` of this session's own entry, in
-    one registry write; every other field, the daemon's ``done`` mark included, stays as it is.
+    One registry write sets ``state``, ``summary``, ``status_at`` and ``last_seen`` in the session's entry. All other
+    fields, including the daemon's ``done`` mark, are unchanged.
 
     :param state: one of :data:`STATES`.
     :param summary: shown after the state in ``list``; an empty one clears the old one.
 
     Waits at most ``settings.lock_wait_s`` seconds for the registry lock.
 
-    *Durability*: on disk when this returns, as every registry write.
-    *Errors*: :class:`BadRequest`, :class:`TooLarge`; :class:`NotJoined` (and GateRefused), also where the entry is gone
-    or another session's by now; :class:`sotbus.errors.RegistryWriteFailed`. Nothing was written then.
+    *Durability*: on disk when this returns.
+    *Errors*: :class:`BadRequest`; :class:`TooLarge`; GateRefused; :class:`NotJoined`, also if the entry has been
+    removed or taken over; :class:`sotbus.errors.RegistryWriteFailed`. Nothing was written in any of these cases.
     """
     if state not in STATES:
         raise BadRequest(
