@@ -1,6 +1,9 @@
 """``sotbus prune``: removes read messages, unused registry entries, ended sessions, or every copy of one message.
 
-A message that a subagent left unread exists twice: in the subagent's mailbox, and under another ID in its session's.
+``--ended`` is carried out by the node or, if none runs, by this command.
+
+``--message`` removes every copy or fails. A message that a subagent left unread exists twice: in the subagent's
+mailbox, and under another ID in its session's.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""The two ways in which a command is ended early: by Ctrl-C, and by a file system that does not respond in time.
+"""Ending a command early: on Ctrl-C, or when a file system does not respond in time.
+
+:class:`Interrupts` defers Ctrl-C while a command prints a result. :class:`Watchdog` handles hung file systems.
 
 A call into a hard mount whose server is gone blocks until the server returns or a fatal signal ends the process
 (nfs(5), signal(7)), so the calling thread cannot time out. A second thread watches it, and after the deadline reports

@@ -1,4 +1,4 @@
-"""The comm folder: the path and the permissions of each file of the protocol.
+"""The comm folder: the paths and permissions of its files, and file operations that are safe on shared mounts.
 
 See "Layout" in the sot-comm specification.
 """
@@ -26,22 +26,22 @@ PRIVATE_FILE = 0o600
 OTHERS = 0o077
 
 MADE_FOLDERS = ("inbox", "self", "read")
-"""What a first command makes; ``state`` and ``probe`` are made where they are needed."""
+"""The subfolders that the first command creates. ``state`` and ``probe`` are created on demand."""
 
 ROOT_FILES = ("inbox-lock-manager", "gh-device-auth.json", "registry.json", "registry.json.tmp", ".registry.lock")
 ROOT_PREFIXES = (".inbox-lock-manager.", "registry.json.new.", ".registry.lock.tmp.", ".registry.lock.reclaim.")
 FOLDER_ENDINGS = {"inbox": (".jsonl", ".lock"), "read": (".cursor",), "self": (".txt",), "state": ("",), "probe": ()}
-"""The entries whose permissions :meth:`Folder.tighten` closes; all others keep theirs."""
+"""The suffixes of the files that :meth:`Folder.tighten` makes private, by subfolder. Others are left alone."""
 
 SWEPT_ENTRIES = 256
-"""How much of a folder a writer searches for temp files. ``prune --ended`` finds those in larger folders."""
+"""Maximum number of directory entries that a writer scans for temp files. ``prune --ended`` finds the rest."""
 
 LEFT_S = 60.0
-"""The age of a temp file, in seconds, at which its writer counts as killed."""
+"""The age, in seconds, at which a temp file is assumed to be left over from a killed writer."""
 
 
 class Folder:
-    """A comm folder by its absolute path.
+    """The paths of one comm folder, whose absolute path is ``root``.
 
     :param trusted: the name or uid of another user who may own the folder, and whose symbolic links are followed.
     """
@@ -58,11 +58,11 @@ class Folder:
         self.selves = f"{root}/self"
         self.state = f"{root}/state"
         self.own_manager: LockManager | None = None
-        """The one lock manager of a folder that only this box's node writes to, and that has no record therefore."""
+        """The fixed lock manager of a folder that only this box's node writes. Such a folder has no lock record."""
 
     @classmethod
     def of(cls, environ: Mapping[str, str], configured: str | None = None, trusted: str | int | None = None) -> Folder:
-        """``$SOT_COMM_HOME``, else the configured folder, else ``~/.sot-comm``.
+        """Locate the comm folder: ``$SOT_COMM_HOME``, or else the configured folder, or else ``~/.sot-comm``.
 
         *Errors*: :class:`FolderError` if none of these is available, or the variable holds a relative path.
         """
@@ -125,14 +125,14 @@ class Folder:
             try:
                 found = os.lstat(path)
             except OSError:
-                suspect = uid == 0  # which must not make it in another user's folder
+                suspect = uid == 0  # root must not create it in another user's folder
             else:
                 suspect = found.st_uid != uid or not stat.S_ISDIR(found.st_mode)
             if suspect:
                 _check_owner(path, self)
 
     def tighten(self) -> str | None:
-        """Remove the permissions of group and others from the protocol's files; returns a warning, or None.
+        """Remove group and other permissions from the protocol's files. Return a warning, or None.
 
         Skips ``/``, the home folder, a git checkout, and a root that is already private. The root is changed
         last, so that an interrupted pass is repeated.
@@ -153,7 +153,7 @@ class Folder:
 
     @staticmethod
     def _known_entries(root: str) -> Iterator[str]:
-        """Known files and folders below the root, one level deep; links are never followed."""
+        """Yield the paths of the protocol's files and folders, one level deep. Symbolic links are never followed."""
         for entry in _entries(root):
             if entry.is_dir(follow_symlinks=False):
                 endings = FOLDER_ENDINGS.get(entry.name)
@@ -173,7 +173,7 @@ class Folder:
 
 
 def make_folders(path: str) -> None:
-    """Make a folder and those above it that are not there, as :func:`make_folder` does. *Errors*: OSError."""
+    """Create a folder and any missing parents, each with :func:`make_folder`. *Errors*: OSError."""
     above = os.path.dirname(path)
     if not os.path.lexists(above):
         make_folders(above)
@@ -181,7 +181,7 @@ def make_folders(path: str) -> None:
 
 
 def make_folder(path: str) -> None:
-    """Make one folder, 0700 whatever the umask; one that another process made meanwhile is as good.
+    """Create a folder with mode 0700. It is not an error if another process has already created it.
 
     *Errors*: OSError.
     """
@@ -200,19 +200,22 @@ def make_folder(path: str) -> None:
 
 
 def create_file(path: str, flags: int = os.O_WRONLY, opener: Callable[[str, int, int], int] = os.open) -> int:
-    """Make a new private file, of the folder's owner; answers its descriptor. *Errors*: OSError."""
+    """Create a new private file that belongs to the folder's owner, and return its descriptor. *Errors*: OSError."""
     return files.open_regular(path, flags | os.O_CREAT | os.O_EXCL, PRIVATE_FILE, opener=opener)
 
 
 def open_regular(path: str, flags: int = os.O_RDONLY, mode: int = PRIVATE_FILE, *, follow: bool = False) -> int:
-    """:func:`sotbus.files.open_regular` of a file in a comm folder, as its file system needs. *Errors*: OSError."""
+    """Open a regular file with :func:`sotbus.files.open_regular` and its file system's own ``open``.
+
+    *Errors*: OSError.
+    """
     return files.open_regular(path, flags, mode, follow=follow, opener=mounts.open_file)
 
 
 def touch_folder(path: str) -> None:
     """Open and close a folder, so that an NFS client asks the server about its names again.
 
-    The folder above is opened too before this one counts as missing. *Errors*: OSError.
+    If the folder seems to be missing, refresh its parent and try again. *Errors*: OSError.
     """
     try:
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
@@ -223,7 +226,7 @@ def touch_folder(path: str) -> None:
 
 
 def refresh_folder(path: str) -> None:
-    """:func:`touch_folder` before a read, which reports what is wrong with the folder.
+    """Call :func:`touch_folder` and ignore errors, which the read that follows will report.
 
     Without it another box's change may not be visible for 30 s (measured on NFS v4.2; docs/topologies.md).
     """
@@ -246,7 +249,7 @@ def sync_folder(path: str) -> None:
 
 
 def write_whole(fd: int, data: bytes) -> None:
-    """write(2) until all of ``data`` is written. *Errors*: OSError; part of it may be written then."""
+    """Write all of ``data``, continuing after short writes. *Errors*: OSError, possibly after a partial write."""
     written = os.write(fd, data)
     if written == len(data):
         return
@@ -256,12 +259,15 @@ def write_whole(fd: int, data: bytes) -> None:
 
 
 def read_file(path: str, *, follow: bool = False) -> bytes:
-    """:func:`sotbus.files.read_regular` of a file in a comm folder, as its file system needs. *Errors*: OSError."""
+    """Read a regular file with :func:`sotbus.files.read_regular` and its file system's own ``open``.
+
+    *Errors*: OSError.
+    """
     return files.read_regular(path, follow=follow, opener=mounts.open_file)
 
 
 def read_start(path: str, *, follow: bool = False) -> bytes:
-    """The first 64 KiB of a file that should be tiny; read again if another box replaced it during the read.
+    """Read the first 64 KiB of a small file. Retry once if another box replaced it during the read.
 
     *Errors*: OSError.
     """
@@ -283,7 +289,10 @@ def _read_start(path: str, follow: bool) -> bytes:
 
 
 def fresh_stat(path: str) -> os.stat_result | None:
-    """A file's status, or None on any error. Unlike stat(2), an open makes a client ask its server."""
+    """Return a file's current status, or None on any error.
+
+    The file is opened because that makes an NFS client ask its server, whereas stat(2) may use cached data.
+    """
     refresh_folder(os.path.dirname(path))
     try:
         fd = open_regular(path)
@@ -296,7 +305,7 @@ def fresh_stat(path: str) -> os.stat_result | None:
 
 
 def write_synced(path: str, data: bytes) -> None:
-    """Write a new private file in the place of another one or a link, and sync it.
+    """Write and sync a new private file, first removing any file or link at ``path``.
 
     *Errors*: OSError; the file is removed then.
     """
@@ -314,7 +323,7 @@ def write_synced(path: str, data: bytes) -> None:
 
 
 def replace_file(path: str, data: bytes) -> None:
-    """Put a small file in place by a rename, so that no reader sees half of one.
+    """Replace a small file atomically, by renaming a temp file over it.
 
     *Durability*: not synced; after a power loss the old file may be back.
     *Errors*: OSError; the old file is in place then.
@@ -334,7 +343,7 @@ def replace_file(path: str, data: bytes) -> None:
 
 
 def remove_quietly(path: str) -> None:
-    """Unlink a file of our own that may not be there."""
+    """Remove a file, ignoring any error."""
     try:
         os.unlink(path)
     except OSError:
@@ -342,10 +351,10 @@ def remove_quietly(path: str) -> None:
 
 
 def remove_left_temps(written: str, start: str) -> None:
-    """Remove the temp files of killed writers: those that are ``LEFT_S`` older than a new file. Best effort.
+    """Remove temp files that killed writers left: those ``LEFT_S`` older than ``written``. Errors are ignored.
 
     :param written: a file that was just written.
-    :param start: the temp files' paths up to the hexadecimal digits and dots.
+    :param start: the temp files' path prefix, which only hexadecimal digits and dots may follow.
     """
     folder, _, name = start.rpartition("/")
     try:
@@ -359,7 +368,7 @@ def remove_left_temps(written: str, start: str) -> None:
 
 
 def close_quietly(fd: int) -> None:
-    """Close a descriptor whose data is read or synced, and ignore an error."""
+    """Close a descriptor and ignore errors. Use it only if the file was just read, or has been synced."""
     try:
         os.close(fd)
     except OSError:
@@ -375,7 +384,7 @@ def _entries(path: str, most: int = 0) -> list[os.DirEntry[str]]:
 
 
 def _is_hidden(path: str) -> bool:
-    """Whether it is unknown if a path is there, because a folder above it may not be searched."""
+    """Check whether a path cannot be examined, for example because a parent folder denies access."""
     try:
         os.lstat(path)
     except (FileNotFoundError, NotADirectoryError):
@@ -407,11 +416,11 @@ def _close(path: str) -> None:
 
 
 def _check_owner(path: str, folder: Folder) -> None:
-    """Refuse a comm folder, or its inbox folder, that is another user's or a link that may lead anywhere.
+    """Refuse a comm folder or inbox folder that belongs to another user or is an untrusted symbolic link.
 
-    The comm folder may be a link of this user's own. Anything else needs ``folder.trusted`` to name the owner. Root
-    makes no comm folder in another user's folder either: that user could not open it. A folder that cannot be
-    examined is not refused here.
+    The comm folder may be a link of this user's own. Anything else needs ``folder.trusted`` to name the owner. Root may
+    not create a comm folder inside another user's folder either, because that user could not open it. A folder that
+    cannot be examined is not refused here.
 
     *Errors*: :class:`FolderError`.
     """
@@ -433,7 +442,7 @@ def _check_owner(path: str, folder: Folder) -> None:
 
 
 def _refusal(text: str, owner: int) -> FolderError:
-    """The refusal, with what a person can do about it."""
+    """Build the error for an untrusted folder, with a hint on how to fix it."""
     if owner == os.geteuid():
         hint = "replace the symbolic link with a real folder"
     elif os.geteuid() == 0:
@@ -447,7 +456,7 @@ def _refusal(text: str, owner: int) -> FolderError:
 
 
 def _is_trusted(uid: int, folder: Folder) -> bool:
-    """Whether the config names this user, by name or by number."""
+    """Check whether the config trusts this user, by name or by uid."""
     if not isinstance(folder.trusted, str):
         return folder.trusted == uid
     import pwd
@@ -459,7 +468,7 @@ def _is_trusted(uid: int, folder: Folder) -> bool:
 
 
 def _nearest_above(path: str) -> os.stat_result:
-    """The nearest folder above a path that is there."""
+    """Return the status of a path's nearest existing ancestor."""
     while True:
         path = os.path.dirname(path)
         try:

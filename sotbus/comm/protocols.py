@@ -1,4 +1,7 @@
-"""What a lock manager promises. It needs ``typing``, so what a cold send runs imports it for type checking only."""
+"""The interface of a lock manager.
+
+It needs ``typing``, which is slow to import, so modules on the cold path import it only for type checking.
+"""
 
 from __future__ import annotations
 
@@ -8,15 +11,21 @@ from typing import Protocol, runtime_checkable
 
 @runtime_checkable
 class LockManager(Protocol):
-    """How to exclude other writers of a folder on one kind of mount. Synchronous and thread-safe; imports no trio."""
+    """A way to lock a folder's files on one kind of mount.
+
+    It must be synchronous and thread-safe, and not import trio.
+    """
 
     @property
     def identity(self) -> str:
-        """One line that is equal for writers that exclude each other and for no others."""
+        """A one-line name of the locking mechanism.
+
+        Writers have the same identity exactly if they exclude each other.
+        """
 
     @property
     def proves_fresh_read(self) -> bool:
-        """Whether a file opened by path after the folder was opened is as its last writer left it."""
+        """Whether opening a folder and then a file in it is guaranteed to show the file's latest contents."""
 
     @property
     def fences_data(self) -> bool:
@@ -28,7 +37,7 @@ class LockManager(Protocol):
     def hold(self, path: str, exclusive: bool, bound_s: float) -> AbstractContextManager[object]:
         """Hold the lock on a lock file, which is created if missing, opened read-write, and never removed.
 
-        :param exclusive: for a writer; else shared with other readers.
+        :param exclusive: true for a writer's exclusive lock, false for a reader's shared lock.
         :param bound_s: seconds to wait; at least one attempt is made.
 
         *Errors*: :class:`LockTimeoutError` on a timeout, when the context manager is created or entered; OSError.

@@ -1,6 +1,6 @@
-"""A client's settings: its time limits and size limits, and its box's role as hub or guest of the comm folder.
+"""A client's settings: its time and size limits, and the topology that makes its box a hub, a guest or a linked box.
 
-See "The lock manager" in the sot-comm specification.
+For those roles, see "The lock manager" in the sot-comm specification.
 """
 
 from __future__ import annotations
@@ -15,23 +15,23 @@ if TYPE_CHECKING:
 
 
 HUB = "hub"
-"""Owns the comm folder and writes its lock record."""
+"""The role of the box that owns the comm folder and writes its lock record."""
 
 GUEST = "guest"
-"""Works in a folder that another box owns, and never writes its record."""
+"""The role of a box that uses another box's comm folder. It never writes the lock record."""
 
 LINKED = "linked"
-"""Has a folder of its own, and a link to the hub."""
+"""The role of a box that has its own comm folder and a link to the hub."""
 
 PEER = "peer"
-"""Another node that is neither of these; no mail goes between the two."""
+"""The role of a node that is neither hub, guest nor linked box. No mail is exchanged with it."""
 
 ENDPOINT = "SOT_RELAY_ENDPOINT"
-"""The variable with the hub's address; a box that has one is part of a topology, named or not."""
+"""The environment variable with the hub's address. Setting it implies a topology, even if no hub is named."""
 
 
 class Topology:
-    """Who owns the comm folder, by config and environment. A box's role depends on the folder's mount too.
+    """The configured ownership of the comm folder. Together with the folder's mount, it determines a box's role.
 
     :param hub: the declared host of the box that owns the topology's comm folder, or None.
     :param own_folder: whether this box owns its comm folder whatever its mount is, as on a container's overlay.
@@ -47,7 +47,7 @@ class Topology:
 
     @classmethod
     def of(cls, environ: Mapping[str, str], hub: str | None = None, own_folder: bool = False) -> Topology:
-        """The topology of the config's values and this environment."""
+        """Build the topology from the config's values and the environment."""
         return cls(hub, own_folder, bool(environ.get(ENDPOINT)))
 
     @property
@@ -57,17 +57,17 @@ class Topology:
 
     @property
     def hub_name(self) -> str:
-        """The topology's hub as a message names it."""
+        """The hub's name for use in messages."""
         return self.hub or f"the hub at ${ENDPOINT}"
 
     def names(self, declared_host: str) -> bool:
-        """Whether this host is the topology's hub; hosts compare without case."""
+        """Check whether a host is the topology's hub, ignoring case."""
         return self.hub is not None and self.hub.lower() == declared_host.lower()
 
     def role(self, identity: str | None, declared_host: str) -> str:
-        """``HUB`` or ``GUEST``. Under a topology, a box is a guest unless it is the named hub or owns the folder.
+        """Return ``HUB`` or ``GUEST``. In a topology, a box is a guest unless it is the named hub or owns the folder.
 
-        :param identity: that of this box's lock manager for the folder's inboxes now; None if it is unknown.
+        :param identity: the identity of this box's current lock manager for the inboxes; None if it is unknown.
         """
         on_own_disk = mounts.of_lock(identity).own_disk
         if not self.configured or self.own_folder or on_own_disk or self.names(declared_host):
@@ -75,11 +75,11 @@ class Topology:
         return GUEST
 
     def is_linked(self, identity: str | None, declared_host: str) -> bool:
-        """Whether this box is a linked box: the hub of its own folder, and another one is the topology's hub."""
+        """Check whether this is a linked box: one that owns its comm folder while another box is the topology's hub."""
         return self.configured and not self.names(declared_host) and self.role(identity, declared_host) == HUB
 
     def described(self, identity: str | None, declared_host: str) -> str:
-        """The role as a clause for a message; ``""`` if no topology is configured."""
+        """Describe this box's role for a message. Return ``""`` if no topology is configured."""
         if not self.configured:
             return ""
         if self.role(identity, declared_host) == GUEST:
@@ -92,36 +92,38 @@ class Topology:
 
 
 NO_TOPOLOGY = Topology()
-"""One box for itself."""
+"""The default topology: a single box, which is its own hub."""
 
 
 LOCK_WAIT_S = 10.0
-"""Registry lock: a join, a leave, a spawn, a work-state declaration (``SOT_LOCK_WAIT_SECS``)."""
+"""How long a join, leave, spawn or work-state change waits for the registry lock (``SOT_LOCK_WAIT_SECS``)."""
 
 TOUCH_WAIT_S = 1.0
-"""Registry lock: the best-effort ``last_seen`` touch of a send or a poll."""
+"""How long a send or poll waits for the registry lock to update ``last_seen``, which is best effort."""
 
 INBOX_LOCK_WAIT_S = 2.0
-"""Inbox lock of an append (``SOT_INBOX_LOCK_WAIT_SECS``)."""
+"""How long an append waits for the inbox lock (``SOT_INBOX_LOCK_WAIT_SECS``)."""
 
 INBOX_READ_WAIT_S = 3.0
-"""Shared inbox lock of a reader (``SOT_INBOX_READ_WAIT_SECS``)."""
+"""How long a reader waits for the shared inbox lock (``SOT_INBOX_READ_WAIT_SECS``)."""
 
 MOUNT_WAIT_S = 10.0
-"""How long a call into the folder's file system may take, without waits for locks, before the mount counts as hung."""
+"""How long a file system call may take, excluding waits for locks, before the mount counts as hung."""
 
 WAIT_VARIABLES = {
     "lock_wait_s": "SOT_LOCK_WAIT_SECS",
     "inbox_lock_wait_s": "SOT_INBOX_LOCK_WAIT_SECS",
     "inbox_read_wait_s": "SOT_INBOX_READ_WAIT_SECS",
 }
-"""Each wait, and the variable that overrides the config file."""
+"""The environment variable that overrides each timeout of the config file."""
 
 
 class Settings:
-    """Waits are in seconds, ``max_text_bytes`` in bytes of UTF-8. ``node_socket``, ``agent_socket`` and
-    ``node_state`` are the configured paths, or None; ``terminal`` is the program that a new session runs in.
-    ``setup_record`` is the file that ``sotbus setup`` writes; ``autostart_config`` is the config file, if it enables
+    """A client's timeouts, limits and configured paths.
+
+    Timeouts are in seconds, and ``max_text_bytes`` is in bytes of UTF-8. ``node_socket``, ``agent_socket`` and
+    ``node_state`` are the configured paths, or None. ``terminal`` is the program that a new session runs in.
+    ``setup_record`` is the file that ``sotbus setup`` writes. ``autostart_config`` is the config file, if it enables
     autostart.
     """
 
@@ -156,7 +158,7 @@ class Settings:
 
     @classmethod
     def of(cls, environ: Mapping[str, str], max_text_bytes: int = MAX_TEXT_BYTES, **configured: Any) -> Settings:
-        """The environment's waits, else the configured values, else the defaults.
+        """Build the settings. Environment variables override the configured values, which override the defaults.
 
         :param configured: as for the constructor; None for a value that is not configured.
 
@@ -172,7 +174,7 @@ class Settings:
 
 
 def seconds(text: str) -> float | None:
-    """A wait from the environment: digits, maybe with a fraction, at most a day; None for another text."""
+    """Parse a decimal number of seconds, capped at one day. Return None if the text is not such a number."""
     whole, _, fraction = text.strip().partition(".")
     if (
         not whole.isascii()

@@ -1,8 +1,10 @@
-"""One call of a hook: its input, its conversation, its deadline, and the log of its errors.
+"""One call of a hook: its input, its time limit and its error log.
 
-Hooks need their own file because they run without a node, and a harness does not show their standard error.
+The harness waits for its hooks, so a slow one exits with status 0 to free the turn. A thread cannot abandon a call into
+a hung file system, so a second thread ends the process.
 
-A thread cannot abandon a call into a hung file system, so a second thread ends the process.
+Errors go to standard error and to ``state/hooks.log`` in the comm folder. Hooks need their own log file because they
+run without a node, and a harness does not show their standard error.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""A working session's registry entry, which hooks keep live, and the tick files that record their last action."""
+"""The hooks' updates of a session's registry entry, which keep it live and set its work state.
+
+Also here are tick files: small files in the comm folder's ``state/`` that carry state from one hook call to the next.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """The mount that holds a path (proc_pid_mountinfo(5)), and the capabilities that plugins declare for its file system.
 
-Descriptions are facts about the machine, so each process has a single table of them. Those of the bundled plugins apply
-even if the config omits the plugin: that removes its lock manager, but an NFS mount still needs the same care.
+The core knows no file system by name: plugins describe each kind with a :class:`FileSystem`. These descriptions are
+facts about the machine, so each process has a single table of them. Those of the bundled plugins apply even if the
+config omits the plugin: that removes its lock manager, but an NFS mount still needs the same care.
 """
 
 from __future__ import annotations

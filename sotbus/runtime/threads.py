@@ -1,7 +1,8 @@
 """Worker threads for blocking work, with a limit for each mount so that a hung mount delays no other.
 
-In that case (RLIMIT_NPROC, a cgroup's ``pids.max``, no memory for a stack) ``trio.to_thread.run_sync`` raises
-RuntimeError, which cannot be distinguished from an error in the work itself.
+If no thread can be started (RLIMIT_NPROC, a cgroup's ``pids.max``, no memory for a stack), these functions raise
+:class:`NoThread`. ``trio.to_thread.run_sync`` raises RuntimeError, which cannot be distinguished from an error in the
+work itself.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The frames of a node's socket and their strict JSON, converted to and from bytes without I/O (docs/protocol.md).
 
-That includes duplicate keys, NaN and Infinity, numbers too large for a float, lone surrogates, and nesting that is too
-deep for a parser's stack.
+The JSON parser rejects anything that two parsers could interpret differently: duplicate keys, NaN and Infinity, numbers
+too large for a float, lone surrogates, and nesting that is too deep for a parser's stack.
 
 A frame is one JSON object on a line, ``{v, id, kind, op, payload}``. A payload with ``blob.len`` is followed by that
 many raw bytes, which are skipped: no operation of a node reads them.

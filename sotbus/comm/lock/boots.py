@@ -1,11 +1,13 @@
-"""The boots of machines that go by one host name and machine id, in a comm folder that several machines mount.
+"""Detection of cloned machines: those that share a comm folder and have the same host name and machine id.
 
-sot-comm proves a death by "the same machine and host with a different boot". A clone of a machine has that too, and
-would take its live registry lock. So on a shared mount a boot is over only where its last sign of life is older than
-this boot. Each machine keeps its boot id in ``state/box.<host>.<machine-id>``, whose time is its last sign of life, and
-the second of two that are alive is refused by name.
+sot-comm considers a lock holder dead if it has "the same machine and host with a different boot". A running clone
+matches that too, and would lose its registry lock. On a shared mount, another boot therefore counts as ended only if
+its last activity predates this boot. Each machine writes its boot id to the *stamp* file
+``state/box.<host>.<machine-id>``, whose modification time is its last activity. If two clones are running, the second
+is refused.
 
-All times are the file server's. One case is not found: a clone that has held the lock since before this machine booted.
+All times come from the file server's clock. One case goes undetected: a clone that has held the lock since before this
+machine booted.
 """
 
 from __future__ import annotations
@@ -29,10 +31,10 @@ STAMP_S = 60.0
 """How old, in seconds, this boot's stamp may get before a registry write renews it."""
 
 ALIVE_S = 600.0
-"""How long after its last stamp, in seconds, another boot counts as alive: as long as a session does."""
+"""How long another boot counts as running after its last stamp, in seconds. Sessions have the same limit."""
 
 RECENT_S = 5.0
-"""How long, in seconds, the answer about a stamp of another boot is kept: to ask again takes a file on the server."""
+"""How long a detected clone is cached, in seconds. Checking again means creating a file on the server."""
 
 PREFIX = "box."
 
@@ -42,11 +44,11 @@ REMEDY = (
 )
 
 _recent: dict[str, tuple[tuple[str, float], str, float]] = {}
-"""By path the last stamp of another boot, the answer about it, and when that was, by the monotonic clock."""
+"""A cache by stamp path: another boot's stamp, the result of :meth:`Boots.clone`, and its monotonic time."""
 
 
 class Boots:
-    """This machine's boot among others of its host name and machine id, in one comm folder."""
+    """A detector of other machines with this host name and machine id in one comm folder."""
 
     __slots__ = ("box", "folder", "path")
 
@@ -57,17 +59,18 @@ class Boots:
 
     @classmethod
     def on(cls, mount: Mount | None, folder: Folder, box: Box) -> Boots | None:
-        """The boots on this mount; None where no other machine can write, or where this one has no name or id."""
+        """Return a detector for this mount; None if no other machine can write to it, or this one has no name or id."""
         kind = mounts.of_mount(mount)
         shared = kind.fresh_reads and not kind.one_machine  # without fresh reads no holder is ever proved dead
         return cls(folder, box) if shared and box.machine_id and box.boot_id and box.declared_host else None
 
     def is_over(self, path: str, now_s: float | None = None) -> bool:
-        """Whether the boot that wrote a file, another one of this name, is over: the file is older than this boot.
+        """Check whether a file predates this boot, which shows that the boot that wrote it has ended.
 
-        :param now_s: the time now, in seconds since the epoch; by default the server's, which takes a file there.
+        Return False if the file or a clock cannot be read.
 
-        False where the file or a clock cannot be read.
+        :param now_s: the current time in seconds since the epoch. By default it is read from the server, by creating a
+            file.
         """
         try:
             touch_folder(self.folder.root)
@@ -81,15 +84,19 @@ class Boots:
             return False
 
     def is_own(self, path: str, live: bool) -> bool:
-        """Whether a stamp with this machine's id, of any host name, is this machine's and not a clone's.
+        """Check whether a stamp with this machine's id, under any host name, was written by this machine and not a
+        clone.
 
-        :param live: whether a session of the stamp's host is live; after a reboot that is another machine's.
+        :param live: whether a session of the stamp's host is live; if so, a stamp of another boot is a clone's.
         """
         found = _stamp_at(path)
         return found is not None and (found[0] == self.box.boot_id or (not live and self.is_over(path, time.time())))
 
     def clone(self) -> str:
-        """Another machine that is alive under this one's name, in words, or ``""``. One read where there is none."""
+        """Describe a running clone of this machine, or return ``""`` if there is none.
+
+        That usual case costs one read.
+        """
         found = self.found()
         if found is None or found[0] == self.box.boot_id:
             _recent.pop(self.path, None)
@@ -105,9 +112,11 @@ class Boots:
         return words
 
     def describe(self, boot: str, stamped_s: float, now_s: float) -> str:
-        """The answer of :meth:`clone` for another boot's stamp. *Errors*: OSError where this boot's age is not known.
+        """Describe the clone that wrote another boot's stamp, or return ``""`` if that boot has ended.
 
-        :param now_s: the time now, in seconds since the epoch, by the clock that gave ``stamped_s``.
+        :param now_s: the current time in seconds since the epoch, by the clock that gave ``stamped_s``.
+
+        *Errors*: OSError if this machine's boot time is unknown.
         """
         age_s = now_s - stamped_s
         if stamped_s < self._began_s(now_s) or age_s > ALIVE_S:
@@ -119,11 +128,13 @@ class Boots:
         )
 
     def _began_s(self, now_s: float) -> float:
-        """When this boot began, or a little before, by the clock that ``now_s`` was just read from."""
+        """Return this machine's boot time, rounded down, by the clock from which ``now_s`` was just read."""
         return now_s - (time.time() - _booted_s(self.box.proc))
 
     def stamp(self) -> None:
-        """Renew this boot's stamp after ``STAMP_S``. Only under the registry lock, when :meth:`clone` found none.
+        """Renew the stamp if it is older than ``STAMP_S``.
+
+        Call it under the registry lock, after :meth:`clone` found none.
 
         *Errors*: OSError.
         """
@@ -135,7 +146,7 @@ class Boots:
         replace_file(self.path, f"{self.box.boot_id}\n".encode())
 
     def found(self) -> tuple[str, float] | None:
-        """The boot id in this name's stamp, and its time in seconds since the epoch; None where none can be read."""
+        """Return the stamp's boot id and its time in seconds since the epoch, or None if it cannot be read."""
         try:
             touch_folder(self.folder.state)
         except OSError:
@@ -155,7 +166,7 @@ def _stamp_at(path: str) -> tuple[str, float] | None:
 
 
 def clone_in(folder: Folder, box: Box, identity: str | None) -> str:
-    """:meth:`Boots.clone` before an append under a lock manager with this identity."""
+    """Run :meth:`Boots.clone` before an append, unless the lock manager ``identity`` is unknown or for a local disk."""
     if identity is None or mounts.of_lock(identity).own_disk:
         return ""
     boots = Boots.on(box.mount_of(folder.root), folder, box)
@@ -163,7 +174,7 @@ def clone_in(folder: Folder, box: Box, identity: str | None) -> str:
 
 
 def _booted_s(proc: str) -> float:
-    """When the kernel booted by this machine's clock, in whole seconds (proc_stat(5)). *Errors*: OSError."""
+    """Return the boot time by this machine's clock, in whole seconds (proc_stat(5)). *Errors*: OSError."""
     with open(f"{proc}/stat", "rb") as file:
         for line in file:
             name, _, value = line.strip().partition(b" ")
@@ -173,7 +184,7 @@ def _booted_s(proc: str) -> float:
 
 
 def _server_now_s(folder: Folder) -> float:
-    """The present time by the clock that stamps the folder's files. *Errors*: OSError."""
+    """Return the file server's current time, by writing a temp file in the comm folder. *Errors*: OSError."""
     temp = f"{folder.root}/.registry.lock.tmp.now.{os.getpid()}.{os.urandom(4).hex()}"
     fd = create_file(temp, opener=mounts.open_file)
     try:

@@ -1,6 +1,7 @@
-"""flock(2) on open files: one try, tries until a deadline, and no lock that a forked child keeps.
+"""Wrappers of flock(2) that add timeouts, and keep forked children from inheriting locks.
 
-Not fcntl(2) locks: all other clients of the folder use flock, and on a local disk the two do not exclude each other.
+fcntl(2) locks would not work: all other clients of the folder use flock, and on a local disk the two do not exclude
+each other.
 """
 
 from __future__ import annotations
@@ -20,16 +21,16 @@ if TYPE_CHECKING:
 
 TRY_MIN_S = 0.015
 TRY_MAX_S = 0.025
-"""Pause between two tries where a lock is polled: 15 to 25 ms (sot-comm v1, The inbox)."""
+"""The pause between attempts when polling for a lock is 15 to 25 ms (sot-comm v1, The inbox)."""
 
 NAME_TRIES = 16
-"""How often a lock file is opened again at least, where it was removed between its open and its lock."""
+"""Minimum number of attempts if the lock file keeps being removed between opening and locking it."""
 
 HELD_ERRNOS = frozenset([errno.EAGAIN, errno.EACCES])
 """Errors of flock(2) with LOCK_NB for a held lock."""
 
 _locked: dict[int, object] = {}
-"""Each descriptor that has a lock, or waits for one, and what it belongs to. See :func:`_close_in_child`."""
+"""The owner of each descriptor that holds or waits for a lock. See :func:`_close_in_child`."""
 
 
 class LockTimeoutError(Exception):
@@ -40,7 +41,7 @@ class FileLock:
     """An open lock file, locked until :meth:`release`.
 
     ``release`` unlocks before it closes: a child that was forked meanwhile shares the open file, which would stay
-    locked. In that child ``release`` does nothing. A lock of descriptor -1 holds nothing.
+    locked. In that child ``release`` does nothing. ``FileLock(-1)`` is a placeholder that locks nothing.
 
     :param file: its fstat(2), if the caller has that.
     """
@@ -62,18 +63,18 @@ class FileLock:
         self.release()
 
     def is_at(self, path: str) -> bool:
-        """Whether the file still has this name: a lock on a removed file excludes nobody. *Errors*: OSError."""
+        """Check whether the file is still at ``path``. A lock on a removed file excludes nobody. *Errors*: OSError."""
         return is_named(self._file or os.fstat(self.fd), path)
 
     def release(self) -> None:
-        """Unlock and close. Closing unlocks too, so a failing unlock is no error of its own."""
+        """Unlock and close the file. A failure to unlock is ignored, because closing also unlocks."""
         fd, self.fd = self.fd, -1
         if fd >= 0 and unfence(fd, self):
             close_quietly(fd)
 
 
 def is_named(file: os.stat_result, path: str) -> bool:
-    """Whether a path names this open file. *Errors*: OSError."""
+    """Check whether ``path`` refers to the file with this status. *Errors*: OSError."""
     try:
         named = os.lstat(path)
     except FileNotFoundError:
@@ -82,7 +83,7 @@ def is_named(file: os.stat_result, path: str) -> bool:
 
 
 def open_file(path: str, *, polling: bool = False) -> FileLock:
-    """Open a lock file, or make it; it is not locked yet. *Errors*: OSError."""
+    """Open or create a lock file, without locking it. *Errors*: OSError."""
     opener = mounts.open_file if polling else os.open
     try:  # it nearly always exists; for an empty file, O_CREAT makes root look up the folder's owner
         return FileLock(*open_with_status(path, os.O_RDWR, opener))
@@ -96,7 +97,7 @@ def open_folder(path: str) -> FileLock:
 
 
 def fence(fd: int, bound_s: float) -> None:
-    """flock an open data file, exclusively, by non-blocking tries within ``bound_s`` seconds; there is always one.
+    """Lock an open data file exclusively, polling for up to ``bound_s`` seconds. At least one attempt is made.
 
     Under a lease this ties its writes to the lock. On a local disk it excludes a writer whose lock file was removed.
     Undone by :func:`unfence`.
@@ -117,7 +118,7 @@ def unfence(fd: int, owner: object = None) -> bool:
 
     :param owner: the one given to :func:`close_in_children`.
 
-    Answers False in a child that was forked meanwhile, which has no such descriptor any more.
+    Return False in a forked child, where the descriptor has already been closed.
     """
     if owner is not None:
         if _locked.get(fd) is not owner:
@@ -131,7 +132,7 @@ def unfence(fd: int, owner: object = None) -> bool:
 
 
 def try_lock(fd: int, kind: int) -> bool:
-    """One try; whether the lock was got. *Errors*: OSError."""
+    """Try once to take the lock without blocking, and return whether that succeeded. *Errors*: OSError."""
     try:
         fcntl.flock(fd, kind | fcntl.LOCK_NB)
     except OSError as error:
@@ -142,7 +143,7 @@ def try_lock(fd: int, kind: int) -> bool:
 
 
 def poll(fd: int, kind: int, deadline: float) -> None:
-    """Try at jittered intervals until the deadline. *Errors*: :class:`LockTimeoutError`; OSError."""
+    """Retry the lock at random intervals until the deadline. *Errors*: :class:`LockTimeoutError`; OSError."""
     while True:
         pause(deadline)
         if try_lock(fd, kind):
@@ -150,7 +151,7 @@ def poll(fd: int, kind: int, deadline: float) -> None:
 
 
 def pause(deadline: float) -> None:
-    """Wait before the next try, no longer than to the deadline. *Errors*: :class:`LockTimeoutError` past it."""
+    """Sleep before the next attempt, but not beyond the deadline. *Errors*: :class:`LockTimeoutError` past it."""
     from random import uniform
 
     left = deadline - time.monotonic()
@@ -160,7 +161,10 @@ def pause(deadline: float) -> None:
 
 
 def _close_in_child() -> None:
-    """Close the parent's locks in a forked child, where they would outlive it. That does not unlock (flock(2))."""
+    """Close inherited lock descriptors in a forked child, so that it cannot keep the locks after the parent exits.
+
+    The parent's locks are not affected (flock(2)).
+    """
     for fd in tuple(_locked):
         close_quietly(fd)
     _locked.clear()

@@ -1,4 +1,6 @@
-"""``inbox-lock-manager``: the record of the inboxes' lock manager, which decides who may append.
+"""The check of whether this box may append to inboxes, based on the lock record ``inbox-lock-manager``.
+
+Writers exclude each other only if they use the same lock manager, so the folder's hub records which one that is.
 
 See "The lock manager" in the sot-comm specification.
 """
@@ -31,20 +33,20 @@ CREATED = "created"
 CURRENT = "current"
 REPLACED = "replaced"
 LEFT = "left"
-"""What :func:`establish` did; ``LEFT``: nothing, because this box is a guest and the record is the hub's."""
+"""A result of :func:`establish`: nothing was done, because this box is a guest and only the hub writes the record."""
 
 MOUNT_ALIKE = (
     "if the folder belongs to another machine, mount it here as that machine does (same server name, export and "
     "options)"
 )
-"""The remedy for a record of another lock manager on a box that may be no hub."""
+"""The hint for a box that may not be the hub, when the record names another lock manager."""
 
 RECENT_S = 0.2
-"""How long a decision is kept without a check, in seconds: a tenth of the longest wait for the inbox lock after it."""
+"""How long :class:`WriterGate` reuses its result unchecked, in seconds: a tenth of the inbox lock's timeout."""
 
 
 class ManagerRecord:
-    """Line 1 is the lock manager, line 2 the machine that wrote it; an empty writer is an unknown one."""
+    """The lock record: a lock manager's identity, and the id of the machine that wrote it (``""`` if unknown)."""
 
     __slots__ = ("manager", "writer")
 
@@ -54,7 +56,7 @@ class ManagerRecord:
 
 
 def read(folder: Folder) -> ManagerRecord | None:
-    """The record as it is on disk; None where there is none. *Errors*: OSError."""
+    """Read the lock record, or return None if there is none. *Errors*: OSError."""
     try:
         touch_folder(folder.root)
         data = read_start(folder.manager_record)
@@ -65,25 +67,25 @@ def read(folder: Folder) -> ManagerRecord | None:
 
 
 def allows(record: ManagerRecord | None, own: str | None) -> bool:
-    """Whether a process whose lock manager is ``own`` may append: line 1 byte for byte, and never bare ``none``."""
+    """Check whether the lock manager ``own`` may append: it must equal the record's, and not be a bare ``none``."""
     return record is not None and own not in (None, "", NONE) and record.manager == own
 
 
 def own_identity(folder: Folder, box: Box) -> str | None:
-    """The identity of this box's lock manager for the folder's inboxes, None where the mount is not known."""
+    """Return the identity of this box's lock manager for the inboxes, or None if their mount is unknown."""
     manager = inbox_lock_manager(folder.inboxes, box)
     return manager.identity if manager is not None else None
 
 
 def role_of(folder: Folder, box: Box, topology: Topology) -> str:
-    """This box's role in the folder now, ``HUB`` or ``GUEST``; a remount changes it."""
+    """Return this box's current role in the folder, ``HUB`` or ``GUEST``. A remount can change it."""
     return topology.role(own_identity(folder, box), box.declared_host)
 
 
 def establish(folder: Folder, box: Box, *, replace: bool, topology: Topology = NO_TOPOLOGY) -> str:
-    """Create the record as a hub, keep a current one, or replace one of this machine's own; a guest writes none.
+    """Ensure that the lock record names this box's lock manager. A guest writes nothing.
 
-    Answers ``created``, ``current``, ``replaced`` or ``left``.
+    Return ``created``, ``current``, ``replaced`` or ``left``.
 
     :param replace: whether a stale record of this machine's own may be replaced (a hub's start, ``sotbus init``).
 
@@ -101,7 +103,7 @@ def establish(folder: Folder, box: Box, *, replace: bool, topology: Topology = N
                 _put(folder, box, own, os.link)
                 return CREATED
             except OSError:
-                record = read(folder)  # which another process made first
+                record = read(folder)  # another process may have created it first
                 if record is None:
                     raise
         if allows(record, own):
@@ -129,7 +131,7 @@ def _put(folder: Folder, box: Box, own: str | None, put: Callable[[str, str], No
 
 
 def refusal(folder: Folder, box: Box, own: str | None, record: ManagerRecord | None, role: str = HUB) -> str:
-    """Why this box may not append, and how to fix that."""
+    """Explain why this box may not append, and how to fix that."""
     path = folder.manager_record
     if role == GUEST:
         return f"a forwarded frame reached a daemon that is not its folder's hub ({box.declared_host})"
@@ -155,7 +157,7 @@ def refusal(folder: Folder, box: Box, own: str | None, record: ManagerRecord | N
 
 
 def _no_mount(folder: Folder) -> str:
-    """Why this box has no lock manager for a folder."""
+    """Explain why this box has no lock manager for a folder."""
     try:
         if is_there(folder.inboxes):
             return f"the mount of {folder.inboxes} is unknown"
@@ -165,9 +167,9 @@ def _no_mount(folder: Folder) -> str:
 
 
 def mend(topology: Topology, role: str, first: str = "") -> str:
-    """What to run for a record that is missing or stale, and where: only the folder's hub writes it.
+    """Return instructions for repairing a missing or stale lock record, which only the folder's hub may write.
 
-    :param first: what to do before that.
+    :param first: a step to put before the others.
     """
     steps = (f"{first}; then " if first else "") + "run 'sotbus init'"
     if topology.configured:
@@ -176,7 +178,7 @@ def mend(topology: Topology, role: str, first: str = "") -> str:
 
 
 def guest_remedy(folder: Folder, record: ManagerRecord | None, topology: Topology) -> str:
-    """How a guest gets to append under this record, or sends its mail without that."""
+    """Return instructions for a guest that may not append: how to fix its mount, or where else to send from."""
     hub = topology.hub_name
     if record is None:
         return mend(topology, GUEST)
@@ -196,7 +198,7 @@ def guest_remedy(folder: Folder, record: ManagerRecord | None, topology: Topolog
 
 
 def guest_reason(folder: Folder, own: str | None, record: ManagerRecord | None, topology: Topology) -> str:
-    """Why a guest with this identity does not append under this record, and what to do."""
+    """Explain why a guest with the lock manager ``own`` may not append, and what to do about it."""
     if own is None:
         hub = topology.hub_name
         return f"this box counts as a guest of {hub}, because {_no_mount(folder)}"
@@ -208,11 +210,11 @@ def guest_reason(folder: Folder, own: str | None, record: ManagerRecord | None, 
 
 
 def writer_manager(folder: Folder, box: Box, topology: Topology) -> LockManager:
-    """The lock manager under which this process may append to the folder's inboxes.
+    """Return the lock manager under which this process may append to the folder's inboxes.
 
-    Where there is no record and no topology, the record is made first, as the hub would.
+    If there is neither a lock record nor a topology, first create the record, as a hub would.
 
-    *Errors*: :class:`FilingFailed` where it may not; the hint says why, and how to fix it.
+    *Errors*: :class:`FilingFailed` if this process may not append; the hint says why, and how to fix it.
     """
     manager = inbox_lock_manager(folder.inboxes, box)
     own = manager.identity if manager is not None else None
@@ -241,7 +243,7 @@ def writer_manager(folder: Folder, box: Box, topology: Topology) -> LockManager:
 
 
 def _hubs_reason(folder: Folder, box: Box, own: str | None, record: ManagerRecord | None, topology: Topology) -> str:
-    """Why a command on the folder's hub does not append, and what to run."""
+    """Explain why a command on the folder's hub may not append, and what to run."""
     if record is None and own not in (None, NONE):
         described = topology.described(own, box.declared_host)
         return f"no inbox lock record at {folder.manager_record}, and {described}; {mend(topology, HUB)}"
@@ -257,7 +259,7 @@ def _hubs_reason(folder: Folder, box: Box, own: str | None, record: ManagerRecor
 
 
 def reads_under_lock(folder: Folder, box: Box) -> LockManager | None:
-    """The lock manager under whose shared lock this process reads, or None where it reads without one.
+    """Return the lock manager for this process's shared read locks, or None if it must read without locking.
 
     *Errors*: OSError where the record cannot be read.
     """
@@ -269,10 +271,10 @@ def reads_under_lock(folder: Folder, box: Box) -> LockManager | None:
 
 
 class WriterGate:
-    """:func:`writer_manager` before each filing, with its answer kept.
+    """A thread-safe cache of :func:`writer_manager`, which is consulted before each append.
 
-    After ``RECENT_S`` the answer is checked. It is kept while there is no remount, which marks an open mountinfo at
-    once (proc_pid_mountinfo(5)), and no other record or inbox folder. Thread-safe.
+    After ``RECENT_S`` the result is revalidated. It stays valid until the lock record, the inbox folder or the mounts
+    change. Polling an open mountinfo file shows a remount immediately (proc_pid_mountinfo(5)).
     """
 
     def __init__(self, folder: Folder, box: Box, topology: Topology) -> None:
@@ -294,7 +296,7 @@ class WriterGate:
             os.close(self._watched)
 
     def manager(self) -> LockManager:
-        """The lock manager to append under. *Errors*: :class:`FilingFailed`, as :func:`writer_manager`."""
+        """Return the lock manager to use for an append. *Errors*: :class:`FilingFailed`; see :func:`writer_manager`."""
         if self.folder.own_manager is not None:
             return self.folder.own_manager
         with self._mutex:
@@ -320,9 +322,10 @@ class WriterGate:
         return answer
 
     def _still_holds(self, answer: LockManager) -> bool:
-        """Whether an answer is still right on the same mounts.
+        """Check whether the cached lock manager is still valid, given that the mounts are unchanged.
 
-        Off a local disk the record is read: its inode and times do not show another box's change at once.
+        Unless the disk is local, the record is read again, because its status may not show another box's change at
+        once.
         """
         if self._local:
             return self._facts is not None and self._facts == self._facts_now()
@@ -336,7 +339,7 @@ class WriterGate:
             return False
 
     def _facts_now(self) -> tuple[int, ...] | None:
-        """What identifies the inbox folder and the record, or None where one cannot be read."""
+        """Return a fingerprint of the inbox folder and the lock record, or None if either cannot be examined."""
         try:
             inboxes = os.stat(self.folder.inboxes)
             record = os.stat(self._record)
@@ -348,7 +351,7 @@ class WriterGate:
         return self._poll is None or bool(self._poll.poll(0))
 
     def _watch(self) -> None:
-        """Watch the mounts from now on, through a new descriptor: an old one may hold a mark."""
+        """Start watching for mount changes. Use a new descriptor, because the old one may have an event pending."""
         if self._watched is not None:
             os.close(self._watched)
         self._watched = self._poll = None

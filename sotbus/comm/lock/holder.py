@@ -1,8 +1,7 @@
-"""A lock's holder: the record ``name:machine:boot:pidns:pid:start``, its file, and the proof that the holder is dead.
+"""The registry lock's holder: its record, the files that store a record, and the proof that a holder is dead.
 
-See "The registry lock" in the sot-comm specification.
-
-See "The registry lock" in the sot-comm specification.
+A record is the line ``name:machine:boot:pidns:pid:start``. It is stored in the lock file, in reclaim markers, and in
+the temp file that is linked to either. See "The registry lock" in the sot-comm specification.
 """
 
 from __future__ import annotations
@@ -28,13 +27,13 @@ DEAD = "dead"
 UNPROVABLE = "unprovable"
 
 MAYBE_A_CLONE = "it may be another machine with the same host name and machine id"
-"""Why a holder of another boot is not proved dead on a mount that other machines share."""
+"""The reason that a holder from another boot cannot be proved dead on a shared mount."""
 
 NAME_BYTES = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._-")
 
 
 class Holder:
-    """A lock record. An unknown field is ``-`` or empty, and equals nothing."""
+    """A lock record, which identifies a process. An unknown field is ``-`` or empty, and never proves a match."""
 
     __slots__ = ("boot", "machine", "name", "pid", "pidns", "start")
 
@@ -62,12 +61,12 @@ class Holder:
 
     @property
     def names_a_file(self) -> bool:
-        """Whether the record can be part of a file name; one from disk can be any text."""
+        """Whether the record is safe to use in a file name. A record read from disk may contain any text."""
         return all(c in NAME_BYTES or c == ":" for c in str(self))
 
     @property
     def can_prove(self) -> bool:
-        """Whether a process with this record of its own can prove any death."""
+        """Whether the process with this record knows enough about itself to prove that another holder is dead."""
         return any(known(field) for field in (self.machine, self.boot, self.pidns, self.start))
 
     @property
@@ -77,7 +76,7 @@ class Holder:
 
     @property
     def provable(self) -> bool:
-        """Whether some box could ever prove this holder dead; else the lock is removed by hand."""
+        """Whether any box could prove this holder dead. If not, its lock can only be removed by hand."""
         if not known(self.boot) or not valid_pid(self.pid):
             return False
         return known(self.pidns) or (known(self.machine) and known(self.name))
@@ -88,17 +87,17 @@ class Holder:
 
 
 def known(field: str) -> bool:
-    """Whether a record's field is known."""
+    """Check whether a record's field has a value."""
     return field not in ("", UNKNOWN)
 
 
 def valid_pid(text: str) -> bool:
-    """Decimal, no leading zero, fits 32 bits."""
+    """Check whether a text is a decimal PID that has no leading zero and fits in 32 bits."""
     return text.isascii() and text.isdigit() and text[0] != "0" and len(text) <= 10 and int(text) < 2**32
 
 
 def parse(line: str) -> Holder | None:
-    """A record from a lock file's first line: six fields and a pid of digits. None where it names no holder."""
+    """Parse a lock file's first line. Return None unless it has six fields and a numeric PID."""
     fields = line.split(":")
     if len(fields) != 6 or not fields[4].isascii() or not fields[4].isdigit():
         return None
@@ -106,15 +105,15 @@ def parse(line: str) -> Holder | None:
 
 
 def name_in_record(host: str) -> str:
-    """A declared host as a record's first field: other characters than ``A-Za-z0-9._-`` are written ``_``."""
+    """Convert a host name to a record's first field, replacing characters outside ``A-Za-z0-9._-`` with ``_``."""
     return "".join(c if c in NAME_BYTES else "_" for c in host) or UNKNOWN
 
 
 def own_record(box: Box, *, fresh: bool) -> Holder:
-    """This process's record.
+    """Build this process's lock record.
 
-    :param fresh: whether the mount proves fresh reads. Without that, and without an own /proc, there are no proof
-        fields.
+    :param fresh: whether the mount guarantees fresh reads. If it does not, or /proc does not show this process, the
+        fields that could prove its death are left unknown.
     """
     name = name_in_record(box.declared_host)
     pid = os.getpid()
@@ -126,7 +125,7 @@ def own_record(box: Box, *, fresh: bool) -> Holder:
 
 
 def _own_start(pid: int, proc: str) -> str | None:
-    """This process's start tick, or None where /proc/self is not this process (a foreign or absent /proc)."""
+    """Return this process's start tick, or None if /proc is missing or belongs to another PID namespace."""
     try:
         if not IS_MACOS:
             with open(f"{proc}/self/stat", "rb") as file:
@@ -143,11 +142,14 @@ def state_of(
     start_of: Callable[[int], str | None] = start_ticks,
     is_over: Callable[[], bool] = lambda: True,
 ) -> tuple[str, str]:
-    """``ALIVE``, ``DEAD`` or ``UNPROVABLE``, and the reason; the first rule that matches decides.
+    """Return whether a holder is ``ALIVE``, ``DEAD`` or ``UNPROVABLE``, and the reason.
 
-    :param start_of: start tick of a pid here, None where there is no such process; OSError where it cannot be read.
-    :param is_over: whether the record's boot, which is another one of this machine and name, is over; asked where that
-        decides. On a machine's own disk it always is (:mod:`sotbus.comm.lock.boots`).
+    The first matching rule decides.
+
+    :param me: the calling process's record.
+    :param start_of: returns a local PID's start tick, or None if there is no such process. It may raise OSError.
+    :param is_over: returns whether the holder's boot has ended. It is called only for another boot with this machine id
+        and host name. On a local disk such a boot has always ended (:mod:`sotbus.comm.lock.boots`).
     """
     if record is None:
         return UNPROVABLE, "its record names no holder"
@@ -170,7 +172,7 @@ def state_of(
 
 
 def _state_here(record: Holder, start_of: Callable[[int], str | None]) -> tuple[str, str]:
-    """The same of a holder of this boot and pid namespace, by its pid."""
+    """Return the state of a holder in this boot and PID namespace, and the reason, by looking up its PID."""
     if not valid_pid(record.pid):
         return UNPROVABLE, f"its pid {record.pid} is invalid"
     try:
@@ -186,14 +188,14 @@ def _state_here(record: Holder, start_of: Callable[[int], str | None]) -> tuple[
 
 TEMP_PREFIX = ".registry.lock.tmp."
 TEMP_MARK = "x"
-"""What the random part of a temp file's name begins with; the field before it, a start tick, never does."""
+"""The prefix of the random part of a temp file's name, which distinguishes it from the start tick before it."""
 
 
 def link_record(target: str, folder: str, record: Holder) -> bool:
-    """Write a record into a temp file and hard-link it to ``target``; False where something is there already.
+    """Write a record to a temp file and hard-link that to ``target``. Return False if ``target`` already exists.
 
-    Two processes of two containers may have the same record, so the temp file's name ends in random digits. A link that
-    failed is a success where ``target`` is the temp file (a lost answer on NFS).
+    Two processes of two containers may have the same record, so the temp file's name ends in random digits. An error
+    from link(2) is ignored if the link was in fact created, as happens when an NFS reply is lost.
 
     *Errors*: OSError. The temp file is removed in every case.
     *Cancellation*: KeyboardInterrupt removes the new target again.
@@ -224,9 +226,9 @@ def link_record(target: str, folder: str, record: Holder) -> bool:
 
 
 def is_file_of(fd: int, path: str) -> bool:
-    """Whether a path names the open file. The path is opened, since stat(2) can be stale on NFS.
+    """Check whether a path refers to the open file. The path is opened, because stat(2) can be stale on NFS.
 
-    False on any error: fstat(2) fails with ESTALE if another box has removed the file since it was opened.
+    Return False on any error: fstat(2) fails with ESTALE if another box has removed the file since it was opened.
     """
     try:
         touch_folder(os.path.dirname(path))
@@ -240,12 +242,12 @@ def is_file_of(fd: int, path: str) -> bool:
 
 
 def open_record(path: str) -> int:
-    """Open a record for reading; never through a link, and without waiting for a FIFO. *Errors*: OSError."""
+    """Open a record file for reading, without following a symbolic link or blocking on a FIFO. *Errors*: OSError."""
     return mounts.open_file(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
 
 
 def read_first_line(path: str) -> str:
-    """The first line of a lock file, opened by path. *Errors*: OSError."""
+    """Open a record file and return its first line. *Errors*: OSError."""
     fd = open_record(path)
     try:
         return first_line_of(fd)
@@ -254,12 +256,12 @@ def read_first_line(path: str) -> str:
 
 
 def first_line_of(fd: int) -> str:
-    """The first line of an open record, at most 4 KiB. *Errors*: OSError."""
+    """Read the first line of an open record file, up to 4 KiB. *Errors*: OSError."""
     return os.read(fd, 4096).split(b"\n", 1)[0].decode("utf-8", "replace")
 
 
 def lock_age(path: str) -> str:
-    """How old a lock is by its file's time, as ``<n>s``, or ``unknown``."""
+    """Format a lock file's age as ``<n>s``, or return ``unknown``."""
     try:
         return f"{max(0, int(time.time() - os.lstat(path).st_mtime))}s"
     except OSError:

@@ -1,6 +1,7 @@
-"""Lock managers, which exclude other writers of a folder, and their lock files (sot-comm v1, The inbox).
+"""Taking a lock file with a timeout, and choosing the lock manager for a mount (sot-comm v1, The inbox).
 
-:class:`sotbus.comm.protocols.LockManager` is the contract.
+A lock manager excludes a folder's other writers; :class:`sotbus.comm.protocols.LockManager` is its interface. Lock
+files are opened read-write and never removed.
 """
 
 from __future__ import annotations
@@ -34,13 +35,13 @@ def acquire(
     polling: bool,
     opener: Callable[[str], FileLock] | None = None,
 ) -> FileLock:
-    """Take the lock within ``bound_s`` seconds; there is always one try.
+    """Lock the file at ``path``, waiting up to ``bound_s`` seconds. At least one attempt is made.
 
     :param polling: try every 15 to 25 ms instead of waiting in the kernel's queue (:mod:`sotbus.comm.lock.waiter`).
-    :param opener: opens what is locked, where that is no lock file.
+    :param opener: opens ``path`` if it is not an ordinary lock file, such as a folder.
 
-    A lock file that was removed meanwhile excludes nobody, so the file that has its name by then is locked instead. (On
-    NFS the name can be stale, and the data file's own lock excludes.)
+    A lock file that was removed meanwhile excludes nobody, so the file now at ``path`` is locked instead. On NFS that
+    check could be stale, so the lock on the data file provides the exclusion there.
 
     *Errors*: :class:`LockTimeoutError` past the bound; OSError where the file cannot be opened or locked.
     *Cancellation*: an exception that arrives while waiting (KeyboardInterrupt) gives the lock up.
@@ -74,16 +75,16 @@ def acquire(
 
 
 NONE = "none"
-"""The identity of a machine without a machine id; it never matches anything, itself included."""
+"""The lock manager identity of a machine without a machine id. It matches no record, not even ``none``."""
 
 
 def is_fallback(identity: str) -> bool:
-    """Whether an identity is the one that :func:`choose` gives to a mount that no plugin locks."""
+    """Check whether an identity is the fallback that :func:`choose` uses for a mount that no plugin handles."""
     return identity.partition("@")[0] == NONE
 
 
 class FlockManager:
-    """flock(2) under an identity.
+    """A lock manager that uses flock(2).
 
     :param fences_data: whether to lock the data file too. Pass false if that does not stop a writer that lost its lock.
 
@@ -100,7 +101,7 @@ class FlockManager:
         self.fences_data = fences_data
 
     def hold(self, path: str, exclusive: bool, bound_s: float) -> flock.FileLock:
-        """Take the lock, as :func:`.lock_file.acquire`."""
+        """Lock a lock file; see :func:`acquire`."""
         return acquire(path, exclusive=exclusive, bound_s=bound_s, polling=self.polling)
 
     def fence(self, fd: int, bound_s: float) -> bool:
@@ -114,7 +115,9 @@ class FlockManager:
 
 
 def choose(mount: Mount | None, machine_id: str | None, factories: Sequence[Factory] | None = None) -> LockManager:
-    """The lock manager of the first factory that knows the mount, else ``none@<machine-id>``, one machine's own.
+    """Return the lock manager from the first factory that handles the mount.
+
+    The fallback is ``none@<machine-id>``, which only this machine can use.
 
     :param factories: by default those of the bundled plugins.
     """
@@ -129,7 +132,7 @@ def choose(mount: Mount | None, machine_id: str | None, factories: Sequence[Fact
 
 
 def inbox_lock_manager(inbox_folder: str, box: Box) -> LockManager | None:
-    """This box's lock manager for an inbox folder now; None where there is no folder or its mount is not known.
+    """Return this box's current lock manager for an inbox folder, or None if the folder or its mount is not found.
 
     macOS and Windows have no mountinfo and are always ``none@``.
     """
@@ -146,10 +149,10 @@ def inbox_lock_manager(inbox_folder: str, box: Box) -> LockManager | None:
 
 
 def identity_of(mount: Mount | None, machine_id: str | None) -> str:
-    """The identity that the sot-comm specification gives to a mount's lock manager."""
+    """Return the identity that the sot-comm specification gives to a mount's lock manager."""
     return choose(mount, machine_id).identity
 
 
 def fresh_read_doubt(folder: str, box: Box) -> str | None:
-    """Why reads of the comm folder are not proved fresh on its mount, or None where they are."""
+    """Return the reason that reads of the comm folder may be stale, or None if they are always fresh."""
     return mounts.stale_read_reason(box.mount_of(folder))

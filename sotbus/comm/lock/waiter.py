@@ -1,8 +1,8 @@
-"""A wait for a lock file in the kernel's queue, with a bound, which flock(2) does not have: another thread waits there.
+"""Blocking flock(2) with a timeout, implemented by waiting in a helper thread.
 
-Nothing ends a wait in flock(2). So each lock file has one waiting thread at most, which serves this process's calls one
-after the other, also those that come after a call that gave up. Else each try of a lock that is never released would
-cost a thread and a descriptor.
+A thread blocked in flock(2) cannot be cancelled. Each lock file therefore has at most one such thread, which serves
+this process's callers in order and is reused after a caller times out. Otherwise every attempt on a lock that is never
+released would leak a thread and a descriptor.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 MAX_WAITERS = 8
-"""How many lock files this process waits for in this way at a time. Calls for further ones poll."""
+"""Maximum number of lock files with a waiting thread. Callers for further files poll instead."""
 
 
 class _Call:
-    """A call that waits; once ``over`` is set it has a lock or an error."""
+    """One caller's request for a lock. Once ``over`` is set, it holds either the lock or an error."""
 
     __slots__ = ("error", "kind", "lock", "over")
 
@@ -46,7 +46,7 @@ class _Waiter:
         self.calls: deque[_Call] = deque()
 
     def run(self, lock: FileLock) -> None:
-        """Lock the open file for one call after the other, until none waits."""
+        """Acquire the lock for each queued call in turn, until the queue is empty."""
         while (kind := self._next_kind()) is not None:
             failure: OSError | None = None
             try:
@@ -66,7 +66,7 @@ class _Waiter:
         lock.release()
 
     def _next_kind(self) -> int | None:
-        """The kind of lock for the first call; None where none waits, and this thread ends."""
+        """Return the lock mode that the first call wants. If the queue is empty, unregister and return None."""
         with _mutex:
             if self.calls:
                 return self.calls[0].kind
@@ -75,7 +75,7 @@ class _Waiter:
             return None
 
     def _give(self, lock: FileLock, kind: int, failure: OSError | None) -> bool:
-        """Give the lock, or the error, to the first call, if it is of use to it; whether it was."""
+        """Hand the lock or the error to the first call, if it can use it. Return whether it was handed over."""
         with _mutex:
             if not self.calls or (failure is None and kind != fcntl.LOCK_EX and self.calls[0].kind != kind):
                 return False
@@ -92,9 +92,9 @@ _waiters: dict[tuple[int, int], _Waiter] = {}
 def wait_for(lock: FileLock, path: str, kind: int, deadline: float, reopen: Callable[[str], FileLock]) -> FileLock:
     """Wait for the lock file at ``path``, after the earlier calls of this process.
 
-    :param lock: the file, open; it is released, or becomes the answer.
+    :param lock: the open lock file. This function takes ownership, and either releases or returns it.
     :param kind: ``fcntl.LOCK_EX`` or ``fcntl.LOCK_SH``; a call for a shared lock may get an exclusive one.
-    :param deadline: by ``time.monotonic``.
+    :param deadline: a ``time.monotonic`` value.
     :param reopen: opens the file for the next call of this process.
 
     *Errors*: :class:`LockTimeoutError` past the deadline; OSError.
@@ -125,7 +125,7 @@ def wait_for(lock: FileLock, path: str, kind: int, deadline: float, reopen: Call
 
 
 def _enter(call: _Call, lock: FileLock, path: str, reopen: Callable[[str], FileLock]) -> _Waiter | None:
-    """Queue a call; None where it has to poll. Else the open file is the waiter's from then on, or is released."""
+    """Queue a call and return its waiter, which takes over ``lock``. Return None if the caller must poll instead."""
     found = os.fstat(lock.fd)
     key = found.st_dev, found.st_ino
     with _mutex:
@@ -160,7 +160,7 @@ def _leave(waiter: _Waiter, call: _Call) -> None:
 
 
 def _forget_in_child() -> None:
-    """A forked child has none of the threads; :mod:`sotbus.comm.lock.flock` closes the descriptors."""
+    """Reset the waiters in a forked child, which has no threads. :mod:`.flock` closes their descriptors."""
     global _mutex
     _mutex = _thread.allocate_lock()
     _waiters.clear()

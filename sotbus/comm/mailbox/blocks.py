@@ -1,6 +1,6 @@
 """Low-level reads of a mailbox file: blocks of whole lines, and a signature that shows whether it has changed.
 
-*Errors* of all functions: OSError, also where the file has become shorter.
+*Errors*: the reading functions raise OSError, including when the file has been truncated.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ if TYPE_CHECKING:
 
 
 BLOCK_BYTES = 1 << 20
-"""How much is read at a time from the start on."""
+"""The size of each read when scanning a file forwards."""
 
 TAIL_BLOCK_BYTES = 4096
-"""How much is read at a time to find the last newline before a torn tail."""
+"""The size of each read when searching backwards for the newline before an incomplete last line."""
 
 
 def read_block(fd: int, size: int, at: int) -> bytes:
-    """Up to ``size`` bytes that must be there."""
+    """Read up to ``size`` bytes at offset ``at``. Reaching the end of the file is an error."""
     block = os.pread(fd, size, at)
     if not block:
         raise OSError(errno.EIO, "the inbox was truncated while it was being read")
@@ -31,7 +31,7 @@ def read_block(fd: int, size: int, at: int) -> bytes:
 
 
 def blocks_between(fd: int, start: int, end: int) -> Iterator[bytes]:
-    """The bytes between two offsets, a block at a time."""
+    """Yield the bytes between two offsets, one block at a time."""
     while start < end:
         block = read_block(fd, min(BLOCK_BYTES, end - start), start)
         yield block
@@ -39,7 +39,7 @@ def blocks_between(fd: int, start: int, end: int) -> Iterator[bytes]:
 
 
 def lines_between(fd: int, start: int, end: int) -> Iterator[bytes]:
-    """The lines between two line ends, first one first, without their newlines."""
+    """Yield the lines between two line boundaries, in order and without their newlines."""
     parts: list[bytes] = []
     for block in blocks_between(fd, start, end):
         first, *more = block.split(b"\n")
@@ -51,7 +51,7 @@ def lines_between(fd: int, start: int, end: int) -> Iterator[bytes]:
 
 
 def whole_lines_between(fd: int, start: int, end: int) -> Iterator[bytes]:
-    """The lines between two line ends with their newlines, many at a time, never part of one."""
+    """Yield the bytes between two line boundaries, in blocks that contain only complete lines."""
     rest: list[bytes] = []
     for block in blocks_between(fd, start, end):
         whole = block.rfind(b"\n") + 1
@@ -63,12 +63,15 @@ def whole_lines_between(fd: int, start: int, end: int) -> Iterator[bytes]:
 
 
 def newlines_between(fd: int, start: int, end: int) -> int:
-    """How many lines end between two offsets."""
+    """Count the newlines between two offsets."""
     return sum(block.count(b"\n") for block in blocks_between(fd, start, end))
 
 
 def line_before(fd: int, end: int) -> tuple[int, bytes]:
-    """The line that ends at a line end: its first byte, and itself without its newline; nothing before byte 0."""
+    """Return the start offset and the text, without its newline, of the line that ends at offset ``end``.
+
+    At offset 0 there is no such line, and the result is ``(0, b"")``.
+    """
     if end == 0:
         return 0, b""
     start = end_of_last_line(fd, end - 1)
@@ -76,7 +79,7 @@ def line_before(fd: int, end: int) -> tuple[int, bytes]:
 
 
 def end_of_last_line(fd: int, length: int) -> int:
-    """Where the last line of the first ``length`` bytes ends; before ``length`` where the tail is torn."""
+    """Return the offset just after the last newline in the first ``length`` bytes, or 0 if there is none."""
     if length == 0 or os.pread(fd, 1, length - 1) == b"\n":
         return length
     end = length
@@ -94,6 +97,6 @@ Signature = tuple[int, int, int, int]
 
 
 def signature_of(path: str) -> Signature | None:
-    """None if the file cannot be opened. It may block."""
+    """Return a file's signature, or None if the file cannot be opened. This may block."""
     there = fresh_stat(path)
     return there and (there.st_size, there.st_dev, there.st_ino, there.st_mtime_ns)

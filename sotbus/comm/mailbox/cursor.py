@@ -1,6 +1,7 @@
-"""The read cursor, a count of the lines already shown (sot-comm v1, The inbox), and the hint of its byte offset.
+"""A mailbox's read cursor, which counts the lines already shown (sot-comm v1, The inbox), and its offset hint.
 
-It is kept in ``state/`` of the comm folder, and used only where the line that it points at still has the same hash.
+The hint records the byte offset of the cursor's line, so that the next poll need not count lines from the start. It is
+kept in the comm folder's ``state/``, and is used only if the line that it points at still has the same hash.
 """
 
 from __future__ import annotations
@@ -19,21 +20,21 @@ if TYPE_CHECKING:
 
 
 READ_PAUSES_S = (0.0, 0.0, 0.0, 0.02, 0.04, 0.04, 0.1, 0.1)
-"""Pauses before each try of a read."""
+"""The pause before each attempt to read a cursor file, in seconds."""
 
 MAX_DIGITS = 18
-"""A count of more digits is past the end of any inbox."""
+"""Maximum number of digits in a line count. A longer count is past the end of any inbox."""
 
 _REVERSED = bytes(int(f"{byte:08b}"[::-1], 2) for byte in range(256))
 _POSIX_START = 0xFFFFFFFF
-"""zlib starts from the complement of what it is given, so this starts cksum's register at 0."""
+"""The initial CRC value. zlib complements it, so the register starts at 0, as in cksum(1)."""
 
 
 def cksum(line: bytes) -> str:
-    """POSIX cksum(1) of a line (given without its newline) less its NUL bytes, as ``<crc>-<length>``.
+    """Return the POSIX cksum(1) of a line as ``<crc>-<length>``, ignoring NUL bytes. Pass the line without its newline.
 
-    cksum's CRC-32 takes each byte's high bit first, zlib's its low bit first: over bytes mirrored bit by bit zlib's is
-    cksum's mirrored, which keeps this in C.
+    cksum's CRC-32 takes each byte's high bit first, and zlib's takes the low bit first. Reversing the bits of the input
+    and of the result lets zlib do the work in C.
     """
     data = line.replace(b"\0", b"")
     length = len(data)
@@ -43,7 +44,10 @@ def cksum(line: bytes) -> str:
 
 
 class Cursor:
-    """A parsed cursor: a ``count``, with a ``hash`` or ``""``, or a ``stamp``; without either it means 0."""
+    """A parsed cursor file: a line ``count`` with the last line's ``hash`` (or ``""``), or a legacy ``stamp``.
+
+    A cursor with neither a count nor a timestamp points at the start of the inbox.
+    """
 
     def __init__(self, count: int | None, hash_: str, stamp: str) -> None:
         self.count = count
@@ -55,7 +59,10 @@ class Cursor:
 
     @classmethod
     def parse(cls, text: str) -> Cursor:
-        """Parse any text; one that is neither a count nor a stamp means 0: mail may show twice, and is never lost."""
+        """Parse a cursor file's text.
+
+        Invalid text means the start of the inbox, so mail may repeat but is never lost.
+        """
         text = text.rstrip("\n")
         word, _, rest = text.partition(" ")
         if word.isascii() and word.isdigit():
@@ -67,14 +74,17 @@ class Cursor:
 
 
 def of(folder: Folder, key: str) -> Cursor:
-    """The cursor of a mailbox. The state folder is on this box's own disk, and may be too large to list."""
+    """Read a mailbox's cursor.
+
+    A missing cursor in the state folder is not retried: that folder is local, and may be too large to list.
+    """
     return read(folder.cursor(key), is_local=folder.own_manager is not None)
 
 
 def read(path: str, *, is_local: bool = False) -> Cursor:
-    """Read a cursor file of up to 64 KiB; one that is missing or unreadable means 0.
+    """Read a cursor file of up to 64 KiB. A missing or unreadable file means the start of the inbox.
 
-    On NFS a file that is being replaced can be stale, or missing for a moment, so that is tried again for 0.3 s.
+    On NFS a file that is being replaced can be stale or briefly missing, so the read is retried for 0.3 s.
     """
     data = b""
     for pause in READ_PAUSES_S:
@@ -94,7 +104,7 @@ def read(path: str, *, is_local: bool = False) -> Cursor:
 
 
 def _is_being_replaced(path: str) -> bool:
-    """Whether a cursor that was missing is there by now, or has a recent temp file."""
+    """Check whether a missing cursor file has reappeared, or has a recent temp file."""
     folder, leaf = os.path.split(path)
     try:
         names = os.listdir(folder)
@@ -104,7 +114,7 @@ def _is_being_replaced(path: str) -> bool:
 
 
 def _is_recent(temp: str) -> bool:
-    """Whether a temp file was written just now, or has been renamed since it was seen."""
+    """Check whether a temp file was written recently, or has been renamed since it was listed."""
     try:
         return abs(time.time() - os.lstat(temp).st_mtime) < LEFT_S
     except OSError:
@@ -112,16 +122,16 @@ def _is_recent(temp: str) -> bool:
 
 
 def written_form(count: int, last_line: bytes) -> bytes:
-    """The bytes of a cursor file: ``<count> <crc>-<len>``, or ``0``."""
+    """Return the contents of a cursor file: ``<count> <crc>-<len>``, or ``0``."""
     return f"{count} {cksum(last_line)}".encode() if count else b"0"
 
 
 HINT_WORTH_BYTES = 64 * 1024
-"""Inboxes shorter than this are counted from the start faster than a hint is written."""
+"""Minimum inbox size for writing a hint. Counting the lines of a smaller inbox is faster."""
 
 
 class Hint:
-    """Line number ``count`` of the file with this inode spans the bytes ``start`` to ``end`` and hashes to ``hash``."""
+    """The location of line number ``count``: bytes ``start`` to ``end`` of file ``inode``, with the line's ``hash``."""
 
     __slots__ = ("count", "end", "hash", "inode", "start")
 
@@ -133,7 +143,7 @@ class Hint:
         self.hash = hash_
 
     def holds(self, fd: int) -> bool:
-        """Whether the open inbox still has that very line there."""
+        """Check whether the open inbox still has the same line at the hinted offsets."""
         now = os.fstat(fd)
         if now.st_ino != self.inode or self.count < 1 or not 0 <= self.start < self.end <= now.st_size:
             return False
@@ -150,7 +160,7 @@ def hint_path(folder: Folder, handle: str) -> str:
 
 
 def read_hint(folder: Folder, handle: str) -> Hint | None:
-    """The hint for a handle; None where it is missing, unreadable or malformed."""
+    """Return a mailbox's offset hint, or None if it is missing, unreadable or malformed."""
     try:
         words = read_start(hint_path(folder, handle)).decode("ascii").split(" ")
         inode, count, start, end = (int(word) for word in words[:4])
@@ -160,7 +170,7 @@ def read_hint(folder: Folder, handle: str) -> Hint | None:
 
 
 def write_hint(folder: Folder, handle: str, hint: Hint) -> None:
-    """Keep a hint. Best effort: without it the next poll counts."""
+    """Save a mailbox's offset hint. Errors are ignored: without a hint, the next poll counts from the start."""
     path = hint_path(folder, handle)
     text = f"{hint.inode} {hint.count} {hint.start} {hint.end} {hint.hash}"
     try:
@@ -168,7 +178,7 @@ def write_hint(folder: Folder, handle: str, hint: Hint) -> None:
             make_folder(folder.state)
         fd = open_regular(path, os.O_WRONLY | os.O_CREAT)
         try:
-            os.ftruncate(fd, os.write(fd, text.encode()))  # ext4 flushes a file that was cut to nothing and rewritten
+            os.ftruncate(fd, os.write(fd, text.encode()))  # not O_TRUNC, which makes ext4 flush the file
         finally:
             os.close(fd)
     except OSError:

@@ -1,4 +1,4 @@
-"""One recipient's inbox: the append, and the lock that readers take (sot-comm v1, The inbox)."""
+"""Appending to one recipient's inbox, and locking it for readers (sot-comm v1, The inbox)."""
 
 from __future__ import annotations
 
@@ -27,7 +27,10 @@ if TYPE_CHECKING:
     from sotbus.comm.protocols import LockManager
 
     class Work(Protocol):
-        """What an append does instead of writing one line. An OSError that it raises becomes a FilingFailed."""
+        """An operation that :meth:`Inbox.append` runs under the lock instead of writing one line.
+
+        An OSError that it raises becomes a FilingFailed.
+        """
 
         def under_lock(self, inbox: Inbox, fd: int, length: int, leased: bool) -> None: ...
 
@@ -35,13 +38,14 @@ if TYPE_CHECKING:
 APPEND_FLAGS = os.O_RDWR | os.O_APPEND | os.O_CREAT
 
 NO_ROOM_ERRNOS = frozenset([errno.ENOSPC, errno.EDQUOT, errno.EFBIG])
-"""Errors of a full disk. After any other error under a lease the lock may be lost."""
+"""The errors of a full disk. Any other write error under a leased lock may mean that the lock was lost."""
 
 
 class Inbox:
-    """A handle's inbox and its lock, under a lock manager.
+    """A handle's inbox file and its lock.
 
-    :param on_cut: called after an append with the number of bytes that it removed of a dead writer's incomplete line.
+    :param manager: takes the lock.
+    :param on_cut: called with the number of bytes removed, if an append truncated a dead writer's incomplete line.
     """
 
     __slots__ = ("_alone", "_own_disk", "folder", "handle", "lock_path", "manager", "on_cut", "path")
@@ -61,7 +65,7 @@ class Inbox:
         self._alone = kind.one_machine or is_fallback(identity)
 
     def append(self, line: bytes | Work, bound_s: float) -> None:
-        """File one line, with its newline, or do other work in its place (:class:`Batch`).
+        """Append one newline-terminated line, or run an operation such as a :class:`Batch` under the inbox lock.
 
         :param bound_s: how long to wait for the inbox lock, in seconds.
 
@@ -87,7 +91,7 @@ class Inbox:
             try:
                 lock.__exit__(None, None, None)
             except Exception:
-                pass  # the line is filed, or its error on the way; the next hold shows a lock that is not released
+                pass  # keep the append's own result; a lock that was not released shows up in the next append
             if cut:
                 self.on_cut(cut[0])
 
@@ -97,7 +101,7 @@ class Inbox:
         )
 
     def _append_locked(self, line: bytes | Work, cut: list[int], deadline: float) -> None:
-        """What is done under the lock: open, fence, cut a torn tail, write, sync, close."""
+        """Open and fence the inbox, truncate any incomplete last line, then write and sync. The lock must be held."""
         try:
             fd, leased, length = self._open_locked(deadline) if self._alone else self._open_fenced(deadline)
         except OSError as error:
@@ -122,9 +126,9 @@ class Inbox:
             self._close(fd)
 
     def _open_fenced(self, deadline: float) -> tuple[int, bool, int]:
-        """Open the inbox and lock it too, under a lease.
+        """Open the inbox and lock the file itself, so that writes fail if a leased lock is lost.
 
-        Returns also whether it is a lease, and the file's length where its last line is known to be whole, else -1.
+        Return the descriptor, whether the lock is a lease, and -1 because the length has not been checked yet.
 
         *Errors*: :class:`sotbus.comm.lock.flock.LockTimeoutError` past the deadline; OSError.
         """
@@ -136,11 +140,15 @@ class Inbox:
             raise
 
     def _open_locked(self, deadline: float) -> tuple[int, bool, int]:
-        """The same on one machine, where a writer may be at work whose lock file was removed.
+        """Open and lock an inbox that only this machine writes, waiting for any writer whose lock file was removed.
 
-        A sotbus locks the inbox itself. A prune may replace that, so the locked file must still have its name. Another
-        program only opens it: a torn tail is a live writer's while somebody has the inbox open for writing.
-        *Errors*: as above.
+        sotbus writers lock the inbox file itself. A prune may replace that file, so the locked file must still be at
+        its path. Other programs only open it, so an incomplete last line may belong to a live writer as long as any
+        process has the inbox open for writing.
+
+        Return the descriptor, whether the lock is a lease, and the file's length, or -1 if its last line is incomplete.
+
+        *Errors*: see :meth:`_open_fenced`.
         """
         needs_fence = getattr(self.manager, "leased", True)  # without a lease, the flock below is the whole fence
         settled_length = -1
@@ -169,7 +177,7 @@ class Inbox:
                 flock.pause(deadline)
 
     def _open(self) -> tuple[int, os.stat_result]:
-        """Open or make the inbox; this user or its folder's owner must own it. *Errors*: OSError."""
+        """Open or create the inbox, which must belong to this user or to its folder's owner. *Errors*: OSError."""
         opener = os.open if self._own_disk else mounts.open_file
         fd, file = files.open_with_status(self.path, APPEND_FLAGS, opener)
         owner = file.st_uid
@@ -184,13 +192,13 @@ class Inbox:
             close_quietly(fd)
 
     def write(self, fd: int, length: int, data: bytes, leased: bool, blanks: int = 0) -> None:
-        """Write at the end and sync, or restore the length. Only under the lock.
+        """Append ``data`` and sync it; on failure, truncate the file back. The inbox lock must be held.
 
-        :param length: where the file ends.
-        :param blanks: how many bare newlines remain after a failure: one less than the lines in ``data``.
+        :param length: the file's length before the write.
+        :param blanks: how many blank lines to leave after a failure (see :func:`take_back`).
         """
         try:
-            if length == 0:  # before the line, so that every filed line has a synced name
+            if length == 0:  # a new file: sync its directory entry before it holds any mail
                 sync_folder(self.folder.inboxes)
             write_whole(fd, data)
             sync_file(fd, data_only=True)
@@ -221,7 +229,7 @@ class Inbox:
             raise
 
     def locked_for_reading(self, bound_s: float) -> AbstractContextManager[object]:
-        """Take the shared lock of a reader on a box that appends itself.
+        """Take the inbox's shared lock, and return a context manager that releases it.
 
         *Errors*: :class:`InboxBusy` after ``bound_s`` seconds; OSError for any other lock fault.
         """
@@ -232,7 +240,7 @@ class Inbox:
 
 
 class _Entered:
-    """Enters a context manager at once, and leaves it at the end of a later ``with`` block."""
+    """A wrapper that enters a context manager immediately, and exits it at the end of a later ``with`` block."""
 
     def __init__(self, context: AbstractContextManager[object]) -> None:
         context.__enter__()
@@ -246,7 +254,7 @@ class _Entered:
 
 
 def forget_lost_write(fd: int) -> None:
-    """Sync what a killed writer left, and ignore its error, which the next sync would report otherwise (fsync(2))."""
+    """Sync the file and ignore any error, so that the next sync does not report an old failure (fsync(2))."""
     try:
         sync_file(fd, data_only=True)
     except OSError:
@@ -254,16 +262,16 @@ def forget_lost_write(fd: int) -> None:
 
 
 class Batch:
-    """Lines that :meth:`Inbox.append` files together: ``inbox.append(Batch(choose), bound_s)``.
+    """Several lines that are appended with one write and one sync: ``inbox.append(Batch(choose), bound_s)``.
 
-    :param choose: answers the lines, each with its newline, or none. It is called once, under the lock, before anything
-        is written, with the offset at which the first line will begin. Whatever it raises fails the append.
+    :param choose: returns the newline-terminated lines, possibly none. It is called once, under the lock and before any
+        write, with the offset at which the first line will begin. If it raises, the append fails.
 
-    ``lines`` is what it chose; ``syncs`` counts the syncs, that of a new inbox's folder too.
+    ``lines`` holds the chosen lines. ``syncs`` counts the syncs, including that of a new inbox's folder.
 
-    *Durability*: when the append returns, all lines are whole on disk, in this order.
-    *Errors*: as of one line. Either none is filed, and the file has at most one more bare newline for each line but
-    one, or ``outcome_unknown`` is set for all of them.
+    *Durability*: when the append returns, all lines are on disk, complete and in order.
+    *Errors*: see :meth:`Inbox.append`. Either no line is stored, though blank lines may remain (:func:`take_back`), or
+    ``outcome_unknown`` is set and applies to all of them.
     """
 
     __slots__ = ("_choose", "lines", "syncs")
@@ -274,7 +282,7 @@ class Batch:
         self.syncs = 0
 
     def under_lock(self, inbox: Inbox, fd: int, length: int, leased: bool) -> None:
-        """Choose, write and sync; called by the append."""
+        """Choose the lines, then write and sync them. :meth:`Inbox.append` calls this."""
         self.lines = lines = self._choose(length)
         if lines:
             self.syncs = 2 if length == 0 else 1
@@ -282,14 +290,15 @@ class Batch:
 
 
 def take_back(fd: int, length: int, blanks: int) -> None:
-    """Cut a file back to its length before a batch that failed, plus ``blanks`` bare newlines: its lines less one.
+    """Roll back a failed batch: truncate the file to ``length``, and leave ``blanks`` blank lines in its place.
 
-    A reader without the lock may have counted some of the lines. The last one that it counted is a blank then, whose
-    hash differs, so the reader steps back and goes on with what is filed next. The last line needs no blank, since a
-    hashed count one past the end is the end. There are never more blanks than the batch wrote bytes.
+    ``blanks`` is one less than the number of lines in the batch. A reader without the lock may have counted some of
+    those lines. The last one that it counted is now blank and has another hash, so the reader steps back and misses no
+    later mail. The batch's last line needs no blank, because a hashed count one past the end means the end. There are
+    never more blanks than the batch wrote bytes.
 
-    *Durability*: the blanks are synced where the disk allows it.
-    *Errors*: OSError: some of the batch may be filed. Blanks that cannot be written are no error.
+    *Durability*: the blank lines are synced if the disk allows it.
+    *Errors*: OSError, after which part of the batch may remain. A failure to write the blank lines is ignored.
     """
     blanks = min(blanks, max(0, os.lseek(fd, 0, os.SEEK_END) - length))
     os.ftruncate(fd, length + blanks)
@@ -303,11 +312,11 @@ def take_back(fd: int, length: int, blanks: int) -> None:
     try:
         sync_file(fd, data_only=True)
     except OSError:
-        return  # as for one line, the cut need not outlive a power loss
+        return  # as with a single line, the rollback need not survive a power loss
 
 
 def write_where_told(fd: int) -> None:
-    """Make pwrite(2) write at its offset: on Linux it writes at the end of a file that is open for appending (BUGS).
+    """Clear O_APPEND, with which Linux's pwrite(2) ignores its offset and appends (see BUGS there).
 
     *Errors*: OSError.
     """

@@ -1,10 +1,11 @@
-"""Prune: remove old lines that were shown from an inbox, and keep all counts and hashes valid.
+"""Pruning: removing old, read messages from an inbox while keeping its cursor valid.
 
-A shown line becomes a bare newline, so that the others keep their numbers. The last shown line stays, since the cursor
-has its hash. Only in the state folder can that line be removed by its ID; the cursor then gets the blank line's hash.
+A pruned line becomes a blank line, so that the others keep their numbers. The last read line is kept, because the
+cursor holds its hash. Only in the state folder can that line be removed, by its ID; the cursor then gets the blank
+line's hash.
 
-The new inbox is written and synced beside the old one without the inbox's lock: shown lines never change. Senders wait
-only while what was filed meanwhile is copied, and for the rename.
+The new inbox is written and synced beside the old one without the inbox lock, because read lines never change. Senders
+wait only for the copy of newly arrived lines and for the rename.
 """
 
 from __future__ import annotations
@@ -46,18 +47,21 @@ if TYPE_CHECKING:
     from sotbus.comm.context import Context
 
     Progress = Callable[[str, int, int], object]
-    """Called with a handle, and how many of how many bytes of its inbox are done."""
+    """A callback that receives a handle, the bytes of its inbox processed so far, and the total bytes."""
 
 KEPT_S = 86_400
-"""Lines filed in the last 24 h stay: a node settles its open filings by them."""
+"""Minimum age of a pruned line, in seconds.
+
+A node needs recent lines to find out whether an interrupted append succeeded.
+"""
 
 LAST_READ = "it is the last message read, which is kept until you read another"
 
 TRIES = 3
-"""How often a prune begins again after another prune, or a cursor that went back."""
+"""Maximum number of attempts. A prune restarts if another prune replaced the inbox, or the cursor moved back."""
 
 SYNC_EVERY_BYTES = 64 << 20
-"""How much is written between two syncs: one sync of it all could exceed the bound of a call into the file system."""
+"""Bytes written between two syncs. A single large sync could exceed the time limit of a file system call."""
 
 
 class ChangedError(Exception):
@@ -65,11 +69,14 @@ class ChangedError(Exception):
 
 
 class Plan:
-    """What a prune of one inbox does. Sizes are in bytes.
+    """The plan for pruning one inbox, and its result. Sizes are in bytes.
 
-    Of ``lines`` a poll has ``shown`` some. ``pruned`` of those go; ``recent`` and ``undated`` ones stay. ``size``
-    becomes smaller by ``freed``. ``skipped`` is why this inbox is not pruned, or ``""``; ``done``: it was replaced.
-    ``found`` has the requested message IDs that the inbox holds; ``blanks_last``: the last shown line goes too.
+    The inbox has ``lines`` lines, of which ``shown`` have been read. Of those, ``pruned`` are removed, and ``recent``
+    and ``undated`` are kept. Its ``size`` shrinks by ``freed``.
+
+    ``skipped`` is the reason that the inbox cannot be pruned, or ``""``. ``done`` is true once it has been replaced.
+    ``found`` holds the requested message IDs that it contains. ``blanks_last`` is true if the last read line is removed
+    too.
     """
 
     def __init__(self, handle: str) -> None:
@@ -81,18 +88,18 @@ class Plan:
         self.found: set[str] = set()
         self.last_start = 0
         self.pieces: list[tuple[int, int, int]] = []
-        """The new inbox: for each piece so many newlines, then the old inbox's bytes between two offsets."""
+        """The new inbox as ``(blanks, start, end)``: a number of blank lines, then a byte range of the old inbox."""
         self._blanks = self._position = 0
 
     def blank(self, size: int, lines: int = 1) -> None:
-        """Make the next shown lines bare newlines. :param size: theirs in bytes, with the newlines."""
+        """Replace the next ``lines`` read lines, of ``size`` bytes including newlines, with blank lines."""
         self.shown += lines
         self._blanks += lines
         self._position += size
         self.freed += size - lines
 
     def keep(self, size: int, lines: int = 1) -> None:
-        """Keep the next bytes. :param lines: how many shown lines they are."""
+        """Keep the next ``size`` bytes, which contain ``lines`` read lines."""
         self.shown += lines
         end = self._position + size
         if self.pieces and not self._blanks:
@@ -103,9 +110,9 @@ class Plan:
 
 
 def plan_of(context: Context, history: History, progress: Progress | None, ids: Collection[str] = ()) -> Plan:
-    """Decide about each shown line of an open inbox.
+    """Decide which read lines of an open inbox to remove.
 
-    :param ids: of the messages that go, however new they are; by default all go that are old enough.
+    :param ids: remove only these messages, whatever their age. By default, remove all that are old enough.
 
     *Errors*: FolderError.
     """
@@ -149,11 +156,11 @@ def plan_of(context: Context, history: History, progress: Progress | None, ids: 
 
 
 _is_time = lru_cache(maxsize=8)(is_time)
-"""Neighbouring lines often have the same time."""
+"""A cached timestamp check, because neighbouring lines often have the same time."""
 
 
 def _plan_block(plan: Plan, block: bytes, oldest: str) -> None:
-    """Decide about a block of whole lines that were shown."""
+    """Add a block of read lines to the plan, removing those older than the timestamp ``oldest``."""
     for run, is_old in plain_lines.by_age(block, oldest):
         if is_old:
             lines = run.count(b"\n")
@@ -168,7 +175,7 @@ def _plan_block(plan: Plan, block: bytes, oldest: str) -> None:
 
 
 def _plan_ids(plan: Plan, block: bytes, ids: Collection[str]) -> None:
-    """Remove the messages with these IDs from a block of whole lines that were shown."""
+    """Add a block of read lines to the plan, removing the messages with these IDs."""
     if not _mentions(block, ids):
         plan.keep(len(block), block.count(b"\n"))
         return
@@ -182,13 +189,13 @@ def _plan_ids(plan: Plan, block: bytes, ids: Collection[str]) -> None:
 
 
 def _ids_from(history: History, start: int, ids: Collection[str]) -> set[str]:
-    """Which of these messages the inbox holds from a byte offset on."""
+    """Return those of ``ids`` that occur in the inbox after byte offset ``start``."""
     blocks = whole_lines_between(history.fd, start, history.end) if ids else ()
     return set(ids) & {_id_of(line) for block in blocks if _mentions(block, ids) for line in block.split(b"\n")}
 
 
 def _mentions(block: bytes, ids: Collection[str]) -> bool:
-    return any(json.dumps(one, ensure_ascii=False).encode(errors="replace") in block for one in ids)
+    return any(json.dumps(wanted, ensure_ascii=False).encode(errors="replace") in block for wanted in ids)
 
 
 def _id_of(line: bytes) -> str | None:
@@ -198,7 +205,7 @@ def _id_of(line: bytes) -> str | None:
 
 
 def _goes(plan: Plan, line: bytes, oldest: str) -> bool:
-    """Whether a shown line is old enough; one without a valid time stays."""
+    """Count a read line in the plan, and return whether it is old enough to remove. Undated lines are kept."""
     ts: object = plain_lines.stamp_of(line)
     if ts is None and (value := message.parse(line)) is not None:
         ts = value.get("ts")
@@ -213,7 +220,10 @@ def _goes(plan: Plan, line: bytes, oldest: str) -> bool:
 
 
 def check_manager(context: Context) -> None:
-    """Refuse where an inbox may not be replaced. *Errors*: :class:`FolderError`; nothing was changed."""
+    """Check that this box may replace inboxes, which needs a local disk and a matching lock record.
+
+    *Errors*: :class:`FolderError`; nothing was changed.
+    """
     if context.folder.own_manager is not None:
         return
     own = gate.own_identity(context.folder, context.box)
@@ -238,9 +248,9 @@ def check_manager(context: Context) -> None:
 
 
 def survey(context: Context, handle: str, progress: Progress | None = None, ids: Collection[str] = ()) -> Plan:
-    """What a prune would do now.
+    """Return the plan for pruning an inbox, without changing anything.
 
-    :param ids: as of :func:`plan_of`.
+    :param ids: see :func:`plan_of`.
 
     *Errors*: :class:`InboxBusy`; :class:`FolderError`.
     """
@@ -259,15 +269,15 @@ def survey(context: Context, handle: str, progress: Progress | None = None, ids:
 def prune(
     context: Context, handle: str, progress: Progress | None = None, ids: Collection[str] = (), *, sweep: bool = True
 ) -> Plan:
-    """Prune an inbox; answers what was done.
+    """Prune an inbox, and return the plan with its result.
 
-    :param ids: as of :func:`plan_of`.
-    :param sweep: search the folder for what a killed prune of this inbox left.
+    :param ids: see :func:`plan_of`.
+    :param sweep: first remove the temp files that a killed prune of this inbox left.
 
     *Durability*: the new inbox is synced before it is renamed over the old one, and the folder before the lock is
-    released. After a power loss one of the two is there.
+    released. After a power loss either the old or the new inbox is in place.
     *Errors*: :class:`InboxBusy` where its lock is held past ``settings.inbox_lock_wait_s`` seconds;
-    :class:`FolderError`. The inbox is what it was, unless the text says otherwise.
+    :class:`FolderError`. The inbox is unchanged unless the error message says otherwise.
     *Cancellation*: an exception that arrives meanwhile (KeyboardInterrupt) leaves the inbox as it was, or pruned.
     """
     check_manager(context)
@@ -307,7 +317,7 @@ def _carry_out(context: Context, plan: Plan, history: History, progress: Progres
             sync_file(fd)
             with _locked(context, plan.handle, history.fd):
                 _replace(context, plan, history, fd, temp)
-                unfence(fd)  # whoever appends next locks it
+                unfence(fd)  # it is the inbox now, which the next writer must be able to lock
         finally:
             remove_quietly(temp)
             close_quietly(fd)
@@ -339,15 +349,16 @@ def _write(fd: int, plan: Plan, history: History, progress: Progress | None) -> 
 
 
 def _replace(context: Context, plan: Plan, history: History, fd: int, temp: str) -> None:
-    """What is done under the lock: check the plan, copy what was filed since, sync, rename, sync the folder.
+    """Validate the plan, copy newly arrived lines, and rename the new inbox into place. The lock must be held.
 
-    The old inbox has a second name meanwhile. *Errors*: ChangedError; OSError: the old inbox is in place; FolderError
-    where it could not be put back.
+    A hard link keeps the old inbox until the folder is synced.
+
+    *Errors*: ChangedError or OSError, with the old inbox in place; FolderError if it could not be restored.
     """
     folder = context.folder
     path = folder.inbox(plan.handle)
     size = _check(context, plan, history, path, fd)
-    if size > history.end:  # filed since, and a torn tail, which is the next writer's to cut
+    if size > history.end:  # new lines; an incomplete last line is left for the next writer to truncate
         for block in blocks_between(history.fd, history.end, size):
             write_whole(fd, block)
         sync_file(fd)
@@ -369,7 +380,7 @@ def _replace(context: Context, plan: Plan, history: History, fd: int, temp: str)
 
 
 def _put_back(handle: str, old: str, path: str, folder: str, error: BaseException) -> None:
-    """Give the old inbox its name again. *Errors*: FolderError where that fails."""
+    """Restore the old inbox after a failed replacement. *Errors*: FolderError."""
     try:
         os.rename(old, path)
     except OSError:
@@ -385,7 +396,7 @@ def _put_back(handle: str, old: str, path: str, folder: str, error: BaseExceptio
 
 
 def _check(context: Context, plan: Plan, history: History, path: str, fd: int) -> int:
-    """Check that the inbox is still the file that was read, and its cursor not further back; answers the inbox's size.
+    """Check that the inbox has not been replaced and its cursor has not moved back. Return the inbox's size.
 
     *Errors*: ChangedError, OSError.
     """
@@ -427,7 +438,7 @@ def _locked(context: Context, handle: str, inbox_fd: int | None = None) -> Abstr
 
 
 def _sweep(context: Context, handle: str) -> None:
-    """Remove what a killed prune of this inbox left. *Errors*: InboxBusy, FolderError."""
+    """Remove the temp files that a killed prune of this inbox left. *Errors*: InboxBusy, FolderError."""
     try:
         if not _left_over(context, handle):
             return
@@ -453,7 +464,7 @@ def _sweep(context: Context, handle: str) -> None:
 
 
 def _left_over(context: Context, handle: str) -> list[str]:
-    """Temp files and second names of this inbox, ``<inbox>.prune.<pid>.<n>`` and the same with ``.old``."""
+    """List the files that prunes of this inbox created: ``<inbox>.prune.<pid>.<n>``, with or without ``.old``."""
     start = f"{handle}.jsonl.prune."
     found = []
     for name in os.listdir(context.folder.inboxes):

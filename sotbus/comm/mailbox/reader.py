@@ -1,4 +1,8 @@
-"""Reading one mailbox: a snapshot of its lines, its unread mail, and moving the cursor (sot-comm v1, The inbox)."""
+"""Reading a mailbox and moving its cursor (sot-comm v1, The inbox).
+
+A poll takes a :class:`Snapshot` of the unread lines with :func:`look_at`, shows them, and then calls :func:`advance`.
+:class:`History` gives access to all lines, read or not.
+"""
 
 from __future__ import annotations
 
@@ -27,9 +31,10 @@ if TYPE_CHECKING:
 
 
 class Position:
-    """A line end: ``count`` lines are before offset ``at``, and ``last`` is the last of them, or ``b""`` if not read.
+    """A line boundary in an inbox: byte offset ``at``, which follows ``count`` lines.
 
-    ``cut_back``: the line that the cursor counted last has another hash by now, and this is the position before it.
+    ``last`` is the line before it, or ``b""`` if that was not read. ``cut_back`` is true if the cursor's last line has
+    been rolled back or replaced, in which case this is the position before that line.
     """
 
     __slots__ = ("at", "count", "cut_back", "last")
@@ -70,9 +75,9 @@ def position_of(fd: int, cursor: Cursor, hint: Hint | None = None) -> Position:
 
 
 def _by_stamp(fd: int, stamp: str) -> Position:
-    """The old timestamp form: before the first line with a later ``ts``.
+    """Find the position of a legacy timestamp cursor: before the first line with a later ``ts``.
 
-    A stamp in the future means 0: a wrong clock wrote it, and no line would be later.
+    A timestamp in the future comes from a wrong clock and would hide all mail, so it means the start of the inbox.
     """
     if stamp > message.stamp():
         return Position(0, 0)
@@ -87,7 +92,10 @@ def _by_stamp(fd: int, stamp: str) -> Position:
 
 
 def _count(fd: int, wanted: int, count: int, end: int) -> tuple[int, int]:
-    """Count lines up to ``wanted`` from the end of line number ``count``: how many there are, and where they end."""
+    """Continue counting from line ``count``, which ends at offset ``end``, up to line ``wanted``.
+
+    Return the line number reached and its end offset.
+    """
     at = end
     while count < wanted and (block := os.pread(fd, blocks.BLOCK_BYTES, at)):
         newlines = block.count(b"\n")
@@ -103,7 +111,7 @@ def _count(fd: int, wanted: int, count: int, end: int) -> tuple[int, int]:
 
 
 class _File:
-    """An open inbox, closed with its last reference."""
+    """An inbox's file descriptor, which is closed when the last reference is dropped."""
 
     __slots__ = ("fd",)
 
@@ -115,17 +123,21 @@ class _File:
 
 
 class Snapshot:
-    """The lines of an inbox at one moment, after the position of a ``cursor``.
+    """The lines that followed an inbox's ``cursor`` at one moment.
 
-    ``total`` counts all lines and ``offset`` those before the position, at byte ``start``. ``last`` is the last line,
-    from ``last_start`` to ``end`` in the file with this ``inode``. ``cut_back`` is as of :class:`Position`, and
-    ``before`` is the line before the position. ``marks`` identify the lines that ``ask`` has already shown.
+    ``total`` counts all lines of the inbox. ``offset`` counts those before the cursor's position, which is byte
+    ``start``. ``last`` is the last line, from ``last_start`` to ``end`` in the file with this ``inode``. ``cut_back``
+    is explained in :class:`Position`, and ``before`` is the line before the position. ``marks`` identify the lines that
+    ``ask`` has already shown.
 
     At most one block of lines is in memory; the others are read again, since lines never change.
     """
 
     def __init__(self, place: Position, first: bytes, file: _File | None = None, lines: int | None = None) -> None:
-        """:param first: whole lines from the position on; all of them, unless there is a file."""
+        """Create a snapshot that starts at ``place``.
+
+        :param first: the first block of complete lines. Without ``file``, it must hold all of them.
+        """
         self.offset = place.count
         self.start = place.at
         self.cut_back = place.cut_back
@@ -143,16 +155,16 @@ class Snapshot:
 
     @property
     def has_lines(self) -> bool:
-        """Whether there is a line after the position."""
+        """Whether any line follows the cursor."""
         return self.total > self.offset
 
     @property
     def lines(self) -> list[bytes]:
-        """All lines after the position, without their newlines. *Errors*: as of :meth:`blocks`."""
+        """All lines after the cursor, without their newlines. *Errors*: see :meth:`blocks`."""
         return list(self.each_line())
 
     def each_line(self) -> Iterator[bytes]:
-        """As :attr:`lines`, with one block in memory at a time."""
+        """Yield the lines after the cursor without their newlines, keeping only one block in memory."""
         for block in self.blocks():
             yield from block[:-1].split(b"\n")
 
@@ -176,7 +188,7 @@ class Snapshot:
 
     @property
     def hint(self) -> Hint:
-        """Where the last line is, so that the next snapshot need not count from the start."""
+        """The location of the last line, so that the next snapshot need not count from the start."""
         return Hint(self.inode, self.total, self.last_start, self.end, cksum(self.last))
 
     @property
@@ -186,9 +198,9 @@ class Snapshot:
         return (counted or 0) > self.total and not self.cut_back
 
     def blocks(self) -> Iterator[bytes]:
-        """The lines after the position with their newlines, many at a time, never part of one.
+        """Yield the lines after the cursor with their newlines, in blocks of complete lines.
 
-        *Errors*: SotbusError where they can no longer be read.
+        *Errors*: SotbusError if the inbox can no longer be read.
         """
         if self._first:
             yield self._first
@@ -201,9 +213,9 @@ class Snapshot:
 
 
 def snapshot_of(path: str, cursor: Cursor, hint: Hint | None = None) -> Snapshot:
-    """Count and read an inbox once, from one descriptor. An absent file has no lines.
+    """Take a snapshot of the inbox at ``path``, using a single descriptor. A missing file has no lines.
 
-    :param hint: as of :func:`sotbus.comm.mailbox.reader.position_of`.
+    :param hint: see :func:`position_of`.
 
     *Errors*: OSError where the file is there and cannot be read.
     """
@@ -230,17 +242,20 @@ def snapshot_of(path: str, cursor: Cursor, hint: Hint | None = None) -> Snapshot
 
 
 BACKWARD_BLOCK_BYTES = 1 << 16
-"""How much is read at a time from the end: a few screens of lines."""
+"""The size of each read when scanning an inbox backwards: a few screens of lines."""
 
 
 class ReadLock:
-    """A context manager that holds the shared inbox lock, where this box appends itself and there is an inbox.
+    """A context manager that holds an inbox's shared lock.
 
-    :param warn: takes the warning that the read goes on without a lock that fails; None makes that an error.
+    It takes no lock if the inbox does not exist, or if this box may not append to it.
+
+    :param warn: called with a warning if locking fails, after which the read continues unlocked. With None, the failure
+        is an error.
     :param waits: false to try the lock only once.
 
-    *Errors*: :class:`InboxBusy` where the lock is held past ``settings.inbox_read_wait_s`` seconds; FolderError, also
-    for an OSError of the caller's block.
+    *Errors*: :class:`InboxBusy` where the lock is held past ``settings.inbox_read_wait_s`` seconds; FolderError, which
+    also replaces an OSError raised in the ``with`` block.
     """
 
     def __init__(
@@ -288,9 +303,12 @@ def _unreadable(handle: str, error: OSError) -> FolderError:
 def look_at(
     client: Context, handle: str, warn: Callable[[str], None], *, waits: bool = True, after: Hint | None = None
 ) -> Snapshot:
-    """Count and read an inbox from its cursor on. Other parameters and *Errors* as for :class:`ReadLock`.
+    """Return a snapshot of a mailbox's lines after its cursor. See :class:`ReadLock` for other parameters and errors.
 
-    :param after: begin after this line instead, if it is still there and beyond the cursor. Not for :func:`advance`.
+    *Errors* as for :class:`ReadLock`.
+
+    :param after: begin after this line instead, if it is still there and beyond the cursor. Do not pass such a snapshot
+        to :func:`advance`.
     """
     folder = client.folder
     with locked_for_reading(client, handle, warn, waits=waits):
@@ -311,8 +329,8 @@ def look_at(
 def advance(client: Context, handle: str, seen: Snapshot) -> None:
     """Move the cursor past a snapshot's lines. A poll does so after it has shown them.
 
-    Without new lines only a cursor in the old timestamp form is replaced, which could hide later mail with an earlier
-    stamp.
+    If there are no new lines, only a legacy timestamp cursor is rewritten, because it could hide later mail with an
+    earlier timestamp.
 
     *Errors*: :class:`SotbusError` if the cursor cannot be written: the lines are shown again at the next poll.
     """
@@ -336,14 +354,16 @@ def advance(client: Context, handle: str, seen: Snapshot) -> None:
 
 
 def unread(seen: Snapshot, handle: str) -> int:
-    """How many of a snapshot's lines are unread mail for the handle. *Errors*: SotbusError."""
+    """Count the lines of a snapshot that are unread mail for the handle. *Errors*: SotbusError."""
     return sum(plain_lines.count_unread(block, handle) for block in seen.new_blocks())
 
 
 def waiting(context: Context, handle: str, *, pass_over: bool) -> list[str]:
-    """The sender of each unread line in the mailbox that a join has taken; none where it cannot be read.
+    """Return the sender of each unread message in a newly joined mailbox; an empty list if it cannot be read.
 
-    :param pass_over: move the cursor past them. *Errors*: FolderError where that fails.
+    :param pass_over: also move the cursor past these messages.
+
+    *Errors*: FolderError if ``pass_over`` is set and the messages cannot be skipped.
     """
     try:
         seen = look_at(context, handle, context.notify)
@@ -361,7 +381,7 @@ def waiting(context: Context, handle: str, *, pass_over: bool) -> list[str]:
 
 
 def unread_of(context: Context, handle: str) -> int | None:
-    """How many unread lines are in a handle's mailbox, or None where they cannot be counted now."""
+    """Count a handle's unread messages. Return None if its mailbox cannot be read now."""
     try:
         return unread(look_at(context, handle, context.notify), handle)
     except SotbusError:
@@ -369,10 +389,10 @@ def unread_of(context: Context, handle: str) -> int | None:
 
 
 class History:
-    """An open inbox, as a context manager. Its lines up to ``end`` never change.
+    """An open inbox with all its lines, read or not. Use it as a context manager.
 
-    By its ``cursor``, the lines that no poll has shown begin at ``new_from``. Unlike a :class:`Snapshot`
-    it does not count them, so the last lines of a large inbox are cheap.
+    The lines up to byte ``end`` never change, and the unread ones begin at byte ``new_from``. Unlike a
+    :class:`Snapshot`, it does not count them, so reading the last lines of a large inbox is cheap.
     """
 
     __slots__ = ("cursor", "end", "fd", "handle", "marks", "new_from")
@@ -386,7 +406,7 @@ class History:
         self.marks: frozenset[bytes] = frozenset()
 
     def is_new(self, start: int, line: bytes) -> bool:
-        """Check whether the next poll will show the line that begins at a byte."""
+        """Check whether the next poll will show this line, which begins at byte ``start``."""
         return start >= self.new_from and not shown_replies.is_marked(line, self.marks)
 
     def __enter__(self) -> History:
@@ -398,11 +418,11 @@ class History:
             close_quietly(fd)
 
     def forwards(self, start: int, end: int) -> Iterator[bytes]:
-        """The lines between two line ends, first one first, without their newlines. *Errors*: OSError."""
+        """Yield the lines between two line boundaries, in order and without their newlines. *Errors*: OSError."""
         return lines_between(self.fd, start, end)
 
     def backwards(self) -> Iterator[tuple[int, bytes]]:
-        """All lines, last one first, each with the byte that it begins at. *Errors*: OSError."""
+        """Yield each line's start offset and text, from the last line to the first. *Errors*: OSError."""
         if self.end == 0:
             return
         at = self.end - 1
@@ -424,9 +444,9 @@ class History:
 
 
 def open_history(context: Context, handle: str, warn: Callable[[str], None] | None = None) -> History | None:
-    """Open an inbox and find its cursor's position, under the shared lock; None where there is no inbox.
+    """Open an inbox and find its cursor's position, under the shared lock. Return None if there is no inbox.
 
-    :param warn: as of :class:`ReadLock`.
+    :param warn: see :class:`ReadLock`.
 
     *Errors*: :class:`sotbus.errors.InboxBusy` where the lock is held past ``settings.inbox_read_wait_s`` seconds;
     :class:`sotbus.errors.FolderError` where the inbox cannot be read.

@@ -1,7 +1,7 @@
-"""Finds lines of an inbox by their message ID.
+"""Searching an inbox by message ID, and appending a message only if its ID is new.
 
-A search of a large inbox takes seconds. So the lines that are there already are searched without the inbox's lock, and
-only those that were filed since under it.
+Searching a large inbox takes seconds, so the existing lines are searched without the inbox lock. Only the lines that
+arrive meanwhile are searched under it.
 """
 
 from __future__ import annotations
@@ -25,22 +25,22 @@ if TYPE_CHECKING:
     from sotbus.comm.mailbox.inbox import Inbox
 
 ID_KEY = b'"sotbus"'
-"""The key of a line that has its message ID."""
+"""The JSON key under which a line stores its message ID."""
 
 BLOCK_BYTES = 1 << 20
-"""How much is searched at a time, from the end."""
+"""The size of each block searched. The search runs backwards from the end."""
 
 OVERLAP_BYTES = 1024
-"""How much two blocks overlap: more than the longest ID takes in a line."""
+"""The overlap of consecutive blocks. It exceeds the longest encoded ID, so no ID is missed at a boundary."""
 
 FEW = 8
-"""Up to so many IDs are searched one by one, which is faster than to list all IDs of a block."""
+"""Maximum number of IDs to search for one by one. With more, it is faster to extract all IDs from each block."""
 
 _IDS = re.compile(rb'"sotbus":\{"id":"(?:[^"\\\n]|\\.)*"')
 
 
 def message_id_of(line: bytes) -> str | None:
-    """The message ID that a stored line carries: ``{..., "sotbus": {"id": ...}}``."""
+    """Return a stored line's message ID (``{..., "sotbus": {"id": ...}}``), or None if it has none."""
     if ID_KEY not in line:
         return None
     value = message.parse(line)
@@ -50,7 +50,7 @@ def message_id_of(line: bytes) -> str | None:
 
 
 class IdSearch:
-    """Finds the lines of message IDs in an inbox, and syncs them. It is a context manager, and an append's work::
+    """A search for message IDs that also syncs the lines it finds. Enter it, then pass it to ``Inbox.append``::
 
         with IdSearch(inbox.path, {"id": 4096}) as search:
             inbox.append(search, bound_s)
@@ -61,7 +61,7 @@ class IdSearch:
 
     *Durability*: a found line is on disk when the append returns. It is written again at its offset first: after a
     failed sync Linux counts unwritten data as clean, and the next sync reports nothing (fsync(2), ERRORS).
-    *Errors*: FilingFailed where the inbox cannot be read; those of an append.
+    *Errors*: FilingFailed where the inbox cannot be read; see also :meth:`Inbox.append`.
     """
 
     def __init__(self, path: str, begins: Mapping[str, int | None]) -> None:
@@ -102,10 +102,10 @@ class IdSearch:
             close_quietly(fd)
 
     def under_lock(self, inbox: Inbox, fd: int, length: int, leased: bool) -> None:
-        """Search what was filed since, and sync the found lines."""
+        """Search the lines appended since the unlocked search, and sync all lines found."""
         del inbox, leased
         begin = self._end
-        if not self._still_holds(fd):  # a prune has put another file in its place, or a writer has cut a line back
+        if not self._still_holds(fd):  # a prune replaced the file, or a writer rolled back a line
             self.found, begin = {}, 0
         self.found.update(find_lines(fd, self._begins.keys() - self.found.keys(), begin, length))
         if self.found:
@@ -117,14 +117,14 @@ class IdSearch:
             sync_file(fd, data_only=True)
 
     def _still_holds(self, fd: int) -> bool:
-        """Whether the locked file is the one that was searched, with the found lines."""
+        """Check that the locked file is the one that was searched, and still contains the lines found."""
         if self._fd < 0 or not os.path.sameopenfile(fd, self._fd):
             return False
         return all(os.pread(fd, len(line), begin) == line for begin, line in self.found.values())
 
 
 class _FiledOnce(IdSearch):
-    """Files a line unless the inbox has one with its message ID."""
+    """An append that writes its line only if the inbox does not contain the message ID yet."""
 
     def __init__(self, path: str, message_id: str, line: bytes) -> None:
         super().__init__(path, {message_id: None})
@@ -140,25 +140,28 @@ class _FiledOnce(IdSearch):
 
 
 def _body(line: bytes) -> list[object]:
-    """What must be equal in two lines with one message ID."""
+    """Return the fields that must be equal in two lines with the same message ID."""
     value = message.parse(line) or {}
     return [value.get(key) for key in ("from", "to", "msg")]
 
 
 def append_once(inbox: Inbox, message_id: str, line: bytes, deadline: float) -> None:
-    """File a line with a message ID, unless the inbox has that ID already. For callers without a store of IDs.
+    """Append a line unless the inbox already contains its message ID. This is for callers without a database of IDs.
 
-    :param deadline: until when to wait for the inbox lock, by ``time.monotonic``.
+    :param deadline: when to stop waiting for the inbox lock, as a ``time.monotonic`` value.
 
-    *Durability*: as of :meth:`Inbox.append`, for a line that was found too.
-    *Errors*: as of an append; Conflict where the ID is another message's.
+    *Durability*: the line is on disk when this returns, whether it was appended or found.
+    *Errors*: Conflict if a different message has the ID; see also :meth:`Inbox.append`.
     """
     with _FiledOnce(inbox.path, message_id, line) as once:
         inbox.append(once, max(0.0, deadline - time.monotonic()))
 
 
 def find_lines(fd: int, message_ids: Collection[str], start: int, end: int) -> dict[str, tuple[int, bytes]]:
-    """The last line of each of these IDs between two line ends, with its offset. *Errors*: OSError."""
+    """Return the offset and text of the last line with each of these IDs, between two line boundaries.
+
+    *Errors*: OSError.
+    """
     wanted = {b'"sotbus":{"id":' + encode_basestring(message_id).encode(): message_id for message_id in message_ids}
     found: dict[str, tuple[int, bytes]] = {}
     while wanted and start < end:
@@ -170,7 +173,7 @@ def find_lines(fd: int, message_ids: Collection[str], start: int, end: int) -> d
             while (at := block.rfind(key, 0, at)) >= 0:
                 line_start = end_of_last_line(fd, begin + at)
                 line = line_at(fd, line_start, end)
-                if message_id_of(line) == wanted[key]:  # and not part of something else
+                if message_id_of(line) == wanted[key]:  # the match could be a nested field
                     found[wanted.pop(key)] = line_start, line
                     break
         end = begin + OVERLAP_BYTES if begin > start else start
@@ -178,7 +181,7 @@ def find_lines(fd: int, message_ids: Collection[str], start: int, end: int) -> d
 
 
 def line_at(fd: int, begin: int, end: int) -> bytes:
-    """The whole line at an offset, with its newline; empty where none begins there or ends by ``end``.
+    """Return the line that starts at ``begin``, with its newline; ``b""`` if no complete one does before ``end``.
 
     *Errors*: OSError.
     """
@@ -196,7 +199,7 @@ def line_at(fd: int, begin: int, end: int) -> bytes:
 
 
 def _read(fd: int, begin: int, end: int) -> bytes:
-    """The bytes between two offsets. *Errors*: OSError."""
+    """Read all bytes between two offsets. *Errors*: OSError."""
     parts = []
     while begin < end:
         parts.append(read_block(fd, end - begin, begin))

@@ -39,7 +39,7 @@ def is_marked(line: bytes, marks: frozenset[bytes]) -> bool:
 
 
 def read(folder: Folder, key: str) -> frozenset[bytes]:
-    """Read a mailbox's marks. A file that cannot be read has none."""
+    """Read a mailbox's marks. Return an empty set if the file is missing or unreadable."""
     if folder.own_manager is None:
         return frozenset()
     try:
@@ -50,7 +50,7 @@ def read(folder: Folder, key: str) -> frozenset[bytes]:
 
 
 def add(folder: Folder, key: str, message_id: str, ts: str) -> None:
-    """Mark a reply. *Durability*: not synced. *Errors*: SotbusError."""
+    """Mark a reply as shown. *Durability*: not synced. *Errors*: SotbusError."""
     path = path_of(folder, key)
     try:
         with open(open_regular(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT), "ab", buffering=0) as file:

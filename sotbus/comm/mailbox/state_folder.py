@@ -1,7 +1,7 @@
 """The mailboxes of a node's state folder: ``mail/instance``, ``mail/service``, ``mail/turn``.
 
-Their lines, locks and cursors are those of a comm folder, and so is the code; only their places differ, since all files
-of a mailbox lie beside each other.
+They use the same formats, locks and code as a comm folder's inboxes. Only the paths differ: all files of a mailbox are
+in one folder.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ if TYPE_CHECKING:
 
 
 def state_path(environ: Mapping[str, str], configured: str | None) -> str:
-    """The node's state folder: the configured one, else ``$XDG_STATE_HOME/sotbus``.
+    """Return the node's state folder: the configured one, or else ``$XDG_STATE_HOME/sotbus``.
 
-    It is relative where there is no home folder.
+    The result is a relative path if there is no home folder.
 
     :param configured: ``node.state`` of the config.
     """
@@ -48,14 +48,14 @@ def state_path(environ: Mapping[str, str], configured: str | None) -> str:
 
 
 def announce_state(client: Located, state: str) -> None:
-    """Tell readers which state folder the node uses; their environment may suggest another. *Errors*: OSError."""
+    """Record the node's state folder for readers, whose environment may suggest another. *Errors*: OSError."""
     if state_of(client) != (state, True):
         make_folders(client.folder.state)
         replace_file(_announcement(client), os.fsencode(state))
 
 
 def state_of(client: Located) -> tuple[str, bool]:
-    """The state folder of this box's node, and whether a node has announced it. Until then the config decides."""
+    """Return the state folder of this box's node, and whether a node announced it. If none has, use the config."""
     try:
         announced = os.fsdecode(read_file(_announcement(client)))
     except OSError:
@@ -70,12 +70,14 @@ def _announcement(client: Located) -> str:
 
 
 FOLDERS = {"instance": "instance", "service": "service", "subagent": "turn"}
-"""The folder of each kind of recipient."""
+"""The subfolder of ``mail/`` for each kind of recipient."""
 
 
 class StateMail(Folder):
-    """The mailboxes of one kind of recipient, by key: an instance's ID, a service's name in lower case, or a subagent's
-    ``P/agent_id``, which is hashed for the names of the files, since it may hold anything.
+    """The mailboxes of one kind of recipient in the state folder.
+
+    A mailbox's key is an instance's ID, a service's name in lower case, or a subagent's ``P/agent_id``. A subagent's
+    key may contain any character, so it is hashed to form the file names.
     """
 
     __slots__ = ()
@@ -83,7 +85,7 @@ class StateMail(Folder):
     def __init__(self, state: str, kind: str) -> None:
         super().__init__(f"{state}/mail/{FOLDERS[kind]}")
         self.inboxes = self.cursors = self.state = self.root
-        disk = next(one for one in mounts.known() if one.own_disk)  # on any mount, only this box uses the folder
+        disk = next(fs for fs in mounts.known() if fs.own_disk)  # on any mount, only this box uses the folder
         self.manager: LockManager = FlockManager(f"{disk.lock_name} state folder")
         self.own_manager = self.manager
 
@@ -97,7 +99,7 @@ class StateMail(Folder):
         return f"{self.root}/{_stem(key)}.cursor"
 
     def ensure(self) -> None:
-        """Make the folder, 0700, where it is not there. *Errors*: FolderError."""
+        """Create the folder with mode 0700 if it is missing. *Errors*: FolderError."""
         self.check_owner()
         try:
             if not os.path.isdir(self.root):

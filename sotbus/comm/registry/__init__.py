@@ -1,1 +1,1 @@
-"""registry.json: its entries, its text and its lock."""
+"""The session registry, registry.json: its entries, its JSON encoding and its lock."""

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from typing import Any, Protocol
 
     class Observer(Protocol):
-        """The place from which processes are checked: a ``Session`` in a command, ``Processes`` in the node."""
+        """A source of process information: a ``Session`` in a command, or ``Processes`` in the node."""
 
         @property
         def host(self) -> str:
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 
 LIVE_S = 600
-"""A handle is live while its ``last_seen`` is younger than this, in seconds."""
+"""How long a handle stays live after its ``last_seen``, in seconds."""
 
 SPAWNING = "spawning"
 """The status of an entry whose session was started by ``sotbus spawn`` and has not joined yet."""
@@ -41,10 +41,10 @@ PROCESS_FIELDS = ("conversation", "pid", "pidns", "shared_pid", "shared_start", 
 """The fields that describe the session's process."""
 
 MAX_TICK_DIGITS = 20
-"""A start tick is a 64-bit number. ``int()`` raises on a text of thousands of digits."""
+"""Maximum length of a 64-bit start tick. The limit matters because ``int()`` rejects very long strings."""
 
 _stale_at = (-1, "")
-"""A cache of one second and the newest timestamp that is stale then, because a listing checks every handle."""
+"""The current second and the newest timestamp that is stale in it, cached because a listing checks every handle."""
 
 
 class _TextField:

@@ -1,4 +1,4 @@
-"""Handles: the rule for a name, and the name derived from a project and a host (sot-comm v1, Handles)."""
+"""Validating handles, and deriving them from a project and a host (sot-comm v1, Handles)."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ HOST_BYTES = 12
 
 
 def is_handle(text: str) -> bool:
-    """1 to 64 bytes of ``A-Za-z0-9._-``, no ``..``, no leading ``-``."""
+    """Check whether a text is a valid handle: 1 to 64 bytes of ``A-Za-z0-9._-``, without ``..`` or a leading ``-``."""
     if not text.isascii() or not 0 < len(text) <= MAX_BYTES:
         return False
     return not text.encode().translate(None, HANDLE_BYTES) and ".." not in text and text[0] != "-"
 
 
 def check(text: str) -> str:
-    """The handle itself. :raises BadHandle: it is none; the text quotes it, the hint has the rule."""
+    """Return ``text`` if it is a valid handle. *Errors*: :class:`BadHandle`, with the rule as its hint."""
     if is_handle(text):
         return text
     raise BadHandle(
@@ -35,11 +35,11 @@ def check(text: str) -> str:
 
 
 def component(text: str, max_bytes: int, *, leading: bool = False) -> str:
-    """A folder or host name as part of a handle, clamped to ``max_bytes``; never empty.
+    """Convert a folder or host name into a non-empty part of a handle, at most ``max_bytes`` long.
 
-    A run of dots becomes one, since no handle has two together.
+    Consecutive dots are collapsed, because a handle cannot contain ``..``.
 
-    :param leading: whether the handle begins with it, which is then without dots before its first letter.
+    :param leading: whether this part starts the handle, in which case leading dots are removed too.
     """
     dashed = bytes(byte if byte in HANDLE_BYTES else 0x2D for byte in os.fsencode(text)).decode("ascii")
     for mark in "-.":
@@ -50,14 +50,14 @@ def component(text: str, max_bytes: int, *, leading: bool = False) -> str:
 
 
 def short_hash(text: str) -> str:
-    """The first six hex digits of the text's SHA-256."""
+    """Return the first six hex digits of the text's SHA-256."""
     import hashlib
 
     return hashlib.sha256(os.fsencode(text)).hexdigest()[:6]
 
 
 def tiers(root: str, raw_host: str) -> Iterator[str]:
-    """The three names a project root may have, in the order they are tried; the last one takes a hash.
+    """Yield the three candidate handles for a project, in order of preference. The last includes a hash of its path.
 
     :param root: the canonical project root.
     :param raw_host: first label of the host name, case kept.
@@ -73,9 +73,9 @@ def tiers(root: str, raw_host: str) -> Iterator[str]:
 
 
 def derive(root: str, raw_host: str, agents: dict[str, object]) -> str:
-    """The first of the three names that nobody, or this very root, holds.
+    """Return the first candidate handle (see :func:`tiers`) that is free or already belongs to this project.
 
-    *Errors*: :class:`SotbusError` where all three are another root's; a name must be given then.
+    *Errors*: :class:`SotbusError` if other projects hold all three; the user must then choose a name.
     """
     from sotbus.comm.registry.entry import Entry  # a send through the node checks handles, but reads no entries
 
@@ -89,7 +89,7 @@ def derive(root: str, raw_host: str, agents: dict[str, object]) -> str:
 
 
 def beside(name: str, free: Callable[[str], bool]) -> str:
-    """``name``, else ``name-2``, ``name-3``, ...: the first that is free."""
+    """Return the first free name among ``name``, ``name-2``, ``name-3`` and so on."""
     candidate, number = name, 1
     while not free(candidate):
         number += 1

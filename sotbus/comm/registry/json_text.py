@@ -1,4 +1,4 @@
-"""registry.json as text: strict JSON, written with two spaces and a newline at the end, as all writers do.
+"""Parsing and encoding registry.json: strict JSON with a two-space indent and a final newline, as all writers use.
 
 Key order, unknown fields and the digits of numbers are kept.
 """
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 SKELETON = b'{"protocol_version": 1, "agents": {}}\n'
-"""A new registry."""
+"""The contents of a new, empty registry."""
 
 PROTOCOL_VERSION = 1
 
@@ -25,7 +25,7 @@ class NotARegistryError(ValueError):
 
 
 class Number(float):
-    """A fraction or a huge integer that keeps the text it was read from."""
+    """A non-integer or very large JSON number that keeps its source text, so that a rewrite does not change it."""
 
     text: str
 
@@ -47,7 +47,10 @@ _decoder = Decoder(parse_float=Number, parse_int=_integer, parse_constant=_const
 
 
 def parse(data: bytes) -> dict[str, Any]:
-    """The document. :raises NotARegistryError: not UTF-8, not JSON, several documents, or ``agents`` is no object."""
+    """Parse a registry.
+
+    *Errors*: :class:`NotARegistryError` unless ``data`` is a single UTF-8 JSON object with an ``agents`` object.
+    """
     try:
         document = _decoder.decode(data.removeprefix(BOM_UTF8).decode("utf-8"))
     except NotARegistryError:
@@ -62,25 +65,31 @@ def parse(data: bytes) -> dict[str, Any]:
 
 
 def dump(document: dict[str, Any]) -> bytes:
-    """The document as bytes: two-space JSON, UTF-8, a newline at the end. *Errors*: ValueError, RecursionError."""
+    """Encode a registry as UTF-8 JSON with a two-space indent and a final newline.
+
+    *Errors*: ValueError, RecursionError.
+    """
     if not isinstance(document.get("agents"), dict):
         raise NotARegistryError("its 'agents' field is not an object")
     return _encoded(_text_of(document, "\n") + "\n")
 
 
 class Text:
-    """A registry's bytes, in which an entry can be read and replaced without the others.
+    """The bytes of a registry, in which one entry can be read or replaced without parsing the others.
 
-    An entry is found in the text only if the file has no object but the entries, ``agents`` and the document itself.
+    That works only if the text is *plain*: it is indented, and its only objects are the document, ``agents`` and the
+    entries.
     """
 
     __slots__ = ("_is_plain", "_objects", "_unused", "data")
 
     def __init__(self, data: bytes, document: dict[str, Any] | None = None, *, is_plain: bool | None = None) -> None:
-        """*Errors*: as :func:`parse`.
+        """Wrap a registry's bytes, parsing them unless ``document`` or ``is_plain`` is given.
 
-        :param document: what ``data`` says, where the caller knows it and keeps it.
-        :param is_plain: whether each entry can be found, where that is known.
+        :param document: the parsed form of ``data``, if the caller has it. It is not retained.
+        :param is_plain: the value of :attr:`is_plain`, if it is known.
+
+        *Errors*: see :func:`parse`.
         """
         self.data = data
         self._is_plain = is_plain
@@ -94,7 +103,7 @@ class Text:
             self._objects = len(agents) + 2 if set(map(type, agents.values())) <= {dict} else 0
 
     def document(self) -> dict[str, Any]:
-        """The whole document, for the caller alone."""
+        """Return the parsed document. Each call returns a separate copy, which the caller may modify."""
         try:
             return self._unused.pop()
         except IndexError:
@@ -102,7 +111,7 @@ class Text:
 
     @property
     def is_plain(self) -> bool:
-        """Whether an entry can be found."""
+        """Whether the layout is simple enough for :meth:`find` to locate entries by a text search."""
         if self._is_plain is None:
             data, opened = self.data, self._objects
             is_written_by_lines = data.startswith(b'{\n  "') and data.endswith(b"\n}\n")
@@ -110,7 +119,10 @@ class Text:
         return self._is_plain
 
     def find(self, handle: str, start: int = 0) -> Member | None:
-        """An entry; None where it is not found. :param start: where in the text the search begins."""
+        """Locate a handle's entry, searching from byte ``start``.
+
+        Return None if it is missing or the text is not plain.
+        """
         name = f"\n    {encode_string(handle)}: ".encode("utf-8", "surrogatepass")
         start = self.data.find(name + b"{\n", start) if self.is_plain else -1
         if start < 0:
@@ -124,7 +136,7 @@ class Text:
 
 
 class Member:
-    """An entry with its place in a text: from the line feed before its name to its closing brace."""
+    """A parsed entry and its byte range in the registry, from the newline before its handle to its closing brace."""
 
     __slots__ = ("_text", "end", "entry", "handle", "start")
 
@@ -136,7 +148,7 @@ class Member:
         self.entry = entry
 
     def put(self) -> Text:
-        """The text with the entry as it is now. *Errors*: ValueError, RecursionError."""
+        """Return a new registry text that contains the entry's current value. *Errors*: ValueError, RecursionError."""
         member, data = _member(self.handle, self.entry), self._text.data
         is_plain = _has_no_object(member)
         return Text(b"".join((data[: self.start], member, data[self.end :])), is_plain=is_plain)
@@ -155,15 +167,18 @@ class Snapshot:
             try:
                 self._top = _top_of(document)
                 self._entries = dict(zip(agents, map(marshal.dumps, agents.values()), strict=True))
-            except ValueError:  # a number that marshal does not know
+            except ValueError:  # marshal cannot serialize a Number
                 return
 
     def put(self, document: dict[str, Any]) -> Text:
-        """The changed document's text: the bytes and errors of :func:`dump`, if the text was written by that too."""
+        """Encode the changed document, reusing the text of unchanged entries if possible.
+
+        If :func:`dump` wrote the original text, the result and the errors are the same as its own.
+        """
         return self._spliced(document) or Text(dump(document), document)
 
     def _spliced(self, document: dict[str, Any]) -> Text | None:
-        """The text with the entries that changed; None where more did."""
+        """Splice the changed entries into the original text. Return None if the whole document must be encoded."""
         agents, before = document.get("agents"), self._entries
         if not before or not isinstance(agents, dict):
             return None
@@ -205,29 +220,29 @@ class Snapshot:
 
 
 def _has_no_object(member: bytes) -> bool:
-    """Whether an entry's text is an object over several lines with no other in it."""
+    """Check that an encoded entry is a multi-line object that contains no nested object."""
     return member.count(b"{\n") == member.count(b"{") == 1
 
 
 def _top_of(document: dict[str, Any]) -> bytes:
-    """A copy of a document without its entries. *Errors*: ValueError."""
+    """Serialize everything in a document except its entries, for comparison. *Errors*: ValueError."""
     return marshal.dumps([(key, value) if key != "agents" else key for key, value in document.items()])
 
 
 def _member(handle: str, entry: Any) -> bytes:
-    """The text of an entry with its name."""
+    """Encode an entry together with its handle, indented as in the registry."""
     return _encoded(f"\n    {encode_string(handle)}: " + _text_of(entry, "\n    "))
 
 
 def _encoded(text: str) -> bytes:
     try:
         return text.encode("utf-8")
-    except UnicodeEncodeError:  # lone surrogates, which have no UTF-8: they stay the escapes they were
+    except UnicodeEncodeError:  # UTF-8 cannot encode lone surrogates, so write them as escapes again
         return "".join(f"\\u{ord(c):04x}" if "\ud800" <= c <= "\udfff" else c for c in text).encode("utf-8")
 
 
 def _text_of(value: Any, newline: str) -> str:
-    """A value as JSON; ``newline`` is a line feed and the indentation of the line that the value begins on."""
+    """Encode a value as indented JSON. ``newline`` is a line feed plus the indentation of the value's first line."""
     if isinstance(value, str):
         return encode_string(value)
     if isinstance(value, dict):

@@ -1,6 +1,7 @@
-"""The registry lock: a file that names its holder, taken by a hard link, reclaimed only from a holder proved dead.
+"""The registry lock: a file that names its holder, is created by a hard link, and is reclaimed only from dead holders.
 
-See "The registry lock" in the sot-comm specification. The record and the proofs are in :mod:`.holder`.
+See "The registry lock" in the sot-comm specification. :mod:`sotbus.comm.lock.holder` has the record's format and the
+proofs of death.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
     from sotbus.machine.box import Box
 
 RETRY_S = 0.05
-"""Pause between two tries of a held lock."""
+"""The pause between attempts to take a held lock, in seconds."""
 
 SETTLE_S = 1.0
 """How long a reclaimer waits between its marker and its second read of the lock (sot-comm v1, Reclaim)."""
@@ -36,23 +37,26 @@ SETTLE_S = 1.0
 STALLED_S = 3.0
 """How long, in seconds, the comm folder stays unchanged before a waiter leaves the queue and tries the lock.
 
-Each process that takes the lock changes the folder. One that was stopped (SIGSTOP) at the head of the queue does not.
+Each process that takes the lock changes the folder. An unchanged folder suggests that the process at the head of the
+queue is suspended (SIGSTOP).
 """
 
 CROWD_S = 600.0
-"""How long, in seconds, a call with ``queue_s`` goes on trying after the queue, while the lock keeps changing hands."""
+"""How long, in seconds, a call with ``queue_s`` keeps retrying after it has queued, while the holder keeps changing."""
 
 CROWD_RETRY_S = 1.0
-"""Longest pause of such a call. Hundreds that tried every ``RETRY_S`` would leave the holder no processor time."""
+"""Maximum pause between retries under contention. Hundreds of waiters at ``RETRY_S`` would starve the holder."""
 
 NO_DESCRIPTOR = (errno.EMFILE, errno.ENFILE)
 
 _mutex = _thread.allocate_lock()
-"""For the threads of this process: they share one pid, so one record, and must not take each other for the holder."""
+"""The mutex among this process's threads, which have the same lock record and so cannot tell which of them holds it."""
 
 _pin: int | None = None
-"""A descriptor of the lock that this process holds, where its record is not this process's alone. It keeps the file's
-inode from being given to another file. Only the thread with the mutex changes it."""
+"""An open descriptor of the held lock file, kept if another process could have the same record.
+
+It prevents reuse of the inode, which then identifies the lock. Only the thread that holds ``_mutex`` changes it.
+"""
 
 os.register_at_fork(after_in_child=lambda: _begin_child())
 
@@ -71,7 +75,7 @@ def _unpin() -> None:
 
 
 class RegistryLock:
-    """A folder's registry lock. :meth:`hold` takes it; nothing is kept between holds."""
+    """A comm folder's registry lock, taken with :meth:`hold`."""
 
     __slots__ = ("_me", "_mount_doubt", "boots", "box", "folder", "path", "settle_s")
 
@@ -85,16 +89,17 @@ class RegistryLock:
         self._me: Holder
 
     def hold(self, bound_s: float, queue_s: float = 0) -> Lease:
-        """Take the lock; the answer releases it, as a context manager too.
+        """Take the lock, and return a lease that releases it and works as a context manager.
 
-        There is always one try, and one reclaim step after a first failed one, even with a bound of 0. A reclaim's
-        settle may outlast the bound.
+        Even with a timeout of 0, it makes one attempt and, if that fails, one reclaim step. A reclaim's pause
+        (``settle_s``) may exceed the timeout.
 
-        :param bound_s: how long to wait, in seconds, for other threads and processes of this machine too.
-        :param queue_s: how long to wait for those first, where that is longer; ``bound_s`` begins after it. Where
-            only this machine writes, it then begins again with each new holder, for up to ``CROWD_S``.
+        :param bound_s: the timeout in seconds, which includes waiting behind this machine's other threads and
+            processes.
+        :param queue_s: a separate, longer timeout for waiting behind those; ``bound_s`` then starts afterwards. If only
+            this machine writes the folder, ``bound_s`` also restarts with each new holder, for up to ``CROWD_S``.
 
-        *Errors*: :class:`RegistryLockFailed`, whose text names the holder and the recovery.
+        *Errors*: :class:`RegistryLockFailed`, whose message names the holder and how to recover.
         *Cancellation*: an exception that arrives while waiting leaves no lock and no temp file behind.
         """
         in_queue = time.monotonic() + max(bound_s, queue_s)
@@ -118,11 +123,11 @@ class RegistryLock:
             raise
 
     def extra_wait_s(self, queue_s: float) -> float:
-        """How much longer than its bound :meth:`hold` can wait for other processes with this ``queue_s``."""
+        """Return how many seconds :meth:`hold` may wait beyond ``bound_s`` when it is given this ``queue_s``."""
         return queue_s + CROWD_S if mounts.of_mount(self.box.mount_of(self.folder.root)).one_machine else 0.0
 
     def _identify(self) -> bool:
-        """Find out who this process is on the folder's mount; answers whether only this machine writes there."""
+        """Build this process's lock record, and return whether only this machine writes to the folder's mount."""
         mount = self.box.mount_of(self.folder.root)
         self._mount_doubt = mounts.stale_read_reason(mount)
         self.boots = Boots.on(mount, self.folder, self.box)
@@ -130,9 +135,11 @@ class RegistryLock:
         return mounts.of_mount(mount).one_machine
 
     def free_dead(self) -> None:
-        """Remove the lock where its holder is provably dead. Every command does so: another machine cannot prove it.
+        """Remove the lock if its holder is provably dead.
 
-        Best effort, without a wait but the settle of a reclaim.
+        Every command does this, because other machines cannot prove it.
+
+        This is best effort, and waits only for a reclaim's pause (``settle_s``).
         """
         mutex = _mutex
         if not os.path.lexists(self.path) or not mutex.acquire(blocking=False):
@@ -153,7 +160,7 @@ class RegistryLock:
         return Reclaim(self.folder, self.box, self._me, self.boots, self._mount_doubt, self.settle_s)
 
     def _pin_lock(self) -> None:
-        """Set ``_pin`` where another process may have the same record.
+        """Keep the lock file open in ``_pin`` if another process could have the same record.
 
         *Errors*: :class:`RegistryLockFailed`; the lock is released then.
         """
@@ -199,7 +206,7 @@ class RegistryLock:
             if obstacle is not None and found.holder != obstacle.holder:
                 deadline = renewed()
             if obstacle is None or found.why != UNFINISHED:
-                obstacle = found  # a reclaim that was finished earlier says more
+                obstacle = found  # otherwise keep the earlier, more informative reason
             left = deadline - time.monotonic()
             if left <= 0:
                 raise obstacle.failure(self.path)
@@ -210,7 +217,10 @@ class RegistryLock:
                 return
 
     def _link(self) -> bool:
-        """Whether the lock was free and is this process's now. *Errors*: :class:`RegistryLockFailed`."""
+        """Try once to create the lock file, and return whether that succeeded.
+
+        *Errors*: :class:`RegistryLockFailed`.
+        """
         try:
             return link_record(self.path, self.folder.root, self._me)
         except OSError as error:
@@ -220,7 +230,7 @@ class RegistryLock:
 
 
 class Lease:
-    """The held lock; :meth:`release`, or leaving the ``with`` block, removes it."""
+    """A held registry lock. :meth:`release`, or leaving the ``with`` block, removes the lock file."""
 
     __slots__ = ("_mutex", "_queue", "path", "record")
 
@@ -259,7 +269,10 @@ class Lease:
             mutex.release()
 
     def _is_still_ours(self) -> bool:
-        """Whether the lock file is the one that was taken: a person may have removed that one. *Errors*: OSError."""
+        """Check that the lock file is still the one this lease created; a user may have removed that by hand.
+
+        *Errors*: OSError.
+        """
         try:
             fd = open_record(self.path)
         except OSError as error:
@@ -278,12 +291,12 @@ def wait_for_head(folder: str, deadline: float) -> FileLock:
     """Queue for the registry lock among this machine's processes; release the result to leave the queue.
 
     The queue is a flock on the comm folder, so the kernel wakes one waiter at a time and a killed one leaves nothing
-    behind. It excludes nobody: other programs and other machines take the registry lock without it.
+    behind. It only orders the waiters: other programs and other machines take the registry lock without it.
 
     :param folder: the comm folder.
-    :param deadline: by ``time.monotonic``.
+    :param deadline: a ``time.monotonic`` value.
 
-    Past the deadline, and where the queue stalls or cannot be used, the answer holds nothing.
+    If the deadline passes, or the queue stalls or cannot be used, the returned lock is an empty placeholder.
     """
     folder = os.path.realpath(folder)
     while True:

@@ -1,4 +1,4 @@
-"""A held registry lock: who holds it, and its reclaim from a holder that is proved dead.
+"""Reclaiming the registry lock from a holder that is provably dead, or explaining why that is impossible.
 
 See "The registry lock" in the sot-comm specification. A command that finds the lock free does not import this.
 """
@@ -25,9 +25,10 @@ UNFINISHED = "its reclaim chain was still being walked at the deadline"
 
 
 class Obstacle:
-    """Why the lock was not taken, for the error: who holds it, who blocks its reclaim, and the reason.
+    """The reason that the registry lock could not be taken, with its holder and the process that blocks its reclaim.
 
-    ``remedy``: ``held`` (by a holder), ``by_hand`` (no process can reclaim it), ``unread`` (no record was read).
+    ``remedy`` is ``held`` if the lock has a known holder, ``by_hand`` if only the user can remove it, or ``unread`` if
+    its record could not be read.
     """
 
     __slots__ = ("blocker", "holder", "remedy", "why")
@@ -39,7 +40,7 @@ class Obstacle:
         self.blocker = blocker or holder
 
     def failure(self, path: str) -> RegistryLockFailed:
-        """The error for the lock at this path, worded as the sot-comm scripts word it."""
+        """Build the error for the lock at ``path``, in the same words as the sot-comm scripts."""
         why, holder = self.why, self.holder
         age = lock_age(path)
         if self.remedy == "unread":
@@ -66,15 +67,18 @@ class Obstacle:
 
 
 class GoneError(Exception):
-    """There is no lock file by now: try again at once."""
+    """The lock file no longer exists, so the caller should retry immediately."""
 
 
 class Reclaim:
-    """What a process that waits for a folder's registry lock does about its holder.
+    """A waiting process's attempt to remove a dead holder's registry lock.
+
+    A reclaimer first creates a marker file named after the dead holder. If that marker exists and its creator is dead
+    too, it continues with that creator's marker. These records form the *reclaim chain*.
 
     :param me: this process's record.
-    :param boots: the boots on a mount that other machines share, else None.
-    :param mount_doubt: why reads on the mount are not proved fresh, else None.
+    :param boots: the clone detector, if other machines share the mount; otherwise None.
+    :param mount_doubt: the reason that reads on the mount may be stale, or None.
     :param settle_s: how long to wait between the marker and the second read of the lock.
     """
 
@@ -90,9 +94,9 @@ class Reclaim:
         self.settle_s = settle_s
 
     def remove_dead(self, deadline: float) -> Obstacle:
-        """Read a held lock, and remove it where its holder is proved dead.
+        """Remove the lock if its holder is provably dead; otherwise return the obstacle.
 
-        :raises GoneError: there is no lock now.
+        *Errors*: :class:`GoneError` if the lock is now free, whether this call or another process removed it.
         """
         holder = self._read_holder()
         if isinstance(holder, Obstacle):
@@ -138,9 +142,9 @@ class Reclaim:
         return f"{self.folder.root}/.registry.lock.reclaim.{record.leaf}"
 
     def _remove(self, chain: list[Holder]) -> Obstacle:
-        """Settle, read the lock again, and remove it if it still names one of the chain.
+        """Wait for ``settle_s``, then remove the lock if it still names a member of the reclaim chain.
 
-        :raises GoneError: it is gone.
+        *Errors*: :class:`GoneError` if the lock is now free.
         """
         time.sleep(self.settle_s)
         found = self._read_holder()
@@ -151,7 +155,7 @@ class Reclaim:
         return self._unlink(chain[0])
 
     def _unlink(self, holder: Holder) -> Obstacle:
-        """Remove the lock of a holder that is dead, or of our own. :raises GoneError: it is gone."""
+        """Remove a lock file that a dead holder or this process left. *Errors*: :class:`GoneError` on success."""
         try:
             os.unlink(self.path)
         except FileNotFoundError:
@@ -161,7 +165,7 @@ class Reclaim:
         raise GoneError
 
     def _read_holder(self) -> Holder | Obstacle:
-        """The lock's record, fresh. :raises GoneError: there is no lock."""
+        """Read the lock's record, bypassing cached data. *Errors*: :class:`GoneError` if there is no lock file."""
         if os.path.isdir(self.path):
             return Obstacle("by_hand", "held by an older version that records no holder")
         try:
@@ -175,7 +179,7 @@ class Reclaim:
         return record or Obstacle("by_hand", f"its record names no holder ({line or 'empty'})")
 
     def _read_record(self, path: str) -> Holder | None:
-        """A marker's record, fresh, or None."""
+        """Read a reclaim marker's record, bypassing cached data. Return None if it is unreadable or invalid."""
         try:
             touch_folder(self.folder.root)
             return parse(read_first_line(path))
@@ -186,7 +190,7 @@ class Reclaim:
         return self._me.can_prove and record == self._me
 
     def _state_of_last(self, chain: list[Holder]) -> tuple[str, str]:
-        """Whether the last of a reclaim chain is dead, and why."""
+        """Return whether the last process of a reclaim chain is alive, dead or unprovable, and the reason."""
         path = self.path if len(chain) == 1 else self._marker(chain[-2])
         return state_of(
             chain[-1],

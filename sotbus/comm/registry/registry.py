@@ -1,4 +1,8 @@
-"""All reads and writes of registry.json, and detection of its changes (sot-comm v1, registry.json)."""
+"""Reading and updating registry.json (sot-comm v1, registry.json).
+
+:class:`Registry` does every read and write. :class:`RegistryFile` lets a long-running process detect changes without
+reading the file.
+"""
 
 from __future__ import annotations
 
@@ -41,11 +45,11 @@ if TYPE_CHECKING:
 
 
 READ_PAUSES_S = (0.0, 0.1, 0.1)
-"""Pauses before the further tries of a read that failed: up to 3 in about 200 ms."""
+"""The pause before each retry of a failed read, in seconds: up to 3 retries in about 200 ms."""
 
 
 class Registry:
-    """A comm folder's registry. Each read reads the file."""
+    """A comm folder's registry. Every query reads the file again, so results are never out of date."""
 
     __slots__ = ("_text", "box", "folder", "lock")
 
@@ -53,11 +57,11 @@ class Registry:
         self.folder = folder
         self.box = box
         self._text: json_text.Text | None = None
-        """What was read or written last; the file is read each time, and parsed only where it is another one."""
+        """The text last read or written, which saves parsing the file again if it is unchanged."""
         self.lock = RegistryLock(folder, box) if settle_s is None else RegistryLock(folder, box, settle_s)
 
     def create(self) -> None:
-        """Link an empty registry into place where there is none; an existing file is never replaced.
+        """Create an empty registry if there is none. An existing file is never replaced.
 
         *Durability*: it is synced before it is linked, the folder after.
         *Errors*: :class:`RegistryWriteFailed`.
@@ -91,17 +95,17 @@ class Registry:
     def _drop_cut_off_write(self) -> None:
         """Remove a killed writer's temp file, which could replace a registry that is moved aside later.
 
-        Only under the lock, where no writer is alive. *Errors*: OSError.
+        The registry lock must be held, so that no writer is active. *Errors*: OSError.
         """
         temp = self.folder.registry + ".tmp"
         if is_there(temp) and is_there(self.folder.registry):
             remove_quietly(temp)
 
     def _is_missing(self) -> bool:
-        """Whether there is no registry, by the server's word and with no write under way.
+        """Check that the registry is really missing, and not just being replaced.
 
-        Where another process of its box has the old file open, an NFS client renames that to ``.nfs...`` first, and the
-        registry is missing until the second step. That is under the registry lock.
+        If another process on its box has the old file open, an NFS client first renames that to ``.nfs...``, so the
+        registry is briefly missing. The writer holds the registry lock during that time.
         """
         for pause in (0.0, *READ_PAUSES_S):
             if pause:
@@ -117,16 +121,16 @@ class Registry:
         return True
 
     def _is_there(self, path: str) -> bool:
-        """Whether a name is there, by the server's word. *Errors*: OSError."""
+        """Check whether a path exists, bypassing the NFS client's cache. *Errors*: OSError."""
         refresh_folder(self.folder.root)
         return is_there(path)
 
     def read(self) -> dict[str, Any]:
-        """The whole document. *Errors*: :class:`RegistryUnreadable` with the reason, for a missing file too."""
+        """Return the whole document. *Errors*: :class:`RegistryUnreadable` if the file is missing or invalid."""
         return self._load().document()
 
     def _load(self) -> json_text.Text:
-        """What the file says now. *Errors*: RegistryUnreadable."""
+        """Read the file, and parse it unless it is unchanged. *Errors*: RegistryUnreadable."""
         data, text = self._bytes(), self._text
         if text is None or text.data != data:
             try:
@@ -139,7 +143,7 @@ class Registry:
         return text
 
     def agents(self) -> dict[str, Any]:
-        """The entries by handle. A value may be anything that the file has, so use :meth:`Entry.find`."""
+        """Return the raw entries by handle. A value may be any JSON type, so access it with :meth:`Entry.find`."""
         agents: dict[str, Any] = self.read()["agents"]
         return agents
 
@@ -155,7 +159,8 @@ class Registry:
         return entry.fields if entry else None
 
     def key_of(self, name: str) -> str:
-        """The key for a handle, with or without its ``@``, or for an invalid name as ``sotbus list`` shows it.
+        """Return the registry key for a handle, with or without ``@``, or for an invalid name that ``sotbus list``
+        shows.
 
         *Errors*: :class:`BadHandle` for a name that is neither; :class:`RegistryUnreadable`.
         """
@@ -168,7 +173,7 @@ class Registry:
         return next((key for key in agents if shown(key) == name), None) or check(name)
 
     def _bytes(self) -> bytes:
-        """The file's bytes, after several tries if need be. *Errors*: RegistryUnreadable."""
+        """Read the file's bytes, retrying if it is empty or the read fails. *Errors*: RegistryUnreadable."""
         path = self.folder.registry
         refresh_folder(self.folder.root)
         try:
@@ -204,13 +209,13 @@ class Registry:
         raise RegistryUnreadable(f"{path} cannot be read: {reason}", hint=hint)
 
     def update(self, change: Callable[[dict[str, Any]], bool], bound_s: float, queue_s: float = 0) -> bool:
-        """Read, change and write the document under the registry lock; answers whether anything was written.
+        """Read, change and write the document under the registry lock. Return whether anything was written.
 
-        :param change: edits the document, and answers whether it did.
-        :param bound_s, queue_s: as :meth:`RegistryLock.hold`.
+        :param change: edits the document, and returns whether it changed anything.
+        :param bound_s, queue_s: see :meth:`RegistryLock.hold`.
 
         *Durability*: the new text is synced before it is renamed over the old one.
-        *Errors*: :class:`RegistryWriteFailed`, and what ``change`` raises: nothing was written.
+        *Errors*: :class:`RegistryWriteFailed`, or any exception from ``change``. Nothing is written in either case.
         """
         with self.lock.hold(bound_s, queue_s):
             return self._change(self._fresh(), change)
@@ -222,7 +227,7 @@ class Registry:
     def edit(self, handle: str, change: Callable[[Entry], bool], bound_s: float) -> bool:
         """Like :meth:`update`, but change only one entry; return False if it is missing or not a JSON object.
 
-        It takes a fraction of the time, the more so where the file is still what this object read or wrote last.
+        This is much faster, especially if the file is unchanged since this object last read or wrote it.
         """
         with self.lock.hold(bound_s):
             text = self._fresh()
@@ -235,10 +240,10 @@ class Registry:
             return True
 
     def _fresh(self) -> json_text.Text:
-        """What the file says, read under the lock. *Errors*: RegistryWriteFailed."""
+        """Read the registry in order to update it. The lock must be held. *Errors*: RegistryWriteFailed."""
         self._check_boot()
         try:
-            touch_folder(self.folder.root)  # without it no read proves what another box wrote
+            touch_folder(self.folder.root)  # otherwise the read could miss another box's write
             self._drop_cut_off_write()
             return self._load()
         except (OSError, RegistryUnreadable) as error:
@@ -248,7 +253,7 @@ class Registry:
             ) from error
 
     def _change(self, text: json_text.Text, change: Callable[[dict[str, Any]], bool]) -> bool:
-        """Change and write the whole document. *Errors*: as :meth:`update`."""
+        """Change and write the whole document. *Errors*: see :meth:`update`."""
         document = text.document()
         before = json_text.Snapshot(text, document)
         if not change(document):
@@ -257,7 +262,7 @@ class Registry:
         return True
 
     def _check_boot(self) -> None:
-        """On a shared mount: stamp this machine's boot, and refuse where a clone of the machine is alive.
+        """On a shared mount, refuse to write if a clone of this machine is running; otherwise renew the boot stamp.
 
         *Errors*: :class:`RegistryWriteFailed`.
         """
@@ -273,7 +278,10 @@ class Registry:
             return  # the write reports what is wrong with the folder
 
     def _replace(self, make: Callable[[], json_text.Text]) -> None:
-        """Make the new text, write it, sync and rename; any failure removes the temp file."""
+        """Write the text from ``make`` to a temp file, sync it and rename it into place.
+
+        A failure removes the temp file.
+        """
         temp = self.folder.registry + ".tmp"
         step = "flushed"
         try:
@@ -294,7 +302,7 @@ class Registry:
 
 
 def rename_checked(temp: str, path: str) -> None:
-    """Rename; an error does not count where ``path`` is the new file by then (a retransmission on NFS).
+    """Rename a file, ignoring an error if the rename did happen, as after a retransmitted NFS request.
 
     *Errors*: OSError.
     """
@@ -308,7 +316,7 @@ def rename_checked(temp: str, path: str) -> None:
 
 
 def _finish_cut_off_write(folder: Folder, box: Box) -> bool:
-    """Link the whole document of a killed writer into place; answers whether there is a registry now.
+    """Restore a missing registry from a killed writer's complete temp file. Return whether a registry now exists.
 
     Only an NFS client that is killed in the middle of a rename leaves no registry (see ``Registry._is_missing``). Where
     a person moved the registry aside, an empty one replaces it (sot-comm v1, registry.json).
@@ -327,14 +335,14 @@ def _finish_cut_off_write(folder: Folder, box: Box) -> bool:
 
 
 def _was_moved_aside(folder: Folder, box: Box, since_s: float) -> bool:
-    """Whether the registry is missing because a person moved it. *Errors*: OSError.
+    """Check whether the registry is missing because a user moved it away. *Errors*: OSError.
 
-    That is so on a machine's own disk, where a rename is one step, and where the folder has a person's file that is
-    newer than the last write.
+    That is always the case on a local disk, where a rename is atomic. Elsewhere it is assumed if the folder contains an
+    unknown file that changed after ``since_s``.
     """
     if mounts.of_mount(box.mount_of(folder.root)).coherent:
         return True
-    by_programs = (*ROOT_PREFIXES, "VERSION", *(one for kind in mounts.known() for one in kind.temp_prefixes))
+    by_programs = (*ROOT_PREFIXES, "VERSION", *(prefix for fs in mounts.known() for prefix in fs.temp_prefixes))
     with os.scandir(folder.root) as entries:
         return any(
             entry.is_file(follow_symlinks=False)
@@ -351,23 +359,23 @@ def _change_entry(agents: Mapping[str, Any], handle: str, change: Callable[[Entr
 
 
 RACY_S = 0.1
-"""A registry younger than this, in seconds, may be written again within one tick of its time stamp."""
+"""The age, in seconds, below which the registry could change again without getting a new modification time."""
 
 
 class RegistryFile:
-    """Whether registry.json is still the file that it was."""
+    """A detector of changes to registry.json that checks the file's status instead of reading it."""
 
     def __init__(self, context: Context) -> None:
         self._path = context.folder.registry
         self._known: Signature = None
 
     def changed(self) -> bool:
-        """Whether it may have changed since the last call."""
+        """Return whether the registry may have changed since the last call."""
         before, self._known = self._known, self._look()
         return self._known is None or self._known != before
 
     def forget(self) -> None:
-        """Answer "changed" the next time."""
+        """Make the next call of :meth:`changed` return True."""
         self._known = None
 
     def _look(self) -> Signature:
