@@ -1,4 +1,4 @@
-"""``sotbus serve --check``: whether a node could start, part by part. Nothing is made, and nothing listens."""
+"""``sotbus serve --check``: checks whether a node could start, without creating files or listening on sockets."""
 
 from __future__ import annotations
 
@@ -31,16 +31,16 @@ if TYPE_CHECKING:
     from sotbus.node.sockets.node_lock import RunningNode
 
 FAULT, WARNING = "FAULT", "WARNING"
-"""A node would not start; it would start, and not deliver some mail."""
+"""Severity levels. FAULT: the node would not start. WARNING: it would start, but fail to deliver some mail."""
 
 TCP = "tcp://"
 
 ASK_S = 2.0
-"""How long a node that runs may take to report its links, in seconds."""
+"""Timeout for asking a running node about its links, in seconds."""
 
 
 class Line(NamedTuple):
-    """What was checked, the result, its level (``""``: all is well), and what to do."""
+    """One line of the report: the check's name, its result, its severity (``""`` if it passed) and a suggested fix."""
 
     name: str
     text: str
@@ -49,7 +49,7 @@ class Line(NamedTuple):
 
 
 def check(environ: Mapping[str, str], option: str | None) -> Iterator[Line]:
-    """Check each part, in the order of a start. A setup that cannot be read ends the check.
+    """Run the checks in startup order, and yield the report's lines. Stop early if the setup cannot be read.
 
     :param option: the config file of the command line, or None.
     """
@@ -76,7 +76,7 @@ def _checks(setup: Setup) -> Iterator[Line]:
 
 
 def _former_hosts(setup: Setup, client: Client) -> Iterator[Line]:
-    """Files under another host name of this machine, its key and its peers among them."""
+    """Warn about files, such as the key and the peers file, stored under a former host name of this machine."""
     try:
         agents = client.registry.agents()
     except RegistryUnreadable:
@@ -87,7 +87,7 @@ def _former_hosts(setup: Setup, client: Client) -> Iterator[Line]:
 
 
 def _plugins(setup: Setup) -> Iterator[Line]:
-    before = len(setup.troubles)  # with these a node starts
+    before = len(setup.troubles)  # errors recorded so far do not prevent a start
     names = [name for name, _ in setup.plugins.deliveries(setup.facts())]
     loaded = ", ".join(one.name for one in setup.plugins.loaded) or "none"
     yield Line("plugins", f"{loaded}; delivery by {', '.join(names)}" if names else loaded)
@@ -118,8 +118,8 @@ def _record(client: Client) -> Line:
 
 
 def _conditions(setup: Setup, client: Client, running: RunningNode | None) -> Iterator[Line]:
-    """The conditions of a start, and whether another process has the locks."""
-    named = False  # whether the node that runs has been named: its other locks need no line then
+    """Check each startup condition, and that no other process holds the node's locks."""
+    named = False  # report a competing node once, not for each lock that it holds
     for name, condition in CONDITIONS:
         try:
             text = condition(setup)
@@ -142,14 +142,14 @@ def _conditions(setup: Setup, client: Client, running: RunningNode | None) -> It
 
 
 def _unnamed(node: RunningNode | None) -> str:
-    """A note about a running node that no client can find."""
+    """Return a note to append to the error if the running node's socket file is missing, else ``""``."""
     if node is None or os.path.lexists(node.socket):
         return ""
     return f"; its socket {node.socket} is missing and will be recreated within {LOOK_S:g}s"
 
 
 def _own_node(setup: Setup, client: Client) -> RunningNode | None:
-    """The node of this user and comm folder, if one runs and answers. Its own locks are no fault."""
+    """Return the node that is already serving this user's comm folder, if any. Its locks are not reported as faults."""
     root = os.path.realpath(client.folder.root)
     for path in (setup.socket, *sockets_of(setup.environ, root)):
         running = running_node(path)
@@ -159,7 +159,7 @@ def _own_node(setup: Setup, client: Client) -> RunningNode | None:
 
 
 def running_node(path: str) -> RunningNode | None:
-    """The node that serves a socket now; None where a killed one has only left its files."""
+    """Return the node that is serving a socket, or None if there is none (a killed node may leave its files)."""
     lock = lock_path(path)
     try:
         return read_running(lock) if is_listening(path) and is_locked(lock) else None
@@ -168,7 +168,7 @@ def running_node(path: str) -> RunningNode | None:
 
 
 def _listeners(setup: Setup) -> Iterator[Line]:
-    """Whether HTTP can listen on its address, and plugins on theirs: a TCP address in a setting called ``listen``."""
+    """Check that the HTTP address, and each plugin's TCP address (its ``listen`` setting), can be bound."""
     if http := setup.config.http_listen:
         host, port = http
         if trouble := _unbindable(f"{TCP}{host}:{port}"):
@@ -188,7 +188,7 @@ def _listeners(setup: Setup) -> Iterator[Line]:
 
 
 def _unbindable(listen: str) -> str:
-    """Why ``tcp://ADDRESS:PORT`` cannot be bound, or ``""``. It is bound as a listener would, and closed at once."""
+    """Try to bind ``tcp://ADDRESS:PORT`` and close it again. Return the error message, or ``""`` on success."""
     host, _, port = listen.removeprefix(TCP).rpartition(":")
     host = "0.0.0.0" if host == "*" else host.strip("[]")
     try:
@@ -196,7 +196,7 @@ def _unbindable(listen: str) -> str:
             host, int(port), type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST | socket.AI_PASSIVE
         )[0]
         with socket.socket(family, kind, protocol) as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # a connection's TIME_WAIT is in no one's way
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # ignore connections in TIME_WAIT
             probe.bind(where)
     except ValueError as error:
         return str(error)
@@ -220,7 +220,7 @@ def _peers(setup: Setup, client: Client) -> Iterator[Line]:
 
 
 def _misplaced(setup: Setup, client: Client) -> Iterator[Line]:
-    """Linked boxes of a node that is not the topology's hub: it offers them nothing."""
+    """Warn if this node has linked boxes but is not the topology's hub, because it would offer them no mail."""
     topology, host = client.topology, setup.box.declared_host
     linked = [peer.name for peer in setup.peers if peer.role == LINKED]
     if linked and topology.configured and not topology.names(host):
@@ -231,7 +231,7 @@ def _misplaced(setup: Setup, client: Client) -> Iterator[Line]:
 
 
 def _clashes(setup: Setup, socket_path: str) -> Iterator[Line]:
-    """The links whose ends have roles that do not fit, as the running node reports them."""
+    """Warn about each link whose two ends have incompatible roles, as reported by the running node."""
     try:
         status = NodeClient({}, setup.box.declared_host, socket=socket_path).call(StatusRequest(), ASK_S).status
     except SotbusError:
@@ -243,7 +243,7 @@ def _clashes(setup: Setup, socket_path: str) -> Iterator[Line]:
 
 
 def _needs_hub(client: Client) -> str:
-    """What fails without a link to a hub, or ``""`` where this node needs none."""
+    """Describe what would fail without a link to a hub. Return ``""`` if this node needs no hub."""
     folder, box, topology = client.folder, client.box, client.topology
     manager = inbox_lock_manager(folder.inboxes, box)
     if manager is None:

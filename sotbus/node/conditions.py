@@ -1,7 +1,7 @@
-"""The conditions under which a node may start: one list, for ``sotbus serve`` and for ``sotbus serve --check``.
+"""The checks that must pass before a node starts, shared by ``sotbus serve`` and ``sotbus serve --check``.
 
-A condition makes nothing and locks nothing. It returns a text for a person, or raises the error with which ``serve``
-refuses to start. Since things may change after the check, each step of the start still has its own errors.
+A check creates and locks nothing. It returns a description for the user, or raises the error with which ``serve``
+refuses to start. Things may change after the check, so each startup step still handles its own errors.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ WILL_BE_MADE = "(will be created)"
 
 
 def comm_folder(setup: Setup) -> str:
-    """The comm folder and its parts are this user's folders, or can be made. *Errors*: FolderError."""
+    """Check that the comm folder and its subfolders belong to this user or can be created. *Errors*: FolderError."""
     folder = setup.make_client().folder
     folder.check_owner()
     hint = "choose another folder with SOT_COMM_HOME, or comm.home in the config"
@@ -49,7 +49,7 @@ def comm_folder(setup: Setup) -> str:
 
 
 def socket(setup: Setup) -> str:
-    """The socket can be made, in a folder that is private. *Errors*: FolderError."""
+    """Check that the node's socket can be created in a private folder. *Errors*: FolderError."""
     check_socket_path(setup.socket)
     hint = "set node.socket in the config, or set XDG_RUNTIME_DIR to a folder that you own"
     for folder in dict.fromkeys((os.path.dirname(setup.socket), setup.runtime)):
@@ -57,7 +57,7 @@ def socket(setup: Setup) -> str:
             check_private_folder(folder)
             if not _may_write(folder):
                 raise FolderError(f"the socket folder {folder} is not writable", hint=hint)
-        elif not _may_write(os.path.dirname(folder)):  # only its last part is made
+        elif not _may_write(os.path.dirname(folder)):  # the node does not create missing parents
             above = os.path.dirname(folder)
             why = "is not writable" if is_there(above) else "does not exist"
             raise FolderError(f"cannot create the socket folder {folder}: {above} {why}", hint=hint)
@@ -66,7 +66,7 @@ def socket(setup: Setup) -> str:
 
 
 def state(setup: Setup) -> str:
-    """The state folder is private and can be written or made, and a store in it can be used.
+    """Check that the state folder is private and writable (or can be created), and that an existing store is usable.
 
     *Errors*: StoreError, FolderError.
     """
@@ -87,17 +87,17 @@ CONDITIONS: Sequence[tuple[str, Callable[[Setup], str]]] = (
     ("state", state),
     ("http", lambda setup: check_http(setup.config)),
 )
-"""Name and condition, in the order in which a start needs them."""
+"""The startup checks as (name, function) pairs, in the order in which the node needs them."""
 
 
 def require(setup: Setup) -> None:
-    """Check all conditions, in a thread. *Errors*: SotbusError for the first that is not met."""
+    """Run all startup checks; call this in a worker thread. *Errors*: SotbusError from the first check that fails."""
     for _, condition in CONDITIONS:
         condition(setup)
 
 
 def socket_unclaimed(setup: Setup) -> None:
-    """No other process serves the socket or the comm folder.
+    """Check that no other process is serving the socket or the comm folder.
 
     *Errors*: NodeRunsError, naming the node; FolderError for a lock file that cannot be used.
     """
@@ -111,26 +111,29 @@ def socket_unclaimed(setup: Setup) -> None:
     check_listener(setup.socket)
     if agents := setup.config.node_agent_socket:
         check_socket_path(agents)
-        if (folder := os.path.dirname(agents)) not in (os.path.dirname(setup.socket), setup.runtime):  # those are made
+        # the node creates those two folders itself
+        if (folder := os.path.dirname(agents)) not in (os.path.dirname(setup.socket), setup.runtime):
             check_private_folder(folder)
         is_left_over(agents)
         check_listener(agents)
 
 
 def store_unclaimed(setup: Setup) -> None:
-    """No other process has the store open. *Errors*: StoreHeld, StoreError."""
+    """Check that no other process has the store open. *Errors*: StoreHeld, StoreError."""
     check_unheld(setup.store)
 
 
 CLAIMS: Mapping[str, Callable[[Setup], None]] = {"socket": socket_unclaimed, "state": store_unclaimed}
-"""Checks that no other process has the locks, by condition. Only ``--check`` needs them: a start takes the locks
-itself, and gets the same errors."""
+"""Checks that no other process holds the node's locks, keyed by condition name.
+
+Only ``--check`` needs them: a real start takes the locks, and gets the same errors that way.
+"""
 
 
 def _is_folder(path: str, what: str, hint: str) -> bool:
-    """Whether a folder exists; false where it can be made, with its parents.
+    """Return True if the folder exists, or False if it is missing but can be created.
 
-    *Errors*: FolderError: there is something else, or the folder can be neither read nor made.
+    *Errors*: FolderError if the path is not a folder, or can be neither read nor created.
     """
     try:
         if stat.S_ISDIR(os.stat(path).st_mode):
@@ -147,7 +150,7 @@ def _is_folder(path: str, what: str, hint: str) -> bool:
 
 
 def why_not_makeable(path: str) -> str:
-    """Why a folder and its missing parents cannot be made; ``""`` where they can.
+    """Return the reason why a folder and its missing parents cannot be created, or ``""`` if they can.
 
     That depends on the nearest parent that exists (mkdir(2): ENOTDIR, EACCES, EROFS).
     """
@@ -170,20 +173,21 @@ def why_not_makeable(path: str) -> str:
 
 
 def _may_write(folder: str) -> bool:
-    """Whether files can be made in a folder, by its mode and its mount (access(2): W_OK and X_OK)."""
+    """Return whether the folder's permissions and mount allow creating files in it (access(2): W_OK and X_OK)."""
     return os.access(folder, os.W_OK | os.X_OK, effective_ids=os.access in os.supports_effective_ids)
 
 
 def check_store(path: str) -> None:
-    """Check the store, if there is one, read-only.
+    """Check an existing store's schema and integrity, without changing it.
 
-    Without a write-ahead log no process has it open. SQLite would make that log to read it (SQLite, WAL, Read-Only
-    Databases), unless the file is opened as immutable.
+    If there is no write-ahead log, no process has the store open. It is then opened as immutable, because SQLite would
+    otherwise create the log just to read it (SQLite, WAL, Read-Only Databases).
 
     *Errors*: StoreError.
     """
     try:
-        os.close(open_regular(path, os.O_RDWR))  # before SQLite opens it: fcntl(2) locks go with any close
+        # Do this before SQLite opens the file: closing any descriptor drops the process's fcntl(2) locks.
+        os.close(open_regular(path, os.O_RDWR))
     except FileNotFoundError:
         return
     except OSError as error:

@@ -1,4 +1,4 @@
-"""Keeps the C allocator from hoarding memory that the node has freed. Only glibc needs that, and has these calls."""
+"""Tuning of glibc's allocator, so that freed memory returns to the system. It does nothing with other C libraries."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def limit_arenas() -> None:
 
 
 async def release_free_pages() -> None:
-    """Until cancelled, return the heap's free pages to the system (malloc_trim(3)). free(3) only shrinks its top."""
+    """Periodically return free heap pages to the system with malloc_trim(3); free(3) only shrinks the heap's top."""
     malloc_trim = _c_function("malloc_trim")
     while True:
         await trio.sleep(TRIM_EVERY_S)

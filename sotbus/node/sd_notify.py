@@ -1,4 +1,4 @@
-"""Notifies the service manager: READY, STATUS, RELOADING, STOPPING and WATCHDOG (sd_notify(3)).
+"""Notifications to the service manager: READY, STATUS, RELOADING, STOPPING and WATCHDOG (sd_notify(3)).
 
 Each is one datagram to the socket that ``$NOTIFY_SOCKET`` names; without that variable nothing is sent. Nothing here
 raises, since mail does not depend on the manager.
@@ -22,14 +22,14 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
 SEND_WAIT_S = 1.0
-"""How long READY, RELOADING and STOPPING wait for a manager whose socket is full."""
+"""Timeout for sending READY, RELOADING or STOPPING when the manager's socket is full, in seconds."""
 
 MAX_STATUS = 500
-"""Characters of a status line."""
+"""Maximum length of a status line, in characters."""
 
 
 class Notifier:
-    """Sends datagrams to this process's service manager; ``sent`` and ``failed`` count them.
+    """The sender of notifications to the service manager. ``sent`` and ``failed`` count the datagrams.
 
     :param environ: ``NOTIFY_SOCKET`` (a path, or ``@`` and an abstract name), ``WATCHDOG_USEC``, ``WATCHDOG_PID``.
     """
@@ -43,29 +43,29 @@ class Notifier:
         self.failed = 0
 
     async def tell(self, state: Callable[..., bool], *words: str) -> None:
-        """Send one of the states below from a thread, since it may have to wait."""
+        """Call a notification method, such as :meth:`ready`, in a worker thread, since it may block."""
         if self._name:
             with suppress(NoThread):
                 await run_in_thread(lambda: state(*words), self._thread)
 
     def ready(self, status: str = "") -> bool:
-        """The start, or a reload, is done. Returns, as all of these, whether the datagram was sent."""
+        """Report that startup or a reload has finished. Return whether the notification was sent."""
         return self._send(["READY=1", *_status(status)], SEND_WAIT_S)
 
     def status(self, status: str) -> bool:
-        """One line for ``systemctl status``. Never waits."""
+        """Set the status line that ``systemctl status`` shows, without blocking."""
         return self._send(_status(status), 0)
 
     def reloading(self) -> bool:
-        """A reload begins; :meth:`ready` ends it (``Type=notify-reload`` asks for the clock)."""
+        """Report that a reload has begun; :meth:`ready` ends it. ``Type=notify-reload`` requires the timestamp."""
         return self._send(["RELOADING=1", f"MONOTONIC_USEC={time.monotonic_ns() // 1000}"], SEND_WAIT_S)
 
     def stopping(self, status: str = "") -> bool:
-        """The end begins."""
+        """Report that the node is shutting down."""
         return self._send(["STOPPING=1", *_status(status)], SEND_WAIT_S)
 
     def watchdog(self) -> bool:
-        """A sign of life, due every half of ``watchdog_s``, where that is not None. Never waits."""
+        """Send a watchdog keep-alive, without blocking. If ``watchdog_s`` is set, call this twice per interval."""
         return self._send(["WATCHDOG=1"], 0)
 
     def _send(self, lines: list[str], wait_s: float) -> bool:
@@ -86,12 +86,12 @@ class Notifier:
 
 
 def _status(text: str) -> list[str]:
-    """A status line; a line feed in the text would begin another assignment."""
+    """Build the ``STATUS=`` line, if there is text. Newlines are escaped, as they would start another assignment."""
     return [f"STATUS={message.shown(text)[:MAX_STATUS]}"] if text else []
 
 
 def _watchdog_s(environ: Mapping[str, str]) -> float | None:
-    """Seconds without a sign of life after which the service is killed; None for never (sd_watchdog_enabled(3))."""
+    """Return the watchdog timeout in seconds, or None if the watchdog is disabled (sd_watchdog_enabled(3))."""
     text, pid = environ.get("WATCHDOG_USEC", ""), environ.get("WATCHDOG_PID", "")
     if not text.isascii() or not text.isdigit() or len(text) > 18 or int(text) == 0:
         return None

@@ -1,4 +1,4 @@
-"""Reads and validates everything that a node needs to know before it serves."""
+"""The loading and validation of everything that a node needs before it starts serving."""
 
 from __future__ import annotations
 
@@ -37,11 +37,11 @@ DATABASE = "node.db"
 
 @dataclass(frozen=True)
 class Setup:
-    """One node's box, folder, plugins, peers and paths.
+    """A node's startup configuration: its box, comm folder, plugins, peers and paths.
 
     :param own: the node's name and identity.
-    :param make_client: makes a client of the comm folder for one thread.
-    :param troubles: the errors of plugins without which the others were loaded.
+    :param make_client: creates a comm folder client; each thread needs its own.
+    :param troubles: the errors of plugins that were skipped.
     """
 
     environ: Mapping[str, str]
@@ -63,7 +63,7 @@ class Setup:
         return self.own.name
 
     def facts(self, peers: tuple[Peer, ...] | None = None) -> BoxFacts:
-        """The box as a plugin's hooks get it."""
+        """Build the description of this box that is passed to plugin hooks."""
         client, folder = self.make_client(), configuration.config_folder(self.environ)
         return BoxFacts(
             self.box.declared_host,
@@ -79,7 +79,7 @@ class Setup:
         )
 
     def read_peers(self) -> tuple[Peer, ...]:
-        """The peers file as it is now. *Errors*: ConfigError."""
+        """Read the peers file again. *Errors*: ConfigError."""
         return self.own.read_peers(self.peers_path, self.plugins)
 
 
@@ -89,12 +89,12 @@ def read(
     troubles: list[SotbusError],
     step: Callable[[str], object] = lambda _: None,
 ) -> Setup:
-    """Read a node's setup.
+    """Load and validate a node's setup.
 
-    :param option: the config file of the command line, or None.
-    :param troubles: gets the errors of plugins without which the others are loaded.
-    :param step: called with what is read next: ``box``, ``config``, ``plugins``, ``folder``, ``peers``, ``state``,
-        ``socket``.
+    :param option: the config file given on the command line, or None.
+    :param troubles: a list that receives the errors of plugins that are skipped.
+    :param step: called with the name of each step before it starts: ``box``, ``config``, ``plugins``, ``folder``,
+        ``peers``, ``state`` or ``socket``.
 
     *Errors*: ConfigError, PluginError, FolderError: the node cannot start.
     """
@@ -139,7 +139,10 @@ def read(
 
 
 def listening_path(environ: Mapping[str, str], config: Config, host: str) -> str:
-    """The socket's path: the one that clients try first. *Errors*: ConfigError for an invalid ``$SOT_SOCKET``."""
+    """Return the socket path to listen on, which clients try first.
+
+    *Errors*: ConfigError for an invalid ``$SOT_SOCKET``.
+    """
     try:
         return NodeClient(environ, host, socket=config.node_socket).path
     except NoDaemonError as error:
@@ -153,10 +156,10 @@ def _client(environ: Mapping[str, str], config: Config) -> Client:
 
 
 def own_lock(folder: Folder, box: Box) -> str | None:
-    """The path of the node's lock file in the comm folder itself; None where other machines may mount the folder, since
-    each of them has its own node.
+    """Return the path of the node's lock file inside the comm folder.
 
-    It contains the box's name, because containers that share a folder have a node each, and often no machine id.
+    Return None if other machines may mount the folder, since each of them runs its own node. The file name includes the
+    box's name, because containers that share a folder each run a node and often have no machine ID.
     """
     if not mounts.of_mount(box.mount_of(folder.root)).one_machine:
         return None
@@ -164,9 +167,9 @@ def own_lock(folder: Folder, box: Box) -> str | None:
 
 
 def claim_record(client: Client) -> str:
-    """Write the lock-manager record by sot-comm's rules, at a node's start; returns what was done, for a person.
+    """Write the lock-manager record at startup, following sot-comm's rules. Return a description of what was done.
 
-    *Errors*: :class:`FilingFailed` where this box is the folder's hub and may not use the record. The node runs all the
-    same, and refuses every filing with this text.
+    *Errors*: :class:`FilingFailed` if this box is the folder's hub but may not use the record. The node still runs, and
+    refuses every send with this error.
     """
     return gate.establish(client.folder, client.box, replace=True, topology=client.topology)

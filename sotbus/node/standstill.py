@@ -1,7 +1,7 @@
-"""Notices when this process did not run: it was stopped (SIGSTOP, a frozen cgroup) or starved, or the machine slept.
+"""The detection of standstills: periods when this process was stopped, frozen or starved, or the machine slept.
 
-A request that is read after that may have waited all the while, and its sender may have given up. The request does not
-show its age, so one that is read just after a standstill counts as old as the standstill.
+A request that is read just after a standstill may have waited throughout it, and its sender may have given up. Requests
+carry no timestamp, so such a request is assumed to be as old as the standstill.
 """
 
 from __future__ import annotations
@@ -17,30 +17,32 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 TICK_S = 0.5
-"""How often the process notes that it runs, in seconds."""
+"""Interval between the ticks that show that the process is running, in seconds."""
 
 LEAST_S = 0.75
-"""A shorter delay of a tick is a busy machine and no standstill: every sender waits longer."""
+"""Minimum delay of a tick that counts as a standstill, in seconds. Every sender waits longer than this."""
 
 DRAIN_S = 0.5
-"""How long after a standstill a request that is read may have come during it. The process reads what the kernel holds
-for it within a few passes of its loop."""
+"""Seconds after a standstill during which requests are assumed to have arrived during it.
+
+The process reads everything that the kernel has buffered within a few passes of its event loop.
+"""
 
 _BOOTTIME = getattr(time, "CLOCK_BOOTTIME", None)
 
 elapsed_s: Callable[[], float] = time.monotonic if _BOOTTIME is None else partial(time.clock_gettime, _BOOTTIME)
-"""Monotonic seconds, which go on while the machine sleeps (clock_gettime(2), CLOCK_BOOTTIME)."""
+"""A monotonic clock, in seconds, that keeps running while the machine sleeps (clock_gettime(2), CLOCK_BOOTTIME)."""
 
 
 def asleep_s() -> float:
-    """How many seconds the machine has slept since its boot."""
+    """Return how many seconds the machine has spent suspended since it booted."""
     return elapsed_s() - time.monotonic()
 
 
 class Standstill:
-    """Measures the standstills of this process.
+    """A detector of periods in which this process did not run.
 
-    :param clock: seconds, which go on while the process does not run.
+    :param clock: returns seconds, and keeps running while the process does not.
     :param noticed: called with the length of each standstill, in seconds.
     """
 
@@ -54,7 +56,7 @@ class Standstill:
         self._length_s = 0.0
 
     async def run(self) -> None:
-        """Watch until cancelled."""
+        """Check for standstills every ``TICK_S`` seconds, until cancelled."""
         while True:
             self._note()
             await tick(TICK_S)
@@ -69,6 +71,6 @@ class Standstill:
         return now
 
     def age_s(self) -> float:
-        """How long a request that is read now may have waited; 0 except just after a standstill."""
+        """Return how long a request that is read now may have waited, in seconds: 0 except just after a standstill."""
         since_s = self._note() - self._ended_at
         return self._length_s + since_s if since_s <= DRAIN_S else 0.0

@@ -1,1 +1,1 @@
-"""HTTP for scripts and services (docs/http.md). Imported only by a node whose config asks for it."""
+"""The HTTP API for scripts and services (docs/http.md). It is imported only if the config enables it."""

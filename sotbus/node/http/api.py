@@ -1,4 +1,4 @@
-"""Carries out the requests of one listener: each becomes a request to the node's service, as from any other door."""
+"""HTTP request handlers, which translate each request into an operation of the node's service."""
 
 from __future__ import annotations
 
@@ -40,18 +40,18 @@ if TYPE_CHECKING:
     from sotbus.node.service import Service
 
 MOST_WAITERS = 128
-"""Requests that may wait for mail at a time; event streams apart."""
+"""Maximum number of concurrent long-poll requests. Event streams are not counted."""
 
 BUSY_RETRY_S = 1
-"""``Retry-After`` when the node cannot know how long it will be busy."""
+"""The ``Retry-After`` value, in seconds, for a ``busy`` error that has no estimate of its own."""
 
 COMMENT_S = 15.0
-"""How often an event stream without news shows that it is alive."""
+"""Interval between keep-alive comments on an idle event stream, in seconds."""
 
 
 @dataclass
 class Doors:
-    """What all listeners of a node share."""
+    """The state that all HTTP listeners of a node share. ``waiting`` counts the long-poll requests in progress."""
 
     service: Service
     waiters: Waiters
@@ -60,9 +60,9 @@ class Doors:
 
 
 class Api:
-    """The requests of one listener.
+    """The request handlers of one HTTP listener.
 
-    :param guard: lets them through.
+    :param guard: validates and authenticates each request.
     """
 
     def __init__(self, doors: Doors, guard: Guard) -> None:
@@ -80,7 +80,7 @@ class Api:
         }
 
     async def respond(self, route: Route, request: Request) -> Response:
-        """The response to a request, also to one that fails."""
+        """Handle a request and return its response. A SotbusError becomes an error response."""
         try:
             service = self._guard.check(request)
             if route.callers == SERVICE and service is None:
@@ -103,7 +103,10 @@ class Api:
             return refusal(refusal_payload(error))
 
     async def _given(self, route: Route, request: Request) -> dict[str, Any]:
-        """The arguments in the query or the body. *Errors*: BadRequest, TooLarge, Refused."""
+        """Parse the arguments from the query string, or from the body of a POST.
+
+        *Errors*: BadRequest, TooLarge, Refused.
+        """
         names = [name for name, _ in request.query_params.multi_items()]
         if len(names) != len(set(names)):
             raise BadRequest("duplicate query parameter")
@@ -114,7 +117,7 @@ class Api:
         return await body_of(request)
 
     async def _ask(self, sender: Sender, operation: str, payload: Mapping[str, Any]) -> dict[str, Any]:
-        """What the node's service returns. *Errors*: SotbusError."""
+        """Run an operation on the node's service and return its result. *Errors*: SotbusError."""
         service = self._doors.service
         caller = Caller(HTTP, sender.principal, math.inf, ANSWER_S, sender=sender)
         service.under_way += 1
@@ -166,9 +169,9 @@ class Api:
         look: Callable[[], Awaitable[dict[str, Any]]],
         request: Request,
     ) -> dict[str, Any]:
-        """What ``look`` returns, once it has something under ``name``, or after the wait, or once the client has gone.
+        """Call ``look`` until its result has entries under ``name``, ``wait_s`` passes, or the client disconnects.
 
-        *Errors*: Busy where too many wait; BadRequest; those of ``look``.
+        *Errors*: Busy if too many requests are waiting; BadRequest; any error of ``look``.
         """
         if wait_s > LONGEST_WAIT_S:
             raise BadRequest(f"wait must be at most {LONGEST_WAIT_S:g}s")
@@ -193,7 +196,10 @@ class Api:
             doors.waiting -= 1
 
     async def _events(self, sender: Sender, given: dict[str, Any], request: Request) -> Response:
-        """A stream of the service's mail. The first look is part of the response, so that it can still be refused."""
+        """Stream a service's mail as server-sent events.
+
+        The first page is fetched before the response starts, so that a failure can still set the HTTP status.
+        """
         where, after = _mailbox(sender), request.headers.get("last-event-id", "")
         arrival = self._doors.waiters.next(*where)
         page = await self._ask(sender, MailRequest.op, {**given, "after": after})
@@ -219,7 +225,7 @@ class Api:
                     self._guard.check(request)  # the token may have been replaced
                     page = await self._ask(sender, MailRequest.op, {**given, "after": after})
                 except SotbusError:
-                    return  # the client connects again, and hears why
+                    return  # the client reconnects, and gets the error then
 
         return StreamingResponse(stream(), media_type=EVENTS, headers={**SAFE, "x-accel-buffering": "no"})
 
@@ -229,17 +235,17 @@ SAFE = {"cache-control": "no-store", "x-content-type-options": "nosniff"}
 
 @cache
 def _encoded_document() -> bytes:
-    """Encoded once: it is long, and a client that asks for it in a loop would delay mail."""
+    """Return the OpenAPI document as JSON. It is large, and encoding it for every request would delay mail."""
     return json.dumps(openapi.document()).encode()
 
 
 def _json(value: object, status: int = 200) -> Response:
-    """A response in JSON, in ASCII: no text in it can change a terminal that it is printed to."""
+    """Build a JSON response. The body is pure ASCII, so that message text cannot inject terminal escapes."""
     return Response(json.dumps(value), status, media_type=JSON, headers=SAFE)
 
 
 def refusal(payload: Mapping[str, Any]) -> Response:
-    """The response for a refusal."""
+    """Build the HTTP error response for an error payload."""
     more = {name: payload[name] for name in ("hint", "candidates", "nodes", "outcome_unknown") if name in payload}
     made = _json({"error": payload["code"], "detail": payload["error"], **more}, STATUSES.get(payload["code"], 500))
     if made.status_code == STATUSES["unauthorized"]:
@@ -250,7 +256,7 @@ def refusal(payload: Mapping[str, Any]) -> Response:
 
 
 def _sender(service: str | None, node: str, given: dict[str, Any]) -> Sender:
-    """Who calls. *Errors*: BadRequest; BadSender."""
+    """Return the request's sender: the authenticated service, or an anonymous one. *Errors*: BadRequest, BadSender."""
     named = given.pop("from", None)
     if service is not None:
         if named is not None:
@@ -266,7 +272,7 @@ def _mailbox(sender: Sender) -> tuple[str, str]:
 
 
 def _fields(route: Route, arguments: dict[str, Any]) -> dict[str, Any]:
-    """The fields of the node's request."""
+    """Convert a route's arguments into the payload of the node's operation."""
     if route.operation.name == "reply":
         return {"to": "", **arguments}
     if route.operation.name == "ack":

@@ -28,4 +28,4 @@ STATUSES = {
     "timeout": 504,
     "mailbox_full": 507,
 }
-"""A code that is missing is a fault of the node."""
+"""The HTTP status for each error code. A code that is not listed is reported as 500."""

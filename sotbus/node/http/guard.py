@@ -1,4 +1,4 @@
-"""What a request must be before the node does anything for it: who may ask, from where, and how much."""
+"""Validation of HTTP requests: authentication, ``Host`` and ``Origin`` checks, and size limits."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ OPEN_PATHS = frozenset({"/healthz"})
 
 
 class Guard:
-    """Lets requests of one listener through.
+    """The validator and authenticator for the requests of one listener.
 
-    :param names: what a request without a token may have in ``Host``, besides an IP address.
-    :param token: returns what each request has to show, or ``""`` where the listener is for this user alone.
-    :param service_of: returns the name of the service that a token holds, or None.
+    :param names: the ``Host`` values, besides IP addresses, that are accepted without a token.
+    :param token: returns the token that requests must present, or ``""`` if only this user can reach the listener.
+    :param service_of: returns the name of the service that owns a token, or None.
     """
 
     def __init__(
@@ -51,9 +51,9 @@ class Guard:
         self._service_of = service_of
 
     def check(self, request: Request) -> str | None:
-        """The name of the service that asks; None for anybody else.
+        """Validate a request's headers. Return the name of the calling service, or None if the caller is not a service.
 
-        *Errors*: BadRequest, TooLarge, Refused. Nothing of the body was read.
+        *Errors*: BadRequest, TooLarge, Refused. The body is not read.
         """
         version = request.scope["http_version"]
         if version not in VERSIONS:
@@ -76,8 +76,10 @@ class Guard:
         return self._authorized(request)
 
     def _is_own(self, host: str) -> bool:
-        """Whether a ``Host`` is this listener. A page in a browser may reach it under a name of its own (DNS
-        rebinding), but never under an IP address. The port is ignored: tunnels and proxies change it.
+        """Return whether a ``Host`` header is one of this listener's names, or an IP address.
+
+        This prevents DNS rebinding, where a web page reaches the listener under the page's own domain name. The port is
+        ignored, because tunnels and proxies change it.
         """
         name = re.sub(r":[0-9]*$", "", host)
         return name.removesuffix(".") in self._names or _is_ip_address(name)
@@ -111,11 +113,11 @@ def _is_ip_address(text: str) -> bool:
 
 
 BODY_S = 30.0
-"""How long a client may take to send a body."""
+"""Timeout for receiving a request's body, in seconds."""
 
 
 async def body_of(request: Request) -> dict[str, Any]:
-    """The object in a request's body; an empty one if there is no body, or it is ``null``.
+    """Read a request's body as a JSON object. Return an empty dict if the body is missing or ``null``.
 
     *Errors*: BadRequest; Refused for another content type; TooLarge as soon as the limit is exceeded.
     """
@@ -143,8 +145,11 @@ async def _received(request: Request) -> bytes:
 
 
 def _as_utf8(data: bytes, content_type: str) -> bytes:
-    """A byte order mark decides the encoding. The declared charset matters only for bytes outside ASCII."""
-    if content_type == JSON and data.isascii():  # as from most clients; parsing the header takes longer than the body
+    """Check the body's content type, and convert the body to UTF-8.
+
+    A byte order mark takes precedence. The declared charset matters only if there are non-ASCII bytes.
+    """
+    if content_type == JSON and data.isascii():  # the common case; parsing the header is slower than parsing the body
         return data
     header = Message()
     header["content-type"] = content_type

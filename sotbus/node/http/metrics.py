@@ -1,6 +1,4 @@
-"""Counters for Prometheus. They have no addresses and no texts, so that whoever may read them learns nothing of the
-mail.
-"""
+"""Prometheus metrics. They contain no addresses or message text, so they reveal nothing about the mail."""
 
 from __future__ import annotations
 
@@ -21,10 +19,10 @@ CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
 
 class Metrics(Collector):
-    """Reads the node's own counts each time it is asked.
+    """A Prometheus collector that reads the node's counters at each scrape.
 
-    :param status: as ``sotbus node --json`` shows it.
-    :param requests: how many there were, by operation and outcome: ``ok`` or the code of the refusal.
+    :param status: returns the node's status, as shown by ``sotbus node --json``.
+    :param requests: request counts by operation and outcome (``ok`` or the error code).
     """
 
     def __init__(self, status: Callable[[], NodeStatus], requests: Mapping[tuple[str, str], int]) -> None:
@@ -34,7 +32,7 @@ class Metrics(Collector):
         self._registry.register(self)
 
     def text(self) -> bytes:
-        """In the text format of Prometheus."""
+        """Render all metrics in the Prometheus text format."""
         return generate_latest(self._registry)
 
     def collect(self) -> Iterator[Metric]:

@@ -1,4 +1,4 @@
-"""The OpenAPI document (version 3.1), made from the table of paths."""
+"""The OpenAPI 3.1 document, generated from the route table."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 IN_PATH = re.compile(r"{(\w+)}")
 
 EVERYWHERE = ("bad_request", "unauthorized", "op_denied", "busy", "internal", "timeout")
-"""Codes that any request may be refused with."""
+"""Error codes that any route can return."""
 
 WITH_BODY = ("too_large", "unsupported_media_type")
 
@@ -41,7 +41,7 @@ REFUSAL = {
 
 @cache
 def document() -> dict[str, Any]:
-    """The whole document."""
+    """Build the OpenAPI document."""
     paths: dict[str, dict[str, Any]] = {}
     for route in ROUTES:
         paths.setdefault(route.path, {})[route.method.lower()] = _described(route)
@@ -98,7 +98,7 @@ def _described(route: Route) -> dict[str, Any]:
 
 
 def _refusals(codes: Iterable[str]) -> dict[str, Any]:
-    """The refusals by their status, each with the codes that it stands for."""
+    """Build the OpenAPI error responses for these error codes, grouped by HTTP status."""
     found: dict[int, list[str]] = {}
     for code in dict.fromkeys(codes):
         found.setdefault(STATUSES[code], []).append(code)

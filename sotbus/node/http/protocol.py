@@ -1,4 +1,4 @@
-"""Hypercorn's end of one connection, with corrections for Hypercorn 0.18."""
+"""Subclasses and middleware that work around problems in the connection handling of Hypercorn 0.18."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ if TYPE_CHECKING:
 
 
 class WithoutUpgrade(H11Protocol):
-    """Ignores ``Upgrade: h2c`` (RFC 9110, 7.8). The node's limits and write deadline assume one request at a time."""
+    """HTTP/1 without ``Upgrade: h2c`` (RFC 9110, 7.8). The node's limits and timeouts assume one request at a time."""
 
     async def _check_protocol(self, event: h11.Request) -> None:
-        if event.method == b"PRI":  # the client speaks only HTTP/2, and can read the refusal in no other form
+        if event.method == b"PRI":  # an HTTP/2-only client could not read an HTTP/1 error response
             await super()._check_protocol(event)
 
     async def stream_send(self, event: Event) -> None:
@@ -45,7 +45,7 @@ class Protocol(TCPServer):
 
 
 class Draining:
-    """Runs an application, and takes what it leaves of a request's body.
+    """ASGI middleware that discards the part of a request's body that the application did not read.
 
     Hypercorn passes a body through a queue of ten pieces and waits when that is full, even while it ends the request.
     The connection would stay open for ever after an early response.
@@ -60,7 +60,7 @@ class Draining:
         receive: Callable[[], Awaitable[Message]],
         send: Callable[[Message], Awaitable[None]],
     ) -> None:
-        """One request, as of ASGI."""
+        """Handle one ASGI request."""
         has_ended = False
 
         async def take() -> Message:
@@ -78,7 +78,7 @@ class Draining:
                 await send(message)
                 return
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(drain)  # at the same time: the end of the response waits for it
+                nursery.start_soon(drain)  # concurrently: Hypercorn cannot finish the response while its queue is full
                 await send(message)
 
         await self._app(scope, take, give)

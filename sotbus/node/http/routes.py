@@ -1,4 +1,4 @@
-"""Every path, in one table: which operation it is, and what it takes. The OpenAPI document is made from it."""
+"""The HTTP route table: each path's operation and arguments. The OpenAPI document is generated from it."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 JSON, EVENTS, PLAIN = "application/json", "text/event-stream", "text/plain"
 
 ANYBODY, SERVICE = "anybody", "a service"
-"""Who may ask: with a service's token, the caller is that service; without one, it is anonymous."""
+"""Access levels of a route: open to anonymous callers too, or only to callers with a service token."""
 
 FROM = Argument("display name of an anonymous sender; it is not verified", longest=256)
 AFTER = Argument("mark messages as read up to and including this position")
@@ -28,11 +28,11 @@ WAIT = Argument("how long to wait for a message, such as 30s; at most 60s", DURA
 
 @dataclass(frozen=True)
 class Route:
-    """One method of one path.
+    """One HTTP endpoint: a method and a path.
 
-    :param operation: what it takes and returns. Arguments that are named in the path are given there, the others in the
-        body of a POST, else in the query.
-    :param status: of a response that is no refusal.
+    :param operation: defines the arguments and the result. Arguments that are not part of the path come from the body
+        of a POST, or from the query string of other methods.
+    :param status: the HTTP status of a successful response.
     """
 
     method: str
@@ -43,14 +43,14 @@ class Route:
     gives: str = JSON
 
     def arguments(self, in_path: Mapping[str, str], given: Mapping[str, Any]) -> dict[str, Any]:
-        """The arguments as the fields of a request. *Errors*: BadRequest."""
+        """Merge the path's arguments with the others into a request payload. *Errors*: BadRequest."""
         twice = sorted(set(in_path) & set(given))
         if twice:
             raise BadRequest(f"'{twice[0]}' is already given in the path")
         return self.operation.payload({**in_path, **given})
 
     def of_query(self, query: Mapping[str, str]) -> dict[str, Any]:
-        """A query's values, which are all text, as the kinds that the arguments have. *Errors*: BadRequest."""
+        """Convert query string values to their arguments' types. *Errors*: BadRequest."""
         return {name: _typed(self.operation, name, value) for name, value in query.items()}
 
 
@@ -68,7 +68,7 @@ def _object(**properties: Schema) -> Schema:
 
 
 def _without(operation: PublishedOperation, name: str) -> PublishedOperation:
-    """An operation without an argument that only a session has."""
+    """Return a copy of an operation without the named argument, such as one that only applies to sessions."""
     return replace(operation, arguments={key: one for key, one in operation.arguments.items() if key != name})
 
 

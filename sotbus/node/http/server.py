@@ -1,4 +1,4 @@
-"""The node's HTTP listeners. Hypercorn speaks the protocol on each connection that the node itself has accepted."""
+"""The node's HTTP server. The node accepts connections itself, and passes each one to Hypercorn."""
 
 from __future__ import annotations
 
@@ -42,27 +42,30 @@ if TYPE_CHECKING:
 
 SOCKET = "http.sock"
 SOCKET_NAMES = ("localhost", "sotbus")
-"""What clients of the Unix socket may call it in ``Host``."""
+"""The ``Host`` values that are accepted on the Unix socket."""
 
 MOST = 1024
-"""Connections at a time, of all listeners; event streams are open for long. More are closed at once."""
+"""Maximum number of open connections over all listeners; further ones are closed at once.
+
+It is high because event streams stay open for a long time.
+"""
 
 IDLE_S = 30.0
-"""How long a connection may take to send the head of a request."""
+"""Timeout for receiving a request's headers, in seconds."""
 
 MAX_HEAD = 16 << 10
-"""Bytes of a request's first line and headers."""
+"""Maximum size of the request line and headers, in bytes."""
 
 
 class HttpListening(AgentListening):
-    """The node's Unix socket for HTTP, beside the others."""
+    """The listener on ``http.sock``, which is in the same folder as the node's main socket."""
 
     def _claim_again(self) -> None:
         self.path = os.path.join(os.path.dirname(self._node.path), SOCKET)
 
 
 class HttpServer:
-    """Serves HTTP as the config says."""
+    """The HTTP server, on the Unix socket and the TCP address that the config enables."""
 
     def __init__(self, setup: Setup, service: Service, addresses: Addresses, log: EventLog) -> None:
         config = setup.config
@@ -79,7 +82,7 @@ class HttpServer:
     async def run(
         self, lock: NodeLock, beside: Listening, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
-        """Serve until cancelled. *Errors*: ConfigError, FolderError: nobody can listen there; at the start only."""
+        """Serve until cancelled. *Errors*: ConfigError or FolderError at startup, if a listener cannot be opened."""
         async with trio.open_nursery() as nursery:
             if self._setup.config.http_socket:
                 listening = HttpListening(self._setup, lock, self._log, beside)
@@ -109,11 +112,11 @@ class HttpServer:
         nursery.start_soon(partial(trio.serve_listeners, partial(self._serve, self._app(guard)), [listener]))
 
     def _app(self, guard: Guard) -> ASGIWrapper:
-        """The application of one listener."""
+        """Build the ASGI application for one listener."""
         api = Api(self._doors, guard)
         routes = [StarletteRoute(one.path, self._endpoint(api, one), methods=[one.method]) for one in ROUTES]
         app = Starlette(routes=routes, exception_handlers={HTTPException: _no_route})
-        app.router.redirect_slashes = False  # another path is another path
+        app.router.redirect_slashes = False  # a wrong trailing slash gives 404, not a redirect
         return ASGIWrapper(cast("Any", Draining(app)))
 
     def _endpoint(self, api: Api, route: Route) -> Callable[[Request], Awaitable[Response]]:
@@ -127,7 +130,7 @@ class HttpServer:
         return respond
 
     async def _serve(self, app: ASGIWrapper, stream: HttpStream) -> None:
-        """One connection. Its errors end it and nothing else."""
+        """Serve one connection. An error is logged, and closes only this connection."""
         if self._open >= MOST:
             await stream.aclose()
             return
@@ -144,7 +147,7 @@ class HttpServer:
 
 
 async def _no_route(_: Request, error: Exception) -> Response:
-    """A path that there is not, or a method that it does not have."""
+    """Return the JSON error response for an unknown path (404) or an unsupported method (405)."""
     assert isinstance(error, HTTPException)
     if error.status_code == 405:
         made = refusal({"code": "method_not_allowed", "error": "method not allowed for this path"})

@@ -18,7 +18,7 @@ PACKAGES = ("hypercorn", "starlette", "prometheus_client")
 
 
 def check_http(config: Config) -> str:
-    """Describe where the node would serve HTTP. *Errors*: ConfigError if it could not."""
+    """Validate the HTTP settings, and return the listening addresses as text (or ``off``). *Errors*: ConfigError."""
     listen = config.http_listen
     places = ["http.sock"] * config.http_socket + ([f"{listen[0]} port {listen[1]}"] if listen else [])
     if not places:
@@ -37,11 +37,11 @@ def check_http(config: Config) -> str:
 
 
 TOKEN_CHARACTERS = 1024
-"""Only this many characters of a token file count."""
+"""Maximum number of characters that are used from a token file."""
 
 
 def read_token(path: str) -> str:
-    """The token in a file that nobody else can read. *Errors*: ConfigError."""
+    """Read the token from a file, which must not be accessible to other users. *Errors*: ConfigError."""
     try:
         with open(path, "rb") as file:
             mode = os.fstat(file.fileno()).st_mode
@@ -57,7 +57,7 @@ def read_token(path: str) -> str:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine's processes reach an address."""
+    """Return whether an IP address is a loopback address."""
     from ipaddress import ip_address
 
     return ip_address(host).is_loopback

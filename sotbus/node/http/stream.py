@@ -1,4 +1,4 @@
-"""A connection as Hypercorn reads and writes it, with a deadline for clients that do not read."""
+"""The stream that Hypercorn reads and writes, with a timeout for clients that stop reading."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ if TYPE_CHECKING:
     from sotbus.machine.runtime_folder import PeerProcess
 
 WRITE_S = 30.0
-"""How long a client may take to read what is written to it at a time."""
+"""Timeout for one write to a client, in seconds."""
 
 LINGER_S = 2.0
 
 
 class HttpStream(UnixStream):
-    """One connection, over a Unix socket or TCP. ``socket`` is asked for its addresses only."""
+    """An HTTP connection over a Unix socket or TCP. Hypercorn uses ``socket`` only to get the addresses."""
 
     def __init__(self, sock: socket.socket, peer: PeerProcess) -> None:
         super().__init__(sock, peer)
@@ -31,9 +31,13 @@ class HttpStream(UnixStream):
         return self._sock
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        """*Errors*: as of :meth:`UnixStream.send_all`; a client that has not read it in time counts as gone."""
+        """Send data, treating a client that does not read it within ``WRITE_S`` as disconnected.
+
+        *Errors*: see :meth:`UnixStream.send_all`.
+        """
         self._fd()
-        if not (rest := memoryview(data)[self.send_now(data) :]):  # as nearly always, and a deadline would cost more
+        # Nearly all writes complete at once, which saves setting up a timeout.
+        if not (rest := memoryview(data)[self.send_now(data) :]):
             return
         with trio.move_on_after(WRITE_S):
             await super().send_all(rest)
@@ -41,8 +45,9 @@ class HttpStream(UnixStream):
         raise trio.BrokenResourceError(f"the client has not read any data for {WRITE_S:g}s")
 
     async def aclose(self) -> None:
-        """Close it once the client has read the last response: one that still sends would lose that with the connection
-        (RFC 9112, 9.6). What it sends is not looked at, for ``LINGER_S`` at most.
+        """Close the connection gracefully: stop writing, then discard input for up to ``LINGER_S`` seconds.
+
+        Closing at once could make a client that is still sending lose the last response (RFC 9112, 9.6).
         """
         if self._sock.fileno() >= 0 and not self._is_ending:
             self._is_ending = True
@@ -59,7 +64,7 @@ class HttpStream(UnixStream):
         return super()._fd()
 
     async def _discard(self) -> bool:
-        """Read something and forget it; false at the end."""
+        """Read and discard available input. Return False at the end of the stream."""
         try:
             return bool(self._sock.recv(1 << 16))
         except BlockingIOError:
@@ -67,7 +72,7 @@ class HttpStream(UnixStream):
             return True
 
     async def send_eof(self) -> None:
-        """Say that nothing more is written."""
+        """Shut down the writing side of the connection."""
         await trio.lowlevel.checkpoint()
         try:
             self._sock.shutdown(socket.SHUT_WR)

@@ -1,4 +1,4 @@
-"""The TCP address where a node serves HTTP. Without a token it is for this user's processes alone."""
+"""The TCP listener for HTTP. Unless a token is configured, it accepts only this user's processes."""
 
 from __future__ import annotations
 
@@ -25,16 +25,16 @@ BACKLOG = 128
 
 
 class TcpListener(trio.abc.Listener[HttpStream]):
-    """Accepts connections.
+    """A TCP listener that can restrict connections to this user's processes.
 
-    :param is_open: whether every client may connect, since each has to show a token.
-    :param on_refused: called with the uid of another user whose connection was closed, -1 where it is not known.
+    :param is_open: accept connections from anyone, because requests are authenticated by token.
+    :param on_refused: called with the uid (-1 if unknown) of each rejected client.
     """
 
     def __init__(
         self, address: tuple[str, int], *, is_open: bool, on_refused: Callable[[int], object] = lambda _uid: None
     ) -> None:
-        """*Errors*: ConfigError where nobody can listen there."""
+        """Bind the address and listen. *Errors*: ConfigError if that fails."""
         self.address = address
         self._is_open = is_open
         self._on_refused = on_refused
@@ -54,9 +54,9 @@ class TcpListener(trio.abc.Listener[HttpStream]):
         self._thread = trio.CapacityLimiter(1)
 
     async def accept(self) -> HttpStream:
-        """The next connection that is allowed.
+        """Wait for the next permitted connection.
 
-        *Errors*: OSError, as accept(2), but no shortage.
+        *Errors*: OSError from accept(2). A lack of descriptors or memory is retried instead.
         """
         while True:
             try:
@@ -67,7 +67,7 @@ class TcpListener(trio.abc.Listener[HttpStream]):
                 await trio.sleep(SHORTAGE_PAUSE_S)
                 continue
             sock = socket.socket(fileno=accepted.detach())
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # responses are small, and somebody waits
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # send small responses without delay
             try:
                 uid = -1 if self._is_open else await run_in_thread(partial(owner_of, sock), self._thread)
             except BaseException:

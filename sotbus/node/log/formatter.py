@@ -1,4 +1,4 @@
-"""Format a log record as one line: JSON, or readable text for a terminal.
+"""The formatting of log records: one line each, as JSON or as readable text for a terminal.
 
 Message texts are never logged: a line has only the fields of :class:`Fields`, and none of them holds one.
 """
@@ -20,7 +20,7 @@ MAX_EVENT = 80
 
 
 class Fields(TypedDict, total=False):
-    """The fields that an event may have. Others are left out, and ``not_logged`` names them."""
+    """The fields that a log event may have. Any other field is dropped, and its name is listed in ``not_logged``."""
 
     # who
     node: str
@@ -84,7 +84,7 @@ NAMES = frozenset(Fields.__annotations__)
 
 
 class EventFormatter(logging.Formatter):
-    """Formats records whose message is an event's name and whose attribute ``fields`` has its fields."""
+    """A formatter for records whose ``msg`` is an event name and whose ``fields`` attribute holds the event's data."""
 
     converter = staticmethod(time.gmtime)
     default_time_format = "%Y-%m-%dT%H:%M:%S"
@@ -98,7 +98,7 @@ class EventFormatter(logging.Formatter):
         stamp, level = self.formatTime(record), record.levelname.lower()
         try:
             event, fields = record.msg[:MAX_EVENT], _allowed(vars(record)["fields"])
-        except Exception as error:  # a broken value must not cost the line, or reach the caller
+        except Exception as error:  # a bad value must neither lose the line nor raise in the caller
             event, fields = "unloggable", {"error_type": type(error).__name__}
         if self._human:
             pairs = (f"{name}={_word(value)}" for name, value in fields.items())
@@ -107,7 +107,7 @@ class EventFormatter(logging.Formatter):
 
 
 def _allowed(fields: Mapping[str, object]) -> dict[str, object]:
-    """The fields that an event may have, each bounded, and the names of the others."""
+    """Keep only the permitted fields, truncating long values. List the names of the others in ``not_logged``."""
     allowed = {name: _value(value) for name, value in fields.items() if name in NAMES}
     if len(allowed) < len(fields):
         allowed["not_logged"] = ",".join(name[:40] for name in fields if name not in NAMES)[:MAX_TEXT]
@@ -115,7 +115,7 @@ def _allowed(fields: Mapping[str, object]) -> dict[str, object]:
 
 
 def _value(value: object) -> object:
-    """A value for a line. An object shows as its type, since its text could be anything."""
+    """Make a value safe to log. Other objects than scalars appear as their type, since they could contain mail."""
     if value is None or isinstance(value, bool):
         return value
     if isinstance(value, int):
@@ -128,7 +128,7 @@ def _value(value: object) -> object:
 
 
 def _word(value: object) -> str:
-    """A value as one word; in quotes where it is empty or has blanks or quotes."""
+    """Format a value for a ``name=value`` pair, quoting it if it is empty or contains spaces, quotes or ``=``."""
     if not isinstance(value, str):
         return json.dumps(value)
     shown = _printable(value)
@@ -138,7 +138,7 @@ def _word(value: object) -> str:
 
 
 def _printable(text: str) -> str:
-    """Text with controls, surrogates and marks of direction escaped, for a terminal."""
+    """Escape control characters, surrogates and bidirectional marks, so that the text is safe on a terminal."""
     if text.isprintable():
         return text
     return "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)

@@ -30,7 +30,7 @@ CLOSE_WAIT_S = 1.0
 
 
 class EventLog(QueueListener):
-    """Accepts events from any thread. As a context manager, it also receives the records of every ``logging`` logger.
+    """A thread-safe event log. While used as a context manager, it also captures the records of ``logging``.
 
     No method but the constructor raises. Lost events are counted: ``dropped`` if the queue was full, ``failed`` if the
     write failed. Events that are still queued when the process is killed are lost.
@@ -96,9 +96,9 @@ class EventLog(QueueListener):
         self.log("error", event, fields)
 
     def exception(self, event: str, error: BaseException, /, **fields: Unpack[Fields]) -> None:
-        """An event for an error, or for each error of a group: its type, where it was raised, and its text.
+        """Log an exception's type, location and message. For an exception group, log each member.
 
-        Only errors of sotbus and of the system show their text: others could quote a message.
+        The message is logged only for SotbusError and OSError, because other exceptions could quote mail.
         """
         for cause in islice(causes(error), MAX_CAUSES):
             more = fields.copy()
@@ -110,7 +110,7 @@ class EventLog(QueueListener):
             self.log("error", event, more)
 
     def log(self, level: str, event: str, fields: Mapping[str, object]) -> None:
-        """Queue an event, unless its level, the limit on repeats or a full queue rules it out."""
+        """Queue an event, unless its level is too low, it repeats too often, or the queue is full."""
         if LEVELS[level] < self._level:
             return
         with self._lock:
@@ -170,7 +170,7 @@ class EventLog(QueueListener):
         self.queue.put(record)
 
     def _put_summaries(self) -> None:
-        """Report repeated events whose period is over, and dropped lines once the queue has room."""
+        """Queue summaries of suppressed repeats whose period has ended, and of dropped lines once there is room."""
         for summary in self._repeats.due(now=self._closing) if self._repeats is not None else ():
             self._put(*summary)
         if self.dropped > self._reported and (self._closing or self.queue.qsize() < MAX_QUEUED // 2):
@@ -179,7 +179,7 @@ class EventLog(QueueListener):
 
 
 class _LibraryHandler(logging.Handler):
-    """Turns the records of plugins and libraries into events; ``extra`` may give ``event`` and any of the fields.
+    """A handler that logs the records of plugins and libraries as events. ``extra`` may set ``event`` and any field.
 
     The message becomes ``reason``. Only the type of an exception is logged, because its text could quote mail.
     """
@@ -201,7 +201,7 @@ class _LibraryHandler(logging.Handler):
 
 
 def causes(error: BaseException) -> Iterator[Any]:
-    """The errors of a group and its subgroups, or the error itself."""
+    """Yield the leaf exceptions of an exception group, or the error itself if it is not a group."""
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
             yield from causes(inner)
@@ -217,7 +217,7 @@ def _text_of(error: BaseException) -> str:
 
 
 def _where(error: BaseException) -> str:
-    """File and line that raised it; ``""`` for one that was never raised."""
+    """Return the ``file:line`` where an exception was raised, or ``""`` if it has no traceback."""
     trace = error.__traceback__
     if trace is None:
         return ""

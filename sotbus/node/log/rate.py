@@ -1,4 +1,4 @@
-"""Events per second, as an exponentially weighted mean: it needs no task and no list of times."""
+"""An event rate as an exponentially weighted moving average, which needs no background task or list of times."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 SPAN_S = 60.0
-"""The age at which an event weighs 1/e of a new one (as in a load average: proc_loadavg(5))."""
+"""The average's time constant, in seconds: an event of this age has weight 1/e, as in proc_loadavg(5)."""
 
 
 class Rate:
-    """Events per second over about the last minute.
+    """The average number of events per second over roughly the last minute.
 
-    :param clock: seconds, monotonic.
+    :param clock: returns monotonic time in seconds.
     """
 
     __slots__ = ("_at", "_clock", "_value")
@@ -27,10 +27,10 @@ class Rate:
         self._value = 0.0
 
     def note(self, count: int = 1) -> None:
-        """Count events of this moment."""
+        """Record ``count`` events at the current time."""
         before, self._at = self._at, self._clock()
         self._value = self._value * math.exp((before - self._at) / SPAN_S) + count / SPAN_S
 
     def per_s(self) -> float:
-        """The mean now."""
+        """Return the current rate, in events per second."""
         return self._value * math.exp((self._at - self._clock()) / SPAN_S)

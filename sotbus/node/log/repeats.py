@@ -1,4 +1,4 @@
-"""Keeps a log small when an event repeats: past a bound it is counted, not written."""
+"""Rate limiting for the log: an event that repeats too often is counted instead of written."""
 
 from __future__ import annotations
 
@@ -12,22 +12,22 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
     Event = tuple[str, str, Mapping[str, object]]
-    """Level, name and fields."""
+    """A log event: its level, name and fields."""
 
 PERIOD_S = 60.0
-"""The bounds apply to so many seconds; after that, one line has the count."""
+"""Length of a rate-limiting period, in seconds. At its end, a summary line reports the suppressed events."""
 
 MOST_OF_ONE = 5
-"""Lines a period of one event about one peer, handle, user or the like."""
+"""Maximum lines per period for one event about one subject, such as a peer, handle or user."""
 
 MOST_OF_ALL = 60
-"""Lines a period of one event about all of them: a client may make up any number of names."""
+"""Maximum lines per period for one event over all subjects, since a client can invent any number of names."""
 
 ONCE = frozenset({"accept failed"})
-"""Events that need one line a period."""
+"""Events that are logged at most once per period."""
 
 SUBJECTS = ("peer", "handle", "plugin", "task", "logger", "client", "uid", "key_fingerprint")
-"""The fields that can name the subject of an event; the first one that it has counts."""
+"""The fields that can identify an event's subject. The first one present is used."""
 
 
 @dataclass
@@ -38,14 +38,13 @@ class _Count:
 
 
 class Repeats:
-    """Bounds the lines of each event. Not thread-safe.
+    """A limit on the number of log lines for each event. Not thread-safe.
 
-    The first events are written at once. For those past a bound there is one line at the end of the period: the last
-    event, with their number in ``repeated``. As long as the event repeats, it has no other lines.
+    The first occurrences are written at once. Those over the limit are summarised in one line at the end of the period:
+    the last occurrence, with the count in ``repeated``. While the event keeps repeating, only summaries are written.
+    ``left_out`` is the number of suppressed events that have not been summarised yet.
 
-    ``left_out`` counts the events that wait for such a line.
-
-    :param clock: seconds, which never go back.
+    :param clock: returns monotonic time in seconds.
     """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
@@ -56,7 +55,7 @@ class Repeats:
         self.left_out = 0
 
     def admits(self, level: str, event: str, fields: Mapping[str, object]) -> bool:
-        """Whether to write an event now; otherwise it is counted."""
+        """Return whether an event should be written now. If not, count it for the summary."""
         if not self.left_out and self._clock() >= self._since + PERIOD_S:
             self._begin(())
         about = next((fields[name] for name in SUBJECTS if name in fields), "")
@@ -75,12 +74,12 @@ class Repeats:
         return False
 
     def wait_s(self) -> float | None:
-        """Seconds until :meth:`due` may return something; None if it cannot before another event is admitted."""
+        """Return the seconds until :meth:`due` may have summaries, or None if that takes another event."""
         left_s = max(0.0, self._since + PERIOD_S - self._clock())
         return left_s if left_s or self.left_out else None
 
     def due(self, *, now: bool = False) -> list[Event]:
-        """An event for each kind that was left out, if the period is over, or ``now``."""
+        """Return the summaries of suppressed events, if the period has ended or ``now`` is true."""
         if not self.left_out or not (now or self._clock() >= self._since + PERIOD_S):
             return []
         ends = {key: count for key, count in self._counts.items() if count.left_out}
@@ -89,7 +88,7 @@ class Repeats:
         return [(last[0], last[1], {**last[2], "repeated": many}) for last, many in found if last is not None]
 
     def _begin(self, going_on: Iterable[tuple[str, object]]) -> None:
-        """Begin a new period. Events that go on have used up their lines of it."""
+        """Start a new period. The events in ``going_on`` are still repeating, so they start at their limit."""
         self._since = self._clock()
         self._counts = {key: _Count(lines=_most(key[0])) for key in going_on}
         self._lines.clear()

@@ -12,7 +12,7 @@ LINE_FEED = 0x0A
 
 
 class Sink:
-    """A descriptor, or a file that can be opened again by its name after a rotation.
+    """The log's destination: a file descriptor, or a file that can be reopened after log rotation.
 
     *Errors* of the constructor: :class:`FolderError` where the file cannot be opened.
     """
@@ -50,7 +50,7 @@ class Sink:
             view = view[written:]
 
     def reopen(self) -> None:
-        """Open the file of that name again. *Errors*: OSError; the old file is still open then."""
+        """Reopen the log file by its path. *Errors*: OSError, in which case the old file stays in use."""
         if self._path is not None:
             fd = _opened(self._path)
             os.close(self._fd)

@@ -1,6 +1,7 @@
-"""The record of each attested message that this node sent or forwarded to another node.
+"""Records of the attested messages that this node sent or forwarded to other nodes.
 
-It decides whose replies are accepted, leads them back to the sender, and holds the sender's copy for ``sotbus thread``.
+They are used to decide who may reply, to route replies back to the sender, and to keep the sender's copy for ``sotbus
+thread``.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class Crossing(NamedTuple):
-    """One message that left over a link.
+    """The record of one message that was sent to another node.
 
     :param link_id: its ID on the link and on the other nodes; ``message_id`` is its ID here.
     :param sender: the sender's ID at the node ``origin``.
@@ -48,15 +49,16 @@ class Crossing(NamedTuple):
     at: float
 
     def indexed(self, mailbox: str = "") -> Indexed:
-        """The message as if it were in a mailbox, which is no party's here."""
+        """Convert this record to an index entry. The entry does not point to a line in any local mailbox."""
         sent = (self.thread, self.re, self.sender, self.origin, "", stamp(self.at), "", self.via)
         return Indexed(self.message_id, REMOTE, mailbox, 0, 0, *sent)
 
     def was_for(self, mailbox: str, responder: str) -> bool:
-        """Whether the recorded recipient is a responder who says that it got the message in this mailbox."""
+        """Return whether ``responder``, who claims to have received the message in ``mailbox``, is its recipient."""
         names = (mailbox, responder, self.recipient.removeprefix("@"))
         mailbox, responder, recipient = (one.partition("/")[0].lower() for one in names)
-        if self.kind == HANDLE or not UUID.match(mailbox):  # only its own node knows who holds a handle or a service
+        # Only the recipient's node knows who holds a handle or a service, so compare just the mailbox.
+        if self.kind == HANDLE or not UUID.match(mailbox):
             return mailbox == recipient
         may_be_label = self.kind == REMOTE and not UUID.match(recipient)
         return mailbox == responder and (mailbox == recipient or may_be_label)
@@ -75,7 +77,12 @@ _RECORD = (
 
 
 class Crossings:
-    """For worker threads, unless a method does no I/O. :param node: this one. *Errors*: StoreError."""
+    """The store's table of messages sent to other nodes. Call methods in a worker thread, unless they do no I/O.
+
+    :param node: this node's name.
+
+    *Errors*: StoreError.
+    """
 
     def __init__(self, store: Store, node: str) -> None:
         self._store = store
@@ -86,39 +93,42 @@ class Crossings:
         self._store.commit(_RECORD, (*one, line))
 
     def confirm(self, one: Crossing) -> None:
-        """Note where a message was filed. No I/O; after a crash its outcome is unknown until the peer is asked."""
+        """Record where a message was filed, without waiting for the disk.
+
+        If a crash loses the update, the outcome is unknown until the peer is asked.
+        """
         sql = f"UPDATE crossings SET (kind, recipient, node, waits, filed) = (?, ?, ?, ?, 1) WHERE {_OWN_ROW}"
         where = (one.kind, one.recipient, one.node, one.waits)
         self._store.defer(sql, (*where, one.link_id, one.sender, one.origin))
 
     def forget(self, one: Crossing) -> None:
-        """Remove a message that was certainly not filed. No I/O."""
+        """Delete the record of a message that was certainly not filed, without waiting for the disk."""
         self._store.defer(f"DELETE FROM crossings WHERE {_OWN_ROW}", (one.link_id, one.sender, one.origin))
 
     def on_link(self, link_id: str) -> Crossing | None:
-        """The message that other nodes know by this ID."""
+        """Look up a message by the ID that other nodes know it by."""
         return next(iter(self._select("link_id = ?", link_id)), None)
 
     def own(self, message_id: str) -> Crossing | None:
-        """The message that a sender of this node knows by this ID."""
+        """Look up a message from a local sender by its local ID."""
         ids = (message_id, id_on_links(message_id, self._node), message_id)
         return next(iter(self._select("link_id IN (?, ?) AND message_id = ? AND via = ''", *ids)), None)
 
     def replies_to(self, message_id: str) -> list[Crossing]:
-        """The replies that were filed on other nodes."""
+        """Return the replies to a message that were filed on other nodes."""
         return self._select("re = ? AND re <> '' AND filed", message_id)
 
     def thread(self, thread: str) -> list[Crossing]:
-        """The messages of a thread that this node's senders wrote."""
+        """Return the messages in a thread that local senders sent to other nodes."""
         first = self.own(thread)
         return ([first] if first else []) + self._select("thread = ? AND re <> '' AND via = ''", thread)
 
     def sent_by(self, sender: str, most: int) -> list[Crossing]:
-        """The latest messages of a sender of this node, oldest first."""
+        """Return a local sender's last ``most`` messages to other nodes, oldest first."""
         return self._select(f"sender = ? AND via = '' ORDER BY rowid DESC LIMIT {most:d}", sender)[::-1]
 
     def line_of(self, one: Crossing) -> bytes:
-        """The sender's copy of a message."""
+        """Return the sender's copy of a message as a mailbox line, or ``b""`` if none was kept."""
         found = self._store.read("SELECT line FROM crossings WHERE link_id = ?", (one.link_id,))
         return next((line for (line,) in found), b"")
 

@@ -1,7 +1,7 @@
-"""Message IDs. A node makes ULIDs, which sort by time: 48 bits of milliseconds, 60 random bits, and a 20-bit check.
+"""Message IDs: ULIDs, which sort by time, with 48 bits of milliseconds, 60 random bits and a 20-bit checksum.
 
-The check ties an ID to the name of the node that made it. A node accepts only such IDs from other nodes, so none of
-them can take an ID that another sender has used or will use.
+The checksum ties an ID to the name of the node that generated it. Nodes verify it on messages from other nodes, so that
+no node can use up an ID that belongs to another.
 """
 
 from __future__ import annotations
@@ -20,21 +20,24 @@ ALPHABET = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
 """Crockford's base 32."""
 
 _PAIRS = tuple(first + second for first in ALPHABET for second in ALPHABET)
-"""Two digits at a time take a fifth of the time."""
+"""All pairs of base 32 digits. Encoding two digits at a time is five times faster."""
 
 
 def new_ulid(now_s: float, node: str) -> str:
-    """A new ID of 26 characters. :param now_s: seconds since the epoch."""
+    """Generate a 26-character message ID for a node. ``now_s`` is the time in seconds since the epoch."""
     return _checked(int(now_s * 1000) << 60 | int.from_bytes(os.urandom(8), "big") >> 4, node)
 
 
 def is_made_by(message_id: str, node: str) -> bool:
-    """Whether an ID is a ULID with this node's check."""
+    """Return whether an ID is a ULID whose checksum matches the given node."""
     return ULID.fullmatch(message_id) is not None and message_id[-4:] == _check(message_id[:-4], node)
 
 
 def id_on_links(message_id: str, node: str) -> str:
-    """The ID under which other nodes know a message from this node: its own, unless its sender chose that."""
+    """Return the ID under which other nodes know a message from ``node``.
+
+    An ID that the node generated is used as it is. An ID that the sender chose is hashed into a valid ULID.
+    """
     if is_made_by(message_id, node):
         return message_id
     digest = blake2s(f"{node.lower()} {message_id}".encode(errors="replace"), digest_size=13).digest()
@@ -52,9 +55,11 @@ def _check(head: str, node: str) -> str:
 
 
 def canonical_id(typed: str, exists: Callable[[str], bool]) -> str:
-    """The ID that was meant. A ULID may be typed in any case, but a sender may have chosen that exact spelling.
+    """Convert a typed ULID to upper case, if only the upper-case spelling identifies a message.
 
-    :param exists: whether a message has an ID; called only for a ULID with lower-case letters.
+    ULIDs are case-insensitive, but a sender may have chosen the lower-case spelling as its own ID.
+
+    :param exists: returns whether a message with this ID exists; called only for a ULID with lower-case letters.
     """
     upper = typed.upper()
     return upper if typed != upper and ULID.fullmatch(typed) and not exists(typed) and exists(upper) else typed

@@ -1,7 +1,7 @@
-"""Finds messages by their IDs in the mailboxes of one node.
+"""An index for finding messages by ID in a node's mailboxes.
 
-The mailboxes are the truth. The index is a cache of what their lines say, in a database of its own that is made again
-where it is lost. So a message is in it only once its line is on disk, and filing one costs nothing here.
+The mailboxes are the source of truth. The index is a cache in a separate database, which is rebuilt if it is lost. A
+message is indexed only after its line is on disk, so the index adds no cost to sending.
 """
 
 from __future__ import annotations
@@ -33,15 +33,18 @@ if TYPE_CHECKING:
     from sotbus.node.messages.writes import Writes
 
 FILE = "messages.db"
-"""The index's name in the state folder."""
+"""The file name of the index database in the state folder."""
 
 SETTLED_S = 600.0
-"""A scan skips files that last changed this long before the newest of the scan before. NFS shows changes late."""
+"""A scan skips files that are this many seconds older than the newest file of the previous scan.
+
+The margin is needed because NFS reports changes late.
+"""
 
 _COLUMNS = "message_id, kind, mailbox, number, offset, thread, re, sender, node, exp, ts, moved, via"
 
 BY_RE, BY_MOVED = "re = ? AND re <> ''", "moved = ? AND moved <> ''"
-"""Without the second term SQLite does not use the indexes, which leave out the others (Partial Indexes, 2)."""
+"""WHERE clauses. SQLite needs the ``<> ''`` term to use the partial indexes (SQLite, Partial Indexes, 2)."""
 
 _HOW_FAR = "SELECT inode, end, lines FROM mailboxes WHERE path = ?"
 
@@ -75,7 +78,7 @@ VERSION = len(_MIGRATIONS)
 
 @dataclass(frozen=True)
 class _Read:
-    """How far a mailbox's file has been read: ``lines`` lines, up to the byte ``end``."""
+    """The indexing progress in a mailbox file: ``lines`` lines have been read, up to byte offset ``end``."""
 
     inode: int
     end: int
@@ -83,16 +86,16 @@ class _Read:
 
 
 class MessageIndex:
-    """For worker threads. They wait for each other in the database only, and never for another one's mailbox.
+    """The message index. Call it from worker threads; a thread that is blocked on a mailbox does not block the others.
 
     :param state: the node's state folder.
-    :param clients: a client of the folder of each kind of mailbox.
-    :param keep_s: for how long messages are known that were pruned.
-    :param clock: seconds since the epoch.
-    :param writes: for the kinds of mailboxes that only this node writes. Other folders are scanned at each update.
-    :param active: returns the IDs whose mailboxes an earlier node may have written after its last update.
+    :param clients: for each kind of mailbox, a client of its folder.
+    :param keep_s: how long pruned messages stay in the index, in seconds.
+    :param clock: returns seconds since the epoch.
+    :param writes: write trackers for the kinds that only this node writes. Other folders are scanned at each update.
+    :param active: returns the IDs of the mailboxes that a previous node may have written but not indexed.
 
-    *Errors* of all methods: StoreError where the state folder cannot be used.
+    *Errors* of all methods: StoreError if the state folder cannot be used.
     """
 
     def __init__(
@@ -113,15 +116,17 @@ class MessageIndex:
         self._writes = writes or {}
         self._active = active
         self._scanned_to: dict[str, float] = {}  # the latest change that a complete scan has seen, by kind
-        self._caught_up: set[str] = set()  # the kinds whose ``writes`` have everything that is not indexed
+        self._caught_up: set[str] = set()  # kinds whose write tracker lists every mailbox with unindexed lines
 
     def __repr__(self) -> str:
         return f"<MessageIndex {self._path}>"
 
     def find(self, message_id: str, likely: Collection[tuple[str, str]] = ()) -> Indexed | None:
-        """The message with an ID, None where no mailbox has it. The comm folder is looked at last: it may hang.
+        """Find a message by ID, updating the index if needed. Return None if no mailbox has it.
 
-        :param likely: mailboxes to read before the others of their folder, by kind and key.
+        The comm folder is searched last, because it may hang.
+
+        :param likely: (kind, key) pairs of mailboxes to read before the others in their folder.
         """
         found = self.known(message_id)
         for kind in self.clients:
@@ -134,13 +139,13 @@ class MessageIndex:
         return found
 
     def known(self, message_id: str) -> Indexed | None:
-        """The message with an ID, as far as mailboxes have been read."""
+        """Look up a message by ID, without updating the index."""
         return next(iter(self._select("message_id = ?", message_id)), None)
 
     def update(self, *kinds: str) -> None:
-        """Take up what was filed since the last time. One mailbox that cannot be read now is read the next time.
+        """Index the messages filed since the last update. An unreadable mailbox is retried at the next update.
 
-        :param kinds: of mailboxes; all where none is named.
+        :param kinds: the kinds of mailboxes to index; all by default.
         """
         for kind in kinds or self.clients:
             with self._mutex:
@@ -156,9 +161,9 @@ class MessageIndex:
                     writes.done(stem, serial)
 
     def update_mailbox(self, kind: str, key: str) -> bool:
-        """Read a mailbox even if it looks unchanged: on NFS only opening it shows what other boxes appended.
+        """Index one mailbox, and return False if it cannot be read.
 
-        Returns false if it cannot be read now.
+        It is read even if it looks unchanged, because on NFS only opening a file reveals what other boxes appended.
         """
         with self._mutex:
             self._opened()
@@ -169,40 +174,40 @@ class MessageIndex:
         return True
 
     def lines_in(self, path: str) -> int:
-        """How many lines a mailbox's file had at the last :meth:`update`."""
+        """Return the number of lines that a mailbox file had at the last :meth:`update`."""
         return self._read_of(path).lines
 
     def moved_to(self, one: Indexed) -> Indexed | None:
-        """The same message in its session's mailbox, where a subagent has not read it."""
+        """Return the copy of a subagent's unread message that was handed over to its session, if there is one."""
         return next(iter(self._select("message_id = ?", one.moved)), None) if one.moved else None
 
     def first_of(self, one: Indexed) -> Indexed:
-        """The message as it was sent, where a session has got it in its subagent's place."""
+        """Return the original of a message that was handed over from a subagent, or else the message itself."""
         return next(iter(self._select(BY_MOVED, one.message_id)), one)
 
     def replies_to(self, *message_ids: str) -> list[Indexed]:
-        """The replies to a message, oldest first. Mail for a handle is none: nobody has checked its ``re``."""
+        """Return the replies to these messages, oldest first. Ignore handle mail, whose ``re`` field is unverified."""
         found = [one for message_id in message_ids for one in self._select(BY_RE, message_id)]
         return _as_sent([one for one in found if one.kind != HANDLE])
 
     def thread(self, thread: str) -> list[Indexed]:
-        """The messages of a thread, oldest first."""
+        """Return the messages of a thread, oldest first."""
         return _as_sent(self._select("thread = ?", thread))
 
     def sent_by(self, sender: str, node: str, most: int) -> list[Indexed]:
-        """The latest messages of a sender. This scans the whole index."""
+        """Return a sender's last ``most`` messages, newest first. This scans the whole index."""
         query = (
             f"SELECT {_COLUMNS} FROM messages WHERE sender = ? AND node = ? ORDER BY ts DESC, message_id DESC LIMIT ?"
         )
         return [Indexed(*row) for row in self._query(query, sender, node, most)]
 
     def line_of(self, one: Indexed) -> bytes | None:
-        """A message's line, without its newline; None where it has been pruned. *Errors*: SotbusError."""
+        """Read a message's line, without its newline. Return None if it was pruned. *Errors*: SotbusError."""
         line, moved = self._line_of(one), self.moved_to(one)
         return self._line_of(moved) if line is None and moved is not None else line
 
     def copies_of(self, one: Indexed) -> list[Indexed]:
-        """A message and its handed-over copy, as far as they have not been pruned. *Errors*: SotbusError."""
+        """Return a message and its copy handed over from a subagent, omitting pruned ones. *Errors*: SotbusError."""
         first = self.first_of(one)
         return [copy for copy in (first, self.moved_to(first)) if copy and self._line_of(copy)]
 
@@ -231,7 +236,7 @@ class MessageIndex:
         return line if isinstance(more, dict) and more.get("id") == one.message_id else None
 
     def mailboxes(self, kind: str, after: str = "") -> Iterator[str]:
-        """The stems of the mailboxes of a kind that have been read, in the order of their paths."""
+        """Yield the file stems of the indexed mailboxes of one kind, sorted by path."""
         folder = f"{self.clients[kind].folder.inboxes}/"
         last = folder + after
         query = "SELECT path FROM mailboxes WHERE path > ? AND path < ? ORDER BY path LIMIT 1000"
@@ -240,19 +245,19 @@ class MessageIndex:
                 yield last.removeprefix(folder).removesuffix(".jsonl")
 
     def ids_in(self, kind: str, keys: Iterable[str]) -> list[str]:
-        """The IDs of the messages of some mailboxes, and of their sessions' subagents."""
+        """Return the IDs of the messages in these mailboxes, including those of the sessions' subagents."""
         query = f"SELECT message_id FROM messages WHERE {_OWNED}"
         return [one for key in keys for (one,) in self._query(query, *_owned(kind, key))]
 
     def drop(self, kind: str, keys: Iterable[str]) -> None:
-        """Forget :meth:`ids_in` and the mailboxes themselves, which the caller has locked and is about to remove."""
+        """Remove mailboxes and their messages from the index. The caller has locked them and will delete them."""
         with self._transaction() as database:
             for key in keys:
                 database.execute(f"DELETE FROM messages WHERE {_OWNED}", _owned(kind, key))
                 database.execute("DELETE FROM mailboxes WHERE path = ?", (self.clients[kind].folder.inbox(key),))
 
     def drop_missing(self, kind: str) -> None:
-        """Forget how far removed mailboxes were read. Their messages stay known."""
+        """Forget the indexing progress of deleted mailboxes. Their messages stay in the index."""
         for path in map(self.clients[kind].folder.inbox, self.mailboxes(kind)):
             if not os.path.lexists(path):
                 self._query("DELETE FROM mailboxes WHERE path = ?", path)
@@ -290,7 +295,7 @@ class MessageIndex:
         return (before.inode, before.end) != (now.st_ino, now.st_size)
 
     def _scan(self, kind: str) -> list[str]:
-        """Read every changed mailbox of a folder; returns those that cannot be read now."""
+        """Index every changed mailbox of one kind. Return the stems of those that could not be read."""
         folder = self.clients[kind].folder.inboxes
         changed, newest = [], self._scanned_to.get(kind, 0.0)
         settled = min(newest, time.time()) - SETTLED_S
@@ -311,7 +316,10 @@ class MessageIndex:
         return left
 
     def _catch_up(self, kind: str, writes: Writes) -> None:
-        """Find what earlier nodes wrote and did not index. Forgotten sessions' mailboxes are scanned only once."""
+        """Find mail that previous nodes wrote but did not index.
+
+        The sessions' folder is scanned in full only once. After that, only the ``active`` mailboxes are checked.
+        """
         folder = self.clients[kind].folder
         if kind == INSTANCE and self._active and self._query("SELECT 1 FROM scanned WHERE folder = ?", folder.root):
             left = [key for key in self._active() if self._has_changed(folder.inbox(key))]
@@ -322,13 +330,14 @@ class MessageIndex:
         self._caught_up.add(kind)
 
     def _take_up(self, kind: str, client: Client, stem: str) -> None:
-        """Read a mailbox from where the last time ended; a file that is another one by now, from its start.
+        """Index a mailbox's new lines, or all of its lines if the file was replaced.
 
-        *Errors*: SotbusError; what was read before stays.
+        *Errors*: SotbusError; lines that were already indexed are kept.
         """
         path = client.folder.inbox(stem)
         with ExitStack() as opened:
-            with reader.locked_for_reading(client, stem, None):  # what lies before this end was filed, and stays
+            # Lock only to find the end of the file: the lines before it are complete and do not change.
+            with reader.locked_for_reading(client, stem, None):
                 try:
                     fd = open_regular(path)
                 except FileNotFoundError:
@@ -351,7 +360,7 @@ class MessageIndex:
                 raise SotbusError(f"cannot read {path}: {error.strerror or error}") from error
 
     def _restart(self, kind: str, mailbox: str, path: str) -> None:
-        """Forget the old messages of a mailbox that is read again; those that are still there come back."""
+        """Reset a replaced mailbox's progress for reindexing, and drop its entries older than ``keep_s``."""
         with self._transaction() as database:
             database.execute("DELETE FROM mailboxes WHERE path = ?", (path,))
             if self._keep_s < math.inf:
@@ -359,7 +368,7 @@ class MessageIndex:
                 database.execute("DELETE FROM messages WHERE kind = ? AND mailbox = ? AND ts < ?", values)
 
     def _save(self, path: str, read: _Read, rows: list[Sequence[object]]) -> None:
-        """Note the messages of one more block of a mailbox."""
+        """Save the index rows of one block of a mailbox, together with the progress."""
         with self._transaction() as database:
             before = _Read(*(database.execute(_HOW_FAR, (path,)).fetchone() or (0, 0, 0)))
             if before.inode == read.inode and before.end >= read.end:
@@ -375,7 +384,7 @@ class MessageIndex:
 
     @contextmanager
     def _transaction(self) -> Iterator[sqlite3.Connection]:
-        """*Errors*: StoreError; nothing has changed."""
+        """Run a transaction while holding the mutex. *Errors*: StoreError, after a rollback."""
         with self._mutex:
             database = self._opened()
             try:
@@ -385,12 +394,12 @@ class MessageIndex:
                 raise self._failed(error) from error
 
     def _opened(self) -> sqlite3.Connection:
-        """Under the mutex: the database, made again where it cannot be used. *Errors*: StoreError."""
+        """Return the open database, recreating it if it is unusable. Hold the mutex. *Errors*: StoreError."""
         if self._database is None:
             try:
                 try:
                     self._database = self._connect()
-                except sqlite3.DatabaseError:  # it is damaged, or another release's
+                except sqlite3.DatabaseError:  # corrupt, or written by a newer release
                     self._remove()
                     self._database = self._connect()
                 self._caught_up.clear()
@@ -423,7 +432,7 @@ class MessageIndex:
                 os.unlink(self._path + ending)
 
     def _failed(self, error: Exception) -> StoreError:
-        """Under the mutex: the error for a database that fails. The next call opens it, or makes it again."""
+        """Close the database after an error, delete it if corrupt, and return the error to raise. Hold the mutex."""
         if self._database is not None:
             self._database.close()
             self._database = None
@@ -444,11 +453,11 @@ def _owned(kind: str, key: str) -> tuple[str, ...]:
 
 
 def _after_all_below(folder: str) -> str:
-    """The first text that sorts after everything that begins with ``folder``, which ends with a slash."""
+    """Return the exclusive upper bound of the strings that start with ``folder``, which must end with a slash."""
     return folder[:-1] + chr(ord("/") + 1)
 
 
 def _as_sent(several: list[Indexed]) -> list[Indexed]:
-    """Those messages without the copies that sessions have got in their subagents' place."""
+    """Filter out the copies that were handed over from subagents to their sessions, keeping the originals."""
     copies = {one.moved for one in several}
     return [one for one in several if one.message_id not in copies]

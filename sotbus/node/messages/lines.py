@@ -1,4 +1,4 @@
-"""What the lines of a mailbox say of their messages."""
+"""The parsing of mailbox lines into rows of the message index."""
 
 from __future__ import annotations
 
@@ -12,14 +12,15 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
 MARK = b'"origin":{'
-"""Only lines with an origin, which a node has written, can be replied to."""
+"""The bytes that mark a line as worth indexing. Only lines with an origin, added by a node, can be replied to."""
 
 
 def rows_of(kind: str, stem: str, block: bytes, number: int, at: int) -> list[Sequence[object]]:
-    """The messages in some whole lines of a mailbox, as the fields of :class:`Indexed`.
+    """Parse a block of complete mailbox lines into index rows, with the fields of :class:`Indexed`.
 
-    :param stem: of the file's name.
-    :param number: how many lines are before the block, which begins at the byte ``at``.
+    :param stem: the mailbox's file name without its extension.
+    :param number: the number of lines before the block.
+    :param at: the block's byte offset in the file.
     """
     rows: list[Sequence[object]] = []
     for line in block[:-1].split(b"\n") if MARK in block else ():
@@ -31,7 +32,7 @@ def rows_of(kind: str, stem: str, block: bytes, number: int, at: int) -> list[Se
 
 
 def _row(kind: str, stem: str, line: bytes, number: int, offset: int) -> Iterator[Sequence[object]]:
-    """The fields of :class:`Indexed` for a line that is a message with an ID and an origin."""
+    """Yield the index row for a line, or nothing if it is not a message with an ID and an origin."""
     value: dict[str, Any] = message.parse(line) or {}
     more = value.get("sotbus")
     origin = more.get("origin") if isinstance(more, dict) else None
@@ -42,7 +43,7 @@ def _row(kind: str, stem: str, line: bytes, number: int, offset: int) -> Iterato
     sender, node, to, ts = origin.get("id"), origin.get("node"), value.get("to"), value.get("ts")
     if not (text["id"] and isinstance(sender, str) and isinstance(node, str) and isinstance(to, str)):
         return
-    mailbox = to if kind == SUBAGENT else stem  # whose file's name is a hash of it
+    mailbox = to if kind == SUBAGENT else stem  # a subagent's file name is only a hash of its address
     moved = moved_id(mailbox, line) if kind == SUBAGENT else ""
     thread = text["thread"] or text["id"]
     yield (
@@ -52,5 +53,5 @@ def _row(kind: str, stem: str, line: bytes, number: int, offset: int) -> Iterato
 
 
 def moved_id(mailbox: str, line: bytes) -> str:
-    """The ID under which a session gets what its subagent has not read."""
+    """Compute the ID that a subagent's unread message gets when it is handed over to the session."""
     return hashlib.sha256(f"{mailbox}\n".encode() + line).hexdigest()

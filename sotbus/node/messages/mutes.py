@@ -1,4 +1,4 @@
-"""From whom a session or a service takes no mail. The sender hears so; nothing is dropped."""
+"""The senders that each session or service has muted. A muted sender gets an error; no mail is silently dropped."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Muted(Refused):
 
 
 class Mutes:
-    """The lists of all recipients of a node. Any thread may read; a change waits for the disk.
+    """The mute lists of all recipients of a node. Reads are thread-safe; changes block on the disk.
 
     Recipients and senders are IDs: ``X``, ``X~2``, ``X/child``, or a service's name in lower case. A sender on another
     node has ``@node`` after it.
@@ -45,12 +45,12 @@ class Mutes:
         return not self._until
 
     def load(self) -> None:
-        """Take up those that the node before this one kept. *Errors*: StoreError."""
+        """Load the saved mutes from the store. *Errors*: StoreError."""
         found = self._store.read("SELECT recipient, sender, until FROM mutes")
         self._until = {(recipient, sender): until for recipient, sender, until in found}
 
     def add(self, recipient: str, sender: str, for_s: float = 0.0) -> None:
-        """Take nothing from a sender; for so many seconds, or until it is removed."""
+        """Mute a sender for ``for_s`` seconds, or indefinitely if that is 0."""
         until = self._clock() + for_s if for_s else FOREVER
         sender = _plain(sender)
         sql = "INSERT OR REPLACE INTO mutes (recipient, sender, until) VALUES (?, ?, ?)"
@@ -59,7 +59,7 @@ class Mutes:
             self._until = {**self._until, (recipient, sender): until}
 
     def remove(self, recipient: str, sender: str) -> bool:
-        """Take its mail again; whether it was muted."""
+        """Unmute a sender, and return whether it was muted."""
         sender = _plain(sender)
         if (recipient, sender) not in self._until:
             return False
@@ -70,15 +70,15 @@ class Mutes:
         return True
 
     def of(self, recipient: str) -> list[tuple[str, float]]:
-        """Whom a recipient has muted, each with when that ends, in seconds since the epoch; ``FOREVER`` for never."""
+        """Return a recipient's mutes as (sender, expiry) pairs. The expiry is a Unix time, or ``FOREVER``."""
         return sorted((sender, until) for (owner, sender), until in self._until.items() if owner == recipient)
 
     def until(self, recipient: str, sender: str, label: str = "") -> float | None:
-        """When a mute ends; None where there is none. One of a session is one of its subagents too.
+        """Return when a sender's mute expires, or None if it is not muted. Muting a session mutes its subagents too.
 
-        A session's ID without a node is muted on every node, since a conversation can move.
+        A session ID without a node is muted on every node, since a conversation can move.
 
-        :param label: of a sender on another node, whose names this node cannot resolve.
+        :param label: the label of a sender on another node, whose names this node cannot resolve.
         """
         own, at, node = _plain(sender).partition("@")
         names = [own, own.partition("/")[0]]
@@ -92,12 +92,12 @@ class Mutes:
         return None
 
     def check(self, recipient: str, sender: str, label: str = "") -> None:
-        """*Errors*: :class:`Muted` where the recipient takes nothing from the sender."""
+        """Raise :class:`Muted` if the recipient has muted the sender."""
         if self.until(recipient, sender, label) is not None:
             raise Muted
 
     def forget(self, is_gone: Callable[[str], bool]) -> None:
-        """Remove the lists of the recipients that are gone."""
+        """Delete the mute lists of the recipients for which ``is_gone`` returns true."""
         if gone := {owner for owner, _ in self._until if is_gone(owner)}:
             sql = "DELETE FROM mutes WHERE recipient = ?"
             self._store.change(lambda database: database.executemany(sql, zip(gone)))
@@ -105,7 +105,7 @@ class Mutes:
                 self._until = {pair: until for pair, until in self._until.items() if pair[0] not in gone}
 
     def expire(self) -> None:
-        """Forget those that have ended."""
+        """Delete expired mutes."""
         now = self._clock()
         self._store.change(
             lambda database: database.execute("DELETE FROM mutes WHERE until > 0 AND until <= ?", (now,))
@@ -115,7 +115,7 @@ class Mutes:
 
 
 def _plain(sender: str) -> str:
-    """An ID or a service's name in lower case; a subagent's name and a node keep their case."""
+    """Normalise a sender: convert the ID or service name to lower case, but not the subagent's name or the node."""
     own, at, node = sender.partition("@")
     head, slash, child = own.partition("/")
     return head.lower() + slash + child + at + node

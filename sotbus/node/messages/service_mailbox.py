@@ -1,4 +1,4 @@
-"""The mailbox of a service whose program does not read the file itself: it asks over HTTP."""
+"""Mailbox access for services that fetch their mail over HTTP instead of reading the file."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
 
 AT_MOST, AT_MOST_BYTES = 100, 1 << 19
-"""Messages in one response, and what they may have of text; a longer one is alone in its response."""
+"""Limits of one response: the number of messages and their total text size. A larger message is returned alone."""
 
 
 class ServiceMailbox:
-    """For a worker thread.
+    """A service's mailbox, read in pages. Use it in a worker thread.
 
-    :param client: of the folder with the services' mailboxes.
+    :param client: a client of the folder that holds the services' mailboxes.
     :param key: the service's name in lower case.
     """
 
@@ -33,13 +33,13 @@ class ServiceMailbox:
         self._key = key
 
     def read(self, after: str, *, peek: bool = False) -> Messages:
-        """The next ``messages``, each with its ``position``, and whether there are ``more``.
+        """Return the next page of messages, each with its ``position``.
 
-        :param after: the position of the last message that the service has. The cursor moves there, never back. ``""``:
-            the cursor's own position, which stays.
-        :param peek: leave the cursor where it is.
+        :param after: the position of the last message that the service received. The cursor advances to it, but never
+            moves back. With ``""``, reading starts at the cursor, which does not move.
+        :param peek: do not move the cursor.
 
-        *Errors*: BadRequest for what is no position of this mailbox; InboxBusy; SotbusError.
+        *Errors*: BadRequest if ``after`` is not a position in this mailbox; InboxBusy; SotbusError.
         """
         folder = self._client.folder
         with reader.locked_for_reading(self._client, self._key, self._client.notify):
@@ -63,7 +63,7 @@ class ServiceMailbox:
         return Messages(messages=found, more=False)
 
     def _advance(self, seen: Snapshot) -> None:
-        """Move the cursor to where a snapshot begins."""
+        """Advance the cursor to the start of a snapshot."""
         last = seen.before
         place = Snapshot(Position(seen.offset - 1, seen.start - len(last) - 1), last + b"\n")
         place.inode = seen.inode
@@ -71,7 +71,7 @@ class ServiceMailbox:
 
 
 def _parsed(position: str) -> Cursor:
-    """*Errors*: BadRequest."""
+    """Parse a ``COUNT.HASH`` position into a cursor. *Errors*: BadRequest."""
     count, _, hashed = position.partition(".")
     if not (count.isascii() and count.isdigit() and hashed) or len(position) > 64:
         raise _unknown(position)

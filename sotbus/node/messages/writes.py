@@ -1,4 +1,4 @@
-"""Tracks which mailboxes the node has written, so that the index need not scan a folder with years of them."""
+"""Tracking of the mailboxes that the node wrote to, so that the index need not scan a folder with years of them."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ if TYPE_CHECKING:
 
 
 class Writes:
-    """The lock manager of a folder that only this node appends to. Each exclusive hold counts as a write. Thread-safe.
+    """A lock manager wrapper that records each exclusive lock as a write to that mailbox. Thread-safe.
 
-    Mailboxes are named by the stems of their files.
+    It is for folders that only this node appends to. Mailboxes are identified by their file stems.
     """
 
     def __init__(self, manager: LockManager) -> None:
@@ -47,12 +47,12 @@ class Writes:
             self._pending[stem] = next(self._serial)
 
     def pending(self) -> list[tuple[str, int]]:
-        """The written mailboxes, each with the serial number of its last write."""
+        """Return the mailboxes with unindexed writes, each with the serial number of its last write."""
         with self._mutex:
             return list(self._pending.items())
 
     def done(self, stem: str, serial: int) -> None:
-        """Drop a mailbox that has been read, unless it was written again meanwhile."""
+        """Mark a mailbox as indexed, unless it was written again after the write numbered ``serial``."""
         with self._mutex:
             if self._pending.get(stem) == serial:
                 del self._pending[stem]

@@ -1,1 +1,1 @@
-"""What ``sotbus top`` shows: sessions with their mail, links, traffic and recent failures."""
+"""The data for ``sotbus top``: sessions and their mail, links, traffic and recent failures."""

@@ -20,15 +20,15 @@ if TYPE_CHECKING:
 KEPT = 20
 
 MAX_TEXT = 500
-"""Characters kept of an error or a notice."""
+"""Maximum length of a stored error or notice, in characters."""
 
 WATCHED_S = 60.0
-"""A notice is only for whoever is watching: its text is dropped unless an overview was requested this recently."""
+"""Notices are recorded only if an overview was requested within this many seconds, that is, if someone is watching."""
 
 NOTICE = "notice"
 
 NOTICE_TEXTS = ("title", "summary", "text", "msg", "message", "body")
-"""Keys of a notice for text that people read, which may begin with ``@``."""
+"""The keys of a notice's payload that hold human-readable text, which may begin with ``@``."""
 
 LIST_HINT = "run 'sotbus recipients' to list addresses"
 REMEDIES = {
@@ -39,20 +39,20 @@ REMEDIES = {
     "op_denied": "check the recipient's mutes, and the rights in 'sotbus peers'",
     "bad_request": "correct the request; sending it unchanged fails again",
 }
-"""For errors that have no hint of their own."""
+"""Default hints by error code, for errors that have no hint of their own."""
 
 DOCTOR_HINT = "run 'sotbus doctor'"
 
 
 class Events:
-    """The last ``KEPT`` distinct events; a repeat only raises the count."""
+    """The last ``KEPT`` distinct failures and notices. A repeated event increments the count of its entry."""
 
     def __init__(self) -> None:
         self._events: dict[tuple[str, str, str], Event] = {}
         self._watched_at = -math.inf
 
     def failed(self, new: Outgoing, error: SotbusError) -> None:
-        """Subscribes to failed sends. Declining an offer, or a send by a peer's cache, is part of routing."""
+        """Record a failed send. Ignore declined offers and a peer's stale cache hits, which are normal in routing."""
         if error.code != NOT_LIVE and not (new.hop.offer and error.code == NotHere.code):
             self.refused(new.sender.label or new.sender.name, new.to, error)
 
@@ -66,7 +66,7 @@ class Events:
             self._add(NOTICE, bounded(sender), ": ".join(texts), "")
 
     def recent(self) -> list[Event]:
-        """Newest first."""
+        """Return the events, newest first, and note that someone is watching."""
         self._watched_at = time.monotonic()
         return list(reversed(self._events.values()))
 

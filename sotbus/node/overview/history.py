@@ -1,4 +1,4 @@
-"""The latest messages to and from one session. For worker threads; no cursor moves."""
+"""The recent messages to and from one session. Read them in a worker thread; they are not marked as read."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ if TYPE_CHECKING:
 LATEST = 100
 
 MAX_TEXT = 10_000
-"""Characters of a message that are returned."""
+"""Maximum length of a returned message text, in characters."""
 
 
 def history_of(boxes: Iterable[Mailbox], sender: str, receipts: Receipts) -> list[PastMessage]:
-    """At most ``LATEST`` messages, oldest first; fewer if they would not fit into one response.
+    """Return the last ``LATEST`` sent and received messages, oldest first, or as many as fit into one response.
 
     :param sender: the session's ID or the service's name. Only mail with an attested sender is found by it.
 
@@ -39,7 +39,7 @@ def history_of(boxes: Iterable[Mailbox], sender: str, receipts: Receipts) -> lis
     found, ids, size, now = [], set(), 0, message.stamp()
     for one, more in reversed(parsed[-LATEST:]):
         if one.id and one.id in ids:
-            continue  # a message to itself
+            continue  # a message to itself appears as both sent and received
         ids.add(one.id)
         data = PastMessage(**as_data(one, now), **more)
         if origin := one.id and one.raw["sotbus"]["origin"]:

@@ -33,14 +33,14 @@ if TYPE_CHECKING:
     from sotbus.wire.results import NodeStatus, Session
 
 PAGE_BYTES = 700_000
-"""Sessions in one response, which has 1 MiB for them, the links and the events."""
+"""Maximum size of the session rows in one response, in bytes. The rest of the 1 MiB is for links and events."""
 
 EXPLAIN_S = 0.5
 """How long one request may spend asking wakers why they cannot reach sessions. The next request continues."""
 
 
 class OverviewService:
-    """For the trio thread. Deadlines are by trio's clock."""
+    """The handlers of the overview and history requests. Use them in the trio thread; deadlines use trio's clock."""
 
     def __init__(self, router: Router, sessions: LocalSessions, wakes: WakeLoop, receipts: Receipts) -> None:
         self.events = Events()
@@ -53,13 +53,15 @@ class OverviewService:
         self._reading = trio.CapacityLimiter(1)
 
     def filed(self, _: Outgoing, sent: Dispatch) -> None:
-        """Subscribes to the "filed" event. Handles' mail is counted in their inboxes, since much bypasses the node."""
+        """Count a filed message. Local handle mail is counted from the inboxes instead, as much of it bypasses the
+        node.
+        """
         self._filed += sent.node != HERE or sent.kind != HANDLE
         if sent.waits and sent.node == HERE:
             self._sessions.mail_queued()
 
     async def overview(self, status: NodeStatus, skip: int, deadline: float) -> Overview:
-        """One page of sessions, and everything else. *Errors*: SotbusError if a disk does not respond."""
+        """Return one page of sessions, with the links and events. *Errors*: SotbusError if a disk does not respond."""
         if skip < 0:
             raise BadRequest("skip must be 0 or more")
         local, links = await self._local(deadline), self._router.links
@@ -84,7 +86,10 @@ class OverviewService:
         )
 
     async def history(self, address: str, deadline: float) -> History:
-        """The latest mail of a local row of the overview. *Errors*: NotFound; SotbusError if it cannot be read."""
+        """Return the recent mail of a local session or service.
+
+        *Errors*: NotFound; SotbusError if it cannot be read.
+        """
         for row, boxes, _ in await self._local(deadline):
             if row.address == address:
                 sender = row.label if row.kind == SERVICE else row.id
@@ -98,7 +103,7 @@ class OverviewService:
         return await in_thread(work, deadline - trio.current_time(), self._thread)
 
     def _box_of(self, node: str) -> str:
-        """A peer's nickname; else its host, with the user if that is someone else."""
+        """Return a peer's display name: its nickname, else its host, or its full name if it belongs to another user."""
         peer = self._router.links.peers.get(node)
         return node if peer is None else peer.nickname or (peer.host if peer.same_user else node)
 
@@ -110,7 +115,7 @@ def _page(rows: list[Session]) -> list[Session]:
 
 
 def _escape_surrogates(*results: Result) -> None:
-    """The registry and paths can have text that is not valid Unicode, which a frame cannot carry."""
+    """Escape surrogates in place. The registry and paths can contain invalid Unicode, which a frame cannot carry."""
     for result in results:
         for key, value in result.items():
             if isinstance(value, str) and not value.isascii():
@@ -118,7 +123,7 @@ def _escape_surrogates(*results: Result) -> None:
 
 
 def _problems(status: NodeStatus, listed: Mapping[str, Listing]) -> Iterator[Event]:
-    """What is wrong now. These events have no time."""
+    """Yield an event, without a timestamp, for each current problem with the comm folder or a link."""
     if status.folder_trouble:
         yield Event(code="folder", subject="comm folder", detail=status.folder_trouble, hint=DOCTOR_HINT)
     for link in status.links:

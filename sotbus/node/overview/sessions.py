@@ -30,16 +30,16 @@ if TYPE_CHECKING:
 UP, DOWN = "up", "down"
 
 MAX_TEXT = 300
-"""Characters of a field that another program has written."""
+"""Maximum length of a field that another program supplied, in characters."""
 
 PARKED_S = 30.0
-"""How often all closed conversations are checked for mail that another process filed. There may be thousands."""
+"""Seconds between checks of all closed conversations for mail from other processes. There may be thousands of them."""
 
 PARKED_HINT = "resume it in its agent, and type a prompt if it stays parked"
 
 
 class Local(NamedTuple):
-    """A row whose mailboxes this node can read. ``session`` is set if this node is the one that wakes it."""
+    """An overview row with its locally readable mailboxes. ``session`` is set if this node wakes the session."""
 
     row: Session
     boxes: Sequence[Mailbox]
@@ -47,7 +47,10 @@ class Local(NamedTuple):
 
 
 class LocalSessions:
-    """For one worker thread at a time, except :meth:`with_states` and :meth:`mail_queued`."""
+    """The builder of the overview's rows for this node.
+
+    Only one worker thread may use it at a time, except for :meth:`with_states` and :meth:`mail_queued`.
+    """
 
     def __init__(self, recipients: Recipients, mail: SessionMail, activity: Activity) -> None:
         self.unread = UnreadCounts()
@@ -59,11 +62,11 @@ class LocalSessions:
         self._parked_at: object = None
 
     def mail_queued(self) -> None:
-        """A closed conversation has new mail."""
+        """Make the next listing check all closed conversations, because one of them has new mail."""
         self._parked_at = None
 
     def rows(self, agents: Mapping[str, Any], host: str, is_live: Callable[[str, Entry], bool]) -> list[Local]:
-        """Live sessions, closed ones with unread mail, services, and live handles that belong to none of these."""
+        """Build rows for live sessions, closed sessions with unread mail, services, and any other live handles."""
         recipients = self._recipients
         directory, state_of = recipients.directory(agents, is_live), self._states(agents)
         self.unread.begin()
@@ -130,7 +133,7 @@ class LocalSessions:
         row.update(id=name, label=one.label or "", harness=one.harness[:MAX_TEXT])
         if entry is not None:
             row.update(handle=one.handle, summary=entry.summary[:MAX_TEXT])
-        services = self._mail.clients[SERVICE]  # they have rows of their own
+        services = self._mail.clients[SERVICE]  # services have their own rows
         return self._with_mail(row, [box for box in self._mail.mailboxes(one, agents) if box.client is not services])
 
     def _handle(self, name: str, entry: Entry, here: str) -> Local:
@@ -147,7 +150,7 @@ class LocalSessions:
         return Session(kind=kind, address=address, box=self._recipients.own.host, state=state, local=True)
 
     def _with_mail(self, row: Session, boxes: Sequence[Mailbox]) -> Local:
-        """Add the unread count and the oldest message's age. ``why`` is dropped if there is no mail to explain."""
+        """Add the unread count and the oldest unread message's age to a row. Remove ``why`` if nothing is unread."""
         try:
             waiting = [found for found in map(self.unread.of, boxes) if found and found.unread]
         except SotbusError as error:
@@ -164,7 +167,7 @@ class LocalSessions:
 
 
 def with_remote(local: Iterable[Session], listed: Iterable[Listed], box_of: Callable[[str], str]) -> Iterator[Session]:
-    """This node's rows, then those of its peers.
+    """Yield this node's rows, then those of its peers.
 
     A handle is merged into the session that holds it. On a shared comm folder the two are on different nodes.
     """

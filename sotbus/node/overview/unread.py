@@ -1,4 +1,4 @@
-"""Counts the unread mail of many mailboxes, reading only those that changed. For one worker thread at a time."""
+"""Unread counts for many mailboxes, which rereads only those that changed. For one worker thread at a time."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Version = tuple[int, int, int] | None
 
 
 class UnreadCounts:
-    """``handle_lines`` counts the lines that handles' inboxes have gained, whichever process filed them."""
+    """A cache of each mailbox's unread mail. ``handle_lines`` counts new lines in handle inboxes, from any process."""
 
     def __init__(self) -> None:
         self.handle_lines = 0
@@ -24,11 +24,14 @@ class UnreadCounts:
         self._now: dict[str, tuple[Version, Version, Version, Backlog | None]] = {}
 
     def begin(self) -> None:
-        """Start a pass, and forget the mailboxes that the previous one did not ask for."""
+        """Start a new pass over the mailboxes, evicting those that the previous pass did not use."""
         self._before, self._now = self._now, {}
 
     def of(self, box: Mailbox) -> Backlog | None:
-        """None if the mailbox does not exist. Takes no lock and moves no cursor. *Errors*: SotbusError."""
+        """Return a mailbox's backlog, or None if it does not exist. Take no lock and move no cursor.
+
+        *Errors*: SotbusError.
+        """
         path = box.path
         known = self._now.get(path) or self._before.get(path)
         before = known[3] if known else None

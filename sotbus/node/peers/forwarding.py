@@ -1,4 +1,4 @@
-"""Has another node file mail for a handle: the hub, or whichever linked box lists it."""
+"""The forwarding of handle mail to another node: to the hub, or as an offer to all linked boxes."""
 
 from __future__ import annotations
 
@@ -18,18 +18,21 @@ if TYPE_CHECKING:
     from sotbus.wire.response import Response
 
 FILED, REFUSED, NOT_LISTED, NO_ANSWER, NOT_SENT = "filed", "refused", "not listed", "no answer", "not sent"
-"""The result of an offer to one box: it filed the message; it lists the handle and refused; it does not list the
-handle; it did not answer, or with nothing that is certain; it was not sent the offer."""
+"""The outcomes of offering a message to a box.
+
+FILED: it filed the message. REFUSED: it has the handle, but refused. NOT_LISTED: it does not have the handle.
+NO_ANSWER: it gave no response, or an inconclusive one. NOT_SENT: the offer was never sent.
+"""
 
 LISTED = frozenset({"no_live_session", "file_failed", "too_large"})
-"""The codes of a listing box's refusal, with the ``bad_*`` codes."""
+"""Error codes which, like the ``bad_*`` codes, mean that the box has the handle but refused the message."""
 
 
 class Offered:
-    """The result of an offer to one box, with the text and the code of its response or error.
+    """The outcome of offering a message to one box, with the text and code of its response or error.
 
-    A refusal with any code but those of ``LISTED`` says nothing certain about the message, which the box has, and
-    counts as no answer. ``unsure`` says that the box may have filed the message.
+    An unexpected error code counts as no answer, because the box received the message and its fate is uncertain.
+    ``unsure`` is true if the box may have filed the message.
     """
 
     __slots__ = ("code", "hint", "node", "result", "unsure", "words")
@@ -65,7 +68,7 @@ async def forward(links: Links, hub: str, request: FileRequest, deadline: float)
 
 
 async def offer(links: Links, boxes: Sequence[str], request: FileRequest, deadline: float) -> str:
-    """Ask all boxes at once, and return the first that has filed the message. *Errors*: see :func:`_refusal`."""
+    """Offer a message to all boxes at once, and return the first that files it. *Errors*: see :func:`_refusal`."""
     write_s = WRITE_WAIT_S if links.clients else 0.0
     bound_s = min(links.offer_s, deadline - write_s - trio.current_time())
     results: dict[str, Offered] = {}
@@ -88,9 +91,10 @@ async def offer(links: Links, boxes: Sequence[str], request: FileRequest, deadli
 
 
 def _refusal(to: str, results: Sequence[Offered]) -> SotbusError:
-    """Why no box has filed an offer: the refusal of the box that lists the handle, else a box that did not answer, else
-    that no box lists the handle (sot-comm v1, The wire). The outcome is unknown where any box may have filed the
-    message.
+    """Choose the error to report when no box filed an offered message.
+
+    In order of preference: the refusal of a box that has the handle, a box that did not answer, or "unknown handle"
+    (sot-comm v1, The wire). The outcome is marked unknown if any box may have filed the message.
     """
     unsure = next((one for one in results if one.unsure), None)
     silent = next((one for one in results if one.result == NO_ANSWER), None)

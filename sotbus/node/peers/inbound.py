@@ -1,4 +1,4 @@
-"""Requests of other nodes over links, with any transport: the counterpart of a link delivery."""
+"""The handling of requests that arrive from other nodes, over any transport."""
 
 from __future__ import annotations
 
@@ -26,22 +26,25 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 MAX_IN_FLIGHT = 128
-"""Requests of one node that are under way at a time; more are refused as ``busy``. One mailbox may have as many of them
-as there is room left, so that one whose lock another process holds takes half of the room, and the next one a quarter.
+"""Maximum number of concurrent requests from one peer; further ones are refused as ``busy``.
+
+One mailbox may use only as many slots as remain free. A blocked mailbox therefore takes at most half of the slots, the
+next one a quarter, and so on.
 """
 
 RETURN_S = 0.25
-"""How long before its sender's deadline a request gets its response, to leave time for the way back, in seconds."""
+"""Time reserved before the sender's deadline for the response to travel back, in seconds."""
 
 
 class NodeInbound:
-    """Serves authenticated nodes. A node that is not in the peers file is refused.
+    """The handler of requests from authenticated nodes. It refuses nodes that are not in the peers file.
 
-    :param service: carries out the requests.
-    :param log: takes an event and its fields; ``warn`` takes one that a person should look at.
-    :param standstill: knows how old a request that is read now may be.
-    :param greet: called with each peer whose link came up; it must not block or raise.
-    :param rates: bounds the requests of the nodes of role ``peer``.
+    :param service: executes the requests.
+    :param log: logs an event with its fields.
+    :param standstill: estimates how long a request waited while this process was suspended.
+    :param greet: called with each peer whose link comes up; it must not block or raise.
+    :param warn: like ``log``, for events that need attention.
+    :param rates: the rate limits for nodes with the role ``peer``.
     """
 
     def __init__(
@@ -66,13 +69,13 @@ class NodeInbound:
         self.counts = {"requests": 0, "malformed": 0, "refused": 0, "busy": 0}
 
     def for_plugin(self, plugin: str) -> NodeInbound:
-        """The inbound for one plugin's ``serve``. Limits and counts are shared; its links go up and down separately."""
+        """Return a copy for one plugin's ``serve``. It shares limits and counters, but tracks link state separately."""
         own = copy(self)
         own._plugin = plugin
         return own
 
     async def answer(self, peer: str, request: bytes) -> bytes:
-        """The response to a node's request, also to one that is malformed.
+        """Handle a peer's request and return the encoded response. A malformed request gets an error response.
 
         *Cancellation*: the request may be carried out.
         """
@@ -125,19 +128,19 @@ class NodeInbound:
         return response
 
     def _caller(self, peer: str, role: str, left_s: float | None) -> Caller:
-        """:param left_s: for how long the peer waits for the response, None where the request does not have it."""
+        """Build the Caller for a peer's request. ``left_s`` is how long the peer will wait, or None if unknown."""
         if left_s is None:
-            return Caller(role, peer, self._links.offer_s, LINK_S)  # no sender waits for less
+            return Caller(role, peer, self._links.offer_s, LINK_S)  # assume the shortest timeout of any sender
         return Caller(role, peer, left_s, min(FILE_S, left_s - min(RETURN_S, left_s / 2)))
 
     def up(self, peer: str) -> None:
-        """A node's link came up."""
+        """Record that the link to a peer came up, and greet the peer."""
         self._links.up.setdefault(peer, {})[self._plugin] = trio.current_time()
         self._log("link up", peer=peer, role=self._links.role(peer))
         self.greet(peer)
 
     def down(self, peer: str, why: str = "") -> None:
-        """A node's link went down."""
+        """Record and log that the link to a peer went down."""
         up = self._links.up.pop(peer, {})
         since = up.pop(self._plugin, None)
         if up:
@@ -149,7 +152,7 @@ class NodeInbound:
 
 
 def _release(counts: Counter[T], key: T) -> None:
-    """Count one less, and keep no zero."""
+    """Decrement a counter, and delete its key when it reaches zero."""
     counts[key] -= 1
     if not counts[key]:
         del counts[key]

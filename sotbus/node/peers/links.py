@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 LIST_S = 5.0
 
 FOLLOW_UP_S = 3.0
-"""Short enough that ``ack`` and ``message`` still respond within a client's 5 s when the other node does not."""
+"""Timeout for ``ack`` and ``message`` requests to a peer, in seconds. It must be below the client's own 5 s timeout."""
 
 DEADLINES_S = {
     HelloRequest.op: 5.0,
@@ -39,16 +39,16 @@ DEADLINES_S = {
     PeerAck.op: FOLLOW_UP_S,
     PeerMessage.op: FOLLOW_UP_S,
 }
-"""How long a peer has for each operation."""
+"""The timeout of each operation on a peer, in seconds."""
 
 MAX_CANDIDATES = 100
-"""Candidates that are repeated from a peer's refusal."""
+"""Maximum number of candidate addresses that are passed on from a peer's error response."""
 
 OFFER_MORE_S = 1.0
-"""How much longer than an inbox lock is waited for each linked box has for an offer (sot-comm v1, The wire)."""
+"""Seconds added to the inbox lock timeout to give the timeout of an offer (sot-comm v1, The wire)."""
 
 WRITE_WAIT_S = 1.0
-"""How long a request to a socket client waits while other frames are written to it; past that nothing was sent."""
+"""Seconds that a request to a socket client waits for earlier writes to finish. After that it fails as not sent."""
 
 
 class SocketLink(Protocol):
@@ -60,13 +60,17 @@ class SocketLink(Protocol):
 
 
 class Links:
-    """The peers of a node, and the deliveries that reach them, by plugin and in the config's order.
+    """A node's peers, the state of its links to them, and the means to send them requests.
 
-    ``hub`` is the hub's node, None where this one has no link to it. ``clients`` are keyed by the name in their hello.
-    ``up`` has for each connected peer since when each plugin's link is up, ``asked`` and ``taken`` the rates of
-    requests to a peer and from it, and ``called`` the role that this node has for a peer. ``offer_s`` is how long a
-    linked box has for an offer. Of the ``peers``, addresses reach the ``federated`` ones, and bare names are looked up
-    on those ``in_view``.
+    - ``deliveries``: the deliveries that reach peers, by plugin name, in config order.
+    - ``hub``: the hub's node name, or None if no peer is the hub.
+    - ``clients``: daemons connected to the socket, by the name in their hello.
+    - ``up``: for each connected peer, the time at which each plugin's link came up.
+    - ``asked``, ``taken``: the rates of requests to and from each peer.
+    - ``called``: the role that each peer has configured for this node.
+    - ``offer_s``: how long a linked box has to answer an offer.
+    - ``federated``: the peers that can be reached by address.
+    - ``in_view``: the peers on which bare names are looked up.
     """
 
     def __init__(self, deliveries: Mapping[str, Delivery], peers: Iterable[Peer]) -> None:
@@ -82,7 +86,7 @@ class Links:
         self.replace(peers)
 
     def replace(self, peers: Iterable[Peer]) -> None:
-        """Replace the peers."""
+        """Replace the set of peers, keeping the statistics of those that remain."""
         self.peers = {peer.name: peer for peer in peers}
         self.hub = next((name for name, peer in self.peers.items() if peer.role == HUB), None)
         self.federated = {name: peer for name, peer in self.peers.items() if peer.is_federated}
@@ -93,38 +97,39 @@ class Links:
         self.called = {name: role for name, role in self.called.items() if name in self.peers}
 
     def role(self, node: str) -> str:
-        """The role of a node for this one; ``""`` for an unknown node."""
+        """Return a peer's configured role, or ``""`` for an unknown node."""
         peer = self.peers.get(node)
         return peer.role if peer is not None else ""
 
     def may(self, node: str, right: str) -> bool:
-        """Whether this node grants another one a right."""
+        """Return whether this node grants a right to a peer."""
         return node in self.federated and self.federated[node].may(right)
 
     def way_back(self, via: str, origin: str) -> str | None:
-        """The peer that takes a response to a message: the one that brought it, its sender's node, or the route."""
+        """Choose the peer to respond through: the message's last hop, else its origin, else the default route."""
         return next((node for node in (via, origin) if node in self.federated), self.default_route)
 
     def clash(self, node: str) -> str:
-        """Why the roles that the two ends of a link have for each other do not fit; ``""`` where they do, or where the
-        peer has not sent its own.
-        """
+        """Describe the conflict between the roles at the two ends of a link. Return ``""`` if none is known."""
         return clash(self.role(node), self.called.get(node, ""))
 
     async def greet(self, node: str) -> Response:
-        """Exchange roles with a peer; one of another release may refuse. *Errors*: as of :meth:`ask`."""
+        """Exchange roles with a peer. A peer that runs another release may refuse. *Errors*: see :meth:`ask`."""
         response = await self.ask(node, HelloRequest(self.role(node)))
         if response.ok and isinstance(role := response.payload.get("role"), str):
             self.called[node] = role
         return response
 
     def linked(self, without: str = "") -> list[str]:
-        """The linked boxes, each once: nodes of the peers file, and boxes that dialled into the socket for offers."""
+        """Return the names of the linked boxes, both from the peers file and connected to the socket for offers."""
         listed = (name for name, peer in self.peers.items() if peer.role == LINKED)
         return [name for name in dict.fromkeys([*listed, *self.clients]) if name != without]
 
     async def call(self, node: str, operation: Request[R], bound_s: float) -> R:
-        """The result of an address operation. *Errors*: as of :meth:`ask`; the node's refusal, under its own code."""
+        """Run an operation on a peer and return its parsed result.
+
+        *Errors*: see :meth:`ask`; Refused with the peer's error code.
+        """
         if bound_s <= 0:
             raise NotSentError(f"timed out before contacting {node}; nothing was sent")
         response = await self.ask(node, operation, bound_s)
@@ -136,10 +141,11 @@ class Links:
             raise OutcomeUnknownError(f"{node} sent an invalid response ({error}); the outcome is unknown") from None
 
     async def ask(self, node: str, operation: Request[Any], bound_s: float = math.inf) -> Response:
-        """A node's response, which may be a refusal, within the operation's deadline and ``bound_s`` seconds.
+        """Send a request to a peer and return its response, which may be an error response.
 
-        Links that are up come first; the others follow, since a transport need not report its state. The next one is
-        tried only if the request was certainly not sent.
+        The timeout is the operation's own or ``bound_s``, whichever is shorter. Links that are up are tried first, then
+        the others, since a transport need not report its state. The next link is tried only if the request was
+        certainly not sent.
 
         *Errors*: SotbusError: nothing was sent, unless ``outcome_unknown``.
         *Cancellation*: the operation may be carried out.
@@ -188,7 +194,7 @@ def _is_address(text: object) -> bool:
 
 
 async def _deliver(delivery: Delivery, node: str, mail: FileRequest, bound_s: float) -> Response:
-    """Ask through a delivery that carries mail and no other operation."""
+    """Send mail through a delivery that has no ``ask`` method, and convert the outcome to a response."""
     filing = Filing(mail.sender, mail.to, "daemon", mail.text, mail.broadcast, mail.message_id, node, more=mail.more)
     try:
         await deliver_by(delivery, filing, bound_s)

@@ -1,4 +1,4 @@
-"""Asks other nodes for their recipients. A node is believed only about itself, and only within bounds."""
+"""Queries for the recipients of other nodes. A node may list only its own recipients, and only a limited number."""
 
 from __future__ import annotations
 
@@ -26,17 +26,17 @@ if TYPE_CHECKING:
 OK, UNREACHABLE, TIMEOUT = "ok", "unreachable", "timeout"
 
 MAX_ROWS = 10_000
-"""The longest list that is taken from one node; a longer one counts as a failure."""
+"""Maximum number of recipients accepted from one node. A longer list counts as a failure."""
 
 MAX_MATCHES = 100
-"""The same for the recipients that answer to one name."""
+"""Maximum number of recipients accepted from one node when looking up a single name."""
 
 MAX_DETAIL = 200
-"""Characters of a failure that are repeated; an error may name many nodes."""
+"""Maximum length of a node's failure text, in characters. It is short because one error may quote many nodes."""
 
 
 class Listing(NamedTuple):
-    """One node's answer. ``rows`` is empty unless its status is ``OK``."""
+    """The recipients that one node listed. ``rows`` is empty unless the status is ``OK``."""
 
     answer: NodeAnswer
     rows: list[Listed]
@@ -60,7 +60,7 @@ async def list_nodes(
     wanted: Filter = EVERYBODY,
     states: bool = False,
 ) -> dict[str, Listing]:
-    """Ask all nodes at once, for at most ``LIST_S`` seconds.
+    """Ask these nodes concurrently for their recipients, for at most ``LIST_S`` seconds.
 
     :param to: list only the recipients that answer to this name or ID.
     :param is_enough: called after each answer; once it is true, the other nodes are not waited for.
@@ -92,7 +92,7 @@ async def _list(links: Links, node: str, deadline: float, to: str, wanted: Filte
                 raise Refused(f"it lists more than {most} recipients", "too_large")
             rows += filter(None, (_checked(one, node, states) for one in page.recipients))
             if not page.more:
-                rows, omitted = wanted.apply(rows)  # an older node lists all
+                rows, omitted = wanted.apply(rows)  # older nodes ignore the filter
                 return Listing(NodeAnswer(node=node, status=OK), rows, omitted + max(0, page.omitted))
     except SotbusError as error:
         if trio.current_time() >= deadline:
@@ -103,7 +103,7 @@ async def _list(links: Links, node: str, deadline: float, to: str, wanted: Filte
 
 
 def _checked(one: Listed, node: str, states: bool) -> Listed | None:
-    """A peer's row with only its known fields; None if it is invalid or about another node."""
+    """Sanitise a row from a peer, keeping only known fields. Return None if it is invalid or about another node."""
     try:
         address = parse(one.address)
     except BadRequest:
@@ -129,7 +129,7 @@ def _checked(one: Listed, node: str, states: bool) -> Listed | None:
 
 
 def is_kind(kind: str, recipient: Recipient) -> bool:
-    """Whether a recipient of this kind can have this name."""
+    """Return whether a recipient's name is valid for the given kind of recipient."""
     if isinstance(recipient, Name):
         return is_service(recipient.text) if kind == SERVICE else kind == HANDLE and len(recipient.text) <= MAX_DETAIL
     return kind == (INSTANCE if isinstance(recipient, Instance) else SUBAGENT)

@@ -1,4 +1,4 @@
-"""Reads a running node's peers file again, without holding up anything else."""
+"""The reloading of a running node's peers file, in the background."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ if TYPE_CHECKING:
     from sotbus.node.setup import Setup
 
 RELOAD_S = 10.0
-"""How long the peers file and what the deliveries read (a key file) are waited for, in seconds."""
+"""Timeout for reading the peers file and the deliveries' own files, such as a key file, in seconds."""
 
 
 class Reloading:
-    """Reloads one node whenever ``wanted`` is set.
+    """The task that reloads the peers file whenever the ``wanted`` event is set.
 
-    :param log: its file is opened again, too.
+    :param log: its file is reopened at each reload, for log rotation.
     :param done: called after each reload.
     """
 
@@ -53,7 +53,7 @@ class Reloading:
             await self._notifier.tell(self._notifier.ready)
 
     async def reload(self) -> None:
-        """Read the peers file and use it, or log why not. Raises nothing.
+        """Read and apply the peers file. Errors are logged, not raised.
 
         *Cancellation*: nothing has changed.
         """
@@ -78,7 +78,7 @@ class Reloading:
             self._log.info("reloaded", peers=len(peers), config=path)
 
     def _read(self) -> tuple[tuple[Peer, ...], list[Callable[[], None]]]:
-        """In a thread: the new peers, and functions that update the deliveries. *Errors*: SotbusError, OSError."""
+        """Read the peers and prepare the deliveries' update functions, in a thread. *Errors*: SotbusError, OSError."""
         setup = self._setup
         if self._links.peers and not is_there(setup.peers_path):
             raise ConfigError(

@@ -1,4 +1,4 @@
-"""Takes attested mail to other nodes, and follows it up: acknowledgements and receipts (docs/federation.md)."""
+"""The sending of attested mail, acknowledgements and receipt queries to other nodes (docs/federation.md)."""
 
 from __future__ import annotations
 
@@ -37,17 +37,17 @@ if TYPE_CHECKING:
     from sotbus.node.send.sender import Indexed
 
 THREADS = 32
-"""Threads that may record messages at a time. Those that wait share one commit."""
+"""Maximum number of threads that record outgoing messages. Concurrent threads share one commit."""
 
 MAX_FACTS = 8
-"""Facts that are taken from another node's receipt."""
+"""Maximum number of facts accepted from another node's receipt."""
 
 MAX_WAITS = 200
-"""Characters that are repeated of another node's reason for queueing."""
+"""Maximum length of another node's reason for queueing a message, in characters."""
 
 
 class Remote:
-    """The way to other nodes. Deadlines are by trio's clock.
+    """The sender of messages and follow-up requests to other nodes. Deadlines use trio's clock.
 
     *Durability*: a message's record is synced before the message is sent, since a reply may overtake the response.
     *Errors*: SotbusError: nothing was filed, unless ``outcome_unknown``.
@@ -60,7 +60,7 @@ class Remote:
         self._threads = trio.CapacityLimiter(THREADS)
 
     async def send(self, new: Outgoing, sent: Dispatch, *, live_only: bool = False) -> Dispatch:
-        """Have another node resolve an address and file a message; returns where it went. Its ``mailbox`` is empty."""
+        """Send a message for another node to resolve and file. Return its destination, with an empty ``mailbox``."""
         recipient, _, node = sent.address.rpartition("@")
         link_id = id_on_links(sent.message_id, new.sender.node)
         fields = {key: value for key, value in new.fields.items() if key != "thread"} | {"id": link_id}
@@ -86,7 +86,7 @@ class Remote:
         return sent._replace(kind=done.kind, mailbox="", address=f"{done.recipient}@{done.node}", waits=done.waits)
 
     async def file(self, new: Outgoing, sent: Dispatch) -> None:
-        """Have the hub, or whichever linked box lists it, file mail for a handle."""
+        """Forward handle mail to the hub, or offer it to the linked boxes."""
         links, is_offer = self._links, sent.node == ANY_BOX
         boxes = links.linked(new.hop.peer) if is_offer else [sent.node]
         request = FileRequest(
@@ -104,13 +104,16 @@ class Remote:
 
         if sent.message_id and "origin" in new.fields and not links.federated.keys().isdisjoint(boxes):
             await self._recorded(new, sent._replace(mailbox=f"@{sent.mailbox}"), sent.message_id, sent.node, ask)
-        else:  # nobody could reply
+        else:  # no reply is possible, so no record is needed
             await deliver()
 
     async def _recorded(
         self, new: Outgoing, sent: Dispatch, link_id: str, node: str, ask: Callable[[Crossing], Awaitable[Crossing]]
     ) -> Crossing:
-        """Record a message, send it by ``ask``, and note the result. A confirmed message is not sent again."""
+        """Record a message, send it with ``ask``, and record the result.
+
+        A message that was already confirmed is not sent again, unless it is for a handle.
+        """
         origin: Any = new.fields["origin"]
         thread, re = str(new.fields.get("thread", sent.message_id)), str(new.fields.get("re", ""))
         route = (new.hop.peer, sent.node, sent.kind, sent.mailbox, node)
@@ -141,14 +144,14 @@ class Remote:
         return one
 
     async def ack(self, one: Indexed, origin: Mapping[str, object], note: str, deadline: float) -> None:
-        """Tell the node of a message's sender that ``origin`` has acknowledged it."""
+        """Notify the sender's node that ``origin`` has acknowledged a message."""
         if (peer := self._links.way_back(one.via, one.node)) is None:
             raise Unavailable(f"no link to {one.node}")
         request = PeerAck({"origin": origin, "re": one.message_id}, one.mailbox, note)
         await self._links.call(peer, request, deadline - trio.current_time())
 
     async def receipt(self, one: Crossing, deadline: float) -> Receipt:
-        """What became of a message: what its node says now, and the responses that have arrived here."""
+        """Build a remote message's receipt from the other node's report and the responses that have arrived here."""
         address = one.recipient if one.recipient.startswith("@") else f"{one.recipient}@{one.node}"
         peer = one.node if one.peer == ANY_BOX else one.peer
         origin = {"kind": "", "id": one.sender, "node": one.origin}
@@ -170,7 +173,7 @@ class Remote:
 
 
 def _address_on(selector: str, text: str) -> Address | None:
-    """An address in a response, if it is valid and on the node that was meant."""
+    """Parse an address from a peer's response. Return None if it is invalid or its node does not match ``selector``."""
     try:
         address = parse(text)
     except BadRequest:

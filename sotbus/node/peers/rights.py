@@ -1,4 +1,4 @@
-"""What a peer may do on this node, by its entry in the peers file (docs/federation.md). No I/O."""
+"""Permission checks for peers, based on their entries in the peers file (docs/federation.md). They do no I/O."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ if TYPE_CHECKING:
 
 
 def require(peer: Peer, right: str) -> None:
-    """*Errors*: Refused under ``op_denied`` unless the peer has this right."""
+    """Raise Refused with the code ``op_denied`` unless the peer has this right."""
     if not peer.may(right):
         hint = f"ask its owner to add \"{right}\" to allow for {peer.name}, or run 'sotbus link'"
         raise Refused(f"it does not grant {peer.name} the right '{right}'", "op_denied", hint=hint)
 
 
 def origin_node(origin: Mapping[str, Any], peer: Peer, here: str) -> str:
-    """The node in an origin that a peer sent, which may be a third one. *Errors*: BadRequest."""
+    """Validate and return the node in a message's origin: the peer itself, or a third node. *Errors*: BadRequest."""
     node: str = origin["node"]
     if peer.is_called(node):
         return peer.name
@@ -41,7 +41,10 @@ def origin_node(origin: Mapping[str, Any], peer: Peer, here: str) -> str:
 
 
 def sender_of(origin: Mapping[str, Any], peer: Peer, here: str) -> Sender:
-    """The sender in an origin that a peer sent. The caller checks a third node's claim. *Errors*: BadRequest."""
+    """Build a Sender from the origin that a peer sent. If it names a third node, the caller must authorise that.
+
+    *Errors*: BadRequest.
+    """
     kind, address = origin["kind"], parse(origin["id"])
     is_valid = address.recipient == Name(ANON) if kind == ANONYMOUS else is_kind(kind, address.recipient)
     if not is_valid or kind == HANDLE or address.node:
@@ -52,7 +55,7 @@ def sender_of(origin: Mapping[str, Any], peer: Peer, here: str) -> Sender:
 
 
 def may_respond(peer: Peer, sender: Sender, got: str, one: Crossing) -> bool:
-    """Whether a reply or an acknowledgement comes over the recorded link, from the recorded node and recipient.
+    """Return whether a reply or acknowledgement comes from the link, node and recipient that the message went to.
 
     Mail for a handle may have been filed on any box behind the hub, so there the hub's right to relay decides.
     """
@@ -65,7 +68,7 @@ def may_respond(peer: Peer, sender: Sender, got: str, one: Crossing) -> bool:
 
 
 def may_reach(peer: Peer, kind: str, key: str, *aliases: str) -> bool:
-    """Whether a peer's ``targets`` include a recipient. A subagent counts as its session.
+    """Return whether a peer's ``targets`` setting allows a recipient. A subagent counts as its session.
 
     :param key: the recipient's name or ID.
     :param aliases: a session's ``@handle``, or a handle's session ID.

@@ -1,4 +1,4 @@
-"""The address operations for other nodes: checks each request against the peer's rights, then carries it out."""
+"""The handlers of address operations from other nodes. Each checks the peer's rights first."""
 
 from __future__ import annotations
 
@@ -33,11 +33,15 @@ if TYPE_CHECKING:
     from sotbus.wire.peer_operations import PeerAck, PeerMessage, PeerRecipients, PeerSend
 
 THREADS = 4
-"""Threads that may look for messages for peers at a time, apart from those of this node's own agents."""
+"""Maximum number of threads that look up messages for peers. Local agents have a separate limit."""
 
 
 class PeerService:
-    """*Errors* of every operation: SotbusError, which becomes a refusal; ``op_denied`` without the right."""
+    """The operations that this node serves to its peers.
+
+    *Errors* of every operation: SotbusError, which becomes an error response; ``op_denied`` if the peer lacks the
+    right.
+    """
 
     def __init__(self, pipeline: Pipeline, messages: Messages, roster: Roster) -> None:
         self._pipeline = pipeline
@@ -51,7 +55,7 @@ class PeerService:
         self._threads = trio.CapacityLimiter(THREADS)
 
     async def recipients(self, request: PeerRecipients, caller: Caller, bound_s: float) -> results.Recipients:
-        """This node's own recipients, as far as the peer may see them."""
+        """List the local recipients that the peer is allowed to see."""
         peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
         rights.require(peer, LIST)
         if not request.to:
@@ -63,7 +67,7 @@ class PeerService:
         return await self._roster.matches(peer, wanted, deadline)
 
     async def send(self, request: PeerSend, caller: Caller, bound_s: float) -> results.SendResult:
-        """File a message or a reply, or forward it: :meth:`Pipeline.send`."""
+        """File or forward a peer's message or reply; see :meth:`Pipeline.send`."""
         peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
         given = _fields(request.sotbus, "id")
         message_id, sender = given["id"], rights.sender_of(given["origin"], peer, self._node)
@@ -89,7 +93,7 @@ class PeerService:
         raise hung(bound_s)
 
     async def ack(self, request: PeerAck, caller: Caller, bound_s: float) -> results.Acknowledged:
-        """Note an acknowledgement, or pass it on towards the message's sender."""
+        """Record an acknowledgement, or forward it towards the message's sender."""
         peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
         given = _fields(request.sotbus, "re")
         sender = rights.sender_of(given["origin"], peer, self._node)
@@ -101,7 +105,7 @@ class PeerService:
         return results.Acknowledged(ids=[given["re"]])
 
     async def message(self, request: PeerMessage, caller: Caller, bound_s: float) -> results.Receipt:
-        """The receipt of a message that came from the peer, without this box's paths."""
+        """Return the receipt of a message that came from the peer, with local file paths removed."""
         peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
         rights.require(peer, REPLY if peer.may(REPLY) else SEND)
         given = _fields(request.sotbus, "id")
@@ -116,7 +120,7 @@ class PeerService:
         def work() -> results.Receipt | None:
             one = self._messages.find(given["id"])
             is_from_peer = sender.node == peer.name or peer.may(RELAYED) or (one is not None and one.via == peer.name)
-            is_own = one is None or sender.has_sent(one)  # whether another sender's message exists is not told
+            is_own = one is None or sender.has_sent(one)  # do not reveal that another sender's message exists
             return self._messages.facts(sender, given["id"]) if is_from_peer and is_own else None
 
         if (found := await in_thread(work, bound_s, self._threads)) is None:
@@ -127,7 +131,7 @@ class PeerService:
         return found
 
     async def _responded_to(self, peer: Peer, sender: Sender, link_id: str, got: str, deadline: float) -> Indexed:
-        """The message that a peer responds to, if it was sent to that responder. *Errors*: Refused."""
+        """Find the message that a peer responds to, and check that it was sent to the responder. *Errors*: Refused."""
         rights.require(peer, REPLY)
         bound_s = deadline - trio.current_time()
         sent = await in_thread(partial(self._receipts.crossings.on_link, link_id), bound_s, self._threads)
@@ -135,7 +139,7 @@ class PeerService:
             return sent.indexed(got)
         is_guest = (await self._router.snapshot(deadline)).guest
         if peer.role == (HUB if is_guest else GUEST) and (sender.node == peer.name or peer.may(RELAYED)):
-            # Mail for a handle of a shared comm folder crosses no link, so its line is the record.
+            # Handle mail in a shared comm folder never crosses a link, so look for it in the inbox instead.
             one = await in_thread(partial(self._messages.find_for_handle, got, link_id), bound_s, self._threads)
             if one is not None and (one.node == self._node or not is_guest):
                 return one
@@ -143,7 +147,7 @@ class PeerService:
 
 
 def _fields(given: dict[str, Any], needed: str) -> dict[str, Any]:
-    """The checked ``sotbus`` of a request, which has an origin and this key. *Errors*: BadRequest."""
+    """Validate a request's ``sotbus`` fields, which must include ``origin`` and ``needed``. *Errors*: BadRequest."""
     fields = check_fields(given)
     if "origin" not in fields or needed not in fields:
         raise BadRequest(f"'sotbus' must contain 'origin' and '{needed}'; nothing was done")

@@ -21,16 +21,16 @@ if TYPE_CHECKING:
     from sotbus.node.peers.links import Links
 
 LINK = "link"
-"""The role of a box of another release that dialled in, as in its hello."""
+"""The role shown for a daemon that connected to the socket for offers. It is the role that its hello declares."""
 
 DIALLED, DIALS_IN, DIALS_SOCKET = "is dialled", "dials in", "dials in over the socket"
-"""Which end opens a link."""
+"""Descriptions of which end opens a link."""
 
 
 def links_of(links: Links) -> list[LinkStatus]:
-    """The link to each peer, and after them the boxes that dialled in over the socket.
+    """Return the status of each peer's link, followed by those of the boxes connected to the socket.
 
-    The round trip is the last one that the transport measured, or that of the last request; None before both.
+    The round-trip time is the transport's last measurement or that of the last request, or None if there is neither.
     """
     now = trio.current_time()
 
@@ -60,7 +60,7 @@ def links_of(links: Links) -> list[LinkStatus]:
 
 
 async def contact_peers(links: Links, here: str, selector: str) -> list[PeerStatus]:
-    """Greet all peers at once, or those that a selector matches. *Errors*: UnknownNode."""
+    """Contact all peers, or those that match a selector, and return their status. *Errors*: UnknownNode."""
     peers = links.peers
     known = [KnownNode(one.user, one.host, one.nickname or "") for one in peers.values()]
     names = sorted(select(selector, known) if selector else peers)
@@ -110,7 +110,7 @@ async def _contact(links: Links, here: str, peer: Peer) -> PeerStatus:
 
 
 def _mismatch(peer: Peer, here: str, hello: Hello) -> str:
-    """Why addresses would not cross a link that is up; ``""`` if they would, or are not meant to."""
+    """Explain why addressed mail cannot use a link that is up. Return ``""`` if it can, or is not configured to."""
     if not peer.is_federated:
         return ""
     if not hello.version:
@@ -125,17 +125,17 @@ def _mismatch(peer: Peer, here: str, hello: Hello) -> str:
 
 
 def why_down(links: Links, peer: str) -> str:
-    """Why the link to a peer is down, from its transport; ``""`` where that does not report it."""
+    """Return the transport's reason why a peer's link is down, or ``""`` if it gives none."""
     return str(_reports(links).get(peer, {}).get("why", ""))
 
 
 def _per_s(rates: Mapping[str, Rate], name: str) -> float:
-    """A box's rate; 0 before its first request."""
+    """Return a peer's request rate per second, or 0 if it has had no requests."""
     return round(rates[name].per_s(), 3) if name in rates else 0.0
 
 
 def _reports(links: Links) -> dict[str, dict[str, Any]]:
-    """What the transports report about each peer. It comes from plugins, so it may be anything."""
+    """Collect the transports' statistics by peer. They come from plugins, so their structure is not trusted."""
     found: dict[str, dict[str, Any]] = {}
     for statistics in map(statistics_of, links.deliveries.values()):
         for name, trip_s in statistics.get("round_trip_s", {}).items():
@@ -149,7 +149,7 @@ def _reports(links: Links) -> dict[str, dict[str, Any]]:
 
 
 def statistics_of(delivery: object) -> dict[str, Any]:
-    """A delivery's own statistics, if it has any."""
+    """Return a delivery's statistics, or an empty dict if it provides none."""
     ask = getattr(delivery, "statistics", None)
     found = ask() if callable(ask) else {}
     return dict(found) if isinstance(found, dict) else {}

@@ -1,4 +1,4 @@
-"""Resolves addresses that may be on other nodes: node selectors, the view, and the cache of where IDs were found."""
+"""The resolution of addresses across nodes: node selectors, bare-name lookups on peers, and a cache of remote IDs."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from sotbus.node.peers.links import Links
 
 CACHED_S = 60.0
-"""How long bare sends go straight to the peer on which an ID was found live. Use does not extend it."""
+"""Seconds for which the peer of a live session ID is cached, so that sends skip the lookup. Hits do not extend it."""
 
 MAX_CACHED = 10_000
 
@@ -31,12 +31,12 @@ HANDLE_HINT = "'sotbus send @HANDLE TEXT' works across linked boxes"
 
 
 def remote(address: Address, peer: str) -> Destination:
-    """A destination that another node resolves. :param peer: that node, or the one that forwards to it."""
+    """Build a destination that another node resolves. ``peer`` is that node, or the one that forwards to it."""
     return Destination(REMOTE, address, node=peer)
 
 
 class View:
-    """The other nodes as ``own`` addresses them. For the trio thread; deadlines are by its clock."""
+    """The resolver for addresses on other nodes. Use it in the trio thread; deadlines use trio's clock."""
 
     def __init__(self, own: KnownNode, links: Links) -> None:
         self._own = own
@@ -47,19 +47,19 @@ class View:
         self._named_for = links.federated
 
     def select(self, selector: str, *, nicknames: bool = True) -> list[str]:
-        """The nodes that a selector matches, among this one and the peers that carry addresses."""
+        """Return the nodes that match a selector, among this node and its federated peers."""
         peers = self._links.federated
         if self._named_for is not peers:  # the peers file was read again
             self._named, self._named_for = {}, peers
         if (found := self._named.get((selector, nicknames))) is None:
             known = [KnownNode(one.user, one.host, (nicknames and one.nickname) or "") for one in peers.values()]
             found = select(selector, [self._own, *known])
-            if found == [selector]:  # a node's whole name, as in every reply; so there are no more keys than nodes
+            if found == [selector]:  # cache only full node names, which replies use, to keep the cache bounded
                 self._named[selector, nicknames] = found
         return [*found]
 
     def unknown(self, selector: str) -> UnknownNode:
-        """The error for a selector that matches no node."""
+        """Build the error, with a hint, for a selector that matches no node."""
         links, hint = self._links, f"this node is {self._own.name}"
         if named := select(selector, [KnownNode(one.user, one.host) for one in links.peers.values()]):
             hint += f"; run 'sotbus link' to enable addresses on the link to {named[0]}; {HANDLE_HINT}"
@@ -72,9 +72,9 @@ class View:
         return UnknownNode(f"unknown node {selector}", hint=hint)
 
     def explicit(self, address: Address, *, forwarding: bool = False) -> Destination | None:
-        """The way to an address that names its node; None for this node. *Errors*: Ambiguous, UnknownNode.
+        """Route an address that names a node. Return None if that is this node. *Errors*: Ambiguous, UnknownNode.
 
-        :param forwarding: another node asks, so nicknames and the default route do not apply.
+        :param forwarding: the request comes from another node, so nicknames and the default route do not apply.
         """
         nodes, route = self.select(address.node, nicknames=not forwarding), self._links.default_route
         if len(nodes) > 1:
@@ -89,7 +89,7 @@ class View:
         return remote(address, route)
 
     async def inspect(self, to: Destination, deadline: float) -> Resolution:
-        """Ask the node of an explicit address whom it names, for ``sotbus resolve``. A send does not ask first."""
+        """Resolve an address by querying the node that it names, for ``sotbus resolve``. Sends skip this query."""
         assert isinstance(to.address, Address)
         wanted, node = to.address.recipient, to.address.node
         if node != to.node:
@@ -107,12 +107,12 @@ class View:
     async def decide(
         self, wanted: Recipient, claims: Sequence[Claim], deadline: float, is_guest: bool
     ) -> tuple[Resolution, bool]:
-        """Resolve a bare name or ID over this node and the peers in view.
+        """Resolve a bare name or ID across this node and the peers in view.
 
-        Also returns whether only this node's own recipients are left, on which its own resolver has the last word.
+        Also return whether all the best matches are local, in which case the local resolver makes the final choice.
 
-        :param claims: this node's own.
-        :param is_guest: the hub's handles are those of this node's own comm folder.
+        :param claims: the matching recipients of this node.
+        :param is_guest: this node shares its comm folder with the hub, so both list the same handles.
         """
         here, links = self._own.name, self._links
         users = {
@@ -133,7 +133,8 @@ class View:
             is_id = not isinstance(wanted, Name)
             return is_id and own <= found.keys() and decide_own(wanted, here, answers(found)) is not None
 
-        asked = own if decide_own(wanted, here, answers({})) else users  # other users need not learn of a local ID
+        # do not reveal a local ID to other users' nodes
+        asked = own if decide_own(wanted, here, answers({})) else users
         heard = answers(await list_nodes(links, asked, deadline, str(looked_up(wanted)), is_decided))
         decision = decide(wanted, here, heard)
         steps = [_step(one.node, one.claims, one.failure) for one in heard] + [("rule", decision.rule)]
@@ -143,7 +144,7 @@ class View:
         return found, bool(chosen) and all(one in heard[0].claims for one in chosen)
 
     def not_found_hint(self, wanted: Recipient) -> str:
-        """What else may reach a recipient that no node in view lists."""
+        """Return a hint on other ways to address a recipient that no node in view has."""
         links = self._links
         if links.default_route is None and len(links.in_view) == len(links.federated):
             return LIST_HINT
@@ -153,7 +154,7 @@ class View:
         return f"if it is outside this node's view, use {others}; {LIST_HINT}"
 
     def cached(self, to: str) -> Destination | None:
-        """The peer on which a bare ID was recently found live."""
+        """Return the cached destination of a bare ID that was recently found live on a peer, or None."""
         if self._cached_for is not self._links.peers:  # the peers file was read again
             self._cache, self._cached_for = {}, self._links.peers
         if not self._cache:
@@ -162,7 +163,7 @@ class View:
         return destination if trio.current_time() < until else None
 
     def remember(self, to: str, found: Resolution) -> None:
-        """Note where a message was filed, if its target was a bare ID that a peer listed as live."""
+        """Cache a message's destination, if it was addressed to a bare ID that a peer listed as live."""
         if found.claim is None or not found.claim.live or not isinstance(found.claim.recipient, Instance):
             return
         if to.lower() == str(found.claim.recipient):
@@ -182,7 +183,7 @@ def _resolution(wanted: Recipient, outcome: Claim | SotbusError, steps: list[tup
 
 
 def _step(node: str, claims: Sequence[Claim], failure: str) -> tuple[str, str]:
-    """What a node answered, for ``sotbus resolve``."""
+    """Summarise one node's answer as a step in the output of ``sotbus resolve``."""
     if failure:
         return node, f"query failed ({failure})"
     states = ("live" if one.live else "parked" if one.parked else "down" for one in claims)

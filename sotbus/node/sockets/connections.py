@@ -1,7 +1,7 @@
-"""Accepts the connections of a node's sockets, and bounds them in number and in time.
+"""The client connections on a node's sockets, with limits on their number and duration.
 
-All of them are this user's processes. A program that opens connections without end, or sends a byte a second, shuts no
-other one out and takes a bounded part of the memory.
+All clients are this user's processes. The limits keep a program that leaks connections, or sends very slowly, from
+locking out other clients or using unbounded memory.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ if TYPE_CHECKING:
     from sotbus.node.sockets.unix_stream import UnixStream
 
 MOST = 512
-"""Connections at a time, without the watchers of sessions. A command makes one and ends it."""
+"""Maximum number of open connections, not counting sessions' watchers. A command uses one, briefly."""
 
 LOOK_S = 10.0
-"""How often the connections are checked for one that is past its deadline."""
+"""Interval between checks for connections that are past their deadline, in seconds."""
 
 
 class Connections:
-    """The open connections.
+    """The set of open client connections.
 
-    :param ended: called with a connection that was ended here, and the reason.
+    :param ended: called with each connection that is closed for exceeding a limit, and the reason.
     """
 
     def __init__(self, ended: Callable[[Connection, str], object], most: int = MOST) -> None:
@@ -45,10 +45,10 @@ class Connections:
         return len(self._open)
 
     def add(self, connection: Connection) -> bool:
-        """Add a new one; false where it must be closed, because there are too many and none is idle.
+        """Add a connection. Return False if the limit is reached and none is idle; the caller must then close it.
 
-        Past the limit, the connection that has been idle longest is ended. One of role ``link`` waits for offers and is
-        ended last.
+        At the limit, the connection that has been idle longest is closed to make room. Connections with the role
+        ``link`` are closed last, because they wait for offers.
         """
         if len(self._open) >= self._most and sum(not one.is_watcher for one in self._open) >= self._most:
             idle = [one for one in self._open if one.is_idle]
@@ -61,11 +61,11 @@ class Connections:
         return True
 
     def discard(self, connection: Connection) -> None:
-        """Remove one that has ended."""
+        """Remove a closed connection."""
         self._open.discard(connection)
 
     async def run(self) -> None:
-        """End those that are past a deadline, until cancelled."""
+        """Periodically close the connections that are past their deadline, until cancelled."""
         while True:
             await tick(LOOK_S)
             now = trio.current_time()
@@ -80,9 +80,9 @@ class Connections:
 
 
 class Clients:
-    """The clients of both sockets.
+    """The acceptor of client connections on the node's main socket and its agent socket.
 
-    :param nursery: where their connections go on when no new ones are taken.
+    :param nursery: runs the connections, so that they continue after :meth:`stop`.
     """
 
     def __init__(self, wire: Wire, log: EventLog, nursery: trio.Nursery) -> None:
@@ -93,12 +93,12 @@ class Clients:
         self.connections = Connections(lambda one, why: log.warning("client ended", client=one.name, reason=why))
 
     async def start(self, listening: Listening, for_agents: AgentListening) -> None:
-        """Listen from now on. *Errors*: as of :meth:`Listening.run`."""
+        """Start listening on both sockets. *Errors*: see :meth:`Listening.run`."""
         await self._nursery.start(self._accept, listening, self._serve, self._scopes[0])
         await self._nursery.start(self._accept, for_agents, self._serve_agent, self._scopes[1])
 
     def stop(self) -> None:
-        """Take no new ones."""
+        """Stop accepting connections. Open ones continue."""
         for scope in self._scopes:
             scope.cancel()
 
@@ -117,7 +117,7 @@ class Clients:
             await listening.run(accept, task_status=task_status)
 
     async def _serve_agent(self, stream: UnixStream) -> None:
-        """The same on the socket for addresses, where it matters which process has connected."""
+        """Serve a connection on the agent socket, where the client is identified by its process."""
         process = stream.calling_process()
         try:
             await self._serve(stream, process)
@@ -125,7 +125,7 @@ class Clients:
             process.close()
 
     async def _serve(self, stream: UnixStream, process: CallingProcess | None = None) -> None:
-        """One connection. Its errors end it and nothing else."""
+        """Serve one connection. An error is logged, and closes only this connection."""
         connection = Connection(stream, self._wire, process)
         try:
             async with stream:

@@ -1,8 +1,8 @@
-"""Listens on a node's socket, and opens it again when somebody has removed it.
+"""Listening on a node's socket, which is recreated if it is removed.
 
-A logout removes the runtime folder of the login session, a cleaner of ``/tmp`` what looks old, and a person the wrong
-file. Then nobody can find the node, and a second one would find no lock. So the node checks every few seconds, and
-makes socket and locks again: at the same path, or where its folder is gone at the next path that clients try.
+A logout, a ``/tmp`` cleaner or a mistake can delete the socket and the lock files. Clients could then not find the
+node, and a second node could start. So the node checks every few seconds and recreates them: at the same path, or, if
+that folder is gone, at the next path that clients try.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ T = TypeVar("T")
 MORE_FILES = "clients are waiting; raise the node's open file limit (LimitNOFILE= in its unit, or ulimit -Hn)"
 
 LOOK_S = 5.0
-"""How often a node checks that its socket and its lock files are still there."""
+"""Interval between checks that the socket and the lock files still exist, in seconds."""
 
 
 class Listening:
-    """The socket of one node.
+    """A node's listening socket, which is recreated if its file disappears.
 
     :param lock: the node's locks, which the caller has taken and releases.
     """
@@ -59,10 +59,10 @@ class Listening:
     ) -> None:
         """Listen until cancelled.
 
-        :param accept: takes a listener's connections until it is cancelled.
+        :param accept: accepts a listener's connections until it is cancelled.
 
-        *Errors*: as of :func:`open_unix_listener`, at the start only: later errors are logged, and the next try is
-        ``LOOK_S`` later.
+        *Errors*: see :func:`open_unix_listener`, at startup only. Later errors are logged, with a retry after
+        ``LOOK_S``.
         *Cancellation*: the socket is closed and removed.
         """
         listener = await self._open()
@@ -88,7 +88,7 @@ class Listening:
         )
 
     async def _until_moved(self, listener: UnixListener) -> UnixListener:
-        """Return a new listener once the socket of this one was removed. Makes removed lock files again, too."""
+        """Wait until the socket file is removed, and return a new listener. Meanwhile, recreate removed lock files."""
         while True:
             await tick(LOOK_S)
             try:
@@ -114,7 +114,7 @@ class Listening:
         return self._lock.lost_name
 
     def _claim_again(self) -> None:
-        """In a thread: take the locks beside the old socket, or where the socket would be if the node started now."""
+        """Retake the locks, choosing a new socket path if the old folder is gone. Call this in a worker thread."""
         environ = self._setup.environ
         if not os.path.isdir(os.path.dirname(self.path)):
             path = listening_path(environ, self._setup.config, self._setup.box.declared_host)
@@ -123,9 +123,9 @@ class Listening:
 
 
 class AgentListening(Listening):
-    """The node's socket for addresses. It has no locks of its own, and follows the other one.
+    """The agent socket, which serves address operations. It has no locks, and moves with the main socket.
 
-    :param node: the other one.
+    :param node: the main socket.
     """
 
     def __init__(self, setup: Setup, lock: NodeLock, log: EventLog, node: Listening) -> None:

@@ -23,19 +23,17 @@ from sotbus.wire import message
 PRIVATE_FILE = 0o600
 
 NAMED_WITHIN_S = 0.5
-"""How long a refused node waits for the name of the one that just took a lock: until then the file may still name an
-earlier node, which was killed."""
+"""Seconds to wait for a lock's new holder to write its details. Until then, the file may name a killed node."""
 
 NAMED_PAUSE_S = 0.02
 
 LOCK_TRIES = 100
-"""How often a lock file is opened again that was removed between its opening and its locking: each time a node ended.
-"""
+"""Maximum attempts to lock a file that an exiting node removes between the open and the flock."""
 
 
 @dataclass(frozen=True)
 class RunningNode:
-    """What a node writes about itself into its lock files; ``pid`` is that of its own pid namespace."""
+    """The details that a node writes into its lock files. ``pid`` is valid in the node's own pid namespace."""
 
     pid: int
     host: str
@@ -62,12 +60,12 @@ class NodeRunsError(SotbusError):
 
 
 class NodeLock:
-    """One node's locks for its socket and its comm folder, held until :meth:`release` or the end of its process.
+    """The locks that keep a second node off a socket and a comm folder, held until :meth:`release` or process exit.
 
-    One lock file lies beside the socket. Two are for the comm folder and lie in the runtime folder, named by the comm
-    folder's path and by its inode, so that neither a symbolic link nor a bind mount hides that it is the same. They
-    exclude this user's nodes with the same runtime folder; boxes that mount one comm folder have a node each. On a disk
-    of this box there is one more in the comm folder itself, for nodes with different runtime folders.
+    One lock file is next to the socket. Two more, in the runtime folder, are named after the comm folder's path and
+    inode, so that it is recognised through symbolic links and bind mounts. They only exclude nodes with the same
+    runtime folder, so boxes that share a comm folder can each run a node. A comm folder on a local disk holds a fourth
+    lock file, which excludes nodes with other runtime folders.
     """
 
     def __init__(self, node: RunningNode, held: dict[str, int], own_lock: str | None = None) -> None:
@@ -79,7 +77,7 @@ class NodeLock:
     def take(
         cls, socket_path: str, comm_home: str, runtime_folder: str, host: str, own_lock: str | None = None
     ) -> NodeLock:
-        """Lock a socket and a comm folder, or neither. Makes the folders of the socket and of the locks.
+        """Lock both a socket and a comm folder, or neither. Create the socket's and the locks' folders if needed.
 
         :param comm_home: the comm folder, which must exist.
         :param runtime_folder: this user's folder for sockets on this box.
@@ -103,9 +101,9 @@ class NodeLock:
         return any(not _names(path, fd) for path, fd in self._held.items())
 
     def renew(self, socket_path: str, runtime_folder: str) -> None:
-        """Make and lock again the lock files that were removed, for a socket and a runtime folder that may be new.
+        """Recreate and lock any lock files that were removed. The socket path and runtime folder may have changed.
 
-        *Errors*: as of :meth:`take`; the lock files that were not removed stay locked.
+        *Errors*: see :meth:`take`. The lock files that were not removed stay locked.
         """
         check_socket_path(socket_path)
         for path in [path for path, fd in self._held.items() if not _names(path, fd)]:
@@ -133,16 +131,16 @@ class NodeLock:
         while self._held:
             path, fd = self._held.popitem()
             if _names(path, fd):
-                remove_quietly(path)  # while it is still locked, so that it is no later node's
+                remove_quietly(path)  # remove it before unlocking, or it could be the next node's lock file
             close_quietly(fd)
 
     def _hold(self, path: str, what: str) -> None:
-        """Lock a lock file, unless this node has it already, and write this node's name into it."""
+        """Lock a file, unless it is already held, and write this node's details into it."""
         fd = self._held.get(path)
         if fd is None:
             try:
                 fd = _locked(path)
-                if fd is None:  # a check may have it for a moment
+                if fd is None:  # ``serve --check`` may be holding it briefly
                     time.sleep(NAMED_PAUSE_S)
                     fd = _locked(path)
             except OSError as error:
@@ -159,7 +157,7 @@ class NodeLock:
 
 
 def folder_lock_paths(runtime_folder: str, comm_home: str) -> list[str]:
-    """The lock files for a comm folder: by its real path, and by its device and inode.
+    """Return the paths of a comm folder's two lock files: one named after its real path, one after its inode.
 
     *Errors*: FolderError where it cannot be read.
     """
@@ -173,7 +171,7 @@ def folder_lock_paths(runtime_folder: str, comm_home: str) -> list[str]:
 
 
 def read_running(path: str) -> RunningNode | None:
-    """The node that a lock file names; None where it names none (yet)."""
+    """Read the node's details from a lock file. Return None if the file is missing, invalid or not yet written."""
     try:
         fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
     except OSError:
@@ -188,7 +186,7 @@ def read_running(path: str) -> RunningNode | None:
 
 
 def _locked(path: str) -> int | None:
-    """A descriptor of the lock file at ``path``, locked; None where another process has it. *Errors*: OSError."""
+    """Open and lock a file, and return its descriptor, or None if another process holds it. *Errors*: OSError."""
     for _ in range(LOCK_TRIES):
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK, PRIVATE_FILE)
         try:
@@ -211,7 +209,7 @@ def _locked(path: str) -> int | None:
 
 
 def is_locked(path: str) -> bool:
-    """Whether another process holds a lock file. Makes nothing. *Errors*: OSError where it cannot be locked."""
+    """Return whether another process holds a lock file, without creating it. *Errors*: OSError."""
     try:
         fd = open_regular(path, os.O_RDWR)
     except FileNotFoundError:
@@ -226,7 +224,10 @@ def is_locked(path: str) -> bool:
 
 
 def check_unlocked(path: str, what: str) -> None:
-    """*Errors*: :class:`NodeRunsError` naming the node that has a lock file; FolderError if it cannot be locked."""
+    """Check that no process holds a lock file.
+
+    *Errors*: :class:`NodeRunsError` if one does; FolderError if the check fails.
+    """
     try:
         if is_locked(path):
             raise _refusal(path, what)
@@ -235,7 +236,7 @@ def check_unlocked(path: str, what: str) -> None:
 
 
 def _refusal(path: str, what: str) -> NodeRunsError:
-    """The error for a lock that another process has. Waits ``NAMED_WITHIN_S`` for the name of a process that runs."""
+    """Build the error for a lock held by another process. Wait up to ``NAMED_WITHIN_S`` for its details."""
     deadline = time.monotonic() + NAMED_WITHIN_S
     while True:
         node = read_running(path)
@@ -250,8 +251,8 @@ def _refusal(path: str, what: str) -> NodeRunsError:
 
 
 def _runs(pid: int) -> bool:
-    """Whether such a process runs, in this pid namespace."""
-    if pid <= 0:  # a group, or everybody (kill(2))
+    """Return whether a process with this pid exists in this pid namespace."""
+    if pid <= 0:  # kill(2) would take these as a process group or as all processes
         return False
     try:
         os.kill(pid, 0)
@@ -263,7 +264,7 @@ def _runs(pid: int) -> bool:
 
 
 def _names(path: str, fd: int) -> bool:
-    """Whether a path names the file of a descriptor."""
+    """Return whether a path still refers to the file that is open as ``fd``."""
     found = os.fstat(fd)
     try:
         return inode_of(path) == (found.st_dev, found.st_ino)

@@ -21,17 +21,17 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 BACKLOG = 1024
-"""Connections that may wait to be accepted; a client that finds it full gets an error at once (connect(2), EAGAIN)."""
+"""The length of the accept queue. When it is full, a client's connect(2) fails at once with EAGAIN."""
 
 END_S = 1.0
-"""How long a cancelled call waits for what it does with a socket's name, in seconds."""
+"""Seconds that a cancelled call still waits for the socket file to be created or removed."""
 
 SHORTAGES = frozenset([errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS])
 SHORTAGE_PAUSE_S = 0.1
 
 
 class UnixListener(trio.abc.Listener[UnixStream]):
-    """A private Unix socket that accepts connections of this user only, not even of root.
+    """A listener on a private Unix socket. It accepts only this user's connections, and rejects even root's.
 
     ``accepted`` and ``refused`` count since it was opened.
 
@@ -57,9 +57,9 @@ class UnixListener(trio.abc.Listener[UnixStream]):
         self._on_shortage = on_shortage
 
     async def accept(self) -> UnixStream:
-        """The next connection of this user; its ``peer`` says which process made it.
+        """Wait for the next connection from this user. The stream's ``peer`` identifies the client process.
 
-        *Errors*: OSError, as accept(2), but no shortage.
+        *Errors*: OSError from accept(2). A lack of descriptors or memory is retried instead.
         *Cancellation*: no connection is lost; it waits for the next accept.
         """
         while True:
@@ -73,7 +73,7 @@ class UnixListener(trio.abc.Listener[UnixStream]):
                 continue
             try:
                 peer = peer_of(sock)
-            except OSError:  # gone again
+            except OSError:  # the client has already disconnected
                 sock.close()
                 continue
             if peer.is_this_user:
@@ -85,16 +85,16 @@ class UnixListener(trio.abc.Listener[UnixStream]):
 
     @property
     def lost_name(self) -> bool:
-        """Whether the socket's name was removed or is another socket's, so that no client finds this one."""
+        """Whether the socket file was removed or replaced, so that clients can no longer reach this listener."""
         try:
             return inode_of(self.path) != self._inode
         except OSError:
             return True
 
     async def aclose(self) -> None:
-        """Stop listening, and remove the socket's name unless it is another socket's.
+        """Stop listening, and remove the socket file unless another socket has replaced it.
 
-        *Cancellation*: it ends all the same, within ``END_S``.
+        *Cancellation*: the listener is still closed, within ``END_S``.
         """
         self._socket.close()
         with trio.move_on_after(END_S, shield=True):
@@ -118,9 +118,9 @@ async def open_unix_listener(
     on_shortage: Callable[[OSError], object] = lambda _error: None,
     backlog: int = BACKLOG,
 ) -> UnixListener:
-    """Listen on a new socket, 0600, in a folder that is private to this user. Open it under a :class:`NodeLock`.
+    """Listen on a new socket with mode 0600 in a private folder. The caller must hold a :class:`NodeLock`.
 
-    It replaces a socket that nobody listens on, and nothing else.
+    A stale socket at the path is replaced; any other file is left alone.
 
     *Errors*: :class:`NodeRunsError` naming the process that listens there; FolderError.
     """
@@ -129,7 +129,7 @@ async def open_unix_listener(
 
 
 def _listening(path: str, backlog: int) -> tuple[socket.socket, tuple[int, int]]:
-    """In a thread: a socket that listens, and the inode of its name."""
+    """Create a listening socket, and return it with its file's device and inode. Call this in a worker thread."""
     check_socket_path(path)
     check_private_folder(os.path.dirname(path))
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -151,7 +151,7 @@ def _listening(path: str, backlog: int) -> tuple[socket.socket, tuple[int, int]]
 
 
 def is_left_over(path: str) -> bool:
-    """Whether there is a socket at a path. *Errors*: FolderError for any other file; OSError."""
+    """Return whether a socket file exists at a path. *Errors*: FolderError if it is another type of file; OSError."""
     try:
         found = os.lstat(path)
     except FileNotFoundError:
@@ -162,7 +162,7 @@ def is_left_over(path: str) -> bool:
 
 
 def check_listener(path: str) -> None:
-    """Refuse a socket that a process listens on; nothing is sent to it. *Errors*: NodeRunsError, OSError."""
+    """Check that no process listens on a socket, by connecting without sending. *Errors*: NodeRunsError, OSError."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         probe.setblocking(False)
         try:
@@ -179,7 +179,7 @@ def check_listener(path: str) -> None:
 
 
 def is_listening(path: str) -> bool:
-    """Whether a process listens on a socket."""
+    """Return whether a process is listening on a socket."""
     try:
         check_listener(path)
     except NodeRunsError:
