@@ -55,13 +55,13 @@ def _serve(setup: Setup, sink: Sink | None, level: str, notifier: Notifier) -> i
     import trio
 
     from sotbus.node.log.log import EventLog, causes
-    from sotbus.node.log.repeats import Repeats
+    from sotbus.node.log.repeats import RepeatLimiter
     from sotbus.node.memory import limit_arenas
     from sotbus.node.node import Node
 
     limit_arenas()
     _allow_open_files()
-    with EventLog(sink, level=level, repeats=Repeats()) as log:
+    with EventLog(sink, level=level, repeats=RepeatLimiter()) as log:
         node = Node(setup, log, notifier)
         gc.freeze()  # the program itself is never garbage
         gc.set_threshold(GC_OBJECTS)

@@ -23,7 +23,7 @@ from sotbus.node.filing.folder_writer import FolderWriter
 from sotbus.node.filing.mailbox_writer import Workers
 from sotbus.node.filing.unread_limit import UnreadLimit
 from sotbus.node.messages.index import MessageIndex
-from sotbus.node.messages.mutes import Mutes
+from sotbus.node.messages.mutes import MuteLists
 from sotbus.node.messages.receipts import Receipts
 from sotbus.node.peers.links import Links
 from sotbus.node.recipients.addresses import open_mailboxes
@@ -81,7 +81,7 @@ class AddressNode:
         client = Client(self.targets["subagent"].folder, box, {}, settings, notify=print)
         self.hand_over = HandOver(client, self.targets, self.children)
         self.recipients = Recipients("u", "vm", self.instances, services, self.children)
-        self.mutes = Mutes(self.store, time.time)
+        self.mutes = MuteLists(self.store, time.time)
         self.mutes.load()
         mailboxes = {kind: client.with_folder(target.folder) for kind, target in self.targets.items()}
         self.receipts = Receipts(MessageIndex(state, mailboxes), self.store, self.mutes, time.time, "u.vm")

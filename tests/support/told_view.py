@@ -10,7 +10,7 @@ import trio
 from sotbus.comm.lock.managers import FlockManager
 from sotbus.errors import SotbusError
 from sotbus.node.folder_view import Snapshot
-from sotbus.node.messages.mutes import Mutes
+from sotbus.node.messages.mutes import MuteLists
 from sotbus.node.overview.events import Events
 from sotbus.node.peers.links import Links
 from sotbus.node.send.deliveries import Deliveries
@@ -72,7 +72,7 @@ def pipeline_of(view, links, writer, sees_alive=lambda _handle: False, warn=lamb
     return Pipeline(
         Repeats(None, writer, None),
         router,
-        SimpleNamespace(mutes=Mutes(None, None)),
+        SimpleNamespace(mutes=MuteLists(None, None)),
         deliveries,
         (),
         [Counters(warn).failed],

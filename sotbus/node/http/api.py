@@ -50,7 +50,7 @@ COMMENT_S = 15.0
 
 
 @dataclass
-class Doors:
+class SharedState:
     """The state that all HTTP listeners of a node share. ``waiting`` counts the long-poll requests in progress."""
 
     service: Service
@@ -65,8 +65,8 @@ class Api:
     :param guard: validates and authenticates each request.
     """
 
-    def __init__(self, doors: Doors, guard: Guard) -> None:
-        self._doors = doors
+    def __init__(self, shared: SharedState, guard: Guard) -> None:
+        self._shared = shared
         self._guard = guard
         self._special: dict[str, Callable[[Sender, dict[str, Any], Request], Awaitable[Response]]] = {
             "healthz": self._health,
@@ -90,7 +90,7 @@ class Api:
                     hint="run 'sotbus service register NAME --token' to get a token",
                 )
             given = await self._given(route, request)
-            sender = _sender(service, self._doors.service.name, given)
+            sender = _sender(service, self._shared.service.name, given)
             arguments = route.arguments(request.path_params, given)
             if request.method == "HEAD" and route.operation.request == MailRequest.op:
                 arguments["peek"] = True
@@ -118,7 +118,7 @@ class Api:
 
     async def _ask(self, sender: Sender, operation: str, payload: Mapping[str, Any]) -> dict[str, Any]:
         """Run an operation on the node's service and return its result. *Errors*: SotbusError."""
-        service = self._doors.service
+        service = self._shared.service
         caller = Caller(HTTP, sender.principal, math.inf, ANSWER_S, sender=sender)
         service.under_way += 1
         try:
@@ -128,11 +128,11 @@ class Api:
 
     async def _health(self, _: Sender, __: dict[str, Any], ___: Request) -> Response:
         await trio.lowlevel.checkpoint()
-        return _json({"status": "ending" if self._doors.service.draining else "ok"})
+        return _json({"status": "ending" if self._shared.service.draining else "ok"})
 
     async def _metrics(self, _: Sender, __: dict[str, Any], ___: Request) -> Response:
         await trio.lowlevel.checkpoint()
-        return Response(self._doors.metrics.text(), media_type=metrics.CONTENT_TYPE)
+        return Response(self._shared.metrics.text(), media_type=metrics.CONTENT_TYPE)
 
     async def _document(self, _: Sender, __: dict[str, Any], ___: Request) -> Response:
         await trio.lowlevel.checkpoint()
@@ -175,10 +175,10 @@ class Api:
         """
         if wait_s > LONGEST_WAIT_S:
             raise BadRequest(f"wait must be at most {LONGEST_WAIT_S:g}s")
-        doors = self._doors
+        shared = self._shared
         if not wait_s or request.method == "HEAD":
             return await look()
-        if doors.waiting >= MOST_WAITERS:
+        if shared.waiting >= MOST_WAITERS:
             if (found := await look())[name]:
                 return found
             raise Busy(
@@ -189,11 +189,11 @@ class Api:
             while (await request.receive())["type"] != "http.disconnect":
                 pass
 
-        doors.waiting += 1
+        shared.waiting += 1
         try:
-            return await doors.waiters.long_poll(where, look, itemgetter(name), wait_s, disconnected)
+            return await shared.waiters.long_poll(where, look, itemgetter(name), wait_s, disconnected)
         finally:
-            doors.waiting -= 1
+            shared.waiting -= 1
 
     async def _events(self, sender: Sender, given: dict[str, Any], request: Request) -> Response:
         """Stream a service's mail as server-sent events.
@@ -201,7 +201,7 @@ class Api:
         The first page is fetched before the response starts, so that a failure can still set the HTTP status.
         """
         where, after = _mailbox(sender), request.headers.get("last-event-id", "")
-        arrival = self._doors.waiters.next(*where)
+        arrival = self._shared.waiters.next(*where)
         page = await self._ask(sender, MailRequest.op, {**given, "after": after})
 
         async def stream() -> AsyncIterator[bytes]:
@@ -218,9 +218,9 @@ class Api:
                         await arrival.wait()
                     if waiting.cancelled_caught:
                         yield b": nothing new\n\n"
-                    if self._doors.waiters.may_miss:
+                    if self._shared.waiters.may_miss:
                         break
-                arrival = self._doors.waiters.next(*where)
+                arrival = self._shared.waiters.next(*where)
                 try:
                     self._guard.check(request)  # the token may have been replaced
                     page = await self._ask(sender, MailRequest.op, {**given, "after": after})

@@ -14,7 +14,7 @@ from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
 from starlette.routing import Route as StarletteRoute
 
-from sotbus.node.http.api import Api, Doors, refusal
+from sotbus.node.http.api import Api, SharedState, refusal
 from sotbus.node.http.guard import Guard
 from sotbus.node.http.metrics import Metrics
 from sotbus.node.http.protocol import Draining, Protocol
@@ -77,7 +77,7 @@ class HttpServer:
         self._context = WorkerContext(None)
         self._token_file = config.http_token_file
         self._listen = config.http_listen
-        self._doors = Doors(service, addresses.waiters, Metrics(service.status_now, service.outcomes))
+        self._shared = SharedState(service, addresses.waiters, Metrics(service.status_now, service.outcomes))
 
     async def run(
         self, lock: NodeLock, beside: Listening, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -113,7 +113,7 @@ class HttpServer:
 
     def _app(self, guard: Guard) -> ASGIWrapper:
         """Build the ASGI application for one listener."""
-        api = Api(self._doors, guard)
+        api = Api(self._shared, guard)
         routes = [StarletteRoute(one.path, self._endpoint(api, one), methods=[one.method]) for one in ROUTES]
         app = Starlette(routes=routes, exception_handlers={HTTPException: _no_route})
         app.router.redirect_slashes = False  # a wrong trailing slash gives 404, not a redirect

@@ -14,7 +14,7 @@ from typing import Any, Unpack
 
 from sotbus.errors import SotbusError
 from sotbus.node.log.formatter import NAMES, EventFormatter, Fields
-from sotbus.node.log.repeats import Repeats
+from sotbus.node.log.repeats import RepeatLimiter
 from sotbus.node.log.sink import Sink
 from sotbus.runtime.daemon_thread import no_thread
 
@@ -50,7 +50,7 @@ class EventLog(QueueListener):
         *,
         level: str = "info",
         human: bool | None = None,
-        repeats: Repeats | None = None,
+        repeats: RepeatLimiter | None = None,
     ) -> None:
         super().__init__(SimpleQueue())
         self._sink = sink or Sink()

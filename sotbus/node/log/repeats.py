@@ -31,13 +31,13 @@ SUBJECTS = ("peer", "handle", "plugin", "task", "logger", "client", "uid", "key_
 
 
 @dataclass
-class _Count:
+class _EventCount:
     lines: int = 0
     left_out: int = 0
     last: Event | None = None
 
 
-class Repeats:
+class RepeatLimiter:
     """A limit on the number of log lines for each event. Not thread-safe.
 
     The first occurrences are written at once. Those over the limit are summarised in one line at the end of the period:
@@ -50,7 +50,7 @@ class Repeats:
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._since = -math.inf
-        self._counts: dict[tuple[str, object], _Count] = {}
+        self._counts: dict[tuple[str, object], _EventCount] = {}
         self._lines: Counter[str] = Counter()
         self.left_out = 0
 
@@ -63,7 +63,7 @@ class Repeats:
         key = (event, str(about))
         if is_full and key not in self._counts:
             key = (event, "")
-        count = self._counts.setdefault(key, _Count())
+        count = self._counts.setdefault(key, _EventCount())
         if not is_full and count.lines < _most(event):
             count.lines += 1
             self._lines[event] += 1
@@ -90,7 +90,7 @@ class Repeats:
     def _begin(self, going_on: Iterable[tuple[str, object]]) -> None:
         """Start a new period. The events in ``going_on`` are still repeating, so they start at their limit."""
         self._since = self._clock()
-        self._counts = {key: _Count(lines=_most(key[0])) for key in going_on}
+        self._counts = {key: _EventCount(lines=_most(key[0])) for key in going_on}
         self._lines.clear()
         self.left_out = 0
 

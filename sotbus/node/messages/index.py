@@ -46,7 +46,7 @@ _COLUMNS = "message_id, kind, mailbox, number, offset, thread, re, sender, node,
 BY_RE, BY_MOVED = "re = ? AND re <> ''", "moved = ? AND moved <> ''"
 """WHERE clauses. SQLite needs the ``<> ''`` term to use the partial indexes (SQLite, Partial Indexes, 2)."""
 
-_HOW_FAR = "SELECT inode, end, lines FROM mailboxes WHERE path = ?"
+_SELECT_PROGRESS = "SELECT inode, end, lines FROM mailboxes WHERE path = ?"
 
 _OWNED = f"(mailbox = ? AND kind = ?) OR (mailbox > ? AND mailbox < ? AND kind = '{SUBAGENT}')"
 
@@ -77,7 +77,7 @@ VERSION = len(_MIGRATIONS)
 
 
 @dataclass(frozen=True)
-class _Read:
+class _IndexProgress:
     """The indexing progress in a mailbox file: ``lines`` lines have been read, up to byte offset ``end``."""
 
     inode: int
@@ -168,14 +168,14 @@ class MessageIndex:
         with self._mutex:
             self._opened()
         try:
-            self._take_up(kind, self.clients[kind], key)
+            self._index_mailbox(kind, self.clients[kind], key)
         except SotbusError:
             return False
         return True
 
     def lines_in(self, path: str) -> int:
         """Return the number of lines that a mailbox file had at the last :meth:`update`."""
-        return self._read_of(path).lines
+        return self._progress(path).lines
 
     def moved_to(self, one: Indexed) -> Indexed | None:
         """Return the copy of a subagent's unread message that was handed over to its session, if there is one."""
@@ -188,11 +188,11 @@ class MessageIndex:
     def replies_to(self, *message_ids: str) -> list[Indexed]:
         """Return the replies to these messages, oldest first. Ignore handle mail, whose ``re`` field is unverified."""
         found = [one for message_id in message_ids for one in self._select(BY_RE, message_id)]
-        return _as_sent([one for one in found if one.kind != HANDLE])
+        return _without_copies([one for one in found if one.kind != HANDLE])
 
     def thread(self, thread: str) -> list[Indexed]:
         """Return the messages of a thread, oldest first."""
-        return _as_sent(self._select("thread = ?", thread))
+        return _without_copies(self._select("thread = ?", thread))
 
     def sent_by(self, sender: str, node: str, most: int) -> list[Indexed]:
         """Return a sender's last ``most`` messages, newest first. This scans the whole index."""
@@ -281,8 +281,8 @@ class MessageIndex:
             except sqlite3.Error as error:
                 raise self._failed(error) from error
 
-    def _read_of(self, path: str) -> _Read:
-        return _Read(*next(iter(self._query(_HOW_FAR, path)), (0, 0, 0)))
+    def _progress(self, path: str) -> _IndexProgress:
+        return _IndexProgress(*next(iter(self._query(_SELECT_PROGRESS, path)), (0, 0, 0)))
 
     def _has_changed(self, path: str) -> bool:
         try:
@@ -291,7 +291,7 @@ class MessageIndex:
             return False
         if not now.st_size:
             return False
-        before = self._read_of(path)
+        before = self._progress(path)
         return (before.inode, before.end) != (now.st_ino, now.st_size)
 
     def _scan(self, kind: str) -> list[str]:
@@ -329,7 +329,7 @@ class MessageIndex:
             writes.add(stem)
         self._caught_up.add(kind)
 
-    def _take_up(self, kind: str, client: Client, stem: str) -> None:
+    def _index_mailbox(self, kind: str, client: Client, stem: str) -> None:
         """Index a mailbox's new lines, or all of its lines if the file was replaced.
 
         *Errors*: SotbusError; lines that were already indexed are kept.
@@ -345,16 +345,16 @@ class MessageIndex:
                 opened.callback(os.close, fd)
                 info = os.fstat(fd)
                 end = end_of_last_line(fd, info.st_size)
-            read = self._read_of(path)
+            read = self._progress(path)
             try:
                 # A replaced file can get an inode number back, hence the check for a line end.
                 if read.inode != info.st_ino or read.end > end or os.pread(fd, 1, read.end - 1) != b"\n":
                     if read.end:
                         self._restart(kind, stem, path)
-                    read = _Read(info.st_ino, 0, 0)
+                    read = _IndexProgress(info.st_ino, 0, 0)
                 for block in whole_lines_between(fd, read.end, end):
                     rows = rows_of(kind, stem, block, read.lines, read.end)
-                    read = _Read(read.inode, read.end + len(block), read.lines + block.count(b"\n"))
+                    read = _IndexProgress(read.inode, read.end + len(block), read.lines + block.count(b"\n"))
                     self._save(path, read, rows)
             except OSError as error:
                 raise SotbusError(f"cannot read {path}: {error.strerror or error}") from error
@@ -367,10 +367,10 @@ class MessageIndex:
                 values = (kind, mailbox, message.stamp(self._clock() - self._keep_s))
                 database.execute("DELETE FROM messages WHERE kind = ? AND mailbox = ? AND ts < ?", values)
 
-    def _save(self, path: str, read: _Read, rows: list[Sequence[object]]) -> None:
+    def _save(self, path: str, read: _IndexProgress, rows: list[Sequence[object]]) -> None:
         """Save the index rows of one block of a mailbox, together with the progress."""
         with self._transaction() as database:
-            before = _Read(*(database.execute(_HOW_FAR, (path,)).fetchone() or (0, 0, 0)))
+            before = _IndexProgress(*(database.execute(_SELECT_PROGRESS, (path,)).fetchone() or (0, 0, 0)))
             if before.inode == read.inode and before.end >= read.end:
                 return  # another thread has read further meanwhile
             database.executemany(
@@ -457,7 +457,7 @@ def _after_all_below(folder: str) -> str:
     return folder[:-1] + chr(ord("/") + 1)
 
 
-def _as_sent(several: list[Indexed]) -> list[Indexed]:
+def _without_copies(several: list[Indexed]) -> list[Indexed]:
     """Filter out the copies that were handed over from subagents to their sessions, keeping the originals."""
     copies = {one.moved for one in several}
     return [one for one in several if one.message_id not in copies]

@@ -21,7 +21,7 @@ class Muted(Refused):
         super().__init__("the recipient has muted you; nothing was filed", "op_denied")
 
 
-class Mutes:
+class MuteLists:
     """The mute lists of all recipients of a node. Reads are thread-safe; changes block on the disk.
 
     Recipients and senders are IDs: ``X``, ``X~2``, ``X/child``, or a service's name in lower case. A sender on another
@@ -38,7 +38,7 @@ class Mutes:
         self._until: dict[tuple[str, str], float] = {}
 
     def __repr__(self) -> str:
-        return f"<Mutes, {len(self._until)}>"
+        return f"<MuteLists, {len(self._until)}>"
 
     @property
     def is_empty(self) -> bool:

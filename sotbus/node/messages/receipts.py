@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from sotbus.comm.folder import Folder
     from sotbus.node.messages.index import MessageIndex
-    from sotbus.node.messages.mutes import Mutes
+    from sotbus.node.messages.mutes import MuteLists
     from sotbus.node.send.outgoing import Dispatch, Outgoing
     from sotbus.node.store.store import Store
 
@@ -52,7 +52,9 @@ class Receipts:
     *Errors*: StoreError where the state folder cannot be used.
     """
 
-    def __init__(self, index: MessageIndex, store: Store, mutes: Mutes, clock: Callable[[], float], node: str) -> None:
+    def __init__(
+        self, index: MessageIndex, store: Store, mutes: MuteLists, clock: Callable[[], float], node: str
+    ) -> None:
         self.index = index
         self.node = node
         self.crossings = Crossings(store, node)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail, state_of
 from sotbus.machine.process_id import Processes
 from sotbus.node.messages.index import MessageIndex
-from sotbus.node.messages.mutes import Mutes
+from sotbus.node.messages.mutes import MuteLists
 from sotbus.node.pruning.pruner import Pruner
 from sotbus.node.recipients.children import Children
 from sotbus.node.recipients.instances import Instances
@@ -33,7 +33,7 @@ def prune_offline(client: Client, request: PruneRequest) -> Pruned:
             state = opened.enter_context(tempfile.TemporaryDirectory())
         store = opened.enter_context(closing(Store(f"{state}/{FILE}", is_brief=True)))
         instances = Instances(Processes(client.box), store, time.time)
-        children, mutes, wakes = Children(instances, store, time.time), Mutes(store, time.time), Wakes(store)
+        children, mutes, wakes = Children(instances, store, time.time), MuteLists(store, time.time), Wakes(store)
         for table in (instances, children, mutes, wakes):
             table.load()
         clients = {kind: client.with_folder(StateMail(state, kind)) for kind in FOLDERS} | {HANDLE: client}

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from sotbus.comm.session.client import Client
     from sotbus.node.messages.index import MessageIndex
-    from sotbus.node.messages.mutes import Mutes
+    from sotbus.node.messages.mutes import MuteLists
     from sotbus.node.pruning.mailboxes import Found
     from sotbus.node.recipients.children import Children
     from sotbus.node.recipients.instances import Instances
@@ -62,7 +62,7 @@ class Pruner:
         store: Store,
         instances: Instances,
         children: Children,
-        mutes: Mutes,
+        mutes: MuteLists,
         wakes: Wakes,
         index: MessageIndex,
     ) -> None:

@@ -20,7 +20,7 @@ from sotbus.node.filing.group_commit import Target
 from sotbus.node.filing.settling import settle_open
 from sotbus.node.filing.unread_limit import UnreadLimit
 from sotbus.node.messages.index import MessageIndex
-from sotbus.node.messages.mutes import Mutes
+from sotbus.node.messages.mutes import MuteLists
 from sotbus.node.messages.receipts import Receipts
 from sotbus.node.messages.writes import Writes
 from sotbus.node.overview.service import OverviewService
@@ -107,7 +107,7 @@ class Addresses:
         self._callers = Callers(processes, self.instances, self.services, self.children)
         self._limit = UnreadLimit(config.max_unread, config.max_unread_bytes)
         self._receipts_s = config.receipts_days * DAY_S
-        self._mutes = Mutes(store, time.time)
+        self._mutes = MuteLists(store, time.time)
         self._wakes = Wakes(store)
         rates, anonymous = (Rates(most, time.monotonic) for most in (config.sender_per_min, config.anonymous_per_min))
         self._admission = Admission(self._mutes, rates, anonymous)

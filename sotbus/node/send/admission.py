@@ -15,7 +15,7 @@ from sotbus.text import seconds
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from sotbus.node.messages.mutes import Mutes
+    from sotbus.node.messages.mutes import MuteLists
     from sotbus.node.send.outgoing import Outgoing
     from sotbus.node.send.sender import Sender
     from sotbus.resolve.local import Destination
@@ -65,7 +65,7 @@ class Admission:
     :param rates: of attested senders, and ``anonymous`` of the others.
     """
 
-    def __init__(self, mutes: Mutes, rates: Rates, anonymous: Rates) -> None:
+    def __init__(self, mutes: MuteLists, rates: Rates, anonymous: Rates) -> None:
         self.mutes = mutes
         self._rates = rates
         self._anonymous = anonymous

@@ -13,17 +13,17 @@ from support.node_world import NodeWorld
 from support.world import Clock, until
 
 from sotbus.node.log.log import EventLog
-from sotbus.node.log.repeats import MOST_OF_ALL, MOST_OF_ONE, PERIOD_S, Repeats
+from sotbus.node.log.repeats import MOST_OF_ALL, MOST_OF_ONE, PERIOD_S, RepeatLimiter
 from sotbus.node.log.sink import Sink
 
 
-def written(repeats: Repeats, event: str, many: int, **fields: object) -> int:
+def written(repeats: RepeatLimiter, event: str, many: int, **fields: object) -> int:
     return sum(repeats.admits("warning", event, fields) for _ in range(many))
 
 
 def test_what_goes_on_and_on_is_one_line_a_minute_with_a_count() -> None:
     clock = Clock()
-    repeats = Repeats(clock)
+    repeats = RepeatLimiter(clock)
     assert written(repeats, "filing failed", 12, handle="a", error="x") == MOST_OF_ONE
     assert written(repeats, "filing failed", 2, handle="b") == 2
     assert repeats.due() == []
@@ -42,7 +42,7 @@ def test_what_goes_on_and_on_is_one_line_a_minute_with_a_count() -> None:
 
 def test_names_that_a_client_thinks_of_make_no_lines_without_end() -> None:
     clock = Clock()
-    repeats = Repeats(clock)
+    repeats = RepeatLimiter(clock)
     assert sum(written(repeats, "notice", 1, client=str(number)) for number in range(1000)) == MOST_OF_ALL
     assert written(repeats, "link down", 1, peer="ann.lab") == 1
     clock.now += PERIOD_S
@@ -51,7 +51,7 @@ def test_names_that_a_client_thinks_of_make_no_lines_without_end() -> None:
 
 def test_a_log_tells_at_its_end_what_it_left_out(tmp_path: Path) -> None:
     path = tmp_path / "node.log"
-    with EventLog(Sink(str(path)), repeats=Repeats(Clock())) as log:
+    with EventLog(Sink(str(path)), repeats=RepeatLimiter(Clock())) as log:
         for number in range(20):
             log.warning("malformed request", peer="ann.lab", count=number)
     lines = [json.loads(line) for line in path.read_text().splitlines()]
@@ -62,7 +62,7 @@ def test_a_log_tells_at_its_end_what_it_left_out(tmp_path: Path) -> None:
 def test_the_count_is_written_after_the_period_without_a_further_event(tmp_path, monkeypatch):
     monkeypatch.setattr("sotbus.node.log.repeats.PERIOD_S", 0.01)
     path, clock = tmp_path / "node.log", Clock()
-    with EventLog(Sink(str(path)), repeats=Repeats(clock)) as log:
+    with EventLog(Sink(str(path)), repeats=RepeatLimiter(clock)) as log:
         log.error("accept failed")
         until(lambda: log.written)
         log.error("accept failed")

@@ -17,7 +17,7 @@ from sotbus.comm.mailbox import cursor
 from sotbus.errors import Refused
 from sotbus.machine.box import Box
 from sotbus.node.messages.index import FILE, MessageIndex
-from sotbus.node.messages.mutes import Mutes
+from sotbus.node.messages.mutes import MuteLists
 from sotbus.node.messages.receipts import Receipts, state_of
 from sotbus.node.send.admission import RateLimited, Rates
 from sotbus.node.send.sender import Indexed
@@ -172,10 +172,10 @@ def test_a_reply_that_reaches_nobody_is_kept_once_and_not_without_end(node: Addr
 
 def test_a_mute_ends_by_itself_and_outlives_a_node(node: AddressNode) -> None:
     now = 1000.0
-    mutes = Mutes(node.store, lambda: now)
+    mutes = MuteLists(node.store, lambda: now)
     mutes.add(U, V, 60)
     mutes.add(U, "guard")
-    mutes = Mutes(node.store, lambda: now)
+    mutes = MuteLists(node.store, lambda: now)
     mutes.load()
     for sender in (V, f"{V}/a1", "guard"):
         with pytest.raises(Refused, match="muted"):
