@@ -1,5 +1,7 @@
-"""Stamps ``last_seen`` of the rows that this node watches: every minute, and at once when the set of them changes or
-the wall clock jumps (it was set, or the machine slept), since readers compare the stamps with that clock.
+"""The heartbeat, which updates ``last_seen`` in the registry for the sessions that this node watches.
+
+It writes every minute, and at once when the set of sessions changes or the wall clock jumps (it was set, or the machine
+slept), because readers compare the stamps with that clock.
 
 One registry write stamps all of them. If it fails, that is logged once, and the next pass tries again.
 """
@@ -27,27 +29,27 @@ if TYPE_CHECKING:
     from sotbus.node.store.rows import Rows
 
 LOOK_S, LOOK_MAX_S = 2.0, 10.0
-"""Seconds between two checks of the rows; more of them where there are very many rows."""
+"""Minimum and maximum seconds between two liveness checks. The interval grows when checks are slow."""
 
 LOOK_SHARE = 1 / 300
-"""The largest part of a core that the checks may take."""
+"""Maximum share of one CPU core that the checks may use."""
 
 STAMP_S = 60.0
-"""How long after the last stamp the next one is due."""
+"""Seconds between two updates of ``last_seen``."""
 
 HANG_S = 5.0
-"""A check takes milliseconds; past this many seconds the folder hangs."""
+"""Seconds after which an unfinished check counts as a hung folder. A check normally takes milliseconds."""
 
 LOCK_S = 1.0
-"""How long a pass waits for the registry lock."""
+"""Seconds to wait for the registry lock."""
 
 
 class Heartbeat:
-    """The liveness of one box's rows in one comm folder.
+    """The task that keeps ``last_seen`` current for this box's live sessions in one comm folder.
 
-    :param client: for this object alone.
-    :param limiter: of the folder's mount.
-    :param log: takes an event and its fields.
+    :param client: a client that nothing else uses.
+    :param limiter: limits the threads that access the folder's mount.
+    :param log: called with an event name and its fields.
     """
 
     def __init__(self, client: Client, rows: Rows, limiter: trio.CapacityLimiter, log: Callable[..., object]) -> None:
@@ -73,11 +75,11 @@ class Heartbeat:
         return self._stamped
 
     def sees_alive(self, handle: str) -> bool:
-        """Whether the handle's process lived at the last check, a few seconds ago, however old its stamp is. No I/O."""
+        """Check whether the handle's process was alive at the last check, regardless of ``last_seen``. No I/O."""
         return handle in self._alive
 
     def trouble(self) -> str:
-        """The error of the comm folder, or ``""``. No I/O."""
+        """Return the comm folder's current error, or ``""`` if it works. No I/O."""
         waited_s = trio.current_time() - self._looks_since
         return f"no response for {waited_s:.0f}s" if waited_s >= HANG_S else self._trouble
 
@@ -102,7 +104,7 @@ class Heartbeat:
                 await tick(LOOK_S)
 
     async def look(self) -> None:
-        """Check the rows once, and stamp them where that is due."""
+        """Check once which sessions are alive, and update their ``last_seen`` if that is due."""
         began = self._looks_since = trio.current_time()
         try:
             await self._look_and_stamp(began)
@@ -116,7 +118,7 @@ class Heartbeat:
             self._looks_since = math.inf
 
     async def _look_and_stamp(self, began: float) -> None:
-        """*Errors*: SotbusError, OSError."""
+        """Find the live handles, and stamp them if they changed or a stamp is due. *Errors*: SotbusError, OSError."""
         self._alive, held = frozenset(), await run_in_thread(self._held, self._limiter)
         self._alive = held
         clock_s = self._client.clock()

@@ -1,1 +1,1 @@
-"""Where a text goes: from an address and what is known to exactly one recipient, or to the reason why there is none."""
+"""Address resolution: finding the one recipient that an address means, or the reason why there is none."""

@@ -1,7 +1,7 @@
-"""Who is known on one node: the snapshot that an address is resolved against.
+"""The snapshot of one node's recipients that an address is resolved against.
 
-The node fills it from its store, the registry and the processes; tests fill it by hand. It does no I/O but for
-``is_live``, which the node gives it.
+The node fills it from its store, the registry and the process table; tests fill it by hand. Its only I/O is in the
+``is_live`` callback.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class RegisteredSession:
 
 @dataclass(frozen=True)
 class Service:
-    """A registered name; ``up`` while a process holds it."""
+    """A registered service name; ``up`` is true while a process or a token holds it."""
 
     name: str
     up: bool
@@ -85,7 +85,7 @@ class Claim(NamedTuple):
 
 @dataclass(frozen=True)
 class Child:
-    """A subagent that is bound under its parent. ``active`` while it has a turn."""
+    """A subagent of a session; ``active`` is true during its turn."""
 
     parent: Instance
     name: str
@@ -94,14 +94,14 @@ class Child:
 
 
 def children_named(bound: Sequence[Child], text: str) -> list[Child]:
-    """The subagents that a text may mean. An ID outranks a name, and a subagent in a turn outranks its namesakes."""
+    """Return the subagents that match an ID or a name. IDs win over names, and active subagents over idle ones."""
     found = [child for child in bound if child.agent_id == text] or [child for child in bound if child.name == text]
     return [child for child in found if child.active] or found
 
 
 @dataclass(frozen=True)
 class Directory:
-    """What one node knows at one moment, indexed by what a text may name.
+    """A snapshot of one node's recipients, indexed by ID, label and name.
 
     :param node: the node's canonical name.
     :param sessions: by conversation UUID, in lower case; forks are sessions of their own.

@@ -1,4 +1,4 @@
-"""Why a text reaches nobody. Each says what to write instead, where that is known."""
+"""Errors of address resolution. Where possible, each has a hint that suggests a working address."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from sotbus.errors import SotbusError
 
 
 class NotFound(SotbusError):
-    """Nobody here has that ID or name."""
+    """No recipient has that ID or name."""
 
     code = "not_found"
 
 
 class Gone(SotbusError):
-    """The session was here and cannot come back, so nothing is queued for it."""
+    """The session has ended and cannot be resumed, so no mail is queued for it."""
 
     code = "gone"
 
@@ -27,7 +27,7 @@ class Unavailable(SotbusError):
 
 
 class Ambiguous(SotbusError):
-    """Several recipients fit. ``candidates`` are their addresses; each can be sent to as it is."""
+    """Several recipients match. ``candidates`` holds an address for each, ready to use."""
 
     code = "ambiguous"
 
@@ -37,6 +37,6 @@ class Ambiguous(SotbusError):
 
 
 class UnknownNode(SotbusError):
-    """No node has the name that an address has after its ``@``."""
+    """No node matches the part of the address after the ``@``."""
 
     code = "unknown_node"

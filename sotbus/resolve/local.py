@@ -1,10 +1,10 @@
 """Resolution of an address to one recipient of this node, and the ranking of the candidates (docs/addressing.md).
 
-An ID is only ever an ID. A name is looked up as a service, then as a handle of the registry, then as a session's label;
-the first kind that has it decides, so that no label changes where a service's or a handle's mail goes.
+An ID is never looked up as a name. A name is looked up as a service, then as a registry handle, then as a session's
+label. The first match wins, so a label can never divert the mail of a service or a handle.
 
-``to=<P>/<child> agent_id=<agent_id>`` is the first line of the text. A sender's own text that begins like it gets a
-backslash in front, so that nobody can write such a line.
+Mail that a parent gets for its subagent begins with the header line ``to=<P>/<child> agent_id=<agent_id>``. If a
+sender's own text looks like that header, it is escaped with a backslash, so that the header cannot be forged.
 """
 
 from __future__ import annotations
@@ -36,11 +36,11 @@ LIVE_HANDLE, PARKED_HANDLE, ENDED_HANDLE = "a live handle", "a parked handle", "
 
 
 _RULES = (LIVE, PARKED, FORKS, BY_SERVICE, LIVE_HANDLE, PARKED_HANDLE, ENDED_HANDLE, BY_LABEL)
-"""In order of precedence."""
+"""The ranking rules, in order of precedence."""
 
 
 def rank(wanted: Instance | Name, claims: Iterable[Claim]) -> tuple[str, list[Claim]]:
-    """The first rule that any claim meets, and all claims that meet it; ``("", [])`` if none does."""
+    """Return the highest-ranking rule that any claim meets and all claims that meet it, or ``("", [])``."""
     by_rule: dict[str, list[Claim]] = {}
     for claim in claims:
         by_rule.setdefault(_rule(wanted, claim), []).append(claim)
@@ -51,7 +51,7 @@ def rank(wanted: Instance | Name, claims: Iterable[Claim]) -> tuple[str, list[Cl
 
 
 def _rule(wanted: Instance | Name, claim: Claim) -> str:
-    """The rule by which a claim answers to a name or an ID; ``""`` if it does not."""
+    """Return the rule by which a claim matches a name or an ID, or ``""`` if it does not match."""
     recipient = claim.recipient
     if isinstance(wanted, Instance):
         if recipient == wanted:
@@ -66,7 +66,7 @@ def _rule(wanted: Instance | Name, claim: Claim) -> str:
 
 
 def claims_on(wanted: Instance | Name, directory: Directory) -> list[Claim]:
-    """The recipients of one node that may answer to a name or an ID."""
+    """Return one node's candidate recipients for a name or an ID."""
     node = directory.node
 
     def live(sessions: Iterable[RegisteredSession], label: str = "") -> list[Claim]:
@@ -88,7 +88,7 @@ def claims_on(wanted: Instance | Name, directory: Directory) -> list[Claim]:
 
 
 def is_resumable(wanted: Instance, directory: Directory) -> bool:
-    """Whether mail for a session that is not running may wait for it."""
+    """Check whether a session that is not running can be resumed, so that mail may be queued for it."""
     seen = [one for one in directory.sessions.get(wanted.uuid, ()) if one.instance == wanted]
     return bool(seen) and wanted.fork == 1 and not seen[-1].ended and seen[-1].harness in directory.parkable
 
@@ -97,18 +97,18 @@ REMOTE = "remote"
 """The kind of a recipient that another node has yet to resolve."""
 
 HERE, ANY_BOX = "", "*"
-"""In place of a node's name: this node; whichever linked box lists the handle."""
+"""Special values of ``Destination.node``: this node, and whichever linked box lists the handle."""
 
 LIST_HINT = "run 'sotbus recipients' to list addresses"
 
 
 @dataclass(frozen=True)
 class Destination:
-    """A mailbox, its recipient, and the node that files there.
+    """The result of resolving an address: the recipient, its mailbox, and the node that files the message.
 
     :param kind: ``INSTANCE``, ``SERVICE``, ``HANDLE``, ``SUBAGENT`` for the mailbox of its turn, or ``REMOTE``.
     :param address: the recipient's canonical address, or ``@name`` if that was the target.
-    :param waits: why the mail is not read at once; ``""`` where the recipient is live.
+    :param waits: the reason why the mail will not be read at once, or ``""`` if the recipient is live.
     :param child: the subagent that the text named, where its parent gets the mail with a header that says so.
     :param node: the node to forward the message to, or ``ANY_BOX``; ``HERE`` if this node files it.
     """
@@ -132,7 +132,7 @@ class Destination:
 
 @dataclass
 class Resolution:
-    """What a text came to: ``outcome``, and the ``steps`` on the way, for whoever asks why."""
+    """The ``outcome`` of resolving an address, and the ``steps`` that explain it."""
 
     outcome: Destination | SotbusError
     steps: list[tuple[str, str]] = field(default_factory=list)
@@ -148,14 +148,14 @@ class Resolution:
         return isinstance(self.outcome, Destination) and self.outcome.node == HERE
 
     def destination(self) -> Destination:
-        """The destination. *Errors*: the reason why there is none."""
+        """Return the destination, or raise the error if resolution failed."""
         if isinstance(self.outcome, SotbusError):
             raise self.outcome
         return self.outcome
 
 
 def resolve(recipient: Recipient, directory: Directory, *, exact: bool = False) -> Resolution:
-    """The one recipient of this node that is meant; the sender's own session counts like any other.
+    """Resolve a recipient on this node. The sender's own session is a candidate like any other.
 
     :param exact: for a reply: no other session, service or handle takes the recipient's place. A conversation is then
         parked even if its forks are live, and mail for a subagent that is no longer bound goes to its parent.
@@ -169,7 +169,7 @@ def resolve(recipient: Recipient, directory: Directory, *, exact: bool = False) 
 
 
 class _Search:
-    """One search, which notes its steps. :param exact: see :func:`resolve`."""
+    """One run of :func:`resolve`, which records its steps."""
 
     def __init__(self, directory: Directory, *, exact: bool = False) -> None:
         self._in = directory
@@ -193,9 +193,12 @@ class _Search:
         return [session for session in sessions if self._in.is_live(session)]
 
     def _instance(self, wanted: Instance, subagent: Subagent | None = None) -> Destination:
-        """:param subagent: the target, if the instance gets the mail as its parent."""
+        """Resolve an instance ID.
+
+        :param subagent: the original target, if the instance gets the mail as that subagent's parent.
+        """
         rule, best = rank(wanted, claims_on(wanted, self._in))
-        if rule == LIVE and len(best) > 1 and not self._exact:  # which has one mailbox all the same
+        if rule == LIVE and len(best) > 1 and not self._exact:  # a reply is safe: they share one mailbox
             self._note("ID", f"{len(best)} live sessions")
             raise Ambiguous(f"{wanted} is running in {len(best)} agents", [self._at(subagent or wanted)])
         if rule == LIVE:
@@ -254,7 +257,7 @@ class _Search:
         return found[0] if found else None
 
     def _check_forks(self, wanted: Subagent) -> None:
-        """A bare parent whose forks alone are live is no parent: the fork that is meant must be named."""
+        """Raise Ambiguous if the parent is not running but its live forks have the subagent: a fork must be named."""
         seen = self._in.sessions.get(wanted.parent.uuid, ())
         if wanted.parent.fork > 1 or self._live(one for one in seen if one.instance == wanted.parent):
             return
@@ -315,15 +318,18 @@ class _Search:
 
 
 LIKE_HEADER = re.compile(r"[\s\\]*to\s*=.*agent_id\s*=", re.IGNORECASE)
-"""A text that a reader could take for the header, with backslashes or without."""
+"""A pattern for text that could be mistaken for the subagent header, with or without leading backslashes."""
 
 
 def header_of(child: Child) -> str:
-    """The header of mail for a subagent, by its name where it has one."""
+    """Return the header line for a subagent's mail, using the subagent's name if it has one."""
     return f"to={child.parent}/{child.name or child.agent_id} agent_id={child.agent_id}"
 
 
 def for_parent(text: str, header: str = "") -> str:
-    """A text as an instance's mailbox has it. :param header: of the subagent that it was sent to."""
+    """Format a text for an instance's mailbox, escaping a start that looks like a subagent header.
+
+    :param header: the real header to put in front, if the text was sent to a subagent.
+    """
     body = f"\\{text}" if LIKE_HEADER.match(text) else text
     return f"{header}\n{body}" if header else body

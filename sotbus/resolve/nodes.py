@@ -1,4 +1,4 @@
-"""Which nodes the part of an address after its ``@`` selects (docs/addressing.md)."""
+"""Selection of nodes by the part of an address after the ``@`` (docs/addressing.md)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ class KnownNode(NamedTuple):
 
 
 def select(selector: str, nodes: Sequence[KnownNode]) -> list[str]:
-    """The names of the nodes with this name or nickname, else of all on this host. Only a user's case matters."""
+    """Return the names of the nodes whose name or nickname is ``selector``, or else of those whose host is.
+
+    Only the user part of a name is case-sensitive.
+    """
     lower = selector.lower()
     exact = [
         one.name
@@ -30,5 +33,5 @@ def select(selector: str, nodes: Sequence[KnownNode]) -> list[str]:
 
 
 def may_select(selector: str, node: str) -> bool:
-    """Whether a name or a host may select a node that is known only by its name."""
+    """Check whether a selector (a node name or a host) could match a node of which only the name is known."""
     return f".{node}".lower().endswith(f".{selector}".lower())

@@ -1,4 +1,4 @@
-"""Which recipient a bare name or ID means, from the answers of the nodes in view (docs/addressing.md). No I/O."""
+"""Resolution of a name or ID without ``@node``, from the answers of several nodes (docs/addressing.md). No I/O."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ OWN_USER = ""
 
 
 class Answer(NamedTuple):
-    """What one node lists for a name or an ID, or the ``failure`` that kept it from answering.
+    """One node's candidates for a name or an ID, or the ``failure`` that kept it from answering.
 
-    :param user: ``OWN_USER``, or any text that only the nodes of one other user share.
+    :param user: ``OWN_USER``, or a key that identifies the other user who owns the node.
     """
 
     node: str
@@ -41,19 +41,19 @@ class Decision(NamedTuple):
 
 
 def looked_up(wanted: Recipient) -> Instance | Name:
-    """What nodes are asked for. A subagent is where its parent is."""
+    """Return the name or ID to ask the nodes for. For a subagent, this is its parent's ID."""
     return wanted.parent if isinstance(wanted, Subagent) else wanted
 
 
 def address_of(claim: Claim, wanted: Recipient) -> Address:
-    """The explicit address that reaches what was wanted through a claim."""
+    """Return the full address, including the node, of the wanted recipient at a claim."""
     if isinstance(wanted, Subagent) and isinstance(claim.recipient, Instance):
         return Address(Subagent(claim.recipient, wanted.child), claim.node)
     return Address(claim.recipient, claim.node)
 
 
 def decide_own(wanted: Recipient, here: str, answers: Sequence[Answer]) -> Decision | None:
-    """The decision for an ID that the user's own nodes list; None if the other users' answers are needed."""
+    """Resolve an ID from the user's own nodes alone. Return None if other users' answers are needed."""
     if isinstance(wanted, Name):
         return None
     own = [one for one in answers if one.user == OWN_USER]
@@ -65,7 +65,10 @@ def decide_own(wanted: Recipient, here: str, answers: Sequence[Answer]) -> Decis
 
 
 def decide(wanted: Recipient, here: str, answers: Sequence[Answer]) -> Decision:
-    """:param answers: one for each node in view, including the node ``here``."""
+    """Choose the recipient from the nodes' answers.
+
+    :param answers: one for each node in view, including the node ``here``.
+    """
     if (own := decide_own(wanted, here, answers)) is not None:
         return own
     rule, best = _rank(wanted, answers)
@@ -86,7 +89,7 @@ def decide(wanted: Recipient, here: str, answers: Sequence[Answer]) -> Decision:
 
 
 def choose(wanted: Recipient, here: str, rule: str, best: Sequence[Claim]) -> Claim | SotbusError:
-    """The one recipient among the claims that :func:`rank` returned."""
+    """Choose one of the claims that :func:`rank` returned, or return an error if they are ambiguous."""
     if rule == FORKS:
         return _ambiguous(f"only forks of {looked_up(wanted)} are running", wanted, best)
     if rule in (PARKED, ENDED_HANDLE):

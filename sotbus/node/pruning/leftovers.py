@@ -28,14 +28,16 @@ _TEMPORARY = re.compile(r"\.(tmp|prune)\.\d+\.\d+(\.old)?$")
 
 
 def old_entries(client: Client, agents: Mapping[str, Any], older_s: float) -> dict[str, int]:
-    """As :func:`old_rows.find`, but only the entries that sotbus wrote on this box."""
+    """Return the age in seconds of each stale registry entry that sotbus wrote on this box."""
     host = client.box.declared_host
     own = {handle: entry.fields for handle, entry in Entry.items(agents) if entry.has_slot and entry.is_on(host)}
     return old_rows.find(client, own, older_s)
 
 
 class Leftovers:
-    """The comm folder of this box at one moment. ``in_use`` has the IDs, handles and slots of the sessions that stay.
+    """The files that ended sessions of this box have left in the comm folder.
+
+    ``in_use`` holds the IDs, handles and slots of the sessions that must be kept.
 
     :param agents: the registry entries that stay.
     :param before_s: a session has ended if it does not run and left no trace since this time.
@@ -66,7 +68,7 @@ class Leftovers:
             return False
 
     def files(self, *folders: str) -> Iterator[tuple[str, str]]:
-        """The kind and the path of each file that can go. *Errors*: OSError.
+        """Yield the kind and path of each file that can be removed. *Errors*: OSError.
 
         :param folders: more folders to search for the temporary files of killed processes.
         """
@@ -96,7 +98,7 @@ class Leftovers:
                     yield entry
 
     def _is_free(self, name: str) -> bool:
-        """Whether a file's name refers to neither a session that stays nor a running process."""
+        """Check that a file name refers to neither a kept session nor a running process."""
         if any(len(one) > 20 and one in name for one in self.in_use):  # IDs and slots; short handles match by chance
             return False
         return not any(is_alive(int(pid), start, self._client.box.proc) for pid, start in _PROCESS.findall(name))

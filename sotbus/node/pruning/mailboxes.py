@@ -32,9 +32,9 @@ SUFFIXES = (".jsonl", ".lock", ".cursor", f".cursor{PRUNED}", shown_replies.SUFF
 
 @dataclass
 class Found:
-    """A mailbox as it is now. Times are seconds since the epoch, 0 if there is no such file.
+    """The state of a mailbox's files. Times are seconds since the epoch, or 0 if the file does not exist.
 
-    :param files: those that exist, in the order of removal.
+    :param files: the existing files, in the order of removal.
     :param problem: why it cannot be examined or locked.
     """
 
@@ -47,7 +47,7 @@ class Found:
 
 
 def keys_in(folder: Folder) -> Iterator[str]:
-    """The key of each file that belongs to a mailbox, with repeats. *Errors*: OSError."""
+    """Yield the mailbox key of each inbox, lock and cursor file; keys may repeat. *Errors*: OSError."""
     with suppress(FileNotFoundError), os.scandir(folder.inboxes) as entries:
         for entry in entries:
             for suffix in SUFFIXES:
@@ -87,7 +87,7 @@ def examine(folder: Folder, key: str, lock: LockManager | None, held: ExitStack)
 
 
 def _unread(inbox: str, position: str, files: Sequence[str]) -> int:
-    """Every line that no reader has been shown counts, even a broadcast. *Errors*: OSError, SotbusError."""
+    """Count the lines that no reader has been shown, including broadcasts. *Errors*: OSError, SotbusError."""
     source = next((path for path in (position, position + PRUNED) if path in files), None)
     seen = snapshot_of(inbox, cursor.read(source) if source else cursor.Cursor.parse(""))
     if source != position and seen.cut_back:  # the renamed cursor was an earlier mailbox's
@@ -96,7 +96,7 @@ def _unread(inbox: str, position: str, files: Sequence[str]) -> int:
 
 
 def remove(folder: Folder, several: Sequence[Found]) -> None:
-    """Remove mailboxes whose locks the caller holds. Whoever waits for such a lock then takes a new one.
+    """Remove mailboxes whose locks the caller holds. A process that waits for such a lock then creates a new one.
 
     *Errors*: OSError; a later call finishes the removal.
     """

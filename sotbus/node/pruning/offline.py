@@ -26,7 +26,10 @@ if TYPE_CHECKING:
 
 
 def prune_offline(client: Client, request: PruneRequest) -> Pruned:
-    """:meth:`Pruner.run`. A node that starts meanwhile waits. *Errors*: also StoreHeld if a node has the store."""
+    """Prune one page without a node; see :meth:`Pruner.run`. A node that starts meanwhile waits for the store.
+
+    *Errors*: those of :meth:`Pruner.run`; StoreHeld if a node has the store open.
+    """
     state, is_ours = state_of(client)
     with ExitStack() as opened:
         if not (is_ours and os.path.exists(f"{state}/{FILE}")):  # no node has served this comm folder

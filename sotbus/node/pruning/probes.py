@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from sotbus.resolve.directory import RegisteredSession
 
 LOCK_WAIT_S = 2.0
-"""A sender gets its response just before the writer releases the mailbox's lock."""
+"""Seconds to wait for a mailbox's lock, which the writer may still hold after the sender has its response."""
 
 
 def is_probe(name: str) -> bool:

@@ -44,17 +44,20 @@ if TYPE_CHECKING:
 KINDS = (INSTANCE, HANDLE, SUBAGENT)
 
 BATCH = 50
-"""Mailboxes that are locked together, to share a commit and a sync."""
+"""Number of mailboxes that are locked together, so that they share one commit and one sync."""
 
 PAGE = 3000
-"""Mailboxes in one response, which has 1 MiB."""
+"""Maximum number of mailboxes in one response, which is limited to 1 MiB."""
 
 PAGE_S = 2.0
-"""No batch begins later than this after a request, so that a starting node never waits long for the store."""
+"""Seconds after which a request starts no further batch, so that a starting node never waits long for the store."""
 
 
 class Pruner:
-    """For worker threads of the process that has the store open. :param client: of the comm folder."""
+    """The remover of ended sessions' data. It runs in worker threads of the process that has the store open.
+
+    :param client: the client of the comm folder.
+    """
 
     def __init__(
         self,
@@ -75,7 +78,7 @@ class Pruner:
         self._wakes = wakes
 
     def run(self, request: PruneRequest) -> Pruned:
-        """Do one page of a prune. *Errors*: BadRequest, StoreError, FolderError, the registry's."""
+        """Prune one page of mailboxes. *Errors*: BadRequest, StoreError, FolderError, registry errors."""
         kind, _, after = (request.after or KINDS[0]).partition("/")
         if kind not in KINDS or not request.older_s > 0:
             raise BadRequest(
@@ -92,8 +95,8 @@ class Pruner:
             ) from error
 
     def expire(self, older_s: float) -> None:
-        """Forget the sessions that were not seen for so long. Their mail stays. *Errors*: SotbusError, OSError."""
-        self.index.update(INSTANCE)  # later, nobody looks at the mailboxes of forgotten sessions
+        """Forget the sessions not seen for ``older_s`` seconds, but keep their mail. *Errors*: SotbusError, OSError."""
+        self.index.update(INSTANCE)  # index now: the mailboxes of forgotten sessions are not scanned again
         self.instances.forget()
         self.drop_orphans()
         client, before_s = self.client, time.time() - older_s
@@ -145,7 +148,7 @@ class _Page:
         return Pruned(counts=dict(+self._counts), mailboxes=self._mailboxes, next=following, note=note)
 
     def _agents(self) -> dict[str, Any]:
-        """The registry entries that stay."""
+        """Return the registry entries that this prune keeps."""
         gone = () if self._request.apply else self._old
         return {handle: entry for handle, entry in self._client.entries().items() if handle not in gone}
 
@@ -178,7 +181,7 @@ class _Page:
             going = [found[key] for key in self._ended(kind, keys) if self._may_go(kind, found[key])]
             if kind == INSTANCE:
                 going = self._forget([one for one in going if not self._has_unread_handle(one.key)])
-            if kind != SUBAGENT:  # those rows lead to the copies that the session got, and go with it
+            if kind != SUBAGENT:  # a subagent's index rows point to the parent's copies, and are removed with those
                 self._drop_messages(kind, [one.key for one in going])
             if request.apply:
                 mailboxes.remove(folder, going)
@@ -191,7 +194,7 @@ class _Page:
                 self._remove(RECORDS, record)
 
     def _ended(self, kind: str, keys: Sequence[str]) -> list[str]:
-        """Those whose session does not run, and has not been seen recently."""
+        """Return the keys whose session is not running and has not been seen recently."""
         leftovers, instances = self._leftovers, self._pruner.instances
         keys = [key for key in keys if key not in leftovers.in_use]
         if kind == HANDLE:
@@ -208,7 +211,10 @@ class _Page:
         ]
 
     def _may_go(self, kind: str, one: Found) -> bool:
-        """Mail of the last 24 h stays, because a repeated send is looked up in it. Notes why an old mailbox stays."""
+        """Check whether a mailbox can be removed, and report an old one that must be kept.
+
+        Mail of the last 24 h is always kept, because a retried send is looked up in it.
+        """
         if one.written_at >= min(self._before_s, self._now_s - KEPT_S) or one.read_at >= self._before_s:
             return False
         if one.problem or (one.unread and (kind == SUBAGENT or not self._request.unread)):
@@ -218,7 +224,7 @@ class _Page:
         return True
 
     def _has_unread_handle(self, instance: str) -> bool:
-        """Whether unread mail waits for a free handle that this session would get back if it were resumed."""
+        """Check for unread mail at a free handle that this session would get back if it were resumed."""
         record = None if self._request.unread else records.read(self._leftovers.records.path_of_id(instance))
         if record is None:
             return False
@@ -232,7 +238,7 @@ class _Page:
         return False
 
     def _forget(self, going: list[Found]) -> list[Found]:
-        """Drop the addresses; returns the mailboxes of those that were not resumed meanwhile."""
+        """Forget the sessions of these mailboxes, and return the mailboxes of those not resumed meanwhile."""
         instances, ids = self._pruner.instances, [one.key for one in going]
         known = [one for key in ids for one in instances.sessions.get(key[:36], ()) if str(one.instance) == key]
         self._counts["addresses"] += instances.drop(known) if self._request.apply else len(known)
@@ -274,7 +280,7 @@ class _Page:
 
 
 def _first_after(keys: Iterable[str], after: str) -> list[str]:
-    """The first ``PAGE`` distinct keys after one, without holding all of them in memory."""
+    """Return the first ``PAGE`` distinct keys that sort after ``after``, without holding all keys in memory."""
     found: set[str] = set()
     for key in keys:
         if key > after:

@@ -1,1 +1,1 @@
-"""Who can be written to at this node by an address: instances and services, their mailboxes, and who is calling."""
+"""The node's recipients (sessions, subagents and services), their mailboxes, and the identification of callers."""

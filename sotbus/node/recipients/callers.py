@@ -1,8 +1,8 @@
-"""Who is calling: the session or the service that a client of ``agent.sock`` belongs to.
+"""Identification of the session or service that a client of ``agent.sock`` belongs to.
 
-The kernel says which process connected. The nearest registered process among it and its ancestors owns the call. Where
-that one runs several conversations, the call's environment says which, as the harness put it there. Nobody names its
-own sender.
+The kernel reports which process connected. The nearest registered process among it and its ancestors owns the call.
+If that process runs several conversations, a variable that the harness put in the caller's environment selects one.
+A client never names its own sender.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class Unattested(SotbusError):
-    """The node cannot tell whose call it is, so that it may look and not send."""
+    """The node cannot identify the caller's session, so the caller may query but not send."""
 
     code = "op_denied"
     unattested = True
@@ -36,9 +36,9 @@ class Unattested(SotbusError):
 
 @dataclass(frozen=True)
 class Family:
-    """A process and its ancestors, nearest first; ``harnesses`` are those of them that are one.
+    """A calling process and its ancestors, nearest first. ``harnesses`` holds those that are agent harnesses.
 
-    ``said`` is the conversation that the process says it acts for, or ``@`` and the name of one of its own buses.
+    ``said`` is the conversation that the caller claims to act for, or ``@`` and the name of one of its own buses.
     """
 
     chain: tuple[Process, ...]
@@ -52,9 +52,9 @@ class Family:
 
     @property
     def session(self) -> tuple[ProcessId, ...]:
-        """The caller and those above it up to the nearest harness, else up to their session's leader (setsid(2)).
+        """The caller and its ancestors up to the nearest harness, or else up to the session leader (setsid(2)).
 
-        What runs further up also runs other sessions, or is one that this one is nested in.
+        A process further up either runs other sessions too, or is an outer session in which this one is nested.
         """
         if self.harnesses:
             return self.ids[: self.chain.index(self.harnesses[0]) + 1]
@@ -62,13 +62,13 @@ class Family:
         return self.ids[:1] + tuple(takewhile(lambda one: _session_of(one.pid) == session, self.ids[1:]))
 
     def below(self, process: ProcessId) -> list[int]:
-        """The pids from what a process started for this call down to the caller. Its own where that is the caller."""
+        """Return the pids from the child of ``process`` down to the caller, or only the caller's if it is ``process``."""
         at = self.ids.index(process) if process in self.ids else 0
         return [one.pid for one in reversed(self.ids[: max(1, at)])]
 
 
 def _session_of(pid: int) -> int:
-    """The leader of a process's session; -1 where the process has ended."""
+    """Return the pid of a process's session leader, or -1 if the process has ended."""
     try:
         return os.getsid(pid)
     except OSError:
@@ -76,11 +76,11 @@ def _session_of(pid: int) -> int:
 
 
 def family_of(pid: int, processes: Processes, said: str = "") -> Family:
-    """The process at a connection's other end, with its ancestors, as they are now.
+    """Read the chain of a connected process and its ancestors from ``/proc``.
 
-    :param said: as of :class:`Family`.
+    :param said: see :class:`Family`.
 
-    *Errors*: :class:`Unattested` where they cannot all be seen.
+    *Errors*: :class:`Unattested` if any of the processes cannot be inspected.
     """
     if pid == 0 or (pid_namespace(pid, processes.proc) or "") != processes.pidns:
         raise Unattested("its process is in another pid namespace")
@@ -97,7 +97,7 @@ def family_of(pid: int, processes: Processes, said: str = "") -> Family:
 
 
 class Callers:
-    """Tells whose calls those are."""
+    """The lookup from a calling process to the session or service that owns the call."""
 
     def __init__(self, processes: Processes, instances: Instances, services: Services, children: Children) -> None:
         self.processes = processes
@@ -106,9 +106,9 @@ class Callers:
         self._children = children
 
     def owner(self, family: Family) -> RegisteredSession | str:
-        """The session that owns a call, or the name of the service.
+        """Return the session that owns a call, or the name of the owning service.
 
-        A harness that nobody registered is a session of its own: what it calls is not the work of those above it.
+        The search stops at an unregistered harness: its calls do not belong to the sessions above it.
 
         *Errors*: :class:`Unattested`.
         """
@@ -137,7 +137,7 @@ class Callers:
         return owner
 
     def _pick(self, family: Family, process: ProcessId) -> RegisteredSession:
-        """Choose the caller's among the sessions that a process runs. *Errors*: Unattested."""
+        """Choose the caller's session among those that a process runs. *Errors*: Unattested."""
         sessions = self._instances.run_by(process)
         if not sessions:
             raise Unattested(f"the session of process {process.pid} has ended")
@@ -146,22 +146,22 @@ class Callers:
         return next((one for one in sessions if family.said == f"@{one.handle}"), sessions[-1])
 
     def conversation(self, family: Family, process: ProcessId, harness: str) -> str:
-        """The conversation that a call belongs to; for a subagent with an ID of its own, its parent's."""
+        """Return the conversation that a call belongs to. For a subagent with its own ID, return its parent's."""
         named = self._named(family, process, harness)
         parents = (one for one in self._instances.run_by(process) if self._children.find(one.instance, named))
         return next((one.conversation for one in parents), named)
 
     def subagent(self, family: Family, owner: RegisteredSession) -> Child | None:
-        """The subagent of a call's owner that the harness has named in place of the conversation."""
+        """Return the calling subagent, if the harness gave a subagent's ID in place of the conversation's."""
         if not (owner.shared and owner.harness and owner.process and owner.instance in self._children):
             return None
         return self._children.find(owner.instance, self._named(family, owner.process, owner.harness))
 
     def _named(self, family: Family, process: ProcessId, harness: str) -> str:
-        """The ID that a harness's process has named for a call, as valid Unicode; ``""`` where it has not.
+        """Return the conversation ID that a harness set for a call, as valid Unicode, or ``""`` if it set none.
 
-        A server that the harness runs for all its conversations is told of each call's by the harness alone, so its own
-        word counts.
+        A direct child of the harness may be a server that all its conversations share. Only the harness tells that
+        server which conversation a call is for, so the server's own claim is trusted.
         """
         named = named_above(harness, family.below(process), self.processes.proc)
         if not named and family.ids[1:2] == (process,):
@@ -171,7 +171,7 @@ class Callers:
     def _conversation(
         self, family: Family, process: ProcessId, sessions: tuple[RegisteredSession, ...]
     ) -> RegisteredSession:
-        """Which conversation of a process the call is of. *Errors*: Unattested."""
+        """Choose the calling conversation among those of a shared process. *Errors*: Unattested."""
         harness = sessions[0].harness
         named = self.conversation(family, process, harness)
         for one in sessions:

@@ -1,7 +1,7 @@
-"""The subagents of this node's sessions: which are bound, which have a turn, and whose a tool use is.
+"""The subagents of this node's sessions, their turns, and the tool uses that belong to them.
 
-A turn belongs to the process that its session ran in when it began, so that it is over once that process has ended,
-also where nobody says so.
+A turn is tied to the process that ran the session when the turn began. It therefore ends with that process, even if
+no hook reports the end.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ if TYPE_CHECKING:
     from sotbus.resolve.directory import RegisteredSession
 
 MAX_CHILDREN = 1000
-"""Subagents that a session may have; past them the one without a turn is forgotten that was bound or active first."""
+"""Maximum number of subagents per session. Beyond it, the subagent that has been idle longest is forgotten."""
 
 MAX_TOOL_USES = 1000
-"""Tool uses of a session that are known at a time; past them the oldest is forgotten, which is its session's then."""
+"""Maximum number of tracked tool uses per session. Beyond it, the oldest is forgotten and counts as the session's."""
 
 MAX_TOOL_ID = 256
-"""Longest ID of a tool use, in characters."""
+"""Maximum length of a tool use ID, in characters."""
 
 NO_TURN = ProcessId(0, 0, "", "")
 
@@ -45,7 +45,7 @@ _COLUMNS = "uuid, fork, agent_id, name, pid, start, pidns, boot, since"
 class Bound:
     """A subagent as the store keeps it.
 
-    :param process: the one that its turn runs in; ``NO_TURN`` where it has none.
+    :param process: the process that runs its current turn, or ``NO_TURN``.
     :param since: when it was bound, or its last turn began or ended, in seconds since the epoch.
     """
 
@@ -57,10 +57,10 @@ class Bound:
 
 
 class Children(Mapping[Instance, tuple[Child, ...]]):
-    """The subagents by their session. Any thread may read and call; a change waits for the one before and the disk.
+    """The subagents, keyed by parent session. Thread-safe; changes are serialized and block on the disk.
 
     *Durability*: a change is synced when its method returns. Tool uses are in memory alone.
-    *Errors* of all that change them: StoreError; nothing has changed.
+    *Errors*: every method that makes a change may raise StoreError; nothing has changed.
     """
 
     def __init__(self, instances: Instances, store: Store, clock: Callable[[], float]) -> None:
@@ -84,7 +84,7 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
         return len(self._bound)
 
     def load(self) -> None:
-        """Take up those that the node before this one knew. *Errors*: StoreError."""
+        """Load the subagents from the store. *Errors*: StoreError."""
         with self._mutex:
             for uuid, fork, agent_id, name, *process, since in self._store.read(
                 f"SELECT {_COLUMNS} FROM children ORDER BY since"
@@ -94,33 +94,33 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
                 self._bound.setdefault(parent, {})[agent_id] = bound
 
     def find(self, parent: Instance, agent_id: str) -> Child | None:
-        """The subagent with this ID, None where it is not bound."""
+        """Return the subagent with this ID, or None if it is not bound."""
         one = self._bound.get(parent, {}).get(agent_id)
         return self._child(one) if one is not None else None
 
     def named(self, parent: Instance, text: str) -> list[Child]:
-        """The subagents of a parent that a text may mean: :func:`children_named`."""
+        """Return the subagents of a parent that match an ID or a name; see :func:`children_named`."""
         one = self.find(parent, text)
         return [one] if one is not None else children_named(self.get(parent, ()), text)
 
     def bind(self, parent: Instance, agent_id: str, name: str = "") -> Child:
-        """Have a session's subagent known, by its harness's ID of it and a name.
+        """Register a subagent of a session under the harness's ID for it, with an optional name.
 
-        :param name: ``""`` keeps the one that it has.
+        :param name: ``""`` keeps the current name.
 
-        *Errors*: BadRequest for what an address cannot say; Busy where all that the session may have are in a turn.
+        *Errors*: BadRequest for an invalid ID or name; Busy if the session is at its limit and no subagent is idle.
         """
         with self._mutex:
             return self._child(self._save(self._named(parent, agent_id, name)))
 
     def begin(self, session: RegisteredSession, agent_id: str, name: str = "") -> Child:
-        """A subagent's turn has begun; one that is not bound yet is bound. *Errors*: as of :meth:`bind`."""
+        """Start a subagent's turn, binding the subagent first if necessary. *Errors*: see :meth:`bind`."""
         with self._mutex:
             there = self._named(session.instance, agent_id, name)
             return self._child(self._save(replace(there, process=session.process or NO_TURN)))
 
     def end(self, parent: Instance, agent_id: str) -> Child | None:
-        """Its turn is over, and its tool uses with it; None for a subagent that is not bound."""
+        """End a subagent's turn and its tool uses. Return the subagent, or None if it is not bound."""
         with self._mutex:
             there = self._bound.get(parent, {}).get(agent_id)
             if there is None:
@@ -133,7 +133,7 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
             return self._child(self._save(replace(there, process=NO_TURN)) if there.process != NO_TURN else there)
 
     def end_lost(self) -> list[Child]:
-        """End the turns that nobody has ended, although their session has; returns whose they were."""
+        """End the turns that are still open although their session has ended, and return those subagents."""
         with self._mutex:
             several = [one for children in self._bound.values() for one in children.values()]
             lost = [one for one in several if one.process != NO_TURN and not self._has_turn(one)]
@@ -142,7 +142,7 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
             return [self._child(self._save(replace(one, process=NO_TURN))) for one in lost]
 
     def forget(self) -> None:
-        """Forget those of sessions that are forgotten."""
+        """Remove the subagents of sessions that the node has forgotten."""
         with self._mutex:
             gone = [parent for parent in self._bound if not self._sessions(parent)]
             keys = [(parent.uuid, parent.fork) for parent in gone]
@@ -154,7 +154,7 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
                 self._tools.pop(parent, None)
 
     def begin_tool(self, parent: Instance, tool: str, agent_id: str) -> None:
-        """What is sent under this ID of a tool use comes from this subagent. No I/O.
+        """Attribute messages sent under this tool use ID to a subagent. No I/O.
 
         *Errors*: BadRequest for an invalid ID; NotFound for a subagent without a turn.
         """
@@ -172,12 +172,12 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
                 tools.popitem(last=False)
 
     def end_tool(self, parent: Instance, tool: str) -> None:
-        """The tool use is over. No I/O."""
+        """Forget a tool use that has finished. No I/O."""
         with self._mutex:
             self._tools.get(parent, OrderedDict()).pop(tool, None)
 
     def user_of(self, parent: Instance, tool: str) -> Child | None:
-        """The subagent that a tool use of a session is of; None for one of the session itself."""
+        """Return the subagent that a tool use belongs to, or None if it belongs to the session itself."""
         agent_id = self._tools.get(parent, OrderedDict()).get(tool)
         return self.find(parent, agent_id) if agent_id is not None else None
 
@@ -196,7 +196,7 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
     # ---- under the mutex
 
     def _named(self, parent: Instance, agent_id: str, name: str) -> Bound:
-        """A subagent with this name, not saved yet. *Errors*: BadRequest."""
+        """Validate the ID and name, and return the new or renamed subagent without saving it. *Errors*: BadRequest."""
         for text in (agent_id, name or agent_id):
             if not is_child(text):
                 raise BadRequest(
@@ -209,7 +209,7 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
         return replace(there, name=name or there.name)
 
     def _save(self, new: Bound) -> Bound:
-        """Keep it, on disk first, unless nothing has changed."""
+        """Save a subagent to the store and then to memory, unless it is unchanged."""
         children = self._bound.get(new.parent, {})
         if children.get(new.agent_id) == new:
             return new
@@ -231,7 +231,7 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
         return new
 
     def _oldest_idle(self, parent: Instance) -> str | None:
-        """Which subagent gives way to a new one; None where there is room. *Errors*: Busy."""
+        """Return the ID of the subagent to evict for a new one, or None if there is room. *Errors*: Busy."""
         children = self._bound.get(parent, {})
         if len(children) < MAX_CHILDREN:
             return None

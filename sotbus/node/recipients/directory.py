@@ -1,4 +1,4 @@
-"""Whom this node's addresses can name at this moment, and the list of them that a person is shown."""
+"""The node's current recipients, as a directory for the resolver and as the list for ``sotbus recipients``."""
 
 from __future__ import annotations
 
@@ -39,17 +39,17 @@ def own_entry(session: RegisteredSession, agents: Mapping[str, Any]) -> Entry | 
 
 
 def label_of(session: RegisteredSession, agents: Mapping[str, Any]) -> str:
-    """What a session is shown as beside its ID: its label, else its handle, else ``""``."""
+    """Return the name to show beside a session's ID: its label, else its handle, else ``""``."""
     return session.label or (session.handle if own_entry(session, agents) is not None else "")
 
 
 class Handles(Mapping[str, Claim]):
-    """The names of a registry, as the resolver asks for them.
+    """A view of the registry that maps each handle to a :class:`Claim`, for the resolver.
 
     :param agents: the registry's entries.
     :param is_live: whether the session of an entry is live.
-    :param is_known: whether this node knows an instance, by its ID: its conversation can be taken up again here.
-    :param dead: the ID in an entry whose agent has exited.
+    :param is_known: whether this node knows an instance ID, so that its conversation can be resumed here.
+    :param dead: returns an entry's instance ID if its agent has exited, otherwise None.
     """
 
     def __init__(
@@ -93,7 +93,7 @@ class Handles(Mapping[str, Claim]):
 def _listed(
     kind: str, address: object, label: str, waits: bool, since: float = 0.0, busy: bool | None = None
 ) -> Listed:
-    """A row of ``sotbus recipients``. A subagent is live during its turn, and never parked.
+    """Build a row of ``sotbus recipients``. A subagent is live during its turn, and never parked.
 
     :param since: when it was first seen, in seconds since the epoch; 0 for handles and subagents.
     :param busy: whether a live session is working; None if its harness does not show that.
@@ -103,10 +103,10 @@ def _listed(
 
 
 class Recipients:
-    """Everybody whom an address can name at this node, whose canonical name is ``<user>.<host>``.
+    """All recipients that can be addressed at this node, whose canonical name is ``<user>.<host>``.
 
-    :param shown: the live sessions that the harnesses' own files show; it blocks. Those that nobody registered have no
-        address, and are not listed.
+    :param shown: returns the live sessions found in the harnesses' own files, and may block. Unregistered sessions
+        have no address and are not listed.
     """
 
     def __init__(
@@ -130,7 +130,7 @@ class Recipients:
         return f"<Recipients of {self.node}: {self.instances!r}, {self.services!r}>"
 
     def directory(self, agents: Mapping[str, Any], is_live: Callable[[str, Entry], bool]) -> Directory:
-        """The snapshot that addresses are resolved against. No I/O but for whether a process runs, once it is asked."""
+        """Return the snapshot that addresses are resolved against. Its only I/O is checking processes on demand."""
         instances = self.instances
         return Directory(
             self.node,
@@ -160,7 +160,10 @@ class Recipients:
     def selected(
         self, agents: Mapping[str, Any], is_live: Callable[[str, Entry], bool], wanted: Filter
     ) -> tuple[list[Listed], int]:
-        """:meth:`Filter.apply` to all recipients. Parked conversations that it would leave out are only counted."""
+        """Return the recipients that match a filter and the number omitted; see :meth:`Filter.apply`.
+
+        Parked conversations that the filter would omit are counted without building their rows.
+        """
         if wanted.name or wanted.status in ("", PARKED):
             return wanted.apply(self.listed(agents, is_live))
         rows = self.listed(agents, is_live, parked=False)
@@ -172,9 +175,9 @@ class Recipients:
     def listed(
         self, agents: Mapping[str, Any], is_live: Callable[[str, Entry], bool], *, parked: bool = True
     ) -> list[Listed]:
-        """Whom a text can be sent to now, each once: services, handles, then instances, live ones with their subagents.
+        """List each reachable recipient once: services, handles, then instances, live ones with their subagents.
 
-        It blocks. Parameters as of :meth:`directory`.
+        This blocks. ``agents`` holds the registry's entries, and ``is_live`` checks one of them.
 
         :param parked: include parked conversations and their handles.
         """
@@ -218,7 +221,7 @@ class Recipients:
 
 
 def instance_of(text: str) -> Instance | None:
-    """The ID that a text from a file spells, if it is one."""
+    """Parse an instance ID read from a file. Return None if the text is not a valid ID."""
     try:
         recipient = parse(text).recipient
     except BadRequest:
@@ -227,7 +230,7 @@ def instance_of(text: str) -> Instance | None:
 
 
 def _is_name(text: str) -> bool:
-    """Whether an address can say this name: a handle may look like an ID, and another program may write any text."""
+    """Check that a registry key parses as a name. It may instead look like an ID, or be arbitrary text."""
     try:
         return parse(text) == Address(Name(text))
     except BadRequest:

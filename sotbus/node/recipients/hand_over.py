@@ -1,7 +1,7 @@
-"""Gives a session the mail that its subagent has not read by the end of its turn, each message once.
+"""The hand-over of a subagent's unread mail to its parent session when the turn ends, each message exactly once.
 
-The messages are filed in the session's mailbox like any others, under IDs that follow from the lines, and then the
-subagent's cursor is moved past them. A node that was killed in between begins again, and finds those IDs on disk.
+The messages are filed in the parent's mailbox under IDs derived from their lines, and then the subagent's cursor is
+moved past them. If the node is killed in between, it starts again and finds that those IDs are already filed.
 """
 
 from __future__ import annotations
@@ -34,24 +34,26 @@ if TYPE_CHECKING:
     from sotbus.node.recipients.children import Children
 
 MUTEXES = 64
-"""How many mailboxes can be handed over at a time; a mailbox has always the same mutex."""
+"""Number of mutexes, which limits concurrent hand-overs. A mailbox always maps to the same mutex."""
 
 BOUND_S = 3600.0
-"""A deadline that no batch reaches: nobody waits for a message that is handed over."""
+"""Timeout for filing, in seconds. It is effectively unlimited, because no sender waits for a hand-over."""
 
 
 class HandOver:
-    """For worker threads. ``waiting`` has the mailboxes whose hand-over has failed, to be tried again.
+    """The mover of unread mail from subagents to their parents. For worker threads.
 
-    :param client: of any folder.
-    :param targets: where this node files, by the kind of recipient.
+    ``waiting`` holds the mailboxes that the next :meth:`retry` will hand over.
+
+    :param client: a client of any folder.
+    :param targets: where this node files mail, by kind of recipient.
     """
 
     def __init__(self, client: Client, targets: Mapping[str, Target], children: Children) -> None:
         self.waiting: set[str] = set()
         self._folder = targets[SUBAGENT].folder
         self._client = client.with_folder(self._folder)
-        # What was taken from its sender is not refused for a mailbox that is full by now.
+        # This mail has already been accepted, so it must not be refused because the parent's mailbox is full.
         self._target = replace(targets[INSTANCE], unread_limit=None)
         self._children = children
         self._mutexes = tuple(threading.Lock() for _ in range(MUTEXES))
@@ -60,14 +62,14 @@ class HandOver:
         return f"<HandOver, {len(self.waiting)} waiting>"
 
     def is_due(self, mailbox: str) -> bool:
-        """Whether the subagent of a mailbox has no turn, so that nobody reads what is filed there."""
+        """Check whether a mailbox's subagent is outside a turn, so that its mail must be handed over."""
         return not _child_of(mailbox, self._children).active
 
     def run(self, mailbox: str) -> None:
-        """Hand over what is unread in a mailbox, unless its subagent has a turn again.
+        """Hand over a mailbox's unread mail, unless its subagent has started another turn.
 
-        *Durability*: when this returns it is on disk in the session's mailbox.
-        *Errors*: SotbusError: what is left is handed over by the next :meth:`retry`.
+        *Durability*: the mail is on disk in the parent's mailbox when this returns.
+        *Errors*: SotbusError; the next :meth:`retry` hands over the rest.
         """
         with self._mutexes[hash(mailbox) % MUTEXES]:
             child = _child_of(mailbox, self._children)
@@ -82,7 +84,7 @@ class HandOver:
             self.waiting.discard(mailbox)
 
     def retry(self) -> None:
-        """End the turns whose session has ended, and hand over their mail, and what could not be handed over before.
+        """End the turns of ended sessions, then hand over their mail and that of all ``waiting`` mailboxes.
 
         *Errors*: SotbusError, the first one, after all were tried.
         """
@@ -97,20 +99,20 @@ class HandOver:
             raise errors[0]
 
     def find(self) -> None:
-        """At a node's start: note which mailboxes have unread mail, for the next :meth:`retry`. *Errors*: OSError."""
+        """Queue the mailboxes that have unread mail for the next :meth:`retry`. Call at start-up. *Errors*: OSError."""
         for stem in _stems(self._folder):
             try:
                 seen = reader.look_at(self._client, stem, _ignore)
             except SotbusError:
-                continue  # whoever reads it hears why
+                continue  # the error is reported when the mailbox is read
             value = message.parse(seen.last) if seen.has_lines else None
             if value is not None and "/" in str(value["to"]):
                 self.waiting.add(value["to"])
 
     def remove_old(self, before: float) -> None:
-        """Remove the mailboxes in which nothing was filed since a time, and nothing is unread.
+        """Remove the subagent mailboxes that have no unread mail and were last written before ``before``.
 
-        :param before: in seconds since the epoch. A message ID that is kept is looked for in its mailbox.
+        :param before: in seconds since the epoch. A mailbox is needed while the store keeps its message IDs.
 
         *Errors*: OSError.
         """
@@ -142,19 +144,19 @@ class HandOver:
 
 
 def _stems(folder: Folder) -> list[str]:
-    """The names of the mailboxes' files, which serve as keys too. *Errors*: OSError."""
+    """Return the base names of the mailbox files, which also work as keys. *Errors*: OSError."""
     return [name.removesuffix(".jsonl") for name in os.listdir(folder.root) if name.endswith(".jsonl")]
 
 
 def _child_of(mailbox: str, children: Children) -> Child:
-    """The subagent whose mailbox it is; one that is not bound any more has no name, and no turn."""
+    """Return a mailbox's subagent, or an unnamed idle placeholder if it is no longer bound."""
     recipient = parse(mailbox).recipient
     assert isinstance(recipient, Subagent)
     return children.find(recipient.parent, recipient.child) or Child(recipient.parent, "", recipient.child)
 
 
 def _filing(child: Child, value: Mapping[str, Any], message_id: str) -> Filing:
-    """A message for a subagent as one for its parent."""
+    """Readdress a subagent's message to its parent."""
     more = dict(value.get("sotbus", {}))
     via = more.pop("via", "")
     more.setdefault("thread", more.pop("id", message_id))
@@ -163,4 +165,4 @@ def _filing(child: Child, value: Mapping[str, Any], message_id: str) -> Filing:
 
 
 def _ignore(_: str) -> None:
-    """A warning for a person who reads; nobody does here."""
+    """Discard a reader's warning, since there is no user to show it to."""

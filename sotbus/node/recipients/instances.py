@@ -1,7 +1,7 @@
-"""The instances: sessions of agents that were seen on this node.
+"""The table of instances: the agent sessions that this node has seen.
 
-An instance has its conversation's UUID for ever, whichever process runs it. While one process does, another that
-presents the same conversation becomes a fork of it, ``~2``, ``~3``, ...; a fork's number is never given again.
+An instance keeps its conversation's UUID, whichever process runs it. If a second process presents a conversation that
+is already running, it becomes a fork (``~2``, ``~3``, ...). Fork numbers are never reused.
 """
 
 from __future__ import annotations
@@ -27,20 +27,20 @@ if TYPE_CHECKING:
     from sotbus.node.store.store import Store
 
 REMEMBER_S = 90 * 86_400.0
-"""How long a session is remembered after it was last seen, unless the config says otherwise."""
+"""Default number of seconds for which a session is remembered after it was last seen."""
 
 _COLUMNS = "uuid, fork, harness, native, own_label, handle, cwd, pid, start, pidns, boot, shared, ended, since, seen"
 
 
 class Instances:
-    """All instances of one node. Any thread may read; whoever changes them waits for the change before and the disk.
+    """All instances of one node. Thread-safe; changes are serialized and block on the disk.
 
-    ``sessions`` and ``labels`` have them by UUID and by label, for :class:`~sotbus.resolve.directory.Directory`.
+    ``sessions`` and ``labels`` index them by UUID and by label, for :class:`~sotbus.resolve.directory.Directory`.
 
-    :param remember_s: for how long a session is remembered that does not run, in seconds.
+    :param remember_s: how long to remember a session that is not running, in seconds.
 
     *Durability*: a change is synced when its method returns.
-    *Errors* of all that change them: StoreError; nothing has changed.
+    *Errors*: every method that makes a change may raise StoreError; nothing has changed.
     """
 
     def __init__(
@@ -57,7 +57,7 @@ class Instances:
         self._by_process: dict[tuple[int, int], tuple[RegisteredSession, ...]] = {}
         self._natives: dict[tuple[str, str], str] = {}
         self._last_in: Counter[str] = Counter()  # by harness, the conversations that it ran last and has not closed
-        self._called: dict[tuple[Instance, str], float] = {}  # later than the store has it
+        self._called: dict[tuple[Instance, str], float] = {}  # call times that may be newer than the store's
         self._parked_at: object = None
 
     def __repr__(self) -> str:
@@ -68,31 +68,31 @@ class Instances:
             yield from several
 
     def load(self) -> None:
-        """Take up those that the node before this one knew. *Errors*: StoreError."""
+        """Load the sessions from the store. *Errors*: StoreError."""
         with self._mutex:
             for row in self._store.read(f"SELECT {_COLUMNS} FROM instances ORDER BY seen"):
                 self._put(None, _known_of(row))
 
     def running(self) -> list[RegisteredSession]:
-        """The sessions that have a process. No I/O: it may have ended since :meth:`park_dead`."""
+        """Return the sessions that have a process. No I/O, so a process may have ended since :meth:`park_dead`."""
         return [one for several in list(self._by_process.values()) for one in several]
 
     def count_resumable(self, harnesses: Collection[str], but: Iterable[str]) -> int:
-        """How many conversations these harnesses could resume, apart from those with the UUIDs ``but``."""
+        """Count the conversations that these harnesses could resume, excluding the UUIDs in ``but``."""
         left_out = sum(self._last_harness(one) in harnesses for one in but)
         return max(0, sum(self._last_in[harness] for harness in harnesses) - left_out)
 
     def _last_harness(self, conversation: str) -> str:
-        """The harness that ran a conversation last; ``""`` if it has ended for good."""
+        """Return the harness that last ran a conversation, or ``""`` if the conversation has ended for good."""
         plain = [one for one in self.sessions.get(conversation, ()) if one.instance.fork == 1]
         return plain[-1].harness if plain and not plain[-1].ended else ""
 
     def knows(self, instance: str) -> bool:
-        """Whether a session with this ID, a fork of it included, was seen here."""
+        """Check whether this node has seen a session with this ID, or a fork of it."""
         return instance.partition("~")[0] in self.sessions
 
     def is_live(self, session: RegisteredSession) -> bool:
-        """Whether its process runs it now."""
+        """Check whether a session is open and its process is running."""
         if session.process is None or session.ended:
             return False
         return self.processes.runs(session.process)
@@ -103,11 +103,11 @@ class Instances:
         return bool(known) and not any(session.process or session.ended for session in known)
 
     def seen(self, session: RegisteredSession) -> float:
-        """When it called last, in seconds since the epoch."""
+        """Return when a session last called the node, in seconds since the epoch."""
         return max(session.seen, self._called.get(session.key, 0.0))
 
     def run_by(self, process: ProcessId) -> tuple[RegisteredSession, ...]:
-        """The instances that a process runs."""
+        """Return the open sessions that a process runs."""
         several = self._by_process.get(process[:2], ())
         return tuple(one for one in several if one.process == process and not one.ended)
 
@@ -178,12 +178,12 @@ class Instances:
             self._save([*([new] if runs else []), *(replace(one, process=None) for one in parked)])
 
     def reserve(self, used: Iterable[Instance]) -> None:
-        """Never assign these fork numbers, nor lower ones."""
+        """Mark these fork numbers, and all lower ones, as used."""
         if forks := list(used):
             self._store.change(lambda database: _note_forks(database, forks))
 
     def park_dead(self) -> None:
-        """Park the sessions whose process has certainly ended. The others count as seen once a day."""
+        """Park the sessions whose process has certainly ended, and mark the live ones as seen once a day."""
         with self._mutex:
             now = self._clock()
             version = self.version, self.processes.version(), now // 3600
@@ -197,7 +197,10 @@ class Instances:
             self._parked_at = version
 
     def _has_exited(self, process: ProcessId) -> bool:
-        """False if that is unknown: in another pid namespace, or while this process has no descriptor to spare."""
+        """Check whether a process has certainly exited.
+
+        Return False if that is unknown: the process is in another pid namespace, or no file descriptor is free.
+        """
         processes = self.processes
         if process.boot != processes.boot:
             return bool(process.boot and processes.boot)
@@ -209,31 +212,29 @@ class Instances:
             return False
 
     def park(self, session: RegisteredSession) -> None:
-        """Its process no longer runs the conversation."""
+        """Record that a session's process no longer runs its conversation."""
         self._change(session, process=None)
 
     def note_call(self, session: RegisteredSession) -> None:
-        """It has called now. No I/O: :meth:`save_calls` writes it."""
+        """Record that a session has just called the node. No I/O: :meth:`save_calls` writes the time."""
         self._called[session.key] = self._clock()
 
     def save_calls(self) -> None:
-        """Keep when each session called last. *Errors*: StoreError."""
+        """Write the time of each session's last call to the store. *Errors*: StoreError."""
         with self._mutex:
             called = (self._newest(*key) for key in list(self._called))
             newer = [one for one in called if one is not None and self.seen(one) > one.seen]
             self._save([replace(one, seen=self.seen(one)) for one in newer])
 
     def release(self, session: RegisteredSession, ended: str) -> None:
-        """Its harness has closed it, or it gives its ID back: nothing is queued for it from now on.
+        """End a session for good, so that no more mail is queued for it.
 
-        :param ended: ``closed`` or ``released``.
+        :param ended: ``closed`` if its harness closed it, or ``released`` if it gave up its ID.
         """
         self._change(session, process=None, ended=ended, seen=self._clock())
 
     def forget(self) -> int:
-        """Forget those that have not been seen for as long as they are remembered; answers how many. The numbers of
-        their forks stay.
-        """
+        """Forget the sessions not seen for ``remember_s``, and return how many. Their fork numbers stay reserved."""
         with self._mutex:
             now = self._clock()
             old = [one for one in self if self.seen(one) < now - self._remember_s]
@@ -245,7 +246,7 @@ class Instances:
             return self._drop(gone)
 
     def has_ended(self, instance: Instance, before_s: float) -> bool:
-        """Whether an ID certainly does not run, and has not been seen since a time. True for an unknown one."""
+        """Check that an ID is certainly not running and was last seen before ``before_s``. True for an unknown ID."""
         several = (one for one in self.sessions.get(instance.uuid, ()) if one.instance == instance)
         return all(self.seen(one) < before_s and (not one.process or self._has_exited(one.process)) for one in several)
 
@@ -272,7 +273,10 @@ class Instances:
         return len(gone)
 
     def _displaced_by(self, new: RegisteredSession) -> list[RegisteredSession]:
-        """What the session's process stops running: everything else, or if it is shared, this conversation's old ID."""
+        """Return the sessions that ``new`` replaces in its process.
+
+        These are all the others, or in a shared process only the same conversation under an earlier ID.
+        """
         running = self.run_by(new.process) if new.process else ()
         return [
             one for one in running if one.key != new.key and (not new.shared or one.conversation == new.conversation)
@@ -292,9 +296,9 @@ class Instances:
         return found or str(uuid.uuid4())
 
     def _free(self, conversation: str, process: ProcessId) -> Instance:
-        """The plain ID where no other process runs under it; else the next fork's.
+        """Return the conversation's plain ID, or the next fork's ID if another process is running under the plain one.
 
-        In whichever harness it runs: the mailbox is the ID's.
+        The other process's harness does not matter, because a mailbox belongs to the ID alone.
         """
         plain = Instance(conversation)
         several = (one for one in self.sessions.get(conversation, ()) if one.instance == plain)
@@ -308,7 +312,7 @@ class Instances:
         return next((one for one in several if one.key == (instance, harness)), None)
 
     def _save(self, several: list[RegisteredSession]) -> None:
-        """Keep these: on disk first, with the number of a new fork."""
+        """Save sessions and their fork numbers to the store, and then update the indexes."""
 
         def write(database: sqlite3.Connection) -> None:
             marks = ", ".join("?" * len(_COLUMNS.split(", ")))
@@ -323,7 +327,7 @@ class Instances:
             self._put(self._newest(*one.key), one)
 
     def _put(self, old: RegisteredSession | None, new: RegisteredSession | None) -> None:
-        """Put a session in another's place in each index."""
+        """Replace ``old`` with ``new`` in every index. Either may be None."""
         session = new or old
         assert session is not None
         before = self._last_harness(session.instance.uuid)
@@ -353,7 +357,10 @@ def _move(
     new: RegisteredSession | None,
     key_of: Callable[[RegisteredSession], object],
 ) -> None:
-    """Each group is replaced whole, so that a reader in another thread never misses who is in it before and after."""
+    """Replace ``old`` with ``new`` in one index.
+
+    Each tuple is replaced in one step, so that a reader in another thread never sees it half updated.
+    """
     old_key = key_of(old) if old is not None else None
     new_key = key_of(new) if new is not None else None
     for key in {old_key, new_key} - {None}:

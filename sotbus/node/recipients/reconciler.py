@@ -1,4 +1,4 @@
-"""Keeps the node's sessions and subagents in line with the session records, whichever requests it has missed."""
+"""Synchronization of the node's sessions and subagents with the session records, which covers missed requests."""
 
 from __future__ import annotations
 
@@ -28,13 +28,16 @@ if TYPE_CHECKING:
     from sotbus.node.recipients.instances import Instances
 
 QUIET_S = 5.0
-"""A folder that changed more recently is listed again: a second change in one timestamp tick would be invisible."""
+"""Seconds after a change during which the records folder is listed again on every pass.
+
+A second change within the same timestamp tick would otherwise go unnoticed.
+"""
 
 
 class Reconciler:
     """Reads session records and applies them. For worker threads, except :meth:`cached`.
 
-    :param client: of the comm folder.
+    :param client: the client of the comm folder.
     """
 
     def __init__(self, client: Client, instances: Instances, children: Children, hand_over: HandOver) -> None:
@@ -56,12 +59,12 @@ class Reconciler:
         return self._joined.get((str(session.instance), session.process), ())
 
     def cached(self, session: RegisteredSession) -> Record | None:
-        """A session's record as of the last pass. No I/O."""
+        """Return a session's record from the last pass. No I/O."""
         found = self._latest.get((str(session.instance), session.process))
         return found[1] if found else None
 
     def current(self, session: RegisteredSession) -> Record | None:
-        """A session's record as it is now."""
+        """Read a session's current record from disk."""
         if self.cached(session) is None:
             with suppress(SotbusError):  # the next pass tries again
                 self.run()
@@ -91,7 +94,7 @@ class Reconciler:
         with self._mutex:
             self._applied = {path: self._applied[path] for path in paths if path in self._applied}
             before = self._latest
-            # A file that has gone on to another conversation is no longer the record of a parked one.
+            # A file that now describes another conversation is no longer the parked conversation's record.
             wanted = {(str(one.instance), one.process) for one in self._instances.running()}
             by_age = sorted(before.items(), key=lambda item: item[1][1].since)
             wanted |= set({path: key for key, (path, _) in by_age}.values())

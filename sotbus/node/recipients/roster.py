@@ -1,4 +1,4 @@
-"""Lists recipients: for this node's agents, with those of its peers; and for a peer, as far as it may see them."""
+"""Recipient lists: of all nodes for a local agent, and of this node for a peer, limited to what the peer may see."""
 
 from __future__ import annotations
 
@@ -31,11 +31,14 @@ if TYPE_CHECKING:
 THREADS = 4
 
 PAGE = 1000
-"""Recipients in one response: a frame has 1 MiB."""
+"""Maximum number of recipients in one response, because a frame is limited to 1 MiB."""
 
 
 class Roster:
-    """Deadlines are by trio's clock. :param clients: a client of the folder of each kind of mailbox."""
+    """The handler of requests that list recipients. Deadlines use trio's clock.
+
+    :param clients: the folder client for each kind of mailbox.
+    """
 
     def __init__(self, router: Router, clients: Mapping[str, Client], sessions: LocalSessions) -> None:
         self._router = router
@@ -45,7 +48,10 @@ class Roster:
         self._threads = trio.CapacityLimiter(THREADS)
 
     async def for_agent(self, selector: str, skip: int, deadline: float, wanted: Filter = EVERYBODY) -> Recipients:
-        """A page of the recipients of all nodes, or of those that a selector matches. *Errors*: UnknownNode."""
+        """Return a page of the recipients of all nodes, or of the nodes that match ``selector``.
+
+        *Errors*: UnknownNode.
+        """
         here, links = self._recipients.node, self._router.links
         nodes = self._router.nodes.select(selector) if selector else [here, *sorted(links.federated)]
         if not nodes:
@@ -66,7 +72,10 @@ class Roster:
     async def for_peer(
         self, peer: Peer, skip: int, deadline: float, wanted: Filter = EVERYBODY, *, states: bool = False
     ) -> Recipients:
-        """A page of this node's recipients. :param states: with the harness and the state of each."""
+        """Return a page of this node's recipients that a peer may see.
+
+        :param states: include each recipient's harness and work state.
+        """
         snapshot = await self._router.snapshot(deadline, since=trio.current_time())
         is_limited = peer.targets is not None  # it must not learn even how many others there are
         rows, omitted = await self._own(snapshot, deadline, EVERYBODY if is_limited else wanted)
@@ -78,7 +87,7 @@ class Roster:
         return page
 
     async def matches(self, peer: Peer, wanted: Instance | Name, deadline: float) -> Recipients:
-        """The recipients that rank first here for a name or an ID, including one that is down."""
+        """Return this node's best matches for a name or an ID, including a service that is down."""
         snapshot = await self._router.snapshot(deadline)
         claims = claims_on(wanted, self._recipients.directory(snapshot.agents, self._router.is_live))
         rows = [
@@ -94,7 +103,7 @@ class Roster:
         return Recipients(recipients=self._visible(peer, rows, snapshot))
 
     def _visible(self, peer: Peer, rows: list[Listed], snapshot: Snapshot) -> list[Listed]:
-        """Only a folder's hub lists its handles."""
+        """Keep the rows that a peer may send to. Handles are listed only if this node is the comm folder's hub."""
         listed = (one for one in rows if one.kind != HANDLE or not snapshot.guest)
         return [
             one for one in listed if self._router.is_target(peer, one.kind, one.address.partition("@")[0], snapshot)

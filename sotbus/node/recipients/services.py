@@ -1,7 +1,7 @@
-"""The services of a node: names that processes hold.
+"""The services of a node: registered names, each held by a process or a token.
 
-A name stays registered until it is released, up or down, so that its mail never goes to a session with that label. A
-service without a process is whoever shows its token, over HTTP.
+A name stays registered until it is released, even while the service is down, so that its mail never goes to a session
+with the same label. A service without a process authenticates with its token over HTTP.
 """
 
 from __future__ import annotations
@@ -42,9 +42,9 @@ NO_PROCESS = ProcessId(0, 0, "", "")
 
 @dataclass(frozen=True)
 class Registered:
-    """A name, the process that holds it or held it last, and since when, in seconds since the epoch.
+    """A service's name, its current or last process, and its registration time in seconds since the epoch.
 
-    :param token: the hash of the token that holds it instead of a process, or nothing.
+    :param token: the hash of the service's token; empty if a process holds the name.
     """
 
     name: str
@@ -54,15 +54,16 @@ class Registered:
 
 
 class Services(Mapping[str, Service]):
-    """The services by name in lower case, each ``up`` while its process runs, which is asked of the kernel each time.
-    One that a token holds is always up.
+    """The services, keyed by lower-case name.
 
-    Any thread may read; whoever changes them waits for the change before and the disk.
+    A service is ``up`` while its process runs, which is checked on each access. A service with a token is always up.
+
+    Thread-safe; changes are serialized and block on the disk.
 
     :param state: the state folder, in which readers find each holder (:mod:`sotbus.comm.session.mail`).
 
     *Durability*: a change is synced when its method returns.
-    *Errors* of all that change them: StoreError; nothing has changed.
+    *Errors*: every method that makes a change may raise StoreError; nothing has changed.
     """
 
     def __init__(self, processes: Processes, store: Store, clock: Callable[[], float], state: str = "") -> None:
@@ -87,7 +88,7 @@ class Services(Mapping[str, Service]):
         return len(self._registered)
 
     def load(self) -> None:
-        """Take up those that the node before this one had. *Errors*: StoreError."""
+        """Load the services from the store. *Errors*: StoreError."""
         rows = self._store.read(f"SELECT {_COLUMNS} FROM services")
         with self._mutex:
             self._registered = {name.lower(): _registered_of(name, *rest) for name, *rest in rows}
@@ -130,45 +131,45 @@ class Services(Mapping[str, Service]):
         self.version += 1
 
     def listed(self) -> list[Service]:
-        """All of them, also while another thread releases one."""
+        """Return all services. This is safe while another thread releases one."""
         return [self._service(one) for one in tuple(self._registered.values())]
 
     def _service(self, one: Registered) -> Service:
         return Service(one.name, bool(one.token) or self._processes.runs(one.process))
 
     def registered(self, name: str) -> Registered | None:
-        """What is known of a name, in any case of letters."""
+        """Return the registration of a name, ignoring case, or None."""
         return self._registered.get(name.lower())
 
     def held_by(self, process: ProcessId) -> str | None:
-        """The name that a process holds."""
+        """Return the name of a service that a process holds, or None."""
         return next((one.name for one in tuple(self._registered.values()) if one.process == process), None)
 
     def all_held_by(self, process: ProcessId | None) -> list[str]:
-        """The names that a process holds, in lower case."""
+        """Return the lower-case names of all services that a process holds."""
         return [key for key, one in tuple(self._registered.items()) if one.process == process]
 
     def held_with(self, token: str) -> str | None:
-        """The name that a token holds."""
+        """Return the name of the service that a token belongs to, or None."""
         digest = _digest(token)
         found = (one.name for one in tuple(self._registered.values()) if secrets.compare_digest(one.token, digest))
         return next(found, None)
 
     def register_token(self, name: str) -> tuple[Registered, str]:
-        """Have whoever shows a new token hold a name; one that it had before is no longer valid.
+        """Register a name with a new token, which invalidates any earlier token.
 
-        Returns the token too, of which only a hash is kept. *Errors*: as of :meth:`register`.
+        Return the registration and the token; only the token's hash is stored. *Errors*: see :meth:`register`.
         """
         token = secrets.token_urlsafe(TOKEN_BYTES)
         return self.register(name, NO_PROCESS, _digest(token)), token
 
     def register(self, name: str, process: ProcessId, token: bytes = b"") -> Registered:
-        """Have a process hold a name. One that is down is taken over, with its mailbox.
+        """Register a name for a process. A service that is down is taken over, with its mailbox.
 
-        :param token: the hash of what holds it instead of a process.
+        :param token: the hash of a token that holds the name instead of a process.
 
-        *Errors*: BadRequest for what cannot be a service's name; Conflict where another process or a token holds it, or
-        where it is registered with other capitals.
+        *Errors*: BadRequest for an invalid name; Conflict if another process or a token holds the name, or if it is
+        registered with different capitalization.
         """
         if not is_service(name):
             raise BadRequest(
@@ -196,11 +197,11 @@ class Services(Mapping[str, Service]):
             return made
 
     def release(self, name: str, family: Collection[ProcessId]) -> None:
-        """Give a name back. Its mailbox stays, for whoever registers the name next.
+        """Unregister a service. Its mailbox is kept for the next service with that name.
 
-        :param family: the processes that may do so while it is up: the caller and its ancestors.
+        :param family: the caller and its ancestors. A running service's process must be one of them.
 
-        *Errors*: NotFound; Conflict where another process holds it.
+        *Errors*: NotFound; Conflict if another process holds it.
         """
         with self._mutex:
             there = self.registered(name)

@@ -1,1 +1,1 @@
-"""What a node keeps: the message IDs and rows of its sessions."""
+"""The node's persistent state: its SQLite database, and the rows of the sessions that it watches."""

@@ -22,27 +22,27 @@ if TYPE_CHECKING:
     from sotbus.machine.mounts import Mount
 
 SECOND_TRY_S = 0.02
-"""When a lock is tried once more, in seconds; a check holds one for microseconds."""
+"""Seconds between two attempts to lock the store. A check holds the lock for only microseconds."""
 
 BRIEF, BRIEF_WAIT_S = ", for a prune", 30.0
-"""How the lock file names a holder that is waited for, and for how many seconds."""
+"""The lock file suffix that marks a short-lived holder, and how many seconds to wait for such a holder."""
 
 
 class StoreError(SotbusError):
-    """The store cannot be opened, read or written; the text names its file and what to do."""
+    """The store cannot be opened, read or written. The message names the file and the remedy."""
 
     code = "internal"
 
 
 class StoreHeld(StoreError):
-    """Another process has the store open; the text names it."""
+    """Another process has the store open. The message names that process."""
 
 
 def state_folder(environ: Mapping[str, str], configured: str | None, mountinfo: str | None) -> str:
-    """The node's state folder: the configured one, else ``$XDG_STATE_HOME/sotbus`` on its own disk.
+    """Return the node's state folder: the configured one, or else ``$XDG_STATE_HOME/sotbus`` if it is on a local disk.
 
     :param configured: ``node.state`` of the config, which may be on any mount.
-    :param mountinfo: proc_pid_mountinfo(5), None where it cannot be read: every folder is accepted then.
+    :param mountinfo: the text of proc_pid_mountinfo(5), or None if it is unreadable, which accepts any folder.
 
     *Errors*: :class:`ConfigError` that names ``node.state``.
     """
@@ -64,7 +64,7 @@ def state_folder(environ: Mapping[str, str], configured: str | None, mountinfo: 
 
 
 def network_mount(path: str, mountinfo: str | None) -> Mount | None:
-    """The network mount that a path is on, or will be once it is made; None for any other mount.
+    """Return the network mount that a path is on (or would be on, once created), or None for a local mount.
 
     SQLite's write-ahead log works within one machine only, and a box with the same home must not use this store.
     """
@@ -73,7 +73,7 @@ def network_mount(path: str, mountinfo: str | None) -> Mount | None:
 
 
 def make_folder(path: str) -> None:
-    """Make the state folder, 0700. *Errors*: StoreError, also for an existing one that is open to others."""
+    """Create the state folder with mode 0700. *Errors*: StoreError, also if it exists and others can access it."""
     try:
         if not os.path.isdir(path):
             os.makedirs(path, PRIVATE_FOLDER, exist_ok=True)
@@ -84,7 +84,7 @@ def make_folder(path: str) -> None:
 
 
 def check_folder(path: str) -> None:
-    """Refuse a state folder that is another user's or open to others. *Errors*: StoreError."""
+    """Check that the state folder belongs to this user and is private. *Errors*: StoreError."""
     try:
         found = os.stat(path)
     except OSError as error:
@@ -102,7 +102,7 @@ def check_folder(path: str) -> None:
 
 
 def make_private(path: str) -> bool:
-    """Make the database's file, 0600, or make an existing one private; returns whether it was made.
+    """Create the database file with mode 0600, or make an existing one private. Return whether it was created.
 
     Call it before SQLite opens the file: closing another descriptor would drop SQLite's locks (fcntl(2)).
 
@@ -121,7 +121,7 @@ def make_private(path: str) -> bool:
 
 
 def lock_store(path: str, is_brief: bool = False) -> int:
-    """Lock the store until this process ends, and write its pid into the lock file; returns the lock's descriptor.
+    """Lock the store, write this process's pid into the lock file, and return the lock's descriptor.
 
     *Errors*: StoreHeld, StoreError.
     """
@@ -146,7 +146,7 @@ def lock_store(path: str, is_brief: bool = False) -> int:
 
 
 def _try_lock(fd: int, kind: int) -> None:
-    """Take the lock. A check holds it for a moment, and a prune for seconds. *Errors*: OSError."""
+    """Take the lock, retrying once in case a check holds it, and for longer if a prune does. *Errors*: OSError."""
     deadline, is_last = time.monotonic() + BRIEF_WAIT_S, False
     while True:
         try:
@@ -161,9 +161,9 @@ def _try_lock(fd: int, kind: int) -> None:
 
 
 class Names:
-    """Checks that the store's files were not removed: what is written to a removed file is lost with the process.
+    """A guard against removal of the store's files: data written to a removed file is lost when the process ends.
 
-    :param path: the database, open in SQLite's WAL mode, so that its log is there too.
+    :param path: the database, which must be open in WAL mode so that its log file exists.
 
     *Errors*: StoreError.
     """
@@ -172,7 +172,7 @@ class Names:
         self._files = {name: _identity(name) for name in (path, f"{path}-wal", f"{path}.lock")}
 
     def check(self) -> None:
-        """*Errors*: StoreError where one was removed or replaced."""
+        """Raise StoreError if one of the files was removed or replaced."""
         for name, identity in self._files.items():
             if _identity(name) != identity:
                 raise StoreError(
@@ -182,7 +182,7 @@ class Names:
 
 
 def _identity(path: str) -> tuple[int, int] | None:
-    """A file's device and inode, None where there is none. *Errors*: StoreError."""
+    """Return a file's device and inode, or None if it does not exist. *Errors*: StoreError."""
     try:
         found = os.lstat(path)
     except FileNotFoundError:
@@ -193,7 +193,7 @@ def _identity(path: str) -> tuple[int, int] | None:
 
 
 def check_unheld(path: str) -> None:
-    """Refuse a store that another process has open. Makes nothing. *Errors*: StoreHeld, StoreError."""
+    """Check that no other process has the store open, without creating any file. *Errors*: StoreHeld, StoreError."""
     lock = path + ".lock"
     try:
         fd = open_regular(lock, os.O_RDWR)
@@ -210,5 +210,5 @@ def check_unheld(path: str) -> None:
 
 
 def _holder(fd: int) -> str:
-    """The process that a lock file names."""
+    """Return the description of the holder from a lock file."""
     return os.pread(fd, 200, 0).decode("utf-8", "replace").strip() or "pid not recorded yet"

@@ -1,9 +1,8 @@
-"""The rows: the sessions of this box that this node watches, by the process that their join recorded.
+"""Rows: sot-comm's term for the sessions of this box that the node watches, each through its process.
 
-A handle is held while its process lives. The registry entries of this host name the process (``pid``, ``start``,
-``pidns``), so that a node finds the sessions that joined before its start, and rewrites none. A row that declared
-its handle by ``agent.join`` is kept in the node's store too, since the entry of a 0.6.6 session does not name its
-process.
+A handle is held while its process lives. This host's registry entries name the process (``pid``, ``start``,
+``pidns``), so a node finds sessions that joined before it started without rewriting their entries. A row that declared
+its handle with ``agent.join`` is also kept in the store, because entries of sot-comm 0.6.6 name no process.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ if TYPE_CHECKING:
     from sotbus.machine.box import Box
 
 ROW_PREFIX = "ws-"
-"""How the workspace id of a session that a node watches begins."""
+"""Prefix of the workspace ID of a session that a node watches."""
 
 
 def _check(handle: str) -> None:
@@ -42,9 +41,9 @@ def _without(row: Row, handle: str) -> Row:
 
 
 class Rows:
-    """The rows of one box. Thread-safe; the methods that change them wait for each other and for the disk.
+    """The sessions that the node watches on this box. Thread-safe; changes are serialized and block on the disk.
 
-    :param store: keeps them for the next node of this box.
+    :param store: keeps the rows across restarts.
     :param processes: shared with the other parts of the node, so that each process is watched once.
 
     *Durability*: a row and its handle are synced before :meth:`give` and :meth:`declare` return.
@@ -63,7 +62,7 @@ class Rows:
         return len(self._rows)
 
     def load(self) -> None:
-        """Load the rows that the node before this one kept and whose process lives.
+        """Load the stored rows whose process is still alive.
 
         A row of another boot is dead; one of another pid namespace cannot be watched from here.
 
@@ -75,9 +74,9 @@ class Rows:
             self._rows = {row.workspace_id: row for row in here if self._runs(row)}
 
     def give(self, pid: int, start: int) -> str:
-        """The workspace id of the row of a process, a new one where it has none.
+        """Return the workspace ID of a process's row, creating the row if necessary.
 
-        *Errors*: :class:`Refused` where no such process lives here, and under ``persist_failed``.
+        *Errors*: :class:`Refused` if the process is not running here, or with the code ``persist_failed``.
         """
         if not is_alive(pid, start, self._box.proc):
             raise Refused(f"no process with pid {pid} and start time {start} is running on this box", "bad_request")
@@ -93,12 +92,12 @@ class Rows:
             return row.workspace_id
 
     def declare(self, workspace_id: str, handle: str, agents: Mapping[str, Any]) -> None:
-        """``agent.join``: a row's session declares its handle, which another row loses then.
+        """Assign a handle to a row, taking it from any other row (``agent.join``).
 
         :param agents: the registry's entries.
 
-        *Errors*: BadHandle; :class:`Refused` under ``unknown_workspace`` and ``persist_failed``: it is valid
-        until this node ends, and the next change saves it.
+        *Errors*: BadHandle; :class:`Refused` with the code ``unknown_workspace`` or ``persist_failed``. After the
+        latter, the handle is assigned in memory, and the next change saves it.
         """
         _check(handle)
         with self._changing:
@@ -112,11 +111,11 @@ class Rows:
             self._keep((left | {workspace_id: replace(row, handle=handle)}).values())
 
     def ask(self, handle: str, agents: Mapping[str, Any], own_row: str = "") -> None:
-        """``agent.join`` without a row: asks whether a handle is free. Waits for no change, and for no disk.
+        """Check that a handle is free (``agent.join`` without a row). This never waits for a change or the store.
 
         :param own_row: the row of the session that asks; the handle may be its own.
 
-        *Errors*: BadHandle; :class:`Refused` under ``held_by_row``.
+        *Errors*: BadHandle; :class:`Refused` with the code ``held_by_row``.
         """
         _check(handle)
         holder = self.holder(handle, agents)
@@ -124,7 +123,7 @@ class Rows:
             raise Refused(f"@{handle} is held by a row of this box ({holder})", "held_by_row")
 
     def holder(self, handle: str, agents: Mapping[str, Any]) -> str:
-        """The workspace id of the live row that holds a handle, or ``""``; a row that gave its handle back does not."""
+        """Return the workspace ID of the live row that still holds a handle, or ``""`` if there is none."""
         for row in self._rows.values():
             if row.handle == handle and self._runs(row) and self._has_handle(row, agents):
                 return row.workspace_id
@@ -155,7 +154,7 @@ class Rows:
     def _keep(self, rows: Iterable[Row]) -> None:
         """Replace the rows, without dead ones, and save them. The caller holds ``_changing``.
 
-        *Errors*: Refused under ``persist_failed``: they are in memory, and the next change saves them.
+        *Errors*: Refused with the code ``persist_failed``; the rows stay in memory, and the next change saves them.
         """
         alive = tuple(row for row in rows if self._runs(row))
         self._rows = {row.workspace_id: row for row in alive}
@@ -174,7 +173,7 @@ class Rows:
         return self._processes.version(), self._rows
 
     def held(self, agents: Mapping[str, Any]) -> frozenset[str]:
-        """The handles whose sessions live on this box: of its entries with a live process, and of its rows."""
+        """Return the handles of this box's live sessions, from both the rows and the registry entries."""
         rows = list(self._rows.values())
         found = {
             row.handle for row in rows if row.handle in agents and self._has_handle(row, agents) and self._runs(row)

@@ -1,4 +1,4 @@
-"""The store's SQLite database: its schema by versions, and how it is opened, checked and brought up to date.
+"""The schema of the store's SQLite database, and the code that opens, checks and migrates it.
 
 In WAL mode a commit costs one sync; docs/adr/0009-sqlite-store.md has the figures of the other modes.
 """
@@ -19,10 +19,10 @@ LOST = (
     "the message IDs of the last 24 h are lost, so replies to that mail are refused, and a retried message may be "
     "filed twice"
 )
-"""What only the store knows."""
+"""The part of an error message that lists the data that cannot be rebuilt if the store is lost."""
 
 APPLICATION_ID = 0x534F5442
-"""``SOTB`` in the file's header (SQLite, PRAGMA application_id), which no other program's database has."""
+"""The ID that marks a database as ours: ``SOTB`` in ASCII (SQLite, PRAGMA application_id)."""
 
 MIGRATIONS: tuple[tuple[str, ...], ...] = (
     (
@@ -105,15 +105,15 @@ MIGRATIONS: tuple[tuple[str, ...], ...] = (
         "CREATE INDEX crossings_thread ON crossings (thread) WHERE re <> ''",
     ),
 )
-"""The statements that make each version of the schema from the one before. Only add to it."""
+"""The SQL statements that upgrade the schema, one tuple per version. Append only; never edit a released one."""
 
 
 def open_database(path: str, migrations: Sequence[Sequence[str]]) -> tuple[sqlite3.Connection, sqlite3.Connection]:
-    """A connection that writes and one that reads, the schema brought up to date; a new file is made 0600.
+    """Open and migrate the database, and return a write and a read connection. A new file gets mode 0600.
 
     *Durability*: each commit is synced (``synchronous=FULL``).
-    *Errors*: StoreError for a schema newer than ``migrations``, another program's file, a damaged one, and whatever the
-    system refuses; nothing was changed.
+    *Errors*: StoreError for a schema newer than ``migrations``, another program's file, a damaged file, or an OS
+    error; nothing was changed.
     """
     try:
         made = make_private(path)
@@ -135,7 +135,7 @@ def open_database(path: str, migrations: Sequence[Sequence[str]]) -> tuple[sqlit
 
 
 def _connect(path: str) -> sqlite3.Connection:
-    """A connection in autocommit mode, for one thread at a time. The store's own lock keeps other processes out."""
+    """Open an autocommit connection, for one thread at a time. The store's own lock keeps other processes out."""
     return sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)
 
 
@@ -144,7 +144,7 @@ def _pragma(database: sqlite3.Connection, name: str) -> int:
 
 
 def check(database: sqlite3.Connection, path: str, newest: int, *, whole: bool) -> None:
-    """Refuse a file that is another program's, of a newer version, or damaged. *Errors*: StoreError, sqlite3.Error."""
+    """Reject a database that is another program's, too new, or damaged. *Errors*: StoreError, sqlite3.Error."""
     version = _pragma(database, "user_version")
     empty = version == 0 and not database.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
     if not empty and _pragma(database, "application_id") != APPLICATION_ID:
@@ -162,7 +162,7 @@ def check(database: sqlite3.Connection, path: str, newest: int, *, whole: bool) 
 
 
 def _migrate(database: sqlite3.Connection, migrations: Sequence[Sequence[str]]) -> None:
-    """From the file's version to the newest, in one transaction. *Errors*: sqlite3.Error; nothing has changed."""
+    """Upgrade the schema to the newest version in one transaction. *Errors*: sqlite3.Error; nothing has changed."""
     version = _pragma(database, "user_version")
     if version == len(migrations):
         return
@@ -176,7 +176,7 @@ def _migrate(database: sqlite3.Connection, migrations: Sequence[Sequence[str]]) 
 
 @contextmanager
 def transaction(database: sqlite3.Connection) -> Iterator[None]:
-    """BEGIN IMMEDIATE, then COMMIT, or ROLLBACK where anything is raised."""
+    """Run the block in an immediate transaction, which is rolled back on any exception."""
     database.execute("BEGIN IMMEDIATE")
     try:
         yield
@@ -188,7 +188,7 @@ def transaction(database: sqlite3.Connection) -> Iterator[None]:
 
 @contextmanager
 def sqlite_errors(path: str) -> Iterator[None]:
-    """SQLite's errors as StoreErrors that name the store."""
+    """Convert SQLite's errors to StoreErrors that name the store."""
     try:
         yield
     except (sqlite3.OperationalError, sqlite3.ProgrammingError) as error:

@@ -1,7 +1,7 @@
-"""The node's store: one SQLite database on a disk of this box, opened by the node, or by a prune in its place.
+"""The node's store: one SQLite database on a local disk, opened by the node or by an offline prune.
 
-For each message ID it keeps which line is about to be written where (the intent), and the result. So a request that is
-repeated is filed once. And it keeps the rows, with the handles that they declared.
+For each message ID it records the line that is about to be written (the intent) and the result, so that a retried
+request is filed only once. It also keeps the watched sessions (rows) and their handles.
 """
 
 from __future__ import annotations
@@ -29,16 +29,16 @@ FILE = "node.db"
 """The database's name in the state folder."""
 
 OPEN, FILED, NOT_FILED = 0, 1, 2
-"""The result of a message ID's filing. ``OPEN``: only its inbox shows whether its line was written."""
+"""States of an intent. ``OPEN`` means that only the inbox can show whether the line was written."""
 
 KEPT_S = 86_400.0
 """Message IDs are kept for 24 h: longer than any retry, and the store stays small."""
 
 EXPIRED_AT_ONCE = 2000
-"""Message IDs that one transaction removes, so that a filing never waits long for it."""
+"""Maximum number of message IDs that one transaction removes, so that a filing never waits long for it."""
 
 ASKED_AT_ONCE = 500
-"""IDs in one query; SQLite before 3.32 takes at most 999 parameters."""
+"""Maximum number of IDs in one query; SQLite before 3.32 accepts at most 999 parameters."""
 
 _COLUMNS = "message_id, folder, mailbox, body_hash, offset, size, line_hash, state"
 _ROW_COLUMNS = "workspace_id, pid, start, pidns, boot, handle"
@@ -46,9 +46,9 @@ _ROW_COLUMNS = "workspace_id, pid, start, pidns, boot, handle"
 
 @dataclass(frozen=True)
 class Intent:
-    """A line that is about to be written, or was, with its message ID, its folder and its mailbox (a handle).
+    """A write-ahead record of one message's line: its message ID, folder, mailbox and position.
 
-    ``body_hash`` covers what a repeat must not change; ``offset``, ``size`` (bytes, the newline included) and
+    ``body_hash`` covers the fields that a retry must not change; ``offset``, ``size`` (bytes, with the newline) and
     ``line_hash`` (SHA-256) are those of the line in the inbox.
     """
 
@@ -64,7 +64,7 @@ class Intent:
 
 @dataclass(frozen=True)
 class StoreStatistics:
-    """Commits since the start, intents in them, and results that wait for the next one."""
+    """Counts of commits since start-up, of the intents in them, and of results that are not written yet."""
 
     commits: int
     intents: int
@@ -83,7 +83,7 @@ class _Ticket:
 
 @dataclass
 class _Group:
-    """What the next commit takes."""
+    """The pending writes that the next commit will include."""
 
     tickets: list[_Ticket] = field(default_factory=list)
     results: dict[str, int] = field(default_factory=dict)
@@ -108,7 +108,7 @@ class Store:
     :param path: the database. Its folder is made, 0700, if it is missing.
     :param clock: seconds since the epoch.
     :param migrations: the schema's versions.
-    :param is_brief: it is closed within seconds, so that whoever wants to open it meanwhile waits.
+    :param is_brief: the store will be closed within seconds, so other processes should wait for it instead of failing.
 
     ``flights`` has the filings that are under way, by message ID, for the writers of this node's mailboxes. Only the
     trio thread uses it.
@@ -150,18 +150,18 @@ class Store:
             raise
 
     def statistics(self) -> StoreStatistics:
-        """Counts for the person who looks at the node. No I/O."""
+        """Return the store's counters, for status reports. No I/O."""
         with self._mutex:
             return StoreStatistics(self._commits, self._intents, len(self._next.results))
 
     # ---- message IDs
 
     def intent_of(self, message_id: str) -> Intent | None:
-        """What is known of a message ID, None where it is new. *Errors*: StoreError."""
+        """Return the intent of a message ID, or None if the ID is new. *Errors*: StoreError."""
         return self.known([message_id]).get(message_id)
 
     def known(self, message_ids: Iterable[str]) -> dict[str, Intent]:
-        """What is known of these message IDs; new ones are left out. *Errors*: StoreError."""
+        """Return the intents of these message IDs, omitting new IDs. *Errors*: StoreError."""
         asked = list(message_ids)
         found: dict[str, Intent] = {}
         for at in range(0, len(asked), ASKED_AT_ONCE):
@@ -172,14 +172,14 @@ class Store:
         return found
 
     def open_intents(self, folder: str | None = None, mailbox: str | None = None) -> list[Intent]:
-        """The intents whose outcome is not known: of all folders, of one, or of one mailbox. *Errors*: StoreError."""
+        """Return the intents whose result is unknown, optionally for one folder or mailbox. *Errors*: StoreError."""
         where = "state = 0 AND folder = ifnull(?, folder) AND mailbox = ifnull(?, mailbox) ORDER BY rowid"
         return [intent for intent in self._query(where, [folder, mailbox]) if intent.state == OPEN]
 
     def intend(self, intents: Sequence[Intent]) -> None:
-        """Commit what is about to be written; threads that call meanwhile share the next transaction.
+        """Record lines that are about to be written. Concurrent callers share one transaction.
 
-        A known ID gets a new intent; it must be one that is not filed.
+        An intent replaces any earlier one with the same ID, which must not have been filed.
 
         *Durability*: synced when this returns.
         *Errors*: StoreError: nothing may be written under these IDs.
@@ -196,13 +196,13 @@ class Store:
             raise ticket.error
 
     def settle(self, results: Mapping[str, bool]) -> None:
-        """Record whether each of these intents was filed. No I/O; see *Durability* above."""
+        """Record whether each of these intents was filed. No I/O: the next commit writes the results."""
         states = {message_id: FILED if filed else NOT_FILED for message_id, filed in results.items()}
         with self._mutex:
             self._next.results.update(states)
 
     def flush(self) -> None:
-        """Write the results that wait. *Errors*: StoreError; the results still wait."""
+        """Commit the pending results and deferred statements. *Errors*: StoreError; they stay pending."""
         with self._writing:
             error = self._commit() if self._next.results or self._next.deferred else None
         if error is not None:
@@ -225,7 +225,7 @@ class Store:
     # ---- rows
 
     def rows(self) -> tuple[Row, ...]:
-        """The rows of the last :meth:`keep_rows`, in order. *Errors*: StoreError."""
+        """Return the rows saved by the last :meth:`keep_rows`, in order. *Errors*: StoreError."""
         with self._reading, sqlite_errors(self.path):
             found = self._reader.execute(f"SELECT {_ROW_COLUMNS} FROM rows ORDER BY rowid").fetchall()
         return tuple(Row(workspace_id, ProcessId(*process), handle) for workspace_id, *process, handle in found)
@@ -246,12 +246,12 @@ class Store:
     # ---- other tables
 
     def read(self, query: str, values: Sequence[object] = ()) -> list[Any]:
-        """The rows that a query finds. *Errors*: StoreError."""
+        """Run a query and return its rows. *Errors*: StoreError."""
         with self._reading, sqlite_errors(self.path):
             return self._reader.execute(query, values).fetchall()
 
     def change(self, work: Callable[[sqlite3.Connection], T]) -> T:
-        """Do some work with the database in one transaction, and return its result.
+        """Call ``work`` with the write connection in one transaction, and return its result.
 
         *Durability*: synced when this returns.
         *Errors*: StoreError, and whatever the work raises: nothing has changed.
@@ -275,9 +275,9 @@ class Store:
             self.flush()
 
     def close(self) -> None:
-        """Write what waits, and let the next process open the store. A second call does nothing.
+        """Commit the pending writes, close the store and release its lock. A second call does nothing.
 
-        *Errors*: StoreError where the last results could not be written; the store is closed all the same.
+        *Errors*: StoreError if the last results could not be written; the store is closed all the same.
         """
         with self._writing, self._reading:
             if self._lock_fd < 0:
@@ -294,7 +294,10 @@ class Store:
             raise error
 
     def _query(self, where: str, values: Sequence[object]) -> list[Intent]:
-        """Intents, with the results that are not written yet. Those are read first: they may be written meanwhile."""
+        """Return the intents that match a WHERE clause, with pending results applied.
+
+        The pending results are copied before the query, because a commit may clear them meanwhile.
+        """
         with self._mutex:
             results = {**self._under_way, **self._next.results}
         with self._reading, sqlite_errors(self.path):
@@ -304,13 +307,13 @@ class Store:
 
     @contextmanager
     def _transaction(self) -> Iterator[None]:
-        """A transaction, with ``_writing`` held. *Errors*: StoreError; nothing was written."""
+        """Run the block in a transaction. The caller holds ``_writing``. *Errors*: StoreError; nothing was written."""
         with sqlite_errors(self.path), transaction(self._writer):
             self._names.check()
             yield
 
     def _commit(self) -> StoreError | None:
-        """Write all that waits, with ``_writing`` held. Returns the error, which the tickets get too."""
+        """Commit all pending writes, and return any error, which the tickets get too. The caller holds ``_writing``."""
         with self._mutex:
             group, self._next = self._next, _Group()
             self._under_way = group.results
@@ -339,7 +342,7 @@ class Store:
         return error
 
     def _write(self, results: Mapping[str, int], intents: Sequence[Intent]) -> None:
-        """Results first: an ID with a new intent is open again."""
+        """Write the results and then the intents, so that an ID with a new intent ends up open again."""
         now = self.clock()
         self._writer.executemany(
             "UPDATE filings SET state = ? WHERE message_id = ?", [(state, key) for key, state in results.items()]

@@ -1,1 +1,1 @@
-"""Wakes idle sessions that have mail: whom, when and how (sot-comm v1, Waking)."""
+"""Waking of idle sessions that have unread mail (sot-comm v1, Waking)."""

@@ -1,4 +1,4 @@
-"""Whether a session is idle: by its harness's own status, else by its hooks, else by its declared work-state."""
+"""Detection of idle sessions, from the harness's own status, else the hooks' reports, else the declared work state."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ if TYPE_CHECKING:
     from sotbus.resolve.directory import RegisteredSession
 
 STOP_S = 60.0
-"""How long the registry's ``stop_at`` mark keeps wakes away."""
+"""Seconds for which a registry entry's ``stop_at`` mark suppresses wakes."""
 
 TURN_S = 180.0
-"""How long a report of work is believed without the harness's confirmation: the end of a turn can go unreported."""
+"""Seconds to trust a report of work that the harness does not confirm, since the end of a turn can go unreported."""
 
 REASONS = {WORKING: "working", BLOCKED: "waiting for user input"}
 BUSY = "agent reports busy"
@@ -33,14 +33,14 @@ SUSPENDED = "suspended"
 
 
 def declared_state(entry: Entry | None) -> str:
-    """The work state in a registry entry; ``idle`` if it has no valid one."""
+    """Return the work state in a registry entry, or ``idle`` if it has no valid one."""
     return entry.state if entry is not None and entry.state in (WORKING, BLOCKED, "done") else IDLE
 
 
 class Activity:
-    """For worker threads.
+    """The detector of whether a session is working, blocked or idle. For worker threads.
 
-    :param environ: the node's, used for a session whose own cannot be read.
+    :param environ: the node's environment, used if a session's own cannot be read.
     """
 
     def __init__(
@@ -56,7 +56,7 @@ class Activity:
         self._clock = clock
 
     def why_busy(self, session: RegisteredSession, record: Record | None, entry: Entry | None) -> str:
-        """Why a session must not be woken now; empty if it may be. :param entry: its registry entry."""
+        """Return the reason why a session must not be woken now, or ``""`` if it may be."""
         if record is not None and (record.ended or record.instance != str(session.instance)):
             return "conversation ended"
         if record is not None and not record.interactive:
@@ -85,9 +85,11 @@ class Activity:
         entry: Entry | None,
         shown: HarnessSession | None,
     ) -> str:
-        """A live session's work state, for people. :param shown: as its harness's files show it, if they do.
+        """Return a live session's work state, for display.
 
         An agent that declared ``blocked`` or ``done`` keeps that state after its turn, although it can be woken.
+
+        :param shown: the session according to its harness's files, or None if they do not list it.
         """
         if self._is_suspended(session):
             return SUSPENDED
@@ -108,7 +110,7 @@ class Activity:
         return session.process is not None and is_stopped(session.process.pid, self._proc)
 
     def _harness_status(self, session: RegisteredSession, record: Record | None) -> bool | None:
-        """Whether the session is busy according to its harness's files; None if they do not say."""
+        """Check whether the harness's files show the session as busy. Return None if they do not say."""
         pid = session.process.pid if session.process else 0
         for harness in self._harnesses:
             if harness.name != session.harness:

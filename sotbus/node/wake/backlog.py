@@ -17,14 +17,14 @@ if TYPE_CHECKING:
 
 
 class Backlog(NamedTuple):
-    """The lines between a reader's cursor and the end of a mailbox.
+    """A summary of the lines between a reader's cursor and the end of a mailbox.
 
     :param total: the number of lines in the mailbox.
     :param unread: the number of unread messages.
     :param asking: line number and :func:`asks_until` of each unread message that no later one outlasts, oldest first.
     :param last: the last line, after which the next summary can continue.
     :param oldest: the time stamp of the first unread message.
-    :param marks: of the replies that were left out because ``ask`` has shown them.
+    :param marks: the marks of the replies that were left out because ``ask`` has already shown them.
     :param clear: the latest earlier summary without unread mail. More marks cannot change that one.
     """
 
@@ -38,13 +38,13 @@ class Backlog(NamedTuple):
     clear: Backlog | None = None
 
     def asks(self, now: str, after: int = 0) -> bool:
-        """Whether an unread message after this many lines asks for attention at the time stamp ``now``."""
+        """Check whether any unread message after line ``after`` still warrants a wake at the time stamp ``now``."""
         after = after if after <= self.total else 0  # the mailbox was pruned
         return any(number > after and until > now for number, until in self.asking)
 
 
 def backlog_of(box: Mailbox, before: Backlog | None) -> Backlog:
-    """Summarize a mailbox, reading only what was appended since ``before`` if that still holds. Takes no lock.
+    """Summarize a mailbox without locking it. If ``before`` is still valid, read only the lines appended since.
 
     *Errors*: OSError, SotbusError.
     """

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from sotbus.resolve.directory import RegisteredSession
 
 SWEEP_S = 300.0
-"""How often every mailbox is checked although inotify reports its changes, in case an event is lost."""
+"""Seconds between two checks of every mailbox, in case an inotify event was lost."""
 
 
 class Changes:
@@ -41,11 +41,12 @@ class Changes:
         self._sweep_at = 0.0
 
     def is_read(self, path: str) -> bool:
-        """Whether a session may read this mailbox. No I/O."""
+        """Check whether a mailbox may belong to a running session. No I/O."""
         return path in self._readers or self._version != self._current_version()
 
     def since_last(self, filed: Iterable[str], *, by_others: bool) -> set[str]:
-        """Return the keys of the sessions that have mailboxes with lines, and that changed or got mail.
+        """Return the keys of the sessions that changed or got mail since the last call, unless their mailboxes are
+        empty.
 
         :param filed: the paths of the mailboxes that this node has appended to.
         :param by_others: also look for what other processes have written.
@@ -65,7 +66,7 @@ class Changes:
         return self._instances.version, self._mail.version()
 
     def _reindex(self) -> set[str]:
-        """Follow the sessions, their records and their services. Returns the keys of those that differ."""
+        """Rebuild the map from mailboxes to sessions if it is stale, and return the keys of the changed sessions."""
         version = self._current_version()
         if version == self._version:
             return set()

@@ -1,4 +1,4 @@
-"""Wakes a session by a program of the person's: a notification on a desktop, a light, another terminal."""
+"""A waker that runs a program chosen by the user, for example to show a desktop notification."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
 BOUND_S = 10.0
-"""How long the program may take, in seconds; it is killed with what it has started then."""
+"""Seconds that the program may run before it is killed, together with its process group."""
 
 PER_MINUTE = 30
 
@@ -24,10 +24,10 @@ MAX_OUTPUT = 500
 
 
 class CommandWaker:
-    """Runs one program for each wake, with who is to wake in its environment, and never a message.
+    """A waker that runs a program. The program's environment names the recipient, but never contains a message.
 
-    :param path: of the program.
-    :param report: takes what it has printed where it failed.
+    :param path: the program's path.
+    :param report: called with an error message, including the program's output, if the program fails.
     """
 
     def __init__(self, path: str, report: Callable[[str], object]) -> None:
@@ -42,7 +42,7 @@ class CommandWaker:
         return {}
 
     async def wake(self, recipient: Mapping[str, str], unread: int) -> WakeOutcome:
-        """WOKEN where the program ends with 0; HELD where it was run too often, else REFUSED."""
+        """Run the program. Return WOKEN if it exits with 0, HELD if it is rate-limited, and otherwise REFUSED."""
         try:
             self._rates.take("")
         except RateLimited:
@@ -59,7 +59,7 @@ class CommandWaker:
                     env=environ,
                     start_new_session=True,
                 )
-            except (OSError, ValueError) as error:  # a conversation's name with a NUL is no value of a variable
+            except (OSError, ValueError) as error:  # ValueError: a NUL in a variable, such as the conversation's name
                 self._report(f"cannot run {self._path}: {getattr(error, 'strerror', None) or error}")
                 return WakeOutcome.REFUSED
         output = bytearray()

@@ -41,28 +41,28 @@ if TYPE_CHECKING:
     from sotbus.resolve.directory import RegisteredSession
 
 LOOK_S = 2.0
-"""How often the loop looks for mail filed by other processes, and retries the sessions that it could not wake."""
+"""Seconds between two passes that look for mail filed by other processes and retry failed wakes."""
 
 PAUSE_S = 0.02
-"""The pause after a check for new mail, so that a burst of messages costs few checks."""
+"""Seconds to pause after a check for new mail, so that a burst of messages costs few checks."""
 
 REFUSED_PAUSE_S = 0.25
-"""The pause before a session that could not be woken is tried again, so that a stream of mail to it costs little."""
+"""Seconds before a failed wake is retried, so that a stream of mail to that session costs little."""
 
 ENDED_S = 10.0
-"""How often the watchers of sessions that have ended are ended; with over 100 watchers, less often in proportion."""
+"""Seconds between two sweeps for the watchers of ended sessions. Above 100 watchers it grows in proportion."""
 
 AGAIN_S = 600.0
-"""After how long a session is woken once more for the same mail, and until when an owed Enter may come."""
+"""Seconds before a second wake for the same mail. Also the time limit for a waker's pending Enter keystroke."""
 
 WAKE_S = 30.0
-"""How long one waker may take."""
+"""Timeout for one call of a waker, in seconds."""
 
 REFUSED_S = 60.0
-"""After how long of refusals a person is told why a session is not woken."""
+"""Seconds of failed wakes after which the reason is logged."""
 
 OBSTACLE_S = 30.0
-"""How long a waker's explanation is reused. Asking for one may start a process."""
+"""Seconds for which a waker's reason for failing is cached, because asking for it may start a process."""
 
 NO_WAKER = "no waker can reach it"
 UNREACHABLE = "nothing can wake it now", "type a prompt into it, or run 'sotbus doctor'"
@@ -74,9 +74,9 @@ BUSY_HINTS = {
 
 
 class WakeLoop:
-    """Decides whom to wake, and has the wakers do it in their order.
+    """The loop that decides which sessions to wake, and tries the wakers in order.
 
-    :param wakers: by name; the first one that does not refuse has it.
+    :param wakers: pairs of name and waker. The first one that does not refuse handles the wake.
     :param agents: returns the registry's entries.
     """
 
@@ -119,7 +119,7 @@ class WakeLoop:
         self._obstacles: dict[str, tuple[float, str, str]] = {}
 
     def filed(self, _: Outgoing, sent: Dispatch) -> None:
-        """Subscribes to the "filed" event."""
+        """Handle the "filed" event: schedule a check of the mailbox that got the message."""
         client = self._mail.clients.get(sent.kind) if sent.node == HERE else None
         if client is not None and self._changes.is_read(path := client.folder.inbox(sent.mailbox)):
             self._filed.add(path)
@@ -132,7 +132,7 @@ class WakeLoop:
         self._due.set()
 
     async def run(self) -> None:
-        """Until cancelled. *Errors*: StoreError."""
+        """Run the loop until cancelled. *Errors*: StoreError."""
         checked_at = trio.current_time()
         async with trio.open_nursery() as nursery:
             while True:
@@ -152,7 +152,7 @@ class WakeLoop:
                     await self._due.wait()
 
     def _to_consider(self, filed: set[str], is_full: bool) -> list[RegisteredSession]:
-        """In a thread: the live sessions that changed or got mail; in a full pass also those with mail left."""
+        """Return the live sessions that changed or got mail, and in a full pass those due for a retry. Blocks."""
         self._changed |= self._changes.since_last(filed, by_others=is_full)
         found = []
         for key in self._changed.union(self._pending.copy() if is_full else ()):
@@ -163,14 +163,14 @@ class WakeLoop:
                 self._pending.pop(key, None)
                 self._settled(key)
                 with suppress(SotbusError):
-                    self._records.forget(key)  # whoever resumes it needs a wake of its own
+                    self._records.forget(key)  # a resumed session needs a new wake
             elif key in self._changed or self._pending.get(key, math.inf) <= self._clock():
                 found.append(session)
             self._changed.discard(key)
         return found
 
     async def _consider(self, session: RegisteredSession) -> None:
-        """Wake one session if it is time. Its errors are logged."""
+        """Wake one session if a wake is due. Errors are recorded as the reason for not waking it."""
         key = key_of(session)
         self._pending[key] = 0.0
         try:
@@ -213,12 +213,12 @@ class WakeLoop:
         why = NO_WAKER
         for name, waker in self._wakers:
             if owed_to and name != owed_to:
-                continue  # this waker has begun, and the rest is its own
+                continue  # only the waker that began this wake may finish it
             if await self._waiting(session, last, agents) is None:  # read meanwhile
                 return
             try:
                 outcome = await self._ask(waker, session, waiting.count, is_owed=owed_to == name)
-            except PluginError as error:  # its fault, so the next one is asked
+            except PluginError as error:  # the plugin is faulty, so try the next waker
                 why = str(error)
                 continue
             if outcome is WakeOutcome.OWED:
@@ -246,7 +246,10 @@ class WakeLoop:
         return await run_in_thread(partial(self._mail.waiting, session, woken, agents), self._threads)
 
     def _hold_back(self, session: RegisteredSession, waiting: Waiting, agents: Mapping[str, Any]) -> str:
-        """In a thread: why a session must not be woken now. Its tool hook tells it of the mail instead."""
+        """Return the reason why a session must not be woken now, or ``""``. Blocks.
+
+        If there is a reason, ask the session's tool hook to announce the mail instead.
+        """
         record = self._mail.record(session)
         why = self._activity.why_busy(session, record, Entry.find(agents, session.handle))
         if why and record is not None:
@@ -260,17 +263,20 @@ class WakeLoop:
         return not last.is_repeat if is_old else bool(last.by)
 
     async def _ask(self, waker: Waker, session: RegisteredSession, unread: int, *, is_owed: bool) -> WakeOutcome:
-        """One waker's result; HELD where it takes too long. :param is_owed: whether its Enter is still to come."""
+        """Call one waker and return its outcome, or HELD if it times out.
+
+        :param is_owed: whether this waker has typed its text earlier and has yet to press Enter.
+        """
         recipient, _ = await self._recipient(waker, session)
         with trio.move_on_after(WAKE_S):
             return await waker.wake({**recipient, "owed": "1" if is_owed else ""}, unread)
         return WakeOutcome.HELD
 
     async def _recipient(self, waker: Waker, session: RegisteredSession) -> tuple[dict[str, str], bool]:
-        """A session as a waker gets it, and whether the waker found facts of its own."""
+        """Build the description of a session that a waker receives, and report whether the waker added any facts."""
         process = session.process
         environ: dict[str, str] = {}
-        if process is not None and not (session.shared and session.harness):  # else it is another conversation's too
+        if process is not None and not (session.shared and session.harness):  # a shared environment may be another's
             environ = await run_in_thread(partial(environ_at_start, process.pid, self._proc), self._threads)
         facts = waker.facts(environ)
         recipient = {
@@ -286,7 +292,7 @@ class WakeLoop:
         return recipient, bool(facts)
 
     async def check(self) -> list[WakeCheck]:
-        """Whether each live interactive agent could be woken."""
+        """Report for each live interactive agent whether it could be woken."""
         found = []
         for session in self._instances:
             if not (session.harness and session.process and self._instances.is_live(session)):
@@ -307,10 +313,10 @@ class WakeLoop:
         return found
 
     async def explain(self, session: RegisteredSession, state: str, deadline: float) -> tuple[str, str]:
-        """Why a live session has not read the mail that should wake it, and the remedy if one is needed.
+        """Explain why a live session has not read its mail. Return the reason and a hint, which may be empty.
 
-        :param state: its work state, which tells a dialog from work where its harness reports both as busy.
-        :param deadline: for asking the wakers about their obstacles, by trio's clock.
+        :param state: its work state, which distinguishes a dialog from work if the harness reports both as busy.
+        :param deadline: the time on trio's clock after which the wakers are not asked for their reasons.
         """
         if state == SUSPENDED:
             return "its process is suspended", "run 'fg' in its terminal"
@@ -340,7 +346,10 @@ class WakeLoop:
         return f"not woken: {problem}", hint
 
     async def _first_waker(self, session: RegisteredSession, transcript: str) -> str:
-        """The name of the first waker that would reach a session, or ``""``. *Errors*: the waker's obstacle."""
+        """Return the name of the first waker that could reach a session, or ``""``.
+
+        *Errors*: SotbusError from a waker that applies to the session but cannot wake it.
+        """
         for name, waker in self._wakers:
             recipient, has_facts = await self._recipient(waker, session)
             reaches = await waker.check({**recipient, "transcript": transcript}) if hasattr(waker, "check") else True
@@ -354,7 +363,7 @@ class WakeLoop:
         self._obstacles.pop(key, None)
 
     def _refused(self, session: RegisteredSession, key: str, why: str) -> None:
-        """Remember why a session with mail was not woken; after a while a person reads it in the log, once."""
+        """Record why a session was not woken, and log the reason once if this has gone on for ``REFUSED_S``."""
         now = self._clock()
         since, before = self.why_not.get(key, (now, ""))
         self.why_not[key] = since, why

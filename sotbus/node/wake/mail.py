@@ -1,4 +1,4 @@
-"""What mail of a session would wake it. For worker threads; nothing is locked, and no cursor moves."""
+"""Detection of unread mail that should wake a session. For worker threads; it takes no lock and moves no cursor."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Waiting:
-    """Unread mail that asks for attention.
+    """A summary of a session's unread mail, at least some of which warrants a wake.
 
-    :param count: of the messages, all mailboxes together.
+    :param count: the number of unread messages in all its mailboxes.
     :param totals: how many lines each mailbox has, by its key; and under ``READS``, the unfinished reads.
     :param is_new: whether any of it was filed after the last wake.
     """
@@ -43,7 +43,7 @@ class Waiting:
 class SessionMail:
     """The mailboxes of this node's sessions: those of a session's handles, ID and services count as one.
 
-    :param clients: of the folder of each kind of mailbox.
+    :param clients: the folder client for each kind of mailbox.
     """
 
     def __init__(self, clients: Mapping[str, Client], services: Services, reconciler: Reconciler) -> None:
@@ -56,7 +56,7 @@ class SessionMail:
         return self._reconciler.current(session)
 
     def last_record(self, session: RegisteredSession) -> Record | None:
-        """As :meth:`record`, up to a few seconds old. No I/O."""
+        """Return a session's cached record, which may be a few seconds old. No I/O."""
         return self._reconciler.cached(session)
 
     def mailboxes(self, session: RegisteredSession, agents: Mapping[str, Any]) -> list[Mailbox]:
@@ -71,7 +71,7 @@ class SessionMail:
         return tuple(self.clients[kind].folder.inbox(key) for kind, key in self.keys(session, None))
 
     def keys(self, session: RegisteredSession, agents: Mapping[str, Any] | None) -> list[tuple[str, str]]:
-        """Return the kind and key of each of :meth:`mailboxes`, by the record of the last pass. No I/O."""
+        """Return the kind and key of each of a session's mailboxes, using its cached record. No I/O."""
         return self._list(session, self.last_record(session), self._reconciler.joined_handles(session), agents)
 
     def current_keys(self, session: RegisteredSession, agents: Mapping[str, Any]) -> list[tuple[str, str]]:
@@ -99,18 +99,18 @@ class SessionMail:
         return self._services.version, self._reconciler.version
 
     def forget(self, path: str) -> None:
-        """No session reads this mailbox any more."""
+        """Drop the cached summary of a mailbox that no session reads any more."""
         self._backlogs.pop(path, None)
 
     def waiting(
         self, session: RegisteredSession, woken: Mapping[str, int], agents: Mapping[str, Any]
     ) -> Waiting | None:
-        """What waits; None for nothing.
+        """Summarize a session's unread mail, or return None if none of it warrants a wake.
 
         :param woken: how many lines each mailbox had at the last wake.
         :param agents: the registry's entries, which show whether a handle is still the session's.
 
-        *Errors*: SotbusError where a mailbox cannot be read.
+        *Errors*: SotbusError if a mailbox cannot be read.
         """
         found = {box.name: self._backlog(box) for box in self.mailboxes(session, agents)}
         now = message.stamp(self.clients[INSTANCE].clock())
@@ -153,7 +153,7 @@ def holds(session: RegisteredSession, handle: str, agents: Mapping[str, Any]) ->
 
 
 def request_notice(record: Record, waiting: Waiting) -> None:
-    """Make a working session's next tool hook check for mail, unless the agent has been told. Best effort."""
+    """Make a working session's next tool hook check for mail, unless it has announced this mail. Best effort."""
     if record.gate and any(
         name != READS and total > record.told.get(name, 0) for name, total in waiting.totals.items()
     ):

@@ -1,5 +1,6 @@
-"""What each session was woken for last, kept in the node's store: a node that restarts neither wakes twice for a batch
-nor forgets an Enter that is owed.
+"""The last wake of each session, kept in the node's store.
+
+After a restart, the node therefore neither repeats a wake nor forgets a waker's pending Enter keystroke.
 """
 
 from __future__ import annotations
@@ -20,12 +21,12 @@ PID = "/pid"
 
 @dataclass(frozen=True)
 class Wake:
-    """One wake.
+    """The record of one wake of a session.
 
     :param totals: how many lines each mailbox had, by its name; and under ``PID``, the process that was woken.
     :param at: seconds since the epoch.
     :param is_repeat: whether it was the second one for its batch.
-    :param by: the waker, where its Enter is still owed; else ``""``.
+    :param by: the name of the waker if it has yet to press Enter, otherwise ``""``.
     """
 
     totals: Mapping[str, int]
@@ -38,7 +39,7 @@ class Wakes:
     """The last wake of each session, by its ID and harness. Any thread may read; a change waits for the disk.
 
     *Durability*: a change is synced when its method returns.
-    *Errors* of all that change them: StoreError.
+    *Errors*: every method that makes a change may raise StoreError.
     """
 
     def __init__(self, store: Store) -> None:
@@ -46,7 +47,7 @@ class Wakes:
         self._last: dict[str, Wake] = {}
 
     def load(self) -> None:
-        """Take up what the node before this one knew. *Errors*: StoreError."""
+        """Load the wakes from the store. *Errors*: StoreError."""
         for session, totals, at, is_repeat, by in self._store.read(
             "SELECT session, totals, at, is_repeat, by FROM wakes"
         ):
@@ -56,14 +57,14 @@ class Wakes:
         return self._last.get(session)
 
     def put(self, session: str, wake: Wake) -> None:
-        """Note a wake. It is remembered even if the store fails, or a full disk would wake a session without end."""
+        """Record a wake. It is kept in memory even if the store fails, so that a full disk cannot cause endless wakes."""
         values = (session, json.dumps(wake.totals), wake.at, wake.is_repeat, wake.by)
         sql = "INSERT OR REPLACE INTO wakes (session, totals, at, is_repeat, by) VALUES (?, ?, ?, ?, ?)"
         self._last[session] = wake
         self._store.change(lambda database: database.execute(sql, values))
 
     def forget(self, session: str) -> None:
-        """Its mail was read: whatever comes next is a new batch."""
+        """Forget a session's last wake, so that its next mail counts as a new batch."""
         if session in self._last:
 
             def work(database: sqlite3.Connection) -> None:

@@ -1,4 +1,4 @@
-"""Wakes a session by its own watcher: ``sotbus hook wait``, which ends with status 2 once it is told to.
+"""A waker that uses the session's watcher: a ``sotbus hook wait`` process, which exits with status 2 on a wake.
 
 The agent runs it in the background and starts a turn at that status, so no keystroke is needed.
 """
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from sotbus.resolve.directory import RegisteredSession
 
 WOKEN, REPLACED, ENDED = "woken", "replaced", "ended"
-"""Why a watcher's wait is over: mail waits; a newer watcher has its place; the session, or the node, ends."""
+"""Reasons for ending a watcher's wait: mail arrived, a newer watcher replaced it, or the session or node ended."""
 
 
 class _Watcher:
@@ -30,7 +30,7 @@ class _Watcher:
 
 
 class Watchers:
-    """The watchers of this node's sessions, one for each. The core's own :class:`~sotbus.plugin.protocols.Waker`."""
+    """The built-in :class:`~sotbus.plugin.protocols.Waker`, which holds at most one waiting watcher per session."""
 
     def __init__(self) -> None:
         self._waiting: dict[str, _Watcher] = {}
@@ -42,11 +42,11 @@ class Watchers:
         return len(self._waiting)
 
     async def wait(self, session: RegisteredSession, runs: Callable[[], bool]) -> Woken:
-        """Wait until a session is to wake; an older watcher of it is over at once.
+        """Wait until the session should wake. An older watcher of the same session is ended at once.
 
         :param runs: whether the watcher's process still runs. A wake given to a killed one would be lost.
 
-        *Cancellation*: the watcher's place is free.
+        *Cancellation*: the watcher is unregistered.
         """
         key = watcher_key(session)
         self._end(key, REPLACED)
@@ -62,7 +62,7 @@ class Watchers:
         return {}
 
     async def wake(self, recipient: Mapping[str, str], _: int) -> WakeOutcome:
-        """WOKEN where the session has a watcher."""
+        """End the wait of the session's watcher and return WOKEN, or return REFUSED if it has no running watcher."""
         if not await self.check(recipient):
             return WakeOutcome.REFUSED
         self._end(recipient["watcher"], WOKEN)
@@ -80,7 +80,7 @@ class Watchers:
                 self._end(key, ENDED)
 
     def close(self) -> None:
-        """The node ends; the watchers look for the next one."""
+        """End all waits because the node is stopping. The watchers then reconnect to the next node."""
         for key in tuple(self._waiting):
             self._end(key, ENDED)
 
@@ -93,11 +93,14 @@ class Watchers:
 
 
 def watcher_key(session: RegisteredSession) -> str:
-    """A watcher belongs to a process, and serves whichever conversation that process has open."""
+    """Return the key of a session's watcher.
+
+    A watcher belongs to a process and serves whichever conversation it has open. A shared process has one per session.
+    """
     process = f"{session.process.pid}-{session.process.start}" if session.process else ""
     return f"{process}-{session.instance}" if session.shared else process
 
 
 def key_of(session: RegisteredSession) -> str:
-    """What tells a session from all others, as text."""
+    """Return a string that uniquely identifies a session: its ID and its harness."""
     return f"{session.instance} {session.harness}"
