@@ -62,7 +62,7 @@ class Family:
         return self.ids[:1] + tuple(takewhile(lambda one: _session_of(one.pid) == session, self.ids[1:]))
 
     def below(self, process: ProcessId) -> list[int]:
-        """Return the pids from the child of ``process`` down to the caller, or only the caller's if it is ``process``."""
+        """Return the pids from the child of ``process`` down to the caller, or the caller's if it is ``process``."""
         at = self.ids.index(process) if process in self.ids else 0
         return [one.pid for one in reversed(self.ids[: max(1, at)])]
 

@@ -57,7 +57,7 @@ class Wakes:
         return self._last.get(session)
 
     def put(self, session: str, wake: Wake) -> None:
-        """Record a wake. It is kept in memory even if the store fails, so that a full disk cannot cause endless wakes."""
+        """Record a wake. It stays in memory even if the store fails, so a full disk cannot cause endless wakes."""
         values = (session, json.dumps(wake.totals), wake.at, wake.is_repeat, wake.by)
         sql = "INSERT OR REPLACE INTO wakes (session, totals, at, is_repeat, by) VALUES (?, ?, ?, ?, ?)"
         self._last[session] = wake
