@@ -18,9 +18,9 @@ from sotbus.machine.box import Box
 from sotbus.machine.process_id import Processes
 from sotbus.machine.processes import start_ticks
 from sotbus.node.recipients.children import Children
-from sotbus.node.recipients.directory import Recipients
+from sotbus.node.recipients.directory import LocalRecipients
 from sotbus.node.recipients.instances import Instances
-from sotbus.node.recipients.services import Services
+from sotbus.node.recipients.services import ServiceTable
 from sotbus.node.store.store import Store
 from sotbus.resolve.local import resolve
 
@@ -47,8 +47,8 @@ def resolution(base: Path) -> bool:
     registrations = [timed(lambda number=number: register(number)) for number in range(KNOWN)]  # type: ignore[misc]
     print(f"{REGISTERED} registrations: {sum(registrations[:REGISTERED]):.2f} s; one: {ms(registrations)}")
     print(f"  memory of {KNOWN} instances: {memory_mib(os.getpid()) - before:.1f} MiB")
-    services, children = Services(processes, store, time.time), Children(instances, store, time.time)
-    directory = Recipients("u", "vm", instances, services, children).directory({}, lambda *_: False)
+    services, children = ServiceTable(processes, store, time.time), Children(instances, store, time.time)
+    directory = LocalRecipients("u", "vm", instances, services, children).directory({}, lambda *_: False)
     numbers = count(1)
 
     def one_of(kind: str) -> float:

@@ -58,7 +58,7 @@ class RegisteredSession:
 
 
 @dataclass(frozen=True)
-class Service:
+class ServiceStatus:
     """A registered service name; ``up`` is true while a process or a token holds it."""
 
     name: str
@@ -116,7 +116,7 @@ class Directory:
     is_live: Callable[[RegisteredSession], bool]
     sessions: Mapping[str, Sequence[RegisteredSession]] = field(default_factory=dict)
     labels: Mapping[str, Sequence[RegisteredSession]] = field(default_factory=dict)
-    services: Mapping[str, Service] = field(default_factory=dict)
+    services: Mapping[str, ServiceStatus] = field(default_factory=dict)
     handles: Mapping[str, Claim] = field(default_factory=dict)
     children: Mapping[Instance, Sequence[Child]] = field(default_factory=dict)
     parkable: frozenset[str] = frozenset()

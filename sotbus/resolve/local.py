@@ -46,7 +46,9 @@ def rank(wanted: Instance | Name, claims: Iterable[Claim]) -> tuple[str, list[Cl
         by_rule.setdefault(_rule(wanted, claim), []).append(claim)
     for rule in _RULES:
         if found := by_rule.get(rule):
-            return rule, sorted(found, key=lambda one: (one.node, one.recipient)) if len(found) > 1 else found
+            return rule, sorted(found, key=lambda candidate: (candidate.node, candidate.recipient)) if len(
+                found
+            ) > 1 else found
     return "", []
 
 
@@ -71,7 +73,7 @@ def claims_on(wanted: Instance | Name, directory: Directory) -> list[Claim]:
 
     def live(sessions: Iterable[RegisteredSession], label: str = "") -> list[Claim]:
         running = filter(directory.is_live, sessions)
-        return [Claim(INSTANCE, one.instance, node, True, False, label, one.harness) for one in running]
+        return [Claim(INSTANCE, session.instance, node, True, False, label, session.harness) for session in running]
 
     if isinstance(wanted, Instance):
         found = live(directory.sessions.get(wanted.uuid, ()))
@@ -89,7 +91,7 @@ def claims_on(wanted: Instance | Name, directory: Directory) -> list[Claim]:
 
 def is_resumable(wanted: Instance, directory: Directory) -> bool:
     """Check whether a session that is not running can be resumed, so that mail may be queued for it."""
-    seen = [one for one in directory.sessions.get(wanted.uuid, ()) if one.instance == wanted]
+    seen = [session for session in directory.sessions.get(wanted.uuid, ()) if session.instance == wanted]
     return bool(seen) and wanted.fork == 1 and not seen[-1].ended and seen[-1].harness in directory.parkable
 
 
@@ -103,7 +105,7 @@ LIST_HINT = "run 'sotbus recipients' to list addresses"
 
 
 @dataclass(frozen=True)
-class Destination:
+class ResolvedTarget:
     """The result of resolving an address: the recipient, its mailbox, and the node that files the message.
 
     :param kind: ``INSTANCE``, ``SERVICE``, ``HANDLE``, ``SUBAGENT`` for the mailbox of its turn, or ``REMOTE``.
@@ -131,10 +133,10 @@ class Destination:
 
 
 @dataclass
-class Resolution:
+class ResolveResult:
     """The ``outcome`` of resolving an address, and the ``steps`` that explain it."""
 
-    outcome: Destination | SotbusError
+    outcome: ResolvedTarget | SotbusError
     steps: list[tuple[str, str]] = field(default_factory=list)
     """Each step's name and what it found."""
     claim: Claim | None = None
@@ -145,16 +147,16 @@ class Resolution:
     @property
     def is_here(self) -> bool:
         """Whether this node files the message."""
-        return isinstance(self.outcome, Destination) and self.outcome.node == HERE
+        return isinstance(self.outcome, ResolvedTarget) and self.outcome.node == HERE
 
-    def destination(self) -> Destination:
+    def destination(self) -> ResolvedTarget:
         """Return the destination, or raise the error if resolution failed."""
         if isinstance(self.outcome, SotbusError):
             raise self.outcome
         return self.outcome
 
 
-def resolve(recipient: Recipient, directory: Directory, *, exact: bool = False) -> Resolution:
+def resolve(recipient: Recipient, directory: Directory, *, exact: bool = False) -> ResolveResult:
     """Resolve a recipient on this node. The sender's own session is a candidate like any other.
 
     :param exact: for a reply: no other session, service or handle takes the recipient's place. A conversation is then
@@ -162,10 +164,10 @@ def resolve(recipient: Recipient, directory: Directory, *, exact: bool = False) 
     """
     search = _Search(directory, exact=exact)
     try:
-        outcome: Destination | SotbusError = search.find(recipient)
+        outcome: ResolvedTarget | SotbusError = search.find(recipient)
     except SotbusError as error:
         outcome = error
-    return Resolution(outcome, search.steps)
+    return ResolveResult(outcome, search.steps)
 
 
 class _Search:
@@ -176,7 +178,7 @@ class _Search:
         self._exact = exact
         self.steps: list[tuple[str, str]] = []
 
-    def find(self, recipient: Recipient) -> Destination:
+    def find(self, recipient: Recipient) -> ResolvedTarget:
         if isinstance(recipient, Name):
             return self._name(recipient.text)
         if isinstance(recipient, Subagent):
@@ -192,7 +194,7 @@ class _Search:
     def _live(self, sessions: Iterable[RegisteredSession]) -> list[RegisteredSession]:
         return [session for session in sessions if self._in.is_live(session)]
 
-    def _instance(self, wanted: Instance, subagent: Subagent | None = None) -> Destination:
+    def _instance(self, wanted: Instance, subagent: Subagent | None = None) -> ResolvedTarget:
         """Resolve an instance ID.
 
         :param subagent: the original target, if the instance gets the mail as that subagent's parent.
@@ -203,7 +205,7 @@ class _Search:
             raise Ambiguous(f"{wanted} is running in {len(best)} agents", [self._at(subagent or wanted)])
         if rule == LIVE:
             self._note("ID", f"a live {best[0].harness} session")
-            return Destination(INSTANCE, self._at(wanted))
+            return ResolvedTarget(INSTANCE, self._at(wanted))
         if rule == FORKS and not self._exact and subagent is None:
             self._note("ID", f"not running; live forks: {len(best)}")
             forks = [self._at(fork.recipient) for fork in best]
@@ -212,7 +214,7 @@ class _Search:
         seen = self._in.sessions.get(wanted.uuid, ())
         return self._not_running(wanted, [session for session in seen if session.instance == wanted])
 
-    def _not_running(self, wanted: Instance, seen: list[RegisteredSession]) -> Destination:
+    def _not_running(self, wanted: Instance, seen: list[RegisteredSession]) -> ResolvedTarget:
         if not seen:
             self._note("seen before", "no")
             raise NotFound(
@@ -229,9 +231,9 @@ class _Search:
             hint = "" if last.harness else "to reach its next run, send to its name: sotbus send NAME TEXT"
             raise Gone(f"{wanted} was {what} that has ended and cannot be resumed", hint=hint)
         self._note("seen before", f"a parked {last.harness} conversation")
-        return Destination(INSTANCE, self._at(wanted), f"the conversation is parked; {last.harness} can resume it")
+        return ResolvedTarget(INSTANCE, self._at(wanted), f"the conversation is parked; {last.harness} can resume it")
 
-    def _subagent(self, wanted: Subagent) -> Destination:
+    def _subagent(self, wanted: Subagent) -> ResolvedTarget:
         if not self._exact:
             self._check_forks(wanted)
         child = self._child(wanted.parent, wanted.child)
@@ -242,7 +244,7 @@ class _Search:
             raise NotFound(f"{wanted.parent} has no subagent {bounded(wanted.child)}")
         if child.active:
             self._note("subagent", "in a turn")
-            return Destination(SUBAGENT, self._at(wanted), "the subagent will read it during its turn", child)
+            return ResolvedTarget(SUBAGENT, self._at(wanted), "the subagent will read it during its turn", child)
         self._note("subagent", "not in a turn, so its parent gets the mail")
         return replace(self._instance(wanted.parent, wanted), child=child)
 
@@ -259,12 +261,14 @@ class _Search:
     def _check_forks(self, wanted: Subagent) -> None:
         """Raise Ambiguous if the parent is not running but its live forks have the subagent: a fork must be named."""
         seen = self._in.sessions.get(wanted.parent.uuid, ())
-        if wanted.parent.fork > 1 or self._live(one for one in seen if one.instance == wanted.parent):
+        if wanted.parent.fork > 1 or self._live(candidate for candidate in seen if candidate.instance == wanted.parent):
             return
         having = []
         for fork in self._live(seen):
             found = children_named(self._in.children.get(fork.instance, ()), wanted.child)
-            having += [Subagent(fork.instance, one.agent_id if len(found) > 1 else wanted.child) for one in found]
+            having += [
+                Subagent(fork.instance, candidate.agent_id if len(found) > 1 else wanted.child) for candidate in found
+            ]
         if having:
             self._note("subagent", f"{len(having)} in live forks of the parent")
             raise Ambiguous(
@@ -272,13 +276,13 @@ class _Search:
                 map(self._at, sorted(having)),
             )
 
-    def _name(self, text: str) -> Destination:
+    def _name(self, text: str) -> ResolvedTarget:
         rule, best = rank(Name(text), claims_on(Name(text), self._in))
         if rule == BY_SERVICE:
             name = best[0].recipient
             if best[0].live:
                 self._note("service", "up")
-                return Destination(SERVICE, self._at(name))
+                return ResolvedTarget(SERVICE, self._at(name))
             self._note("service", "registered, but down")
             raise Unavailable(f"the service {name} is down", hint=f"start it, or run 'sotbus service release {name}'")
         self._note("service", "none")
@@ -289,26 +293,26 @@ class _Search:
         self._note("handle", "none")
         return self._label(text, best)
 
-    def _handle(self, text: str, claim: Claim) -> Destination:
+    def _handle(self, text: str, claim: Claim) -> ResolvedTarget:
         if claim.live:
             self._note("handle", "live")
-            return Destination(HANDLE, self._at(Name(text)))
+            return ResolvedTarget(HANDLE, self._at(Name(text)))
         if (dead := claim.dead) is not None:
             self._note("handle", f"its process has exited; its session was {dead}")
             return self._instance(dead)
         if claim.parked:
             self._note("handle", "its conversation is parked")
-            return Destination(HANDLE, self._at(Name(text)), "its conversation is parked and can be resumed")
+            return ResolvedTarget(HANDLE, self._at(Name(text)), "its conversation is parked and can be resumed")
         self._note("handle", "registered, but not live")
         raise NoLiveSession(f"no live session holds @{text}")
 
-    def _label(self, text: str, live: list[Claim]) -> Destination:
+    def _label(self, text: str, live: list[Claim]) -> ResolvedTarget:
         if len(live) == 1:
             self._note("label", "one live session")
-            return Destination(INSTANCE, self._at(live[0].recipient))
+            return ResolvedTarget(INSTANCE, self._at(live[0].recipient))
         self._note("label", f"{len(live)} live sessions" if live else "none")
         if live:
-            candidates = [self._at(one.recipient) for one in live]
+            candidates = [self._at(claim.recipient) for claim in live]
             raise Ambiguous(f"{len(live)} live sessions have the label {bounded(text)}", candidates)
         if text == ANONYMOUS:
             raise NotFound(

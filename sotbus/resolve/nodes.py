@@ -25,11 +25,11 @@ def select(selector: str, nodes: Sequence[KnownNode]) -> list[str]:
     """
     lower = selector.lower()
     exact = [
-        one.name
-        for one in nodes
-        if lower == one.nickname.lower() or (lower == one.name.lower() and selector.startswith(one.user))
+        node.name
+        for node in nodes
+        if lower == node.nickname.lower() or (lower == node.name.lower() and selector.startswith(node.user))
     ]
-    return exact or [one.name for one in nodes if lower == one.host.lower()]
+    return exact or [node.name for node in nodes if lower == node.host.lower()]
 
 
 def may_select(selector: str, node: str) -> bool:

@@ -56,11 +56,11 @@ def decide_own(wanted: Recipient, here: str, answers: Sequence[Answer]) -> Decis
     """Resolve an ID from the user's own nodes alone. Return None if other users' answers are needed."""
     if isinstance(wanted, Name):
         return None
-    own = [one for one in answers if one.user == OWN_USER]
+    own = [answer for answer in answers if answer.user == OWN_USER]
     rule, best = _rank(wanted, own)
     if not best:
         return None
-    failed = tuple(one.node for one in own if one.failure)
+    failed = tuple(answer.node for answer in own if answer.failure)
     return Decision(choose(wanted, here, rule, best), f"your own nodes list the ID: {rule}", best, failed)
 
 
@@ -72,13 +72,13 @@ def decide(wanted: Recipient, here: str, answers: Sequence[Answer]) -> Decision:
     if (own := decide_own(wanted, here, answers)) is not None:
         return own
     rule, best = _rank(wanted, answers)
-    if failed := [one for one in answers if one.failure]:
+    if failed := [answer for answer in answers if answer.failure]:
         return Decision(_unavailable(wanted, failed, best), "every node in view must answer")
     if not best:
         return Decision(NotFound(f"unknown recipient {bounded(str(wanted))}"), "no node lists it")
     if not isinstance(wanted, Name) and rule != FORKS:
-        users = dict.fromkeys(one.user for one in answers)
-        ranked = [_rank(wanted, [one for one in answers if one.user == user]) for user in users]
+        users = dict.fromkeys(answer.user for answer in answers)
+        ranked = [_rank(wanted, [answer for answer in answers if answer.user == user]) for user in users]
         if len(listing := [claims for found, claims in ranked if found not in ("", FORKS)]) > 1:
             best = [claim for claims in listing for claim in claims]
             error = _ambiguous(
@@ -93,26 +93,26 @@ def choose(wanted: Recipient, here: str, rule: str, best: Sequence[Claim]) -> Cl
     if rule == FORKS:
         return _ambiguous(f"only forks of {looked_up(wanted)} are running", wanted, best)
     if rule in (PARKED, ENDED_HANDLE):
-        return min(best, key=lambda one: (one.node != here, one.node))
+        return min(best, key=lambda claim: (claim.node != here, claim.node))
     if len(best) > 1:
         return _ambiguous(f"{len(best)} recipients match {bounded(str(looked_up(wanted)))}", wanted, best)
     return best[0]
 
 
 def _rank(wanted: Recipient, answers: Sequence[Answer]) -> tuple[str, list[Claim]]:
-    return rank(looked_up(wanted), (claim for one in answers if not one.failure for claim in one.claims))
+    return rank(looked_up(wanted), (claim for answer in answers if not answer.failure for claim in answer.claims))
 
 
 def _ambiguous(text: str, wanted: Recipient, claims: Sequence[Claim]) -> Ambiguous:
-    return Ambiguous(text, dict.fromkeys(address_of(one, wanted) for one in claims))
+    return Ambiguous(text, dict.fromkeys(address_of(claim, wanted) for claim in claims))
 
 
 def _unavailable(wanted: Recipient, failed: Sequence[Answer], best: Sequence[Claim]) -> Unavailable:
-    why = "; ".join(f"cannot query {one.node} ({one.failure})" for one in failed)
-    if known := [str(address_of(one, wanted)) for one in best if one.live or one.parked]:
+    why = "; ".join(f"cannot query {answer.node} ({answer.failure})" for answer in failed)
+    if known := [str(address_of(claim, wanted)) for claim in best if claim.live or claim.parked]:
         hint = f"add the node: {' or '.join(dict.fromkeys(known))}"
     else:
         hint = f"use {Address(wanted, failed[0].node)} if it is there; no reachable node has it"
     error = Unavailable(f"{why}, so {bounded(str(wanted))} cannot be resolved; nothing was sent", hint=hint)
-    error.nodes = tuple(one.node for one in failed)
+    error.nodes = tuple(answer.node for answer in failed)
     return error

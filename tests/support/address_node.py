@@ -28,10 +28,10 @@ from sotbus.node.messages.receipts import Receipts
 from sotbus.node.peers.links import Links
 from sotbus.node.recipients.addresses import open_mailboxes
 from sotbus.node.recipients.children import Children
-from sotbus.node.recipients.directory import Recipients
+from sotbus.node.recipients.directory import LocalRecipients
 from sotbus.node.recipients.hand_over import HandOver
 from sotbus.node.recipients.instances import Instances
-from sotbus.node.recipients.services import Services
+from sotbus.node.recipients.services import ServiceTable
 from sotbus.node.send.admission import Admission, Rates
 from sotbus.node.send.deliveries import Deliveries
 from sotbus.node.send.outgoing import Dispatch, Outgoing
@@ -73,14 +73,14 @@ class AddressNode:
         self.processes = Processes(box)
         self.instances = Instances(self.processes, self.store, time.time)
         self.instances.load()
-        services = Services(self.processes, self.store, time.time)
+        services = ServiceTable(self.processes, self.store, time.time)
         self.children = Children(self.instances, self.store, time.time)
         self.children.load()
         settings = Settings(inbox_lock_wait_s=BOUND_S)
         self.targets = open_mailboxes(state, self.store, settings, UnreadLimit(max_unread, 1 << 20))
         client = Client(self.targets["subagent"].folder, box, {}, settings, notify=print)
         self.hand_over = HandOver(client, self.targets, self.children)
-        self.recipients = Recipients("u", "vm", self.instances, services, self.children)
+        self.recipients = LocalRecipients("u", "vm", self.instances, services, self.children)
         self.mutes = MuteLists(self.store, time.time)
         self.mutes.load()
         mailboxes = {kind: client.with_folder(target.folder) for kind, target in self.targets.items()}

@@ -21,7 +21,7 @@ from sotbus.wire.results import Session
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
-    from sotbus.node.recipients.directory import Recipients
+    from sotbus.node.recipients.directory import LocalRecipients
     from sotbus.node.wake.activity import Activity
     from sotbus.node.wake.mail import SessionMail
     from sotbus.resolve.directory import Directory, RegisteredSession
@@ -52,7 +52,7 @@ class LocalSessions:
     Only one worker thread may use it at a time, except for :meth:`with_states` and :meth:`mail_queued`.
     """
 
-    def __init__(self, recipients: Recipients, mail: SessionMail, activity: Activity) -> None:
+    def __init__(self, recipients: LocalRecipients, mail: SessionMail, activity: Activity) -> None:
         self.unread = UnreadCounts()
         self._recipients = recipients
         self._instances = recipients.instances

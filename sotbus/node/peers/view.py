@@ -11,7 +11,7 @@ from sotbus.errors import SotbusError
 from sotbus.node.peers.listing import OK, Listing, list_nodes
 from sotbus.resolve.directory import Claim
 from sotbus.resolve.errors import Ambiguous, NotFound, Unavailable, UnknownNode
-from sotbus.resolve.local import HANDLE, LIST_HINT, REMOTE, Destination, Resolution, rank
+from sotbus.resolve.local import HANDLE, LIST_HINT, REMOTE, ResolvedTarget, ResolveResult, rank
 from sotbus.resolve.nodes import KnownNode, select
 from sotbus.resolve.view import OWN_USER, Answer, address_of, choose, decide, decide_own, looked_up
 from sotbus.text import bounded
@@ -30,9 +30,9 @@ MAX_CACHED = 10_000
 HANDLE_HINT = "'sotbus send @HANDLE TEXT' works across linked boxes"
 
 
-def remote(address: Address, peer: str) -> Destination:
+def remote(address: Address, peer: str) -> ResolvedTarget:
     """Build a destination that another node resolves. ``peer`` is that node, or the one that forwards to it."""
-    return Destination(REMOTE, address, node=peer)
+    return ResolvedTarget(REMOTE, address, node=peer)
 
 
 class View:
@@ -41,7 +41,7 @@ class View:
     def __init__(self, own: KnownNode, links: Links) -> None:
         self._own = own
         self._links = links
-        self._cache: dict[str, tuple[Destination, float]] = {}
+        self._cache: dict[str, tuple[ResolvedTarget, float]] = {}
         self._cached_for = links.peers
         self._named: dict[tuple[str, bool], list[str]] = {}
         self._named_for = links.federated
@@ -71,7 +71,7 @@ class View:
             hint += f"; {HANDLE_HINT}"
         return UnknownNode(f"unknown node {selector}", hint=hint)
 
-    def explicit(self, address: Address, *, forwarding: bool = False) -> Destination | None:
+    def explicit(self, address: Address, *, forwarding: bool = False) -> ResolvedTarget | None:
         """Route an address that names a node. Return None if that is this node. *Errors*: Ambiguous, UnknownNode.
 
         :param forwarding: the request comes from another node, so nicknames and the default route do not apply.
@@ -88,25 +88,27 @@ class View:
             raise self.unknown(address.node)
         return remote(address, route)
 
-    async def inspect(self, to: Destination, deadline: float) -> Resolution:
+    async def inspect(self, to: ResolvedTarget, deadline: float) -> ResolveResult:
         """Resolve an address by querying the node that it names, for ``sotbus resolve``. Sends skip this query."""
         assert isinstance(to.address, Address)
         wanted, node = to.address.recipient, to.address.node
         if node != to.node:
-            return Resolution(to, [("node", f"not a peer; a send would be forwarded by the default route {to.node}")])
+            return ResolveResult(
+                to, [("node", f"not a peer; a send would be forwarded by the default route {to.node}")]
+            )
         listing = (await list_nodes(self._links, [node], deadline, str(looked_up(wanted))))[node]
         steps = [_step(node, listing.claims(), listing.answer.detail)]
         if listing.answer.status != OK:
             down = Unavailable(f"cannot query {node} ({listing.answer.detail})")
-            return Resolution(to if node in self._links.up else down, steps)
+            return ResolveResult(to if node in self._links.up else down, steps)
         rule, best = rank(looked_up(wanted), listing.claims())
         if not best:
-            return Resolution(NotFound(f"{node} has no recipient {bounded(str(wanted))}", hint=LIST_HINT), steps)
+            return ResolveResult(NotFound(f"{node} has no recipient {bounded(str(wanted))}", hint=LIST_HINT), steps)
         return _resolution(wanted, choose(wanted, node, rule, best), [*steps, ("rule", rule)])
 
     async def decide(
         self, wanted: Recipient, claims: Sequence[Claim], deadline: float, is_guest: bool
-    ) -> tuple[Resolution, bool]:
+    ) -> tuple[ResolveResult, bool]:
         """Resolve a bare name or ID across this node and the peers in view.
 
         Also return whether all the best matches are local, in which case the local resolver makes the final choice.
@@ -153,7 +155,7 @@ class View:
         others = f"@{text} or {text}@NODE" if has_handles else f"{text}@NODE"
         return f"if it is outside this node's view, use {others}; {LIST_HINT}"
 
-    def cached(self, to: str) -> Destination | None:
+    def cached(self, to: str) -> ResolvedTarget | None:
         """Return the cached destination of a bare ID that was recently found live on a peer, or None."""
         if self._cached_for is not self._links.peers:  # the peers file was read again
             self._cache, self._cached_for = {}, self._links.peers
@@ -162,7 +164,7 @@ class View:
         destination, until = self._cache.get(to.lower(), (None, 0.0))
         return destination if trio.current_time() < until else None
 
-    def remember(self, to: str, found: Resolution) -> None:
+    def remember(self, to: str, found: ResolveResult) -> None:
         """Cache a message's destination, if it was addressed to a bare ID that a peer listed as live."""
         if found.claim is None or not found.claim.live or not isinstance(found.claim.recipient, Instance):
             return
@@ -176,10 +178,10 @@ class View:
         self._cache.pop(to.lower(), None)
 
 
-def _resolution(wanted: Recipient, outcome: Claim | SotbusError, steps: list[tuple[str, str]]) -> Resolution:
+def _resolution(wanted: Recipient, outcome: Claim | SotbusError, steps: list[tuple[str, str]]) -> ResolveResult:
     if isinstance(outcome, SotbusError):
-        return Resolution(outcome, steps)
-    return Resolution(remote(address_of(outcome, wanted), outcome.node), steps, claim=outcome)
+        return ResolveResult(outcome, steps)
+    return ResolveResult(remote(address_of(outcome, wanted), outcome.node), steps, claim=outcome)
 
 
 def _step(node: str, claims: Sequence[Claim], failure: str) -> tuple[str, str]:

@@ -53,10 +53,18 @@ class Leftovers:
             self.in_use |= {entry.instance, entry.slot, entry.conversation}
         pidns = pid_namespace(os.getpid(), client.box.proc) or ""
         for path in records.paths_in(self.records.current):
-            one = records.read(path) or records.Record()
-            is_hidden = bool(one.pid) and one.pidns != pidns and one.boot == client.box.boot_id
-            if self.is_recent(path) or (not one.ended and (is_hidden or is_alive(one.pid, one.start, client.box.proc))):
-                self.in_use |= {one.instance, one.former, one.conversation, one.native, *one.handles.values()}
+            record = records.read(path) or records.Record()
+            is_hidden = bool(record.pid) and record.pidns != pidns and record.boot == client.box.boot_id
+            if self.is_recent(path) or (
+                not record.ended and (is_hidden or is_alive(record.pid, record.start, client.box.proc))
+            ):
+                self.in_use |= {
+                    record.instance,
+                    record.former,
+                    record.conversation,
+                    record.native,
+                    *record.handles.values(),
+                }
             else:
                 self._old_records.append(path)
         self.in_use.discard("")
@@ -99,6 +107,6 @@ class Leftovers:
 
     def _is_free(self, name: str) -> bool:
         """Check that a file name refers to neither a kept session nor a running process."""
-        if any(len(one) > 20 and one in name for one in self.in_use):  # IDs and slots; short handles match by chance
+        if any(len(key) > 20 and key in name for key in self.in_use):  # IDs and slots; short handles match by chance
             return False
         return not any(is_alive(int(pid), start, self._client.box.proc) for pid, start in _PROCESS.findall(name))

@@ -31,7 +31,7 @@ SUFFIXES = (".jsonl", ".lock", ".cursor", f".cursor{PRUNED}", shown_replies.SUFF
 
 
 @dataclass
-class Found:
+class MailboxFiles:
     """The state of a mailbox's files. Times are seconds since the epoch, or 0 if the file does not exist.
 
     :param files: the existing files, in the order of removal.
@@ -55,7 +55,7 @@ def keys_in(folder: Folder) -> Iterator[str]:
                     yield entry.name.removesuffix(suffix)
 
 
-def examine(folder: Folder, key: str, lock: LockManager | None, held: ExitStack) -> Found:
+def examine(folder: Folder, key: str, lock: LockManager | None, held: ExitStack) -> MailboxFiles:
     """Count a mailbox's unread messages.
 
     :param lock: take the mailbox's lock without waiting, until ``held`` closes. None is for a dry run.
@@ -63,7 +63,7 @@ def examine(folder: Folder, key: str, lock: LockManager | None, held: ExitStack)
     inbox, position = folder.inbox(key), folder.cursor(key)
     beside = (cursor.hint_path(folder, key), shown_replies.path_of(folder, key))
     paths = (inbox, position, position + PRUNED, *beside, folder.inbox_lock(key))
-    found = Found(key, [path for path in paths if os.path.lexists(path)])
+    found = MailboxFiles(key, [path for path in paths if os.path.lexists(path)])
     try:
         if lock is not None and found.files:
             held.enter_context(lock.hold(folder.inbox_lock(key), True, 0))
@@ -95,17 +95,17 @@ def _unread(inbox: str, position: str, files: Sequence[str]) -> int:
     return sum(1 for block in seen.blocks() for line in block.split(b"\n") if line)
 
 
-def remove(folder: Folder, several: Sequence[Found]) -> None:
+def remove(folder: Folder, several: Sequence[MailboxFiles]) -> None:
     """Remove mailboxes whose locks the caller holds. A process that waits for such a lock then creates a new one.
 
     *Errors*: OSError; a later call finishes the removal.
     """
-    with_cursor = [folder.cursor(one.key) for one in several if folder.cursor(one.key) in one.files]
+    with_cursor = [folder.cursor(mailbox.key) for mailbox in several if folder.cursor(mailbox.key) in mailbox.files]
     for path in with_cursor:
         os.rename(path, path + PRUNED)
     if with_cursor:
         sync_folder(folder.cursors)
-    for one in several:
-        for path in one.files:
+    for mailbox in several:
+        for path in mailbox.files:
             with suppress(FileNotFoundError):
                 os.unlink(path + PRUNED if path in with_cursor else path)

@@ -16,7 +16,7 @@ from sotbus.node.pruning.pruner import Pruner
 from sotbus.node.recipients.children import Children
 from sotbus.node.recipients.instances import Instances
 from sotbus.node.store.store import FILE, Store
-from sotbus.node.wake.records import Wakes
+from sotbus.node.wake.records import WakeHistory
 from sotbus.resolve.local import HANDLE
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ def prune_offline(client: Client, request: PruneRequest) -> Pruned:
             state = opened.enter_context(tempfile.TemporaryDirectory())
         store = opened.enter_context(closing(Store(f"{state}/{FILE}", is_brief=True)))
         instances = Instances(Processes(client.box), store, time.time)
-        children, mutes, wakes = Children(instances, store, time.time), MuteLists(store, time.time), Wakes(store)
+        children, mutes, wakes = Children(instances, store, time.time), MuteLists(store, time.time), WakeHistory(store)
         for table in (instances, children, mutes, wakes):
             table.load()
         clients = {kind: client.with_folder(StateMail(state, kind)) for kind in FOLDERS} | {HANDLE: client}

@@ -34,11 +34,11 @@ if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
     from sotbus.node.messages.index import MessageIndex
     from sotbus.node.messages.mutes import MuteLists
-    from sotbus.node.pruning.mailboxes import Found
+    from sotbus.node.pruning.mailboxes import MailboxFiles
     from sotbus.node.recipients.children import Children
     from sotbus.node.recipients.instances import Instances
     from sotbus.node.store.store import Store
-    from sotbus.node.wake.records import Wakes
+    from sotbus.node.wake.records import WakeHistory
     from sotbus.wire.operations import PruneRequest
 
 KINDS = (INSTANCE, HANDLE, SUBAGENT)
@@ -66,7 +66,7 @@ class Pruner:
         instances: Instances,
         children: Children,
         mutes: MuteLists,
-        wakes: Wakes,
+        wakes: WakeHistory,
         index: MessageIndex,
     ) -> None:
         self.client = client
@@ -126,7 +126,7 @@ class _Page:
         self._before_s = self._now_s - request.older_s
         self._counts: Counter[str] = Counter()
         self._mailboxes: list[PrunedMailbox] = []
-        self._inboxes: dict[str, Found] = {}
+        self._inboxes: dict[str, MailboxFiles] = {}
         self._old = old_entries(client, client.entries(), request.older_s)
         if self._old and request.apply:
             self._old = old_rows.remove(client, request.older_s, old_entries)
@@ -169,7 +169,7 @@ class _Page:
         if kind == HANDLE:
             return filter(is_handle, keys)
         recorded = (os.path.basename(path).removesuffix(".json") for path in paths_in(self._leftovers.records.by_id))
-        return chain(keys, recorded, (str(one.instance) for one in self._pruner.instances))
+        return chain(keys, recorded, (str(session.instance) for session in self._pruner.instances))
 
     def _batch(self, kind: str, keys: Sequence[str]) -> None:
         folder, request = self._pruner.index.clients[kind].folder, self._request
@@ -180,17 +180,17 @@ class _Page:
             # Again under the locks: a session announces itself before it reads, so it never sees half of a removal.
             going = [found[key] for key in self._ended(kind, keys) if self._may_go(kind, found[key])]
             if kind == INSTANCE:
-                going = self._forget([one for one in going if not self._has_unread_handle(one.key)])
+                going = self._forget([mailbox for mailbox in going if not self._has_unread_handle(mailbox.key)])
             if kind != SUBAGENT:  # a subagent's index rows point to the parent's copies, and are removed with those
-                self._drop_messages(kind, [one.key for one in going])
+                self._drop_messages(kind, [mailbox.key for mailbox in going])
             if request.apply:
                 mailboxes.remove(folder, going)
-        for one in going:
-            self._counts["mailboxes"] += bool(one.written_at)
-            self._counts["cursors, locks and hints"] += len(one.files) - bool(one.written_at)
-            if one.unread:
-                self._mailboxes.append(PrunedMailbox(kind=kind, key=one.key, unread=one.unread, removed=True))
-            if kind == INSTANCE and os.path.lexists(record := self._leftovers.records.path_of_id(one.key)):
+        for mailbox in going:
+            self._counts["mailboxes"] += bool(mailbox.written_at)
+            self._counts["cursors, locks and hints"] += len(mailbox.files) - bool(mailbox.written_at)
+            if mailbox.unread:
+                self._mailboxes.append(PrunedMailbox(kind=kind, key=mailbox.key, unread=mailbox.unread, removed=True))
+            if kind == INSTANCE and os.path.lexists(record := self._leftovers.records.path_of_id(mailbox.key)):
                 self._remove(RECORDS, record)
 
     def _ended(self, kind: str, keys: Sequence[str]) -> list[str]:
@@ -210,15 +210,17 @@ class _Page:
             and instances.has_ended(instance, self._before_s)
         ]
 
-    def _may_go(self, kind: str, one: Found) -> bool:
+    def _may_go(self, kind: str, mailbox: MailboxFiles) -> bool:
         """Check whether a mailbox can be removed, and report an old one that must be kept.
 
         Mail of the last 24 h is always kept, because a retried send is looked up in it.
         """
-        if one.written_at >= min(self._before_s, self._now_s - KEPT_S) or one.read_at >= self._before_s:
+        if mailbox.written_at >= min(self._before_s, self._now_s - KEPT_S) or mailbox.read_at >= self._before_s:
             return False
-        if one.problem or (one.unread and (kind == SUBAGENT or not self._request.unread)):
-            stays = PrunedMailbox(kind=kind, key=one.key, unread=one.unread, removed=False, problem=one.problem[:100])
+        if mailbox.problem or (mailbox.unread and (kind == SUBAGENT or not self._request.unread)):
+            stays = PrunedMailbox(
+                kind=kind, key=mailbox.key, unread=mailbox.unread, removed=False, problem=mailbox.problem[:100]
+            )
             self._mailboxes.append(stays)
             return False
         return True
@@ -237,13 +239,13 @@ class _Page:
                 return True  # a later read would show that another session has had the handle since
         return False
 
-    def _forget(self, going: list[Found]) -> list[Found]:
+    def _forget(self, going: list[MailboxFiles]) -> list[MailboxFiles]:
         """Forget the sessions of these mailboxes, and return the mailboxes of those not resumed meanwhile."""
-        instances, ids = self._pruner.instances, [one.key for one in going]
-        known = [one for key in ids for one in instances.sessions.get(key[:36], ()) if str(one.instance) == key]
+        instances, ids = self._pruner.instances, [mailbox.key for mailbox in going]
+        known = [found for key in ids for found in instances.sessions.get(key[:36], ()) if str(found.instance) == key]
         self._counts["addresses"] += instances.drop(known) if self._request.apply else len(known)
         still = set(self._ended(INSTANCE, ids))
-        return [one for one in going if one.key in still]
+        return [mailbox for mailbox in going if mailbox.key in still]
 
     def _drop_messages(self, kind: str, keys: list[str]) -> None:
         """Remove the index rows of these mailboxes, their acknowledgements, and their mail to other nodes."""
@@ -252,7 +254,9 @@ class _Page:
         marks = ", ".join("?" * len(senders))
         sent = f"FROM crossings WHERE via = '' AND substr(sender, 1, instr(sender || '/', '/') - 1) IN ({marks})"
         copies = store.read(f"SELECT count(*) {sent}", senders)[0][0] if senders else 0
-        acked = [(one,) for one in ids if store.read("SELECT 1 FROM acks WHERE message_id = ?", (one,))]
+        acked = [
+            (message_id,) for message_id in ids if store.read("SELECT 1 FROM acks WHERE message_id = ?", (message_id,))
+        ]
         self._counts.update({"index rows": len(ids), "acknowledgements": len(acked), "copies of mail to peers": copies})
 
         def work(database: sqlite3.Connection) -> None:

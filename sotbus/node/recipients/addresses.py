@@ -30,12 +30,12 @@ from sotbus.node.pruning.pruner import Pruner
 from sotbus.node.recipients.agents import AgentService
 from sotbus.node.recipients.callers import Callers
 from sotbus.node.recipients.children import Children
-from sotbus.node.recipients.directory import Recipients
+from sotbus.node.recipients.directory import LocalRecipients
 from sotbus.node.recipients.hand_over import HandOver
 from sotbus.node.recipients.instances import Instances
 from sotbus.node.recipients.reconciler import Reconciler
 from sotbus.node.recipients.roster import Roster
-from sotbus.node.recipients.services import Services
+from sotbus.node.recipients.services import ServiceTable
 from sotbus.node.send.admission import Admission, Rates
 from sotbus.node.send.authentication import Authenticator
 from sotbus.node.send.deliveries import Deliveries
@@ -49,7 +49,7 @@ from sotbus.node.wake.changes import Changes
 from sotbus.node.wake.command import CommandWaker
 from sotbus.node.wake.loop import LOOK_S, WakeLoop
 from sotbus.node.wake.mail import SessionMail
-from sotbus.node.wake.records import Wakes
+from sotbus.node.wake.records import WakeHistory
 from sotbus.node.wake.watchers import Watchers
 from sotbus.plugin.harnesses import sessions_in_all_profiles
 from sotbus.resolve.local import HANDLE, INSTANCE, SUBAGENT
@@ -91,12 +91,12 @@ class Addresses:
         processes = Processes(setup.box)
         self._remember_s = config.remember_days * DAY_S
         self.instances = Instances(processes, store, time.time, self._remember_s)
-        self.services = Services(processes, store, time.time, os.path.dirname(setup.store))
+        self.services = ServiceTable(processes, store, time.time, os.path.dirname(setup.store))
         self.children = Children(self.instances, store, time.time)
         harnesses = [harness for _, harness in setup.plugins.harnesses()]
         register(map(kind_of, harnesses))
         self._activity = Activity(harnesses, setup.environ, setup.box.proc)
-        self.recipients = Recipients(
+        self.recipients = LocalRecipients(
             setup.own.user,
             setup.own.host,
             self.instances,
@@ -108,7 +108,7 @@ class Addresses:
         self._limit = UnreadLimit(config.max_unread, config.max_unread_bytes)
         self._receipts_s = config.receipts_days * DAY_S
         self._mutes = MuteLists(store, time.time)
-        self._wakes = Wakes(store)
+        self._wakes = WakeHistory(store)
         rates, anonymous = (Rates(most, time.monotonic) for most in (config.sender_per_min, config.anonymous_per_min))
         self._admission = Admission(self._mutes, rates, anonymous)
 

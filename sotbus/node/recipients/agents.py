@@ -24,7 +24,7 @@ from sotbus.node.send.events import REPLY
 from sotbus.node.send.outgoing import Outgoing
 from sotbus.node.store.store import FILED, NOT_FILED
 from sotbus.resolve.errors import NotFound, Unavailable
-from sotbus.resolve.local import REMOTE, SERVICE, Destination, Resolution
+from sotbus.resolve.local import REMOTE, SERVICE, ResolvedTarget, ResolveResult
 from sotbus.text import seconds
 from sotbus.wire import results
 from sotbus.wire.listing import Filter
@@ -258,7 +258,7 @@ class AgentService:
         """Which recipient an address names, step by step; nothing is sent."""
         deadline, nodes = trio.current_time() + bound_s, self._router.nodes
         found = await self._router.resolve(request.to, deadline)
-        if isinstance(found.outcome, Destination) and found.outcome.kind == REMOTE and found.claim is None:
+        if isinstance(found.outcome, ResolvedTarget) and found.outcome.kind == REMOTE and found.claim is None:
             found = await nodes.inspect(found.outcome, deadline)
         if (cached := nodes.cached(request.to)) is not None:
             found.steps.insert(0, ("cache", f"a send tries {cached.node} first, where the ID was recently live"))
@@ -387,10 +387,10 @@ class AgentService:
         return results.Bound(address=f"{child.parent}/{child.agent_id}@{self._recipients.node}")
 
 
-def _resolution(found: Resolution) -> results.Resolution:
+def _resolution(found: ResolveResult) -> results.Resolution:
     """Each step, then the destination or the error. Optional fields are left out when empty."""
     steps, one = [results.Step(step=step, found=what) for step, what in found.steps], found.outcome
-    if not isinstance(one, Destination):
+    if not isinstance(one, ResolvedTarget):
         more = _given(hint=one.hint, **{name: list(getattr(one, name, ())) for name in ("candidates", "nodes")})
         return results.Resolution(steps=steps, error=one.code, detail=str(one), **more)
     is_live = not one.waits and (found.is_here or not isinstance(one.address, AtHandle))  # no other box was asked
@@ -398,7 +398,7 @@ def _resolution(found: Resolution) -> results.Resolution:
         claim = found.claim
         is_live = claim is not None and claim.live
         if claim is not None and not (claim.live or claim.parked):
-            return _resolution(Resolution(Unavailable(f"{one.address} is registered but not running"), found.steps))
+            return _resolution(ResolveResult(Unavailable(f"{one.address} is registered but not running"), found.steps))
         if claim is not None:
             one = replace(one, kind=claim.kind, waits="" if is_live else "the conversation is parked")
     more = _given(agent_id=one.child and one.child.agent_id, node=one.node)

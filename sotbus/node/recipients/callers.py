@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from sotbus.machine.process_id import Processes, ProcessId
     from sotbus.node.recipients.children import Children
     from sotbus.node.recipients.instances import Instances
-    from sotbus.node.recipients.services import Services
+    from sotbus.node.recipients.services import ServiceTable
     from sotbus.resolve.directory import Child, RegisteredSession
 
 
@@ -59,12 +59,12 @@ class Family:
         if self.harnesses:
             return self.ids[: self.chain.index(self.harnesses[0]) + 1]
         session = _session_of(self.caller.pid)
-        return self.ids[:1] + tuple(takewhile(lambda one: _session_of(one.pid) == session, self.ids[1:]))
+        return self.ids[:1] + tuple(takewhile(lambda member: _session_of(member.pid) == session, self.ids[1:]))
 
     def below(self, process: ProcessId) -> list[int]:
         """Return the pids from the child of ``process`` down to the caller, or the caller's if it is ``process``."""
         at = self.ids.index(process) if process in self.ids else 0
-        return [one.pid for one in reversed(self.ids[: max(1, at)])]
+        return [member.pid for member in reversed(self.ids[: max(1, at)])]
 
 
 def _session_of(pid: int) -> int:
@@ -92,14 +92,14 @@ def family_of(pid: int, processes: Processes, said: str = "") -> Family:
     if own is None or not above.readable:
         raise Unattested("cannot inspect its process or one of its ancestors")
     chain = (own, *above.chain)
-    ids = tuple(processes.named(one.pid, int(one.start)) for one in chain)
+    ids = tuple(processes.named(member.pid, int(member.start)) for member in chain)
     return Family(chain, ids, tuple(Ancestry(list(chain), readable=True, complete=True).layers()), said)
 
 
 class Callers:
     """The lookup from a calling process to the session or service that owns the call."""
 
-    def __init__(self, processes: Processes, instances: Instances, services: Services, children: Children) -> None:
+    def __init__(self, processes: Processes, instances: Instances, services: ServiceTable, children: Children) -> None:
         self.processes = processes
         self._instances = instances
         self._services = services
@@ -141,15 +141,17 @@ class Callers:
         sessions = self._instances.run_by(process)
         if not sessions:
             raise Unattested(f"the session of process {process.pid} has ended")
-        if any(one.shared and one.harness for one in sessions):
+        if any(session.shared and session.harness for session in sessions):
             return self._conversation(family, process, sessions)
-        return next((one for one in sessions if family.said == f"@{one.handle}"), sessions[-1])
+        return next((session for session in sessions if family.said == f"@{session.handle}"), sessions[-1])
 
     def conversation(self, family: Family, process: ProcessId, harness: str) -> str:
         """Return the conversation that a call belongs to. For a subagent with its own ID, return its parent's."""
         named = self._named(family, process, harness)
-        parents = (one for one in self._instances.run_by(process) if self._children.find(one.instance, named))
-        return next((one.conversation for one in parents), named)
+        parents = (
+            session for session in self._instances.run_by(process) if self._children.find(session.instance, named)
+        )
+        return next((session.conversation for session in parents), named)
 
     def subagent(self, family: Family, owner: RegisteredSession) -> Child | None:
         """Return the calling subagent, if the harness gave a subagent's ID in place of the conversation's."""
@@ -174,8 +176,8 @@ class Callers:
         """Choose the calling conversation among those of a shared process. *Errors*: Unattested."""
         harness = sessions[0].harness
         named = self.conversation(family, process, harness)
-        for one in sessions:
-            if named and named.lower() in (one.instance.uuid, one.native.lower()):
-                return one
+        for session in sessions:
+            if named and named.lower() in (session.instance.uuid, session.native.lower()):
+                return session
         what = f"the conversation {named} is not registered" if named else "the caller's conversation is unknown"
         raise Unattested(f"{what}, and this {harness} process runs several conversations")

@@ -42,7 +42,7 @@ _COLUMNS = "uuid, fork, agent_id, name, pid, start, pidns, boot, since"
 
 
 @dataclass(frozen=True)
-class Bound:
+class StoredSubagent:
     """A subagent as the store keeps it.
 
     :param process: the process that runs its current turn, or ``NO_TURN``.
@@ -68,14 +68,14 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
         self._store = store
         self._clock = clock
         self._mutex = threading.Lock()
-        self._bound: dict[Instance, dict[str, Bound]] = {}
+        self._bound: dict[Instance, dict[str, StoredSubagent]] = {}
         self._tools: dict[Instance, OrderedDict[str, str]] = {}
 
     def __repr__(self) -> str:
         return f"<Children of {len(self._bound)} sessions>"
 
     def __getitem__(self, parent: Instance) -> tuple[Child, ...]:
-        return tuple(self._child(one) for one in tuple(self._bound[parent].values()))
+        return tuple(self._child(subagent) for subagent in tuple(self._bound[parent].values()))
 
     def __iter__(self) -> Iterator[Instance]:
         return iter(tuple(self._bound))
@@ -90,18 +90,18 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
                 f"SELECT {_COLUMNS} FROM children ORDER BY since"
             ):
                 parent = Instance(uuid, fork)
-                bound = Bound(parent, agent_id, name, ProcessId(*process), since)
+                bound = StoredSubagent(parent, agent_id, name, ProcessId(*process), since)
                 self._bound.setdefault(parent, {})[agent_id] = bound
 
     def find(self, parent: Instance, agent_id: str) -> Child | None:
         """Return the subagent with this ID, or None if it is not bound."""
-        one = self._bound.get(parent, {}).get(agent_id)
-        return self._child(one) if one is not None else None
+        subagent = self._bound.get(parent, {}).get(agent_id)
+        return self._child(subagent) if subagent is not None else None
 
     def named(self, parent: Instance, text: str) -> list[Child]:
         """Return the subagents of a parent that match an ID or a name; see :func:`children_named`."""
-        one = self.find(parent, text)
-        return [one] if one is not None else children_named(self.get(parent, ()), text)
+        subagent = self.find(parent, text)
+        return [subagent] if subagent is not None else children_named(self.get(parent, ()), text)
 
     def bind(self, parent: Instance, agent_id: str, name: str = "") -> Child:
         """Register a subagent of a session under the harness's ID for it, with an optional name.
@@ -135,11 +135,11 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
     def end_lost(self) -> list[Child]:
         """End the turns that are still open although their session has ended, and return those subagents."""
         with self._mutex:
-            several = [one for children in self._bound.values() for one in children.values()]
-            lost = [one for one in several if one.process != NO_TURN and not self._has_turn(one)]
-            for one in lost:
-                self._tools.pop(one.parent, None)
-            return [self._child(self._save(replace(one, process=NO_TURN))) for one in lost]
+            several = [subagent for children in self._bound.values() for subagent in children.values()]
+            lost = [subagent for subagent in several if subagent.process != NO_TURN and not self._has_turn(subagent)]
+            for subagent in lost:
+                self._tools.pop(subagent.parent, None)
+            return [self._child(self._save(replace(subagent, process=NO_TURN))) for subagent in lost]
 
     def forget(self) -> None:
         """Remove the subagents of sessions that the node has forgotten."""
@@ -182,20 +182,20 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
         return self.find(parent, agent_id) if agent_id is not None else None
 
     def _sessions(self, parent: Instance) -> list[RegisteredSession]:
-        return [one for one in self._instances.sessions.get(parent.uuid, ()) if one.instance == parent]
+        return [session for session in self._instances.sessions.get(parent.uuid, ()) if session.instance == parent]
 
-    def _has_turn(self, one: Bound) -> bool:
-        if one.process == NO_TURN:
+    def _has_turn(self, subagent: StoredSubagent) -> bool:
+        if subagent.process == NO_TURN:
             return False
-        running = (session for session in self._sessions(one.parent) if session.process == one.process)
+        running = (session for session in self._sessions(subagent.parent) if session.process == subagent.process)
         return any(map(self._instances.is_live, running))
 
-    def _child(self, one: Bound) -> Child:
-        return Child(one.parent, one.name, one.agent_id, self._has_turn(one))
+    def _child(self, subagent: StoredSubagent) -> Child:
+        return Child(subagent.parent, subagent.name, subagent.agent_id, self._has_turn(subagent))
 
     # ---- under the mutex
 
-    def _named(self, parent: Instance, agent_id: str, name: str) -> Bound:
+    def _named(self, parent: Instance, agent_id: str, name: str) -> StoredSubagent:
         """Validate the ID and name, and return the new or renamed subagent without saving it. *Errors*: BadRequest."""
         for text in (agent_id, name or agent_id):
             if not is_child(text):
@@ -205,10 +205,10 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
                 )
         there = self._bound.get(parent, {}).get(agent_id)
         if there is None:
-            return Bound(parent, agent_id, name, NO_TURN, 0.0)
+            return StoredSubagent(parent, agent_id, name, NO_TURN, 0.0)
         return replace(there, name=name or there.name)
 
-    def _save(self, new: Bound) -> Bound:
+    def _save(self, new: StoredSubagent) -> StoredSubagent:
         """Save a subagent to the store and then to memory, unless it is unchanged."""
         children = self._bound.get(new.parent, {})
         if children.get(new.agent_id) == new:
@@ -235,7 +235,7 @@ class Children(Mapping[Instance, tuple[Child, ...]]):
         children = self._bound.get(parent, {})
         if len(children) < MAX_CHILDREN:
             return None
-        idle = [one for one in children.values() if not self._has_turn(one)]
+        idle = [subagent for subagent in children.values() if not self._has_turn(subagent)]
         if not idle:
             raise Busy(f"{parent} has too many active subagents ({len(children)}); nothing was bound")
-        return min(idle, key=lambda one: one.since).agent_id
+        return min(idle, key=lambda subagent: subagent.since).agent_id

@@ -12,7 +12,7 @@ from sotbus.errors import BadRequest
 from sotbus.label import clean
 from sotbus.machine import harnesses
 from sotbus.resolve.directory import Claim, Directory
-from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT, Destination, resolve
+from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT, ResolvedTarget, resolve
 from sotbus.resolve.nodes import KnownNode
 from sotbus.wire.listing import PARKED, Filter
 from sotbus.wire.results import Listed
@@ -23,10 +23,10 @@ if TYPE_CHECKING:
     from sotbus.address import Recipient
     from sotbus.node.recipients.children import Children
     from sotbus.node.recipients.instances import Instances
-    from sotbus.node.recipients.services import Services
+    from sotbus.node.recipients.services import ServiceTable
     from sotbus.plugin.protocols import HarnessSession
     from sotbus.resolve.directory import Child, RegisteredSession
-    from sotbus.resolve.local import Resolution
+    from sotbus.resolve.local import ResolveResult
 
 
 def own_entry(session: RegisteredSession, agents: Mapping[str, Any]) -> Entry | None:
@@ -102,7 +102,7 @@ def _listed(
     return Listed(kind=kind, address=str(address), label=label, live=not waits, parked=parked, since=since, busy=busy)
 
 
-class Recipients:
+class LocalRecipients:
     """All recipients that can be addressed at this node, whose canonical name is ``<user>.<host>``.
 
     :param shown: returns the live sessions found in the harnesses' own files, and may block. Unregistered sessions
@@ -114,7 +114,7 @@ class Recipients:
         user: str,
         host: str,
         instances: Instances,
-        services: Services,
+        services: ServiceTable,
         children: Children,
         shown: Callable[[], Iterable[HarnessSession]] = tuple,
     ) -> None:
@@ -127,7 +127,7 @@ class Recipients:
         self._parkable = harnesses.parkable()
 
     def __repr__(self) -> str:
-        return f"<Recipients of {self.node}: {self.instances!r}, {self.services!r}>"
+        return f"<LocalRecipients of {self.node}: {self.instances!r}, {self.services!r}>"
 
     def directory(self, agents: Mapping[str, Any], is_live: Callable[[str, Entry], bool]) -> Directory:
         """Return the snapshot that addresses are resolved against. Its only I/O is checking processes on demand."""
@@ -167,8 +167,8 @@ class Recipients:
         if wanted.name or wanted.status in ("", PARKED):
             return wanted.apply(self.listed(agents, is_live))
         rows = self.listed(agents, is_live, parked=False)
-        running = (one.address.partition("@")[0] if one.kind == INSTANCE else one.instance for one in rows)
-        parked = self.instances.count_resumable(self._parkable, {one.partition("~")[0] for one in running})
+        running = (row.address.partition("@")[0] if row.kind == INSTANCE else row.instance for row in rows)
+        parked = self.instances.count_resumable(self._parkable, {row.partition("~")[0] for row in running})
         rows, omitted = wanted.apply(rows)
         return rows, omitted + parked
 
@@ -183,7 +183,7 @@ class Recipients:
         """
         directory = self.directory(agents, is_live)
         busy: dict[tuple[object, str], bool | None]
-        busy = {(one.pid, one.conversation.lower()): one.busy for one in self.shown()}
+        busy = {(recipient.pid, recipient.conversation.lower()): recipient.busy for recipient in self.shown()}
         found = []
         for key in self.services:
             registered, outcome = self.services.registered(key), outcome_of(Name(key), directory)
@@ -200,20 +200,24 @@ class Recipients:
                 if holder := entry.instance:
                     found[-1]["instance"] = holder
         sessions: dict[Instance, RegisteredSession] = {}
-        for one in self.instances if parked else self.instances.running():  # one ID may be known in two harnesses
-            before = sessions.get(one.instance)
+        for recipient in self.instances if parked else self.instances.running():  # one ID may be known in two harnesses
+            before = sessions.get(recipient.instance)
             if before is None or not self.instances.is_live(before):
-                sessions[one.instance] = one
-        for one in sessions.values():
-            outcome = outcome_of(one.instance, directory)
+                sessions[recipient.instance] = recipient
+        for recipient in sessions.values():
+            outcome = outcome_of(recipient.instance, directory)
             if outcome is not None:
-                waits, label = bool(outcome.waits), label_of(one, agents)
-                works = busy.get((one.process.pid, one.instance.uuid)) if one.process is not None else None
-                found.append(_listed(INSTANCE, outcome.address, label, waits, one.since, works))
-                if waits and (project := clean(os.path.basename(one.cwd))):
+                waits, label = bool(outcome.waits), label_of(recipient, agents)
+                works = (
+                    busy.get((recipient.process.pid, recipient.instance.uuid))
+                    if recipient.process is not None
+                    else None
+                )
+                found.append(_listed(INSTANCE, outcome.address, label, waits, recipient.since, works))
+                if waits and (project := clean(os.path.basename(recipient.cwd))):
                     found[-1]["project"] = project
-                found += map(self._listed_child, self.children.get(one.instance, ()) if not waits else ())
-        return [one for one in found if parked or not one.parked]
+                found += map(self._listed_child, self.children.get(recipient.instance, ()) if not waits else ())
+        return [recipient for recipient in found if parked or not recipient.parked]
 
     def _listed_child(self, child: Child) -> Listed:
         address = Address(Subagent(child.parent, child.agent_id), self.node)
@@ -237,6 +241,6 @@ def _is_name(text: str) -> bool:
         return False
 
 
-def outcome_of(recipient: Recipient, directory: Directory) -> Destination | None:
-    found: Resolution = resolve(recipient, directory)
-    return found.outcome if isinstance(found.outcome, Destination) else None
+def outcome_of(recipient: Recipient, directory: Directory) -> ResolvedTarget | None:
+    found: ResolveResult = resolve(recipient, directory)
+    return found.outcome if isinstance(found.outcome, ResolvedTarget) else None

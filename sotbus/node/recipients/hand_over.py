@@ -138,9 +138,11 @@ class HandOver:
                 queue.put(several[-1])
         while len(queue):
             GroupCommit(target, parent, queue, waits=True).run()
-            for one in several:
-                if one.error is not None and not isinstance(one.error, Conflict):  # its ID was made up by a sender
-                    one.check()
+            for queued in several:
+                if queued.error is not None and not isinstance(
+                    queued.error, Conflict
+                ):  # its ID was made up by a sender
+                    queued.check()
 
 
 def _stems(folder: Folder) -> list[str]:

@@ -75,16 +75,16 @@ class Instances:
 
     def running(self) -> list[RegisteredSession]:
         """Return the sessions that have a process. No I/O, so a process may have ended since :meth:`park_dead`."""
-        return [one for several in list(self._by_process.values()) for one in several]
+        return [session for several in list(self._by_process.values()) for session in several]
 
     def count_resumable(self, harnesses: Collection[str], but: Iterable[str]) -> int:
         """Count the conversations that these harnesses could resume, excluding the UUIDs in ``but``."""
-        left_out = sum(self._last_harness(one) in harnesses for one in but)
+        left_out = sum(self._last_harness(conversation) in harnesses for conversation in but)
         return max(0, sum(self._last_in[harness] for harness in harnesses) - left_out)
 
     def _last_harness(self, conversation: str) -> str:
         """Return the harness that last ran a conversation, or ``""`` if the conversation has ended for good."""
-        plain = [one for one in self.sessions.get(conversation, ()) if one.instance.fork == 1]
+        plain = [session for session in self.sessions.get(conversation, ()) if session.instance.fork == 1]
         return plain[-1].harness if plain and not plain[-1].ended else ""
 
     def knows(self, instance: str) -> bool:
@@ -109,7 +109,7 @@ class Instances:
     def run_by(self, process: ProcessId) -> tuple[RegisteredSession, ...]:
         """Return the open sessions that a process runs."""
         several = self._by_process.get(process[:2], ())
-        return tuple(one for one in several if one.process == process and not one.ended)
+        return tuple(session for session in several if session.process == process and not session.ended)
 
     def register(
         self,
@@ -163,10 +163,12 @@ class Instances:
         with self._mutex:
             before, runs = self._newest(*new.key), is_open and self.is_live(new)
             displaced = self._displaced_by(new) if runs else []
-            if any(one is not None and one.seen > new.seen for one in (before, *displaced)):
+            if any(session is not None and session.seen > new.seen for session in (before, *displaced)):
                 return
-            holders = (one for one in self.sessions.get(new.instance.uuid, ()) if one.instance == new.instance)
-            if any(one.process != new.process and self.is_live(one) for one in holders):
+            holders = (
+                session for session in self.sessions.get(new.instance.uuid, ()) if session.instance == new.instance
+            )
+            if any(session.process != new.process and self.is_live(session) for session in holders):
                 return
             if before is not None:
                 is_live = self.is_live(before)
@@ -175,7 +177,7 @@ class Instances:
                 new = replace(new, label=before.label, native=before.native or new.native, since=before.since)
                 new = replace(new, cwd=new.cwd or before.cwd)
             parked = displaced if runs else [new]
-            self._save([*([new] if runs else []), *(replace(one, process=None) for one in parked)])
+            self._save([*([new] if runs else []), *(replace(session, process=None) for session in parked)])
 
     def reserve(self, used: Iterable[Instance]) -> None:
         """Mark these fork numbers, and all lower ones, as used."""
@@ -189,11 +191,11 @@ class Instances:
             version = self.version, self.processes.version(), now // 3600
             if version == self._parked_at:
                 return
-            for one in self.running():
-                if self.seen(one) < now - 86_400 and self.is_live(one):
-                    self.note_call(one)
-            dead = [one for one in self.running() if one.process and self._has_exited(one.process)]
-            self._save([replace(one, process=None) for one in sorted(dead, key=lambda one: one.seen)])
+            for session in self.running():
+                if self.seen(session) < now - 86_400 and self.is_live(session):
+                    self.note_call(session)
+            dead = [session for session in self.running() if session.process and self._has_exited(session.process)]
+            self._save([replace(session, process=None) for session in sorted(dead, key=lambda session: session.seen)])
             self._parked_at = version
 
     def _has_exited(self, process: ProcessId) -> bool:
@@ -223,8 +225,8 @@ class Instances:
         """Write the time of each session's last call to the store. *Errors*: StoreError."""
         with self._mutex:
             called = (self._newest(*key) for key in list(self._called))
-            newer = [one for one in called if one is not None and self.seen(one) > one.seen]
-            self._save([replace(one, seen=self.seen(one)) for one in newer])
+            newer = [session for session in called if session is not None and self.seen(session) > session.seen]
+            self._save([replace(session, seen=self.seen(session)) for session in newer])
 
     def release(self, session: RegisteredSession, ended: str) -> None:
         """End a session for good, so that no more mail is queued for it.
@@ -237,23 +239,26 @@ class Instances:
         """Forget the sessions not seen for ``remember_s``, and return how many. Their fork numbers stay reserved."""
         with self._mutex:
             now = self._clock()
-            old = [one for one in self if self.seen(one) < now - self._remember_s]
+            old = [session for session in self if self.seen(session) < now - self._remember_s]
             live: list[RegisteredSession] = []
             gone: list[RegisteredSession] = []
-            for one in old:
-                (live if self.is_live(one) else gone).append(one)
-            self._save([replace(one, seen=now) for one in live])
+            for session in old:
+                (live if self.is_live(session) else gone).append(session)
+            self._save([replace(session, seen=now) for session in live])
             return self._drop(gone)
 
     def has_ended(self, instance: Instance, before_s: float) -> bool:
         """Check that an ID is certainly not running and was last seen before ``before_s``. True for an unknown ID."""
-        several = (one for one in self.sessions.get(instance.uuid, ()) if one.instance == instance)
-        return all(self.seen(one) < before_s and (not one.process or self._has_exited(one.process)) for one in several)
+        several = (session for session in self.sessions.get(instance.uuid, ()) if session.instance == instance)
+        return all(
+            self.seen(session) < before_s and (not session.process or self._has_exited(session.process))
+            for session in several
+        )
 
     def drop(self, several: Iterable[RegisteredSession]) -> int:
         """Forget these sessions, except those that have changed since they were looked up; returns how many."""
         with self._mutex:
-            return self._drop([one for one in several if self._newest(*one.key) is one])
+            return self._drop([session for session in several if self._newest(*session.key) is session])
 
     def _change(self, session: RegisteredSession, **fields: Any) -> None:
         with self._mutex:
@@ -264,12 +269,12 @@ class Instances:
     # ---- under the mutex
 
     def _drop(self, gone: list[RegisteredSession]) -> int:
-        keys = [(one.instance.uuid, one.instance.fork, one.harness) for one in gone]
+        keys = [(session.instance.uuid, session.instance.fork, session.harness) for session in gone]
         sql = "DELETE FROM instances WHERE uuid = ? AND fork = ? AND harness = ?"
         if keys:
             self._store.change(lambda database: database.executemany(sql, keys))
-        for one in gone:
-            self._put(one, None)
+        for session in gone:
+            self._put(session, None)
         return len(gone)
 
     def _displaced_by(self, new: RegisteredSession) -> list[RegisteredSession]:
@@ -279,7 +284,9 @@ class Instances:
         """
         running = self.run_by(new.process) if new.process else ()
         return [
-            one for one in running if one.key != new.key and (not new.shared or one.conversation == new.conversation)
+            session
+            for session in running
+            if session.key != new.key and (not new.shared or session.conversation == new.conversation)
         ]
 
     def _assign_uuid(self, harness: str, conversation: str, process: ProcessId, *, shared: bool) -> str:
@@ -291,8 +298,10 @@ class Instances:
             if shared and not found:  # the ID that its hooks use without a node
                 found = uuid_of(harness, conversation)
         else:
-            same = (one for one in self.run_by(process) if (one.harness, one.shared) == (harness, False))
-            found = next((one.instance.uuid for one in same), None)
+            same = (
+                session for session in self.run_by(process) if (session.harness, session.shared) == (harness, False)
+            )
+            found = next((session.instance.uuid for session in same), None)
         return found or str(uuid.uuid4())
 
     def _free(self, conversation: str, process: ProcessId) -> Instance:
@@ -301,15 +310,15 @@ class Instances:
         The other process's harness does not matter, because a mailbox belongs to the ID alone.
         """
         plain = Instance(conversation)
-        several = (one for one in self.sessions.get(conversation, ()) if one.instance == plain)
-        if not any(one.process != process and self.is_live(one) for one in several):
+        several = (session for session in self.sessions.get(conversation, ()) if session.instance == plain)
+        if not any(session.process != process and self.is_live(session) for session in several):
             return plain
         last = self._store.read("SELECT last FROM forks WHERE uuid = ?", (conversation,))
         return Instance(conversation, (last[0][0] if last else 1) + 1)
 
     def _newest(self, instance: Instance, harness: str) -> RegisteredSession | None:
         several = self.sessions.get(instance.uuid, ())
-        return next((one for one in several if one.key == (instance, harness)), None)
+        return next((session for session in several if session.key == (instance, harness)), None)
 
     def _save(self, several: list[RegisteredSession]) -> None:
         """Save sessions and their fork numbers to the store, and then update the indexes."""
@@ -319,28 +328,28 @@ class Instances:
             database.executemany(
                 f"INSERT OR REPLACE INTO instances ({_COLUMNS}) VALUES ({marks})", map(_row_of, several)
             )
-            _note_forks(database, (one.instance for one in several))
+            _note_forks(database, (session.instance for session in several))
 
         if several:
             self._store.change(write)
-        for one in several:
-            self._put(self._newest(*one.key), one)
+        for session in several:
+            self._put(self._newest(*session.key), session)
 
     def _put(self, old: RegisteredSession | None, new: RegisteredSession | None) -> None:
         """Replace ``old`` with ``new`` in every index. Either may be None."""
         session = new or old
         assert session is not None
         before = self._last_harness(session.instance.uuid)
-        _move(self.sessions, old, new, lambda one: one.instance.uuid)
+        _move(self.sessions, old, new, lambda indexed: indexed.instance.uuid)
         if (after := self._last_harness(session.instance.uuid)) != before:
             self._last_in[before] -= 1
             self._last_in[after] += 1
-        _move(self.labels, old, new, lambda one: one.label)
-        _move(self._by_process, old, new, lambda one: one.process and one.process[:2])
+        _move(self.labels, old, new, lambda indexed: indexed.label)
+        _move(self._by_process, old, new, lambda indexed: indexed.process and indexed.process[:2])
         if new is not None and new.native:
             self._natives[new.harness, new.native] = new.instance.uuid
         elif old is not None and new is None:
-            if all(one.native != old.native for one in self.sessions.get(old.instance.uuid, ())):
+            if all(indexed.native != old.native for indexed in self.sessions.get(old.instance.uuid, ())):
                 self._natives.pop((old.harness, old.native), None)
             self._called.pop(old.key, None)
         self.version += 1
@@ -348,7 +357,7 @@ class Instances:
 
 def _note_forks(database: sqlite3.Connection, used: Iterable[Instance]) -> None:
     sql = "INSERT INTO forks VALUES (?, ?) ON CONFLICT (uuid) DO UPDATE SET last = max(last, excluded.last)"
-    database.executemany(sql, [(one.uuid, one.fork) for one in used if one.fork > 1])
+    database.executemany(sql, [(instance.uuid, instance.fork) for instance in used if instance.fork > 1])
 
 
 def _move(
@@ -364,7 +373,7 @@ def _move(
     old_key = key_of(old) if old is not None else None
     new_key = key_of(new) if new is not None else None
     for key in {old_key, new_key} - {None}:
-        several = [one for one in index.get(key, ()) if one is not old]
+        several = [session for session in index.get(key, ()) if session is not old]
         if new is not None and key == new_key:
             several.append(new)
         if several:
@@ -373,10 +382,18 @@ def _move(
             index.pop(key, None)
 
 
-def _row_of(one: RegisteredSession) -> tuple[object, ...]:
-    process = one.process or ProcessId(0, 0, "", "")
-    named = (one.instance.uuid, one.instance.fork, one.harness, one.native, one.label or "", one.handle, one.cwd)
-    return (*named, *process, one.shared, one.ended, one.since, one.seen)
+def _row_of(session: RegisteredSession) -> tuple[object, ...]:
+    process = session.process or ProcessId(0, 0, "", "")
+    named = (
+        session.instance.uuid,
+        session.instance.fork,
+        session.harness,
+        session.native,
+        session.label or "",
+        session.handle,
+        session.cwd,
+    )
+    return (*named, *process, session.shared, session.ended, session.since, session.seen)
 
 
 def _known_of(row: tuple[Any, ...]) -> RegisteredSession:

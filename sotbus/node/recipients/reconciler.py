@@ -95,10 +95,10 @@ class Reconciler:
             self._applied = {path: self._applied[path] for path in paths if path in self._applied}
             before = self._latest
             # A file that now describes another conversation is no longer the parked conversation's record.
-            wanted = {(str(one.instance), one.process) for one in self._instances.running()}
+            wanted = {(str(known.instance), known.process) for known in self._instances.running()}
             by_age = sorted(before.items(), key=lambda item: item[1][1].since)
             wanted |= set({path: key for key, (path, _) in by_age}.values())
-            self._latest = {key: one for key, one in before.items() if one[0] in self._applied and key in wanted}
+            self._latest = {key: known for key, known in before.items() if known[0] in self._applied and key in wanted}
             self._joined = {key: handles for key, handles in self._joined.items() if key in self._latest}
             self.version += len(before) - len(self._latest)
         self._hand_over.retry()
@@ -118,7 +118,7 @@ class Reconciler:
             self.run()
         with suppress(SotbusError, OSError):  # the folder's view reports an unreadable registry
             self._recover_unrecorded(self._client.entries())
-        known = {self.records.path_of_id(str(one.instance)) for one in self._instances}
+        known = {self.records.path_of_id(str(session.instance)) for session in self._instances}
         for path in set(records.paths_in(self.records.by_id)) - known:
             record = records.read(path)
             if record is not None and record.since >= forget_before_s:

@@ -60,10 +60,12 @@ class Roster:
         rows, omitted = await self._own(snapshot, deadline, wanted) if here in nodes else ([], 0)
         found = await list_nodes(links, [node for node in nodes if node != here], deadline, wanted=wanted)
         if snapshot.guest and links.hub in found and found[links.hub].answer.status == OK:
-            rows = [one for one in rows if one.kind != HANDLE]  # the folder's hub lists them
+            rows = [listed for listed in rows if listed.kind != HANDLE]  # the folder's hub lists them
         rows += (row for node in nodes if node != here for row in found[node].rows)
-        page = _page(live_first(rows), skip, omitted + sum(one.omitted for one in found.values()))
-        if parked := [one for one in page.recipients if one.parked and one.address.partition("@")[2] == here]:
+        page = _page(live_first(rows), skip, omitted + sum(listed.omitted for listed in found.values()))
+        if parked := [
+            listed for listed in page.recipients if listed.parked and listed.address.partition("@")[2] == here
+        ]:
             await in_thread(partial(self._add_unread, parked), deadline - trio.current_time(), self._threads)
         if links.federated:
             page["nodes"] = [found[node].answer if node != here else NodeAnswer(node=here, status=OK) for node in nodes]
@@ -92,21 +94,21 @@ class Roster:
         claims = claims_on(wanted, self._recipients.directory(snapshot.agents, self._router.is_live))
         rows = [
             Listed(
-                kind=one.kind,
-                address=str(Address(one.recipient, one.node)),
-                label=one.label,
-                live=one.live,
-                parked=one.parked,
+                kind=claim.kind,
+                address=str(Address(claim.recipient, claim.node)),
+                label=claim.label,
+                live=claim.live,
+                parked=claim.parked,
             )
-            for one in rank(wanted, (one for one in claims if one.kind != HANDLE or not snapshot.guest))[1]
+            for claim in rank(wanted, (claim for claim in claims if claim.kind != HANDLE or not snapshot.guest))[1]
         ]
         return Recipients(recipients=self._visible(peer, rows, snapshot))
 
     def _visible(self, peer: Peer, rows: list[Listed], snapshot: Snapshot) -> list[Listed]:
         """Keep the rows that a peer may send to. Handles are listed only if this node is the comm folder's hub."""
-        listed = (one for one in rows if one.kind != HANDLE or not snapshot.guest)
+        listed = (row for row in rows if row.kind != HANDLE or not snapshot.guest)
         return [
-            one for one in listed if self._router.is_target(peer, one.kind, one.address.partition("@")[0], snapshot)
+            row for row in listed if self._router.is_target(peer, row.kind, row.address.partition("@")[0], snapshot)
         ]
 
     async def _own(self, snapshot: Snapshot, deadline: float, wanted: Filter) -> tuple[list[Listed], int]:
@@ -115,13 +117,13 @@ class Roster:
 
     def _add_unread(self, parked: list[Listed]) -> None:
         """Add how much mail waits for each recipient and since when, if its mailbox can be read now."""
-        for one in parked:
-            key = one.address.partition("@")[0]
+        for row in parked:
+            key = row.address.partition("@")[0]
             with suppress(SotbusError):
-                seen = reader.look_at(self._clients[one.kind], key, lambda _warning: None)
+                seen = reader.look_at(self._clients[row.kind], key, lambda _warning: None)
                 if count := reader.unread(seen, key):
                     first = parse(next((line for line in seen.each_line() if counts(line, key)), b"")) or {}
-                    one.update(unread=count, unread_since=str(first.get("ts", "")))
+                    row.update(unread=count, unread_since=str(first.get("ts", "")))
 
 
 def _page(rows: list[Listed], skip: int, omitted: int) -> Recipients:

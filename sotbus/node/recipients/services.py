@@ -23,7 +23,7 @@ from sotbus.errors import BadRequest, Conflict
 from sotbus.files import read_whole
 from sotbus.machine.process_id import ProcessId
 from sotbus.node.store.database import StoreError
-from sotbus.resolve.directory import Service
+from sotbus.resolve.directory import ServiceStatus
 from sotbus.resolve.errors import NotFound
 from sotbus.text import quoted
 
@@ -41,7 +41,7 @@ NO_PROCESS = ProcessId(0, 0, "", "")
 
 
 @dataclass(frozen=True)
-class Registered:
+class ServiceRegistration:
     """A service's name, its current or last process, and its registration time in seconds since the epoch.
 
     :param token: the hash of the service's token; empty if a process holds the name.
@@ -53,7 +53,7 @@ class Registered:
     token: bytes = b""
 
 
-class Services(Mapping[str, Service]):
+class ServiceTable(Mapping[str, ServiceStatus]):
     """The services, keyed by lower-case name.
 
     A service is ``up`` while its process runs, which is checked on each access. A service with a token is always up.
@@ -72,13 +72,13 @@ class Services(Mapping[str, Service]):
         self._store = store
         self._clock = clock
         self._mutex = threading.Lock()
-        self._registered: dict[str, Registered] = {}
+        self._registered: dict[str, ServiceRegistration] = {}
         self.version = 0  # rises after each change
 
     def __repr__(self) -> str:
-        return f"<Services {', '.join(self._registered) or 'none'}>"
+        return f"<ServiceTable {', '.join(self._registered) or 'none'}>"
 
-    def __getitem__(self, key: str) -> Service:
+    def __getitem__(self, key: str) -> ServiceStatus:
         return self._service(self._registered[key])
 
     def __iter__(self) -> Iterator[str]:
@@ -105,12 +105,12 @@ class Services(Mapping[str, Service]):
                     with suppress(ValueError, TypeError):
                         *fields, token = json.loads(read_whole(f"{folder}/{leaf}").partition(b"\n")[2])
                         self._save(_registered_of(*fields, bytes.fromhex(token)))
-            for one in self._registered.values():
-                claim = mail.read(self._state, one.name) or ""
-                if not claim.startswith(f"{one.process.pid} {one.process.start} "):
-                    self._write_claim(one.name, one)
+            for service in self._registered.values():
+                claim = mail.read(self._state, service.name) or ""
+                if not claim.startswith(f"{service.process.pid} {service.process.start} "):
+                    self._write_claim(service.name, service)
 
-    def _write_claim(self, name: str, holder: Registered | None) -> None:
+    def _write_claim(self, name: str, holder: ServiceRegistration | None) -> None:
         """Write a new claim, followed by a backup of the registration. *Errors*: StoreError."""
         if not self._state:
             return
@@ -123,39 +123,43 @@ class Services(Mapping[str, Service]):
         except OSError as error:
             raise StoreError(f"cannot write {path}: {error.strerror}") from error
 
-    def _save(self, one: Registered) -> None:
-        values = (one.name.lower(), one.name, *one.process, one.since, one.token)
+    def _save(self, service: ServiceRegistration) -> None:
+        values = (service.name.lower(), service.name, *service.process, service.since, service.token)
         sql = f"INSERT OR REPLACE INTO services (key, {_COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?)"
         self._store.change(lambda database: database.execute(sql, values))
-        self._registered[one.name.lower()] = one
+        self._registered[service.name.lower()] = service
         self.version += 1
 
-    def listed(self) -> list[Service]:
+    def listed(self) -> list[ServiceStatus]:
         """Return all services. This is safe while another thread releases one."""
-        return [self._service(one) for one in tuple(self._registered.values())]
+        return [self._service(service) for service in tuple(self._registered.values())]
 
-    def _service(self, one: Registered) -> Service:
-        return Service(one.name, bool(one.token) or self._processes.runs(one.process))
+    def _service(self, service: ServiceRegistration) -> ServiceStatus:
+        return ServiceStatus(service.name, bool(service.token) or self._processes.runs(service.process))
 
-    def registered(self, name: str) -> Registered | None:
+    def registered(self, name: str) -> ServiceRegistration | None:
         """Return the registration of a name, ignoring case, or None."""
         return self._registered.get(name.lower())
 
     def held_by(self, process: ProcessId) -> str | None:
         """Return the name of a service that a process holds, or None."""
-        return next((one.name for one in tuple(self._registered.values()) if one.process == process), None)
+        return next((service.name for service in tuple(self._registered.values()) if service.process == process), None)
 
     def all_held_by(self, process: ProcessId | None) -> list[str]:
         """Return the lower-case names of all services that a process holds."""
-        return [key for key, one in tuple(self._registered.items()) if one.process == process]
+        return [key for key, service in tuple(self._registered.items()) if service.process == process]
 
     def held_with(self, token: str) -> str | None:
         """Return the name of the service that a token belongs to, or None."""
         digest = _digest(token)
-        found = (one.name for one in tuple(self._registered.values()) if secrets.compare_digest(one.token, digest))
+        found = (
+            service.name
+            for service in tuple(self._registered.values())
+            if secrets.compare_digest(service.token, digest)
+        )
         return next(found, None)
 
-    def register_token(self, name: str) -> tuple[Registered, str]:
+    def register_token(self, name: str) -> tuple[ServiceRegistration, str]:
         """Register a name with a new token, which invalidates any earlier token.
 
         Return the registration and the token; only the token's hash is stored. *Errors*: see :meth:`register`.
@@ -163,7 +167,7 @@ class Services(Mapping[str, Service]):
         token = secrets.token_urlsafe(TOKEN_BYTES)
         return self.register(name, NO_PROCESS, _digest(token)), token
 
-    def register(self, name: str, process: ProcessId, token: bytes = b"") -> Registered:
+    def register(self, name: str, process: ProcessId, token: bytes = b"") -> ServiceRegistration:
         """Register a name for a process. A service that is down is taken over, with its mailbox.
 
         :param token: the hash of a token that holds the name instead of a process.
@@ -191,7 +195,7 @@ class Services(Mapping[str, Service]):
                     f"that service is registered as {there.name}",
                     hint=f"use that name, or run 'sotbus service release {there.name}' first",
                 )
-            made = Registered(name, process, there.since if there is not None else self._clock(), token)
+            made = ServiceRegistration(name, process, there.since if there is not None else self._clock(), token)
             self._save(made)
             self._write_claim(name, made)
             return made
@@ -218,9 +222,9 @@ class Services(Mapping[str, Service]):
             self._write_claim(name, None)
 
 
-def _registered_of(name: str, *rest: Any) -> Registered:
+def _registered_of(name: str, *rest: Any) -> ServiceRegistration:
     *process, since, token = rest
-    return Registered(name, ProcessId(*process), since, token)
+    return ServiceRegistration(name, ProcessId(*process), since, token)
 
 
 def _digest(token: str) -> bytes:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from sotbus.node.messages.mutes import MuteLists
     from sotbus.node.send.outgoing import Outgoing
     from sotbus.node.send.sender import Sender
-    from sotbus.resolve.local import Destination
+    from sotbus.resolve.local import ResolvedTarget
 
 SENDERS_KEPT = 10_000
 """Senders whose last messages are remembered; any other one may send a minute's number at once."""
@@ -74,7 +74,7 @@ class Admission:
         """Count a message of a sender, one of a subagent as its session's. *Errors*: :class:`RateLimited`."""
         (self._anonymous if sender.kind == ANONYMOUS else self._rates).take(sender.principal)
 
-    def check(self, new: Outgoing, to: Destination, agents: Mapping[str, Any]) -> None:
+    def check(self, new: Outgoing, to: ResolvedTarget, agents: Mapping[str, Any]) -> None:
         """*Errors*: Refused under ``op_denied`` where the recipient takes nothing from the sender.
 
         :param agents: the registry's entries, which say whose a handle is.

@@ -16,7 +16,7 @@ from sotbus.wire.results import Addressed, SendResult
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from sotbus.resolve.local import Destination
+    from sotbus.resolve.local import ResolvedTarget
     from sotbus.wire.operations import FileRequest, SendRequest
 
 
@@ -36,7 +36,7 @@ FIRST_HOP = Hop()
 
 
 class Dispatch(NamedTuple):
-    """Where a message goes, in the form that is stored for repeats. Most fields are those of a ``Destination``.
+    """Where a message goes, in the form that is stored for repeats. Most fields are those of a ``ResolvedTarget``.
 
     :param message_id: ``""`` for plain sot-comm mail.
     :param name: the line's ``from``. A repeat keeps it, even if the sender has changed its handle.
@@ -53,7 +53,7 @@ class Dispatch(NamedTuple):
     node: str = HERE
 
     @classmethod
-    def to(cls, found: Destination, message_id: str, name: str) -> Dispatch:
+    def to(cls, found: ResolvedTarget, message_id: str, name: str) -> Dispatch:
         header = header_of(found.child) if found.child is not None and found.kind != SUBAGENT else ""
         return cls(message_id, found.kind, found.mailbox, str(found.address), found.waits, name, header, found.node)
 

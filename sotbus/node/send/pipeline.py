@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from sotbus.node.send.repeats import Repeats
     from sotbus.node.send.routing import Router
     from sotbus.node.send.sender import Indexed
-    from sotbus.resolve.local import Destination, Resolution
+    from sotbus.resolve.local import ResolvedTarget, ResolveResult
 
 CANCELLED = "the send was cancelled; the outcome is unknown"
 
@@ -102,7 +102,7 @@ class Pipeline:
         nodes.remember(new.to, found)
         return sent
 
-    def _resolve(self, new: Outgoing) -> Awaitable[Resolution]:
+    def _resolve(self, new: Outgoing) -> Awaitable[ResolveResult]:
         if new.replied_to is not None:
             return self._resolve_reply(new, new.replied_to)
         if new.sender.is_remote:
@@ -115,7 +115,7 @@ class Pipeline:
         message_id: str,
         once: Once | None,
         slept_s: float,
-        destination: Destination,
+        destination: ResolvedTarget,
         live_only: bool = False,
     ) -> Dispatch:
         """Admit a resolved message, record where it goes if it may be repeated, and deliver it."""
@@ -150,7 +150,7 @@ class Pipeline:
                 raise Refused(why, error.code, hint=error.hint, outcome_unknown=True) from error
             raise
 
-    async def _resolve_reply(self, new: Outgoing, replied_to: Indexed) -> Resolution:
+    async def _resolve_reply(self, new: Outgoing, replied_to: Indexed) -> ResolveResult:
         found = await self.router.resolve_reply(replied_to, new.deadline)
         if isinstance(found.outcome, Gone | NotFound) and await self.deliveries.keep(new):
             raise Gone(f"{found.outcome}. Your reply was saved; run 'sotbus thread {replied_to.thread}' to see it")

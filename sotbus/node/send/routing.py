@@ -23,7 +23,17 @@ from sotbus.node.peers.view import View, remote
 from sotbus.node.send.outgoing import FIRST_HOP
 from sotbus.node.send.sender import ANONYMOUS
 from sotbus.resolve.errors import Ambiguous, Gone, NotFound, Unavailable, UnknownNode
-from sotbus.resolve.local import ANY_BOX, HANDLE, HERE, INSTANCE, LIST_HINT, Destination, Resolution, claims_on, resolve
+from sotbus.resolve.local import (
+    ANY_BOX,
+    HANDLE,
+    HERE,
+    INSTANCE,
+    LIST_HINT,
+    ResolvedTarget,
+    ResolveResult,
+    claims_on,
+    resolve,
+)
 from sotbus.resolve.view import looked_up
 from sotbus.text import bounded, quoted
 from sotbus.wire.peer_operations import NOT_LIVE
@@ -35,7 +45,7 @@ if TYPE_CHECKING:
     from sotbus.config.peers import Peer
     from sotbus.node.folder_view import FolderView, Snapshot
     from sotbus.node.peers.links import Links
-    from sotbus.node.recipients.directory import Recipients
+    from sotbus.node.recipients.directory import LocalRecipients
     from sotbus.node.send.first_prompts import FirstPrompts
     from sotbus.node.send.outgoing import Hop
     from sotbus.node.send.sender import Indexed
@@ -95,7 +105,7 @@ class Router:
         self,
         view: FolderView,
         links: Links,
-        recipients: Recipients,
+        recipients: LocalRecipients,
         sees_alive: Callable[[str], bool],
         first_prompts: FirstPrompts | None = None,
     ) -> None:
@@ -134,14 +144,14 @@ class Router:
         except NoThread as error:
             raise FilingFailed(str(error), hint=error.hint) from error
 
-    async def resolve(self, to: str, deadline: float, hop: Hop = FIRST_HOP) -> Resolution:
+    async def resolve(self, to: str, deadline: float, hop: Hop = FIRST_HOP) -> ResolveResult:
         """Where a message for a target would go."""
         target = parse_target(to)
         if isinstance(target, AtHandle):
             if not is_handle(target.name):
                 raise BadHandle(f"not a handle: {quoted(target.name)}")
         elif target.node and (far := self.nodes.explicit(target)) is not None:
-            return Resolution(far)
+            return ResolveResult(far)
         found, snapshot = await self._find_fresh(target, hop, deadline)
         if (
             isinstance(target, Address)
@@ -152,14 +162,14 @@ class Router:
             found = await self._over_view(target, found, snapshot, deadline)
         return await self._with_hint(found, target, deadline)
 
-    async def _with_hint(self, found: Resolution, target: Target, deadline: float) -> Resolution:
+    async def _with_hint(self, found: ResolveResult, target: Target, deadline: float) -> ResolveResult:
         """Say so if an unknown name is that of an agent which has had no prompt yet."""
         if self._first_prompts and isinstance(found.outcome, NotFound | NotHere):
             name = target.name if isinstance(target, AtHandle) else str(target.recipient)
             found.outcome.hint = await self._first_prompts.hint(name, deadline) or found.outcome.hint
         return found
 
-    async def _find_fresh(self, target: Target, hop: Hop, deadline: float) -> tuple[Resolution, Snapshot]:
+    async def _find_fresh(self, target: Target, hop: Hop, deadline: float) -> tuple[ResolveResult, Snapshot]:
         begun = trio.current_time()
         snapshot = await self.snapshot(deadline)
         found = self._find(target, hop, snapshot)
@@ -168,7 +178,9 @@ class Router:
             found = self._find(target, hop, snapshot)
         return found, snapshot
 
-    async def _over_view(self, target: Address, found: Resolution, snapshot: Snapshot, deadline: float) -> Resolution:
+    async def _over_view(
+        self, target: Address, found: ResolveResult, snapshot: Snapshot, deadline: float
+    ) -> ResolveResult:
         """:param found: the result on this node alone, which also knows the IDs that have ended here."""
         wanted = target.recipient
         if self.links.in_view:
@@ -177,14 +189,14 @@ class Router:
             found, is_local = await self.nodes.decide(wanted, claims, deadline, snapshot.guest)
             if is_local:  # again, since the peers may have taken seconds
                 fresh, _ = await self._find_fresh(target, FIRST_HOP, deadline)
-                return Resolution(fresh.outcome, found.steps + fresh.steps, unreachable=found.unreachable)
+                return ResolveResult(fresh.outcome, found.steps + fresh.steps, unreachable=found.unreachable)
             if isinstance(found.outcome, NotFound) and isinstance(local, Gone):
                 found.outcome = local
         if isinstance(found.outcome, NotFound):
             found.outcome.hint = self.nodes.not_found_hint(wanted)
         return found
 
-    async def resolve_for_peer(self, to: str, deadline: float, hop: Hop) -> Resolution:
+    async def resolve_for_peer(self, to: str, deadline: float, hop: Hop) -> ResolveResult:
         """Where another node's message goes: to a recipient here, or one hop further. *Errors*: also Refused."""
         address, peer = parse(to), self.links.peers.get(hop.peer)
         if peer is None:
@@ -195,11 +207,11 @@ class Router:
             rights.require(peer, FORWARD)
             far = self.nodes.explicit(address, forwarding=True)
             assert far is not None
-            return Resolution(far)
+            return ResolveResult(far)
         rights.require(peer, SEND)
         found, snapshot = await self._find_fresh(Address(address.recipient, self.recipients.node), hop, deadline)
         outcome = found.outcome
-        if isinstance(outcome, Destination):
+        if isinstance(outcome, ResolvedTarget):
             is_visible = self.is_target(peer, outcome.kind, outcome.mailbox, snapshot)
         else:  # any other refusal would show that there is such a recipient
             is_visible = peer.targets is None or (
@@ -226,18 +238,18 @@ class Router:
         )
         return rights.may_reach(peer, kind, key, *held)
 
-    def _find(self, target: Target, hop: Hop, snapshot: Snapshot) -> Resolution:
+    def _find(self, target: Target, hop: Hop, snapshot: Snapshot) -> ResolveResult:
         if isinstance(target, AtHandle):
             node = self._route(target.name, hop, snapshot)
             if isinstance(node, SotbusError):
-                return Resolution(node, [("handle", str(node))])
+                return ResolveResult(node, [("handle", str(node))])
             step = STEPS.get(node) or f"a send would be forwarded to the hub {node}"
-            return Resolution(Destination(HANDLE, target, node=node), [("handle", step)])
+            return ResolveResult(ResolvedTarget(HANDLE, target, node=node), [("handle", step)])
         found = self._local(target, snapshot)
         outcome = found.outcome
         if isinstance(outcome, NotFound) and (handle := _polled_handle(target, snapshot)):
             return self._find(AtHandle(handle), hop, snapshot)
-        if isinstance(outcome, Destination) and outcome.kind == HANDLE and snapshot.manager is None:
+        if isinstance(outcome, ResolvedTarget) and outcome.kind == HANDLE and snapshot.manager is None:
             node = self._route(outcome.mailbox, hop, snapshot)  # only the folder's hub may append
             found.outcome = node if isinstance(node, SotbusError) else replace(outcome, node=node)
         return found
@@ -245,21 +257,21 @@ class Router:
     def _route(self, handle: str, hop: Hop, snapshot: Snapshot) -> str | SotbusError:
         return route(handle, hop, snapshot, self.links, self.host, self.is_live)
 
-    def _local(self, address: Address, snapshot: Snapshot, *, exact: bool = False) -> Resolution:
+    def _local(self, address: Address, snapshot: Snapshot, *, exact: bool = False) -> ResolveResult:
         directory = self.recipients.directory(snapshot.agents, self.is_live)
         return resolve(address.recipient, directory, exact=exact)
 
-    async def resolve_reply(self, replied_to: Indexed, deadline: float) -> Resolution:
+    async def resolve_reply(self, replied_to: Indexed, deadline: float) -> ResolveResult:
         """Where a reply goes: to the message's sender, and to nobody in its place."""
         if replied_to.node != self.recipients.node:
             if (peer := self.links.way_back(replied_to.via, replied_to.node)) is not None:
-                return Resolution(remote(Address(parse(replied_to.sender).recipient, replied_to.node), peer))
+                return ResolveResult(remote(Address(parse(replied_to.sender).recipient, replied_to.node), peer))
             why = f"no link can carry a reply to {replied_to.node}"
             hint = "run 'sotbus link' to enable replies, or use 'sotbus send @HANDLE TEXT'"
-            return Resolution(Unavailable(f"{why}; nothing was sent", hint=hint))
+            return ResolveResult(Unavailable(f"{why}; nothing was sent", hint=hint))
         if replied_to.sender == ANON:
             address = Address(Name(ANON), replied_to.node)
-            return Resolution(Destination(ANONYMOUS, address, "the anonymous sender must fetch it"))
+            return ResolveResult(ResolvedTarget(ANONYMOUS, address, "the anonymous sender must fetch it"))
         return self._local(parse(replied_to.sender), await self.snapshot(deadline), exact=True)
 
     async def identity(self, named: str, deadline: float) -> str:

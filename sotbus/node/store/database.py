@@ -160,7 +160,7 @@ def _try_lock(fd: int, kind: int) -> None:
         time.sleep(SECOND_TRY_S)
 
 
-class Names:
+class RemovalGuard:
     """A guard against removal of the store's files: data written to a removed file is lost when the process ends.
 
     :param path: the database, which must be open in WAL mode so that its log file exists.

@@ -19,7 +19,7 @@ from sotbus.errors import BadHandle, Refused
 from sotbus.machine.process_id import Processes
 from sotbus.machine.processes import is_alive
 from sotbus.node.store.database import StoreError
-from sotbus.node.store.store import Row, Store
+from sotbus.node.store.store import Store, WatchedRow
 from sotbus.text import bounded, quoted
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ def _check(handle: str) -> None:
         raise BadHandle(f"not a handle: {quoted(handle)}")
 
 
-def _without(row: Row, handle: str) -> Row:
+def _without(row: WatchedRow, handle: str) -> WatchedRow:
     return replace(row, handle="") if row.handle == handle else row
 
 
@@ -54,8 +54,8 @@ class Rows:
         self._processes = processes or Processes(box)
         self._store = store
         self._changing = threading.Lock()
-        self._rows: dict[str, Row] = {}  # replaced whole, never changed
-        self._kept: tuple[Row, ...] = ()
+        self._rows: dict[str, WatchedRow] = {}  # replaced whole, never changed
+        self._kept: tuple[WatchedRow, ...] = ()
         self._listed: set[tuple[str, str]] = set()  # rows that were seen in the registry, with their handle
 
     def __len__(self) -> int:
@@ -87,7 +87,7 @@ class Rows:
                 if row.process == process:
                     self._keep(rows)  # saving it may have failed before
                     return row.workspace_id
-            row = Row(f"{ROW_PREFIX}{os.urandom(6).hex()}", process)
+            row = WatchedRow(f"{ROW_PREFIX}{os.urandom(6).hex()}", process)
             self._keep([*rows, row])
             return row.workspace_id
 
@@ -132,7 +132,7 @@ class Rows:
             return ""
         return entry.workspace_id
 
-    def _has_handle(self, row: Row, agents: Mapping[str, Any]) -> bool:
+    def _has_handle(self, row: WatchedRow, agents: Mapping[str, Any]) -> bool:
         """Check whether a row still has the handle that it declared.
 
         A session declares its handle before it writes the entry, so a handle that was never listed counts. So does an
@@ -144,14 +144,14 @@ class Rows:
         self._listed.add(declared)
         return entry.belongs_to(process=row.process) is not False
 
-    def _adopted(self, workspace_id: str, agents: Mapping[str, Any]) -> Row | None:
+    def _adopted(self, workspace_id: str, agents: Mapping[str, Any]) -> WatchedRow | None:
         """Return a row that another program created, if a registry entry with a live process names it."""
         for _, entry in Entry.items(agents):
             if entry.workspace_id == workspace_id and (process := entry.process) and entry.is_alive(self._processes):
-                return Row(workspace_id, self._processes.named(process.pid, process.start))
+                return WatchedRow(workspace_id, self._processes.named(process.pid, process.start))
         return None
 
-    def _keep(self, rows: Iterable[Row]) -> None:
+    def _keep(self, rows: Iterable[WatchedRow]) -> None:
         """Replace the rows, without dead ones, and save them. The caller holds ``_changing``.
 
         *Errors*: Refused with the code ``persist_failed``; the rows stay in memory, and the next change saves them.
@@ -184,5 +184,5 @@ class Rows:
                 found.add(handle)
         return frozenset(found)
 
-    def _runs(self, row: Row) -> bool:
+    def _runs(self, row: WatchedRow) -> bool:
         return self._processes.runs(row.process)

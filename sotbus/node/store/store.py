@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from sotbus.machine.process_id import ProcessId
-from sotbus.node.store.database import Names, StoreError, lock_store, make_folder
+from sotbus.node.store.database import RemovalGuard, StoreError, lock_store, make_folder
 from sotbus.node.store.schema import MIGRATIONS, open_database, sqlite_errors, transaction
 
 if TYPE_CHECKING:
@@ -91,7 +91,7 @@ class _Group:
 
 
 @dataclass(frozen=True)
-class Row:
+class WatchedRow:
     """A session that the node watches by its process.
 
     :param handle: the last one that it declared; ``""`` if it has none, or another row has declared it since.
@@ -144,7 +144,7 @@ class Store:
         self.is_new = not os.path.exists(self.path) or not os.path.getsize(self.path)
         try:
             self._writer, self._reader = open_database(self.path, migrations)
-            self._names = Names(self.path)
+            self._names = RemovalGuard(self.path)
         except BaseException:
             os.close(self._lock_fd)
             raise
@@ -224,13 +224,13 @@ class Store:
 
     # ---- rows
 
-    def rows(self) -> tuple[Row, ...]:
+    def rows(self) -> tuple[WatchedRow, ...]:
         """Return the rows saved by the last :meth:`keep_rows`, in order. *Errors*: StoreError."""
         with self._reading, sqlite_errors(self.path):
             found = self._reader.execute(f"SELECT {_ROW_COLUMNS} FROM rows ORDER BY rowid").fetchall()
-        return tuple(Row(workspace_id, ProcessId(*process), handle) for workspace_id, *process, handle in found)
+        return tuple(WatchedRow(workspace_id, ProcessId(*process), handle) for workspace_id, *process, handle in found)
 
-    def keep_rows(self, rows: Iterable[Row]) -> None:
+    def keep_rows(self, rows: Iterable[WatchedRow]) -> None:
         """Replace the rows, in one transaction.
 
         *Durability*: synced when this returns.
@@ -322,7 +322,10 @@ class Store:
         try:
             with self._transaction():
                 self._write(group.results, intents)
-                for statement in (*group.deferred, *(one for ticket in group.tickets for one in ticket.statements)):
+                for statement in (
+                    *group.deferred,
+                    *(queued for ticket in group.tickets for queued in ticket.statements),
+                ):
                     self._writer.execute(*statement)
             error = None
         except StoreError as caught:
@@ -350,7 +353,16 @@ class Store:
         self._writer.executemany(
             f"INSERT OR REPLACE INTO filings ({_COLUMNS}, at) VALUES (?, ?, ?, ?, ?, ?, ?, {OPEN}, ?)",
             [
-                (one.message_id, one.folder, one.mailbox, one.body_hash, one.offset, one.size, one.line_hash, now)
-                for one in intents
+                (
+                    intent.message_id,
+                    intent.folder,
+                    intent.mailbox,
+                    intent.body_hash,
+                    intent.offset,
+                    intent.size,
+                    intent.line_hash,
+                    now,
+                )
+                for intent in intents
             ],
         )

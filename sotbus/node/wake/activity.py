@@ -115,10 +115,10 @@ class Activity:
         for harness in self._harnesses:
             if harness.name != session.harness:
                 continue
-            for one in harness.sessions(environ_at_start(pid, self._proc) or self._environ):
-                is_named = one.conversation.lower() in (session.instance.uuid, session.native.lower())
-                if one.pid == pid and (is_named or harness.one_process_each):
-                    return one.busy
+            for shown in harness.sessions(environ_at_start(pid, self._proc) or self._environ):
+                is_named = shown.conversation.lower() in (session.instance.uuid, session.native.lower())
+                if shown.pid == pid and (is_named or harness.one_process_each):
+                    return shown.busy
             if record is not None and record.transcript:
                 return harness.is_busy(record.transcript)
         return None

@@ -78,6 +78,6 @@ def _extended(before: Backlog, seen: Snapshot, key: str, marks: frozenset[bytes]
                     new.append((total - back, latest := until))
                     if until == FOREVER:
                         break
-            asking = (*(one for one in asking if one[1] > latest), *reversed(new))
+            asking = (*(earlier for earlier in asking if earlier[1] > latest), *reversed(new))
     last, clear = seen.hint if seen.has_lines else before.last, before.clear if before.unread else before
     return Backlog(before.read_to, total, unread, asking, last, oldest, marks, clear if unread else None)

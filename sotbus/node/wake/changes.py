@@ -31,7 +31,9 @@ class Changes:
         self.sessions: dict[str, RegisteredSession] = {}
         self._instances = instances
         self._mail = mail
-        self._watches = {one.folder.inboxes: FolderWatch(one.folder.inboxes, one.box) for one in mail.clients.values()}
+        self._watches = {
+            client.folder.inboxes: FolderWatch(client.folder.inboxes, client.box) for client in mail.clients.values()
+        }
         self._version: object = None
         self._paths: dict[str, tuple[str, ...]] = {}
         self._states: dict[str, tuple[RegisteredSession, tuple[str, ...], int]] = {}
@@ -45,8 +47,7 @@ class Changes:
         return path in self._readers or self._version != self._current_version()
 
     def since_last(self, filed: Iterable[str], *, by_others: bool) -> set[str]:
-        """Return the keys of the sessions that changed or got mail since the last call, unless their mailboxes are
-        empty.
+        """Return the keys of the sessions that changed or got mail since the last call, and have any mail.
 
         :param filed: the paths of the mailboxes that this node has appended to.
         :param by_others: also look for what other processes have written.
@@ -70,9 +71,9 @@ class Changes:
         version = self._current_version()
         if version == self._version:
             return set()
-        sessions = {key_of(one): one for one in self._instances.running()}
-        paths = {key: self._mail.paths(one) for key, one in sessions.items()}
-        states = {key: (one, paths[key], self._mail.unfinished_reads(one)) for key, one in sessions.items()}
+        sessions = {key_of(session): session for session in self._instances.running()}
+        paths = {key: self._mail.paths(session) for key, session in sessions.items()}
+        states = {key: (session, paths[key], self._mail.unfinished_reads(session)) for key, session in sessions.items()}
         changed = {key for key, state in states.items() if state != self._states.get(key)}
         self._states = states
         readers: dict[str, list[str]] = {}

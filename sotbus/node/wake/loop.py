@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from sotbus.node.wake.activity import Activity
     from sotbus.node.wake.changes import Changes
     from sotbus.node.wake.mail import SessionMail, Waiting
-    from sotbus.node.wake.records import Wakes
+    from sotbus.node.wake.records import WakeHistory
     from sotbus.node.wake.watchers import Watchers
     from sotbus.plugin.protocols import Waker
     from sotbus.resolve.directory import RegisteredSession
@@ -85,7 +85,7 @@ class WakeLoop:
         instances: Instances,
         mail: SessionMail,
         changes: Changes,
-        records: Wakes,
+        records: WakeHistory,
         watchers: Watchers,
         wakers: Sequence[tuple[str, Waker]],
         agents: Callable[[], Awaitable[Mapping[str, Any]]],

@@ -22,7 +22,7 @@ from sotbus.wire import message
 if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
     from sotbus.node.recipients.reconciler import Reconciler
-    from sotbus.node.recipients.services import Services
+    from sotbus.node.recipients.services import ServiceTable
     from sotbus.resolve.directory import RegisteredSession
 
 
@@ -46,7 +46,7 @@ class SessionMail:
     :param clients: the folder client for each kind of mailbox.
     """
 
-    def __init__(self, clients: Mapping[str, Client], services: Services, reconciler: Reconciler) -> None:
+    def __init__(self, clients: Mapping[str, Client], services: ServiceTable, reconciler: Reconciler) -> None:
         self.clients = clients
         self._services = services
         self._reconciler = reconciler
@@ -114,13 +114,15 @@ class SessionMail:
         """
         found = {box.name: self._backlog(box) for box in self.mailboxes(session, agents)}
         now = message.stamp(self.clients[INSTANCE].clock())
-        if not any(one.asks(now) for one in found.values()):
+        if not any(candidate.asks(now) for candidate in found.values()):
             return None
         totals = {name: backlog.total for name, backlog in found.items()}
         if reads := self.unfinished_reads(session):
             totals[READS] = reads
-        is_new = reads > woken.get(READS, 0) or any(one.asks(now, woken.get(name, 0)) for name, one in found.items())
-        return Waiting(sum(one.unread for one in found.values()), totals, is_new)
+        is_new = reads > woken.get(READS, 0) or any(
+            candidate.asks(now, woken.get(name, 0)) for name, candidate in found.items()
+        )
+        return Waiting(sum(candidate.unread for candidate in found.values()), totals, is_new)
 
     def unfinished_reads(self, session: RegisteredSession) -> int:
         """Return how many bounded reads of a session have left mail unread. No I/O."""

@@ -35,7 +35,7 @@ class Wake:
     by: str = ""
 
 
-class Wakes:
+class WakeHistory:
     """The last wake of each session, by its ID and harness. Any thread may read; a change waits for the disk.
 
     *Durability*: a change is synced when its method returns.

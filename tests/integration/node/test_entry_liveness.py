@@ -18,10 +18,10 @@ from sotbus.node.filing.unread_limit import UnreadLimit
 from sotbus.node.pruning.leftovers import old_entries
 from sotbus.node.recipients.addresses import open_mailboxes
 from sotbus.node.recipients.children import Children
-from sotbus.node.recipients.directory import Recipients
+from sotbus.node.recipients.directory import LocalRecipients
 from sotbus.node.recipients.hand_over import HandOver
 from sotbus.node.recipients.reconciler import Reconciler
-from sotbus.node.recipients.services import Services
+from sotbus.node.recipients.services import ServiceTable
 from sotbus.node.store.rows import Rows
 
 __all__ = ["node"]
@@ -45,9 +45,9 @@ def make_registry(process: ProcessId, spelling: str = "complete") -> dict[str, A
     return {"api": fields | changes[spelling]}
 
 
-def make_recipients(node: Node) -> Recipients:
-    services, children = Services(node.processes, node.store, node.clock), Children(node.instances, node.store, int)
-    return Recipients("u", BOX.declared_host, node.instances, services, children)
+def make_recipients(node: Node) -> LocalRecipients:
+    services, children = ServiceTable(node.processes, node.store, node.clock), Children(node.instances, node.store, int)
+    return LocalRecipients("u", BOX.declared_host, node.instances, services, children)
 
 
 def make_client(folder: Path) -> Client:

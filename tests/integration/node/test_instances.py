@@ -11,8 +11,8 @@ from support.instances import Node, U, node
 from sotbus.address import Instance
 from sotbus.machine.processes import ProcessId
 from sotbus.node.recipients.children import Children
-from sotbus.node.recipients.directory import Recipients, label_of
-from sotbus.node.recipients.services import Services
+from sotbus.node.recipients.directory import LocalRecipients, label_of
+from sotbus.node.recipients.services import ServiceTable
 from sotbus.plugin.protocols import HarnessSession
 
 __all__ = ["node"]
@@ -51,7 +51,7 @@ def test_a_process_that_goes_on_with_another_conversation_parks_the_first(node: 
     assert node.instances.is_live(second)
 
 
-def test_an_id_that_is_no_uuid_gets_one_for_ever(node: Node) -> None:
+def test_a_non_uuid_conversation_gets_a_permanent_uuid(node: Node) -> None:
     first = node.join("ses_41", "opencode")
     assert first.process is not None
     node.end(first.process)
@@ -110,9 +110,9 @@ def test_an_id_that_is_parked_in_one_harness_and_live_in_another_is_listed_once(
     assert first.process is not None
     node.end(first.process)
     second = node.join(harness=harnesses[1], label="now")
-    services = Services(node.processes, node.store, node.clock)
+    services = ServiceTable(node.processes, node.store, node.clock)
     children = Children(node.instances, node.store, node.clock)
-    recipients = Recipients("alice", "vm", node.instances, services, children)
+    recipients = LocalRecipients("alice", "vm", node.instances, services, children)
 
     def listed() -> list[tuple[str, str, bool]]:
         return [(one.address, one.label, one.live) for one in recipients.listed({}, lambda *_: False)]
@@ -125,15 +125,15 @@ def test_an_id_that_is_parked_in_one_harness_and_live_in_another_is_listed_once(
     assert listed() == [(f"{U}@alice.vm", "again", True)]
 
 
-def test_who_works_now_is_listed_as_busy_by_process_and_conversation(node: Node) -> None:
+def test_working_sessions_are_listed_as_busy_by_process_and_conversation(node: Node) -> None:
     known = node.join(harness="claude")
     assert known.process is not None
     pid = known.process.pid
     shown = [HarnessSession(U, pid + 1, "7", busy=False), HarnessSession(U.upper(), pid, "7", busy=True)]
     shown += [HarnessSession("unregistered", pid, "7", busy=True)]
-    services = Services(node.processes, node.store, node.clock)
+    services = ServiceTable(node.processes, node.store, node.clock)
     children = Children(node.instances, node.store, node.clock)
-    recipients = Recipients("alice", "vm", node.instances, services, children, lambda: shown)
+    recipients = LocalRecipients("alice", "vm", node.instances, services, children, lambda: shown)
     entry = {"host": "vm", "pid": pid, "start": known.process.start, "instance": U}
     agents = {"api": entry, "far": entry | {"host": "far", "instance": "x"}}
     listed = {one.address: one.busy for one in recipients.listed(agents, lambda *_: True)}
@@ -163,7 +163,7 @@ def test_liveness_is_asked_each_time(node: Node) -> None:
     assert not node.instances.is_live(joined)
 
 
-def test_who_was_not_seen_for_long_is_forgotten_but_for_the_forks(node: Node) -> None:
+def test_old_sessions_are_forgotten_but_their_fork_numbers_stay(node: Node) -> None:
     plain, fork = node.join(), node.join()
     for one in (plain, fork):
         assert one.process is not None
@@ -203,7 +203,7 @@ def test_ten_thousand_are_forgotten_in_one_change_of_the_store(node: Node, monke
 
 
 @pytest.mark.parametrize("ended", ["closed", "released"])
-def test_who_has_ended_is_known_as_such(node: Node, ended: str) -> None:
+def test_ended_sessions_are_recorded_as_ended(node: Node, ended: str) -> None:
     node.instances.release(node.join(harness="opencode"), ended)
     node.restart()
     [known] = node.instances
@@ -221,7 +221,7 @@ def test_a_store_that_fails_changes_nothing(node: Node, monkeypatch: pytest.Monk
     assert list(node.instances) == []
 
 
-def test_a_pid_that_another_process_has_by_now_is_nobodys(node: Node) -> None:
+def test_a_reused_pid_belongs_to_no_session(node: Node) -> None:
     now = node.process()
     joined = node.join(process=ProcessId(now.pid, now.start - 1, now.pidns, now.boot))
     assert not node.instances.is_live(joined)

@@ -18,7 +18,7 @@ from sotbus.comm.session.selection import select
 from sotbus.errors import BadRequest, Refused
 from sotbus.node.recipients import directory
 from sotbus.node.recipients.children import Children
-from sotbus.node.recipients.services import Services
+from sotbus.node.recipients.services import ServiceTable
 from sotbus.wire.listing import STATUSES, Filter
 from sotbus.wire.message import stamp
 from sotbus.wire.operations import RecipientsRequest
@@ -27,9 +27,9 @@ from sotbus.wire.results import Listed, Recipients
 __all__ = ["node"]
 
 
-def recipients_of(node: Node) -> directory.Recipients:
-    services, children = Services(node.processes, node.store, node.clock), Children(node.instances, node.store, int)
-    return directory.Recipients("u", "vm", node.instances, services, children)
+def recipients_of(node: Node) -> directory.LocalRecipients:
+    services, children = ServiceTable(node.processes, node.store, node.clock), Children(node.instances, node.store, int)
+    return directory.LocalRecipients("u", "vm", node.instances, services, children)
 
 
 def with_history(node: Node) -> dict[str, dict[str, object]]:

@@ -25,7 +25,7 @@ from sotbus.node.messages.crossings import Crossing
 from sotbus.node.pruning import mailboxes, pruner
 from sotbus.node.store import database
 from sotbus.node.store.store import Store
-from sotbus.node.wake.records import Wake, Wakes
+from sotbus.node.wake.records import Wake, WakeHistory
 from sotbus.resolve.errors import NotFound
 from sotbus.wire.operations import PruneRequest
 
@@ -45,7 +45,7 @@ class Past(AddressNode):
     def __init__(self, base: Path) -> None:
         super().__init__(str(base), Box.here({}))
         self.client = Client(Folder(f"{base}/comm"), Box.here({}), {"HOME": str(base)}, Settings(), notify=print)
-        self.index, self.wakes = self.receipts.index, Wakes(self.store)
+        self.index, self.wakes = self.receipts.index, WakeHistory(self.store)
         self.index.clients = {**self.index.clients, "handle": self.client}
         self.folder = self.targets["instance"].folder
         tables = (self.instances, self.children, self.mutes, self.wakes)

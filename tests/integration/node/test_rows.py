@@ -15,7 +15,7 @@ from sotbus.errors import BadHandle, Refused
 from sotbus.machine.process_id import ProcessId
 from sotbus.machine.processes import pid_namespace, start_ticks
 from sotbus.node.store.database import StoreError
-from sotbus.node.store.rows import Row, Rows
+from sotbus.node.store.rows import Rows, WatchedRow
 from sotbus.node.store.store import Store
 
 ME = os.getpid()
@@ -116,7 +116,7 @@ def test_a_handle_moves_with_its_latest_declaration(rows: Rows, session: Session
 
 
 @pytest.mark.spec("S91")
-def test_the_empty_row_is_told_which_row_holds_a_handle(rows: Rows, session: Session) -> None:
+def test_a_join_without_a_row_learns_which_row_holds_the_handle(rows: Rows, session: Session) -> None:
     rows.ask("h", {})
     row = rows.give(session.pid, session.start)
     rows.declare(row, "h", {})
@@ -167,13 +167,13 @@ def test_a_row_of_another_boot_is_dead_whatever_runs_under_its_numbers(
     assert len(after_a_restart(world, store, **marks)) == 0
 
 
-def test_a_row_whose_boot_is_not_known_is_not_taken_up(world: World, store: Store) -> None:
-    store.keep_rows([Row("ws-1", ProcessId(ME, start_of(ME), pid_namespace(ME) or "", ""), "h")])
+def test_a_row_with_an_unknown_boot_is_not_loaded(world: World, store: Store) -> None:
+    store.keep_rows([WatchedRow("ws-1", ProcessId(ME, start_of(ME), pid_namespace(ME) or "", ""), "h")])
     assert len(after_a_restart(world, store, boot_id=None)) == 0
 
 
-def test_a_row_of_another_pid_namespace_is_not_taken_up(world: World, store: Store) -> None:
-    store.keep_rows([Row("ws-1", ProcessId(ME, start_of(ME), "1", world.box().boot_id or ""), "h")])
+def test_a_row_of_another_pid_namespace_is_not_loaded(world: World, store: Store) -> None:
+    store.keep_rows([WatchedRow("ws-1", ProcessId(ME, start_of(ME), "1", world.box().boot_id or ""), "h")])
     assert len(after_a_restart(world, store)) == 0
 
 

@@ -21,7 +21,7 @@ from sotbus.machine.processes import start_ticks
 from sotbus.node.node import DRAIN_S
 from sotbus.node.operation import AGENT, ANSWER_S, CLIENTS, SESSION, Caller
 from sotbus.node.service import BOXES, OPERATIONS, Service, names_handle
-from sotbus.node.store.rows import Row, Rows
+from sotbus.node.store.rows import Rows, WatchedRow
 from sotbus.node.store.store import Store
 
 CLIENT = Caller(SESSION, "sotd-window", ANSWER_S, ANSWER_S)
@@ -38,7 +38,7 @@ class SlowStore(Store):
         self.begun = threading.Event()
         self.waits = False
 
-    def keep_rows(self, rows: Iterable[Row]) -> None:
+    def keep_rows(self, rows: Iterable[WatchedRow]) -> None:
         self.waits = True
         self.begun.set()
         opened = self.open.wait(30)

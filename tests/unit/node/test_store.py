@@ -22,7 +22,7 @@ from sotbus.machine.process_id import ProcessId
 from sotbus.node.filing.settling import settle_open
 from sotbus.node.store.database import StoreError, network_mount, state_folder
 from sotbus.node.store.schema import MIGRATIONS
-from sotbus.node.store.store import FILED, KEPT_S, NOT_FILED, OPEN, Intent, Row, Store
+from sotbus.node.store.store import FILED, KEPT_S, NOT_FILED, OPEN, Intent, Store, WatchedRow
 from sotbus.wire import message
 
 __all__ = ["clock", "path", "store"]
@@ -55,7 +55,7 @@ def test_the_store_is_private_with_all_its_files(store: Store, path: Path) -> No
     assert modes == dict.fromkeys(("node.db", "node.db-wal", "node.db-shm", "node.db.lock"), 0o600)
 
 
-def test_a_file_that_is_open_to_others_is_closed(path: Path) -> None:
+def test_a_file_that_others_can_access_is_made_private(path: Path) -> None:
     path.parent.mkdir(0o700)
     path.touch(0o644)
     Store(str(path)).close()
@@ -153,7 +153,7 @@ def test_another_programs_database_is_refused_and_left_as_it_is(version: int, pa
 
 
 @pytest.mark.parametrize("at", [0, 4096, 8192], ids=["the header", "the table", "an index"])
-def test_a_damaged_file_is_told_and_left_for_a_person(at: int, store: Store, path: Path) -> None:
+def test_a_damaged_file_is_reported_and_left_unchanged(at: int, store: Store, path: Path) -> None:
     store.intend([intent(str(number)) for number in range(200)])
     store.close()
     with open(path, "r+b") as file:
@@ -228,7 +228,7 @@ def test_an_id_that_was_not_filed_is_intended_anew_and_open_again(store: Store) 
     assert after_a_crash(store) == {"1": OPEN}
 
 
-def test_open_intents_are_told_by_folder_and_mailbox_in_their_order(store: Store) -> None:
+def test_open_intents_are_listed_in_order_by_folder_and_mailbox(store: Store) -> None:
     places = [("3", "b", "/one"), ("1", "c", "/one"), ("2", "b", "/two"), ("4", "b", "/one")]
     store.intend([intent(key, mailbox, folder=folder) for key, mailbox, folder in places])
     assert [one.message_id for one in store.open_intents("/one", "b")] == ["3", "4"]
@@ -248,7 +248,7 @@ def test_ids_are_kept_for_24_h_whatever_became_of_them(store: Store, clock: Cloc
     assert store.expire() == 0
 
 
-def test_a_repeat_that_is_filed_is_young_again(store: Store, clock: Clock) -> None:
+def test_filing_a_retry_restarts_its_expiry_time(store: Store, clock: Clock) -> None:
     store.intend([intent("1")])
     store.settle({"1": False})
     clock.now += KEPT_S
@@ -265,7 +265,7 @@ def test_many_ids_expire_in_several_transactions(store: Store, clock: Clock, mon
     assert store.expire() == 0
 
 
-def test_a_full_disk_is_told_and_nothing_is_intended(store: Store) -> None:
+def test_a_full_disk_is_reported_and_no_intent_is_saved(store: Store) -> None:
     store.intend([intent("1")])
     pages = store._writer.execute("PRAGMA page_count").fetchone()[0]
     store._writer.execute(f"PRAGMA max_page_count = {pages}")
@@ -284,12 +284,12 @@ def test_a_full_disk_is_told_and_nothing_is_intended(store: Store) -> None:
 
 
 ROWS = (
-    Row("ws-1", ProcessId(5, 2**40, "4026531836", "boot"), "h"),
-    Row("ws-2", ProcessId(6, 7, "", ""), ""),
+    WatchedRow("ws-1", ProcessId(5, 2**40, "4026531836", "boot"), "h"),
+    WatchedRow("ws-2", ProcessId(6, 7, "", ""), ""),
 )
 
 
-def test_rows_are_on_disk_at_once_each_time_instead_of_those_before(store: Store, path: Path) -> None:
+def test_saving_rows_replaces_the_previous_ones_on_disk(store: Store, path: Path) -> None:
     assert store.rows() == ()
     store.keep_rows(ROWS)
     with sqlite3.connect(path) as database:  # as another process would find it if this one died now
@@ -304,12 +304,12 @@ def test_rows_are_on_disk_at_once_each_time_instead_of_those_before(store: Store
     after.close()
 
 
-def test_rows_that_cannot_be_kept_leave_those_before(store: Store) -> None:
+def test_a_failed_save_keeps_the_previous_rows(store: Store) -> None:
     store.keep_rows(ROWS)
     pages = store._writer.execute("PRAGMA page_count").fetchone()[0]
     store._writer.execute(f"PRAGMA max_page_count = {pages}")
     with pytest.raises(StoreError, match=r"cannot use the node's store .*node\.db: database or disk is full"):
-        store.keep_rows([Row(f"ws-{number}", ProcessId(5, 7, "", ""), "h" * 64) for number in range(200)])
+        store.keep_rows([WatchedRow(f"ws-{number}", ProcessId(5, 7, "", ""), "h" * 64) for number in range(200)])
     assert store.rows() == ROWS
     with pytest.raises(StoreError, match="is damaged"):  # one id twice
         store.keep_rows([ROWS[0], ROWS[0]])
@@ -362,7 +362,7 @@ def test_a_commit_that_fails_fails_each_of_those_who_share_it(store: Store) -> N
     assert len(failed) == 4
 
 
-def test_a_commit_that_is_broken_off_is_no_commit_for_those_who_wait(store: Store) -> None:
+def test_an_interrupted_commit_fails_its_waiters(store: Store) -> None:
     """A text that SQLite cannot take is an error of another kind; whoever shares the commit must not count on it."""
     ends: list[str] = []
 
@@ -377,7 +377,7 @@ def test_a_commit_that_is_broken_off_is_no_commit_for_those_who_wait(store: Stor
     assert store.known(["good"]) == {}
 
 
-def test_a_question_does_not_wait_for_a_commit(store: Store) -> None:
+def test_a_read_does_not_wait_for_a_commit(store: Store) -> None:
     store.intend([intent("1")])
     with store._writing:
         assert store.intent_of("1") == intent("1")
@@ -498,7 +498,7 @@ def states(store: Store) -> dict[str, int]:
     return after_a_crash(store)
 
 
-def test_a_line_that_stands_where_it_was_to_be_written_was_filed(store: Store, world: World) -> None:
+def test_a_line_at_its_intended_offset_counts_as_filed(store: Store, world: World) -> None:
     world.folder.ensure()
     world.inbox("b").write_bytes(line(None) + line("1") + line("2"))
     first = len(line(None))
@@ -507,7 +507,7 @@ def test_a_line_that_stands_where_it_was_to_be_written_was_filed(store: Store, w
     assert states(store) == {"1": FILED, "2": FILED}
 
 
-def test_a_line_that_stands_nowhere_was_not_filed(store: Store, world: World) -> None:
+def test_a_missing_line_counts_as_not_filed(store: Store, world: World) -> None:
     world.folder.ensure()
     world.inbox("b").write_bytes(line(None) + b"\n\n")
     store.intend([the_intent(world, line("1"), len(line(None))), the_intent(world, line("2"), 9000)])

@@ -20,7 +20,7 @@ from sotbus.node.wake import loop as wake_loop
 from sotbus.node.wake.activity import Activity
 from sotbus.node.wake.loop import AGAIN_S, WakeLoop
 from sotbus.node.wake.mail import Waiting, holds
-from sotbus.node.wake.records import Wakes
+from sotbus.node.wake.records import WakeHistory
 from sotbus.node.wake.watchers import Watchers, key_of
 from sotbus.plugin.protocols import HarnessSession, WakeOutcome
 from sotbus.resolve.directory import RegisteredSession
@@ -92,7 +92,7 @@ class Session:
     async def watched(self) -> AsyncIterator[WakeLoop]:
         """A node's life. Trio's clock is the wall clock too."""
         store = Store(str(self._state / "node.db"))
-        records = Wakes(store)
+        records = WakeHistory(store)
         records.load()
         self._seen = 0
         own = cast("Any", self)
@@ -198,7 +198,7 @@ async def test_a_session_is_left_alone_while_it_works_or_ends_a_turn(
         assert loop.why_not == {}
 
 
-async def test_a_waker_that_has_begun_is_asked_for_the_rest_also_by_the_next_node(
+async def test_an_unfinished_wake_is_resumed_by_the_same_waker_even_after_a_restart(
     state: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
     other, types = Waker(*[WakeOutcome.REFUSED] * 9), Waker(WakeOutcome.OWED, WakeOutcome.OWED, WakeOutcome.OWED)

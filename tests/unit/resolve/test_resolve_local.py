@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 from sotbus.address import Instance, Name, Subagent, parse
 from sotbus.errors import SotbusError
 from sotbus.machine.harnesses import parkable
-from sotbus.resolve.directory import Child, Claim, Directory, RegisteredSession, Service
+from sotbus.resolve.directory import Child, Claim, Directory, RegisteredSession, ServiceStatus
 from sotbus.resolve.errors import Ambiguous
-from sotbus.resolve.local import Destination, resolve
+from sotbus.resolve.local import ResolvedTarget, resolve
 
 U, V = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90", "018f6d2a-77c1-7b3e-9d40-5a1c2b3d4e5f"
 X, X2, X3 = Instance(U), Instance(U, 2), Instance(U, 3)
@@ -29,7 +29,7 @@ def handle_claim(name: str, live: bool, parked: bool = False) -> Claim:
 def directory(
     *sessions: RegisteredSession,
     live: Collection[Instance] = (),
-    services: Iterable[Service] = (),
+    services: Iterable[ServiceStatus] = (),
     handles: Iterable[Claim] = (),
     children: Iterable[Child] = (),
 ) -> Directory:
@@ -57,7 +57,7 @@ def came_to(text: str, node: Directory) -> str:
     """What a text resolves to, in one line: the recipient, ``(waits)``, ``for`` a subagent; or the error's code and
     candidates."""
     outcome = resolve(parse(text).recipient, node).outcome
-    if isinstance(outcome, Destination):
+    if isinstance(outcome, ResolvedTarget):
         waits = " (waits)" if outcome.waits else ""
         child = f" for {outcome.child.agent_id}" if outcome.child else ""
         return f"{outcome.kind} {outcome.address}{waits}{child}"
@@ -71,7 +71,7 @@ def claude(instance: Instance, label: str | None = None) -> RegisteredSession:
 PI = RegisteredSession(X, "pi")
 CLOSED = RegisteredSession(X, "opencode", ended="closed")
 BOUND = Child(X, "reviewer", "a1b2")
-GUARD = Service("Guard", up=True)
+GUARD = ServiceStatus("Guard", up=True)
 
 ROWS: list[tuple[str, str, Directory, str]] = [
     ("1", U, directory(claude(X), claude(X2), live=[X, X2]), f"instance {U}@{NODE}"),
@@ -103,7 +103,12 @@ ROWS: list[tuple[str, str, Directory, str]] = [
         f"ambiguous {U}~2/reviewer@{NODE}",
     ),
     ("15", "guard", directory(claude(X, "guard"), live=[X], services=[GUARD]), f"service Guard@{NODE}"),
-    ("16", "guard", directory(claude(X, "guard"), live=[X], services=[Service("guard", up=False)]), "unavailable"),
+    (
+        "16",
+        "guard",
+        directory(claude(X, "guard"), live=[X], services=[ServiceStatus("guard", up=False)]),
+        "unavailable",
+    ),
     ("17", "design", directory(claude(X, "design"), live=[X]), f"instance {U}@{NODE}"),
     (
         "18",
@@ -136,7 +141,7 @@ ROWS: list[tuple[str, str, Directory, str]] = [
     (
         "service before handle",
         "api",
-        directory(handles=[handle_claim("api", live=True)], services=[Service("api", up=True)]),
+        directory(handles=[handle_claim("api", live=True)], services=[ServiceStatus("api", up=True)]),
         f"service api@{NODE}",
     ),
 ]
@@ -148,7 +153,7 @@ def test_row(row: str, text: str, node: Directory, expected: str) -> None:
     assert came_to(text, node) == expected
 
 
-def test_an_id_of_a_subagent_is_taken_before_anothers_name() -> None:
+def test_a_subagent_id_outranks_another_subagents_name() -> None:
     """A subagent may choose the name that is another one's ID."""
     node = directory(claude(X), live=[X], children=[Child(X, "b2", "a1"), Child(X, "c", "b2")])
     outcome = resolve(Subagent(X, "b2"), node).destination()
@@ -178,7 +183,9 @@ def directories(draw: st.DrawFn) -> Directory:
     return directory(
         *(RegisteredSession(one, draw(harnesses), draw(LABELS)) for one in instances),
         live=draw(st.sets(st.sampled_from(instances))) if instances else (),
-        services=draw(st.lists(st.builds(Service, names, st.booleans()), unique_by=lambda one: one.name, max_size=2)),
+        services=draw(
+            st.lists(st.builds(ServiceStatus, names, st.booleans()), unique_by=lambda one: one.name, max_size=2)
+        ),
         handles=draw(
             st.lists(
                 st.builds(handle_claim, names, st.booleans(), st.booleans()),

@@ -7,8 +7,8 @@ from hypothesis import strategies as st
 from sotbus.address import Instance, Name, Subagent, parse
 from sotbus.errors import SotbusError
 from sotbus.machine.harnesses import parkable
-from sotbus.resolve.directory import Claim, Directory, RegisteredSession, Service
-from sotbus.resolve.local import Destination, claims_on, resolve
+from sotbus.resolve.directory import Claim, Directory, RegisteredSession, ServiceStatus
+from sotbus.resolve.local import ResolvedTarget, claims_on, resolve
 from sotbus.resolve.nodes import KnownNode, select
 from sotbus.resolve.view import OWN_USER, Answer, address_of, decide, decide_own
 
@@ -92,7 +92,7 @@ def row(statements, to, view, expected):
         row("X60", "guard", {}, "not_found"),
     ],
 )
-def test_the_decision(to, view, expected):
+def test_decision_table(to, view, expected):
     assert outcome(to, view) == expected
 
 
@@ -146,7 +146,7 @@ sessions = st.builds(
 @given(
     st.sampled_from([Instance(U), Instance(U, 2), Name("guard")]),
     st.dictionaries(sessions, st.booleans(), max_size=4),
-    st.sampled_from([{}, {"guard": Service("guard", True)}, {"guard": Service("guard", False)}]),
+    st.sampled_from([{}, {"guard": ServiceStatus("guard", True)}, {"guard": ServiceStatus("guard", False)}]),
     st.sampled_from(
         [{}, *({"guard": Claim("handle", Name("guard"), HERE, *state)} for state in ((True,), (False,), (False, True)))]
     ),
@@ -157,7 +157,7 @@ def test_a_view_of_one_node_agrees_with_the_local_resolver(wanted, running, serv
     directory = Directory(HERE, running.get, by_uuid, labels, services, handles, parkable=parkable())
     local = resolve(wanted, directory).outcome
     viewed = decide(wanted, HERE, [Answer(HERE, OWN_USER, claims_on(wanted, directory))]).outcome
-    if isinstance(local, Destination):
+    if isinstance(local, ResolvedTarget):
         assert (address_of(viewed, wanted), viewed.live) == (local.address, not local.waits)
     else:
         assert isinstance(viewed, SotbusError) or not (viewed.live or viewed.parked)
