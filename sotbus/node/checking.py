@@ -89,7 +89,7 @@ def _former_hosts(setup: Setup, client: Client) -> Iterator[Line]:
 def _plugins(setup: Setup) -> Iterator[Line]:
     before = len(setup.troubles)  # errors recorded so far do not prevent a start
     names = [name for name, _ in setup.plugins.deliveries(setup.facts())]
-    loaded = ", ".join(one.name for one in setup.plugins.loaded) or "none"
+    loaded = ", ".join(plugin.name for plugin in setup.plugins.loaded) or "none"
     yield Line("plugins", f"{loaded}; delivery by {', '.join(names)}" if names else loaded)
     for number, trouble in enumerate(setup.troubles):
         yield Line("plugins", str(trouble), WARNING if number < before else FAULT, trouble.hint)

@@ -61,35 +61,35 @@ def document() -> dict[str, Any]:
 
 
 def _described(route: Route) -> dict[str, Any]:
-    one, in_path = route.operation, IN_PATH.findall(route.path)
-    schema = one.schema
+    operation, in_path = route.operation, IN_PATH.findall(route.path)
+    schema = operation.schema
     parameters = [
         {
             "name": name,
             "in": "path" if name in in_path else "query",
-            "required": name in one.needs,
+            "required": name in operation.needs,
             "schema": arg.schema,
         }
-        for name, arg in one.arguments.items()
+        for name, arg in operation.arguments.items()
         if name in in_path or route.method == "GET"
     ]
     if route.gives == EVENTS:
         position = {"type": "string", "description": "resume after the message at this position"}
         parameters.append({"name": "Last-Event-ID", "in": "header", "required": False, "schema": position})
     found: dict[str, Any] = {
-        "operationId": f"{route.method.lower()}_{one.name}",
-        "summary": one.says.partition(". ")[0].removesuffix("."),
-        "description": one.says,
+        "operationId": f"{route.method.lower()}_{operation.name}",
+        "summary": operation.says.partition(". ")[0].removesuffix("."),
+        "description": operation.says,
         "parameters": parameters,
         "responses": {
-            str(route.status): {"description": "success", "content": {route.gives: {"schema": one.result}}},
-            **_refusals((*EVERYWHERE, *one.errors, *(WITH_BODY if route.method == "POST" else ()))),
+            str(route.status): {"description": "success", "content": {route.gives: {"schema": operation.result}}},
+            **_refusals((*EVERYWHERE, *operation.errors, *(WITH_BODY if route.method == "POST" else ()))),
         },
         "security": [{"token": []}] if route.callers == SERVICE else [{}, {"token": []}],
     }
     if route.method == "POST":
         body = {name: argument for name, argument in schema["properties"].items() if name not in in_path}
-        needed = [name for name in one.needs if name not in in_path]
+        needed = [name for name in operation.needs if name not in in_path]
         found["requestBody"] = {
             "required": bool(needed),
             "content": {JSON: {"schema": {**schema, "properties": body, "required": needed}}},

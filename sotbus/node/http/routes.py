@@ -69,7 +69,7 @@ def _object(**properties: Schema) -> Schema:
 
 def _without(operation: PublishedOperation, name: str) -> PublishedOperation:
     """Return a copy of an operation without the named argument, such as one that only applies to sessions."""
-    return replace(operation, arguments={key: one for key, one in operation.arguments.items() if key != name})
+    return replace(operation, arguments={key: argument for key, argument in operation.arguments.items() if key != name})
 
 
 _TEXT: Schema = {"type": "string"}

@@ -114,7 +114,7 @@ class HttpServer:
     def _app(self, guard: Guard) -> ASGIWrapper:
         """Build the ASGI application for one listener."""
         api = Api(self._shared, guard)
-        routes = [StarletteRoute(one.path, self._endpoint(api, one), methods=[one.method]) for one in ROUTES]
+        routes = [StarletteRoute(route.path, self._endpoint(api, route), methods=[route.method]) for route in ROUTES]
         app = Starlette(routes=routes, exception_handlers={HTTPException: _no_route})
         app.router.redirect_slashes = False  # a wrong trailing slash gives 404, not a redirect
         return ASGIWrapper(cast("Any", Draining(app)))

@@ -56,7 +56,7 @@ class Crossing(NamedTuple):
     def was_for(self, mailbox: str, responder: str) -> bool:
         """Return whether ``responder``, who claims to have received the message in ``mailbox``, is its recipient."""
         names = (mailbox, responder, self.recipient.removeprefix("@"))
-        mailbox, responder, recipient = (one.partition("/")[0].lower() for one in names)
+        mailbox, responder, recipient = (name.partition("/")[0].lower() for name in names)
         # Only the recipient's node knows who holds a handle or a service, so compare just the mailbox.
         if self.kind == HANDLE or not UUID.match(mailbox):
             return mailbox == recipient
@@ -88,22 +88,24 @@ class Crossings:
         self._store = store
         self._node = node
 
-    def record(self, one: Crossing, line: bytes) -> None:
+    def record(self, crossing: Crossing, line: bytes) -> None:
         """Record a message before it is sent, with the sender's copy if any. *Durability*: synced when this returns."""
-        self._store.commit(_RECORD, (*one, line))
+        self._store.commit(_RECORD, (*crossing, line))
 
-    def confirm(self, one: Crossing) -> None:
+    def confirm(self, crossing: Crossing) -> None:
         """Record where a message was filed, without waiting for the disk.
 
         If a crash loses the update, the outcome is unknown until the peer is asked.
         """
         sql = f"UPDATE crossings SET (kind, recipient, node, waits, filed) = (?, ?, ?, ?, 1) WHERE {_OWN_ROW}"
-        where = (one.kind, one.recipient, one.node, one.waits)
-        self._store.defer(sql, (*where, one.link_id, one.sender, one.origin))
+        where = (crossing.kind, crossing.recipient, crossing.node, crossing.waits)
+        self._store.defer(sql, (*where, crossing.link_id, crossing.sender, crossing.origin))
 
-    def forget(self, one: Crossing) -> None:
+    def forget(self, crossing: Crossing) -> None:
         """Delete the record of a message that was certainly not filed, without waiting for the disk."""
-        self._store.defer(f"DELETE FROM crossings WHERE {_OWN_ROW}", (one.link_id, one.sender, one.origin))
+        self._store.defer(
+            f"DELETE FROM crossings WHERE {_OWN_ROW}", (crossing.link_id, crossing.sender, crossing.origin)
+        )
 
     def on_link(self, link_id: str) -> Crossing | None:
         """Look up a message by the ID that other nodes know it by."""
@@ -127,9 +129,9 @@ class Crossings:
         """Return a local sender's last ``most`` messages to other nodes, oldest first."""
         return self._select(f"sender = ? AND via = '' ORDER BY rowid DESC LIMIT {most:d}", sender)[::-1]
 
-    def line_of(self, one: Crossing) -> bytes:
+    def line_of(self, crossing: Crossing) -> bytes:
         """Return the sender's copy of a message as a mailbox line, or ``b""`` if none was kept."""
-        found = self._store.read("SELECT line FROM crossings WHERE link_id = ?", (one.link_id,))
+        found = self._store.read("SELECT line FROM crossings WHERE link_id = ?", (crossing.link_id,))
         return next((line for (line,) in found), b"")
 
     def _select(self, where: str, *values: str) -> list[Crossing]:

@@ -177,18 +177,18 @@ class MessageIndex:
         """Return the number of lines that a mailbox file had at the last :meth:`update`."""
         return self._progress(path).lines
 
-    def moved_to(self, one: Indexed) -> Indexed | None:
+    def moved_to(self, entry: Indexed) -> Indexed | None:
         """Return the copy of a subagent's unread message that was handed over to its session, if there is one."""
-        return next(iter(self._select("message_id = ?", one.moved)), None) if one.moved else None
+        return next(iter(self._select("message_id = ?", entry.moved)), None) if entry.moved else None
 
-    def first_of(self, one: Indexed) -> Indexed:
+    def first_of(self, entry: Indexed) -> Indexed:
         """Return the original of a message that was handed over from a subagent, or else the message itself."""
-        return next(iter(self._select(BY_MOVED, one.message_id)), one)
+        return next(iter(self._select(BY_MOVED, entry.message_id)), entry)
 
     def replies_to(self, *message_ids: str) -> list[Indexed]:
         """Return the replies to these messages, oldest first. Ignore handle mail, whose ``re`` field is unverified."""
-        found = [one for message_id in message_ids for one in self._select(BY_RE, message_id)]
-        return _without_copies([one for one in found if one.kind != HANDLE])
+        found = [entry for message_id in message_ids for entry in self._select(BY_RE, message_id)]
+        return _without_copies([entry for entry in found if entry.kind != HANDLE])
 
     def thread(self, thread: str) -> list[Indexed]:
         """Return the messages of a thread, oldest first."""
@@ -201,31 +201,31 @@ class MessageIndex:
         )
         return [Indexed(*row) for row in self._query(query, sender, node, most)]
 
-    def line_of(self, one: Indexed) -> bytes | None:
+    def line_of(self, entry: Indexed) -> bytes | None:
         """Read a message's line, without its newline. Return None if it was pruned. *Errors*: SotbusError."""
-        line, moved = self._line_of(one), self.moved_to(one)
+        line, moved = self._line_of(entry), self.moved_to(entry)
         return self._line_of(moved) if line is None and moved is not None else line
 
-    def copies_of(self, one: Indexed) -> list[Indexed]:
+    def copies_of(self, entry: Indexed) -> list[Indexed]:
         """Return a message and its copy handed over from a subagent, omitting pruned ones. *Errors*: SotbusError."""
-        first = self.first_of(one)
+        first = self.first_of(entry)
         return [copy for copy in (first, self.moved_to(first)) if copy and self._line_of(copy)]
 
-    def _line_of(self, one: Indexed) -> bytes | None:
-        if (line := self._line_at_offset(one)) is not None:
+    def _line_of(self, entry: Indexed) -> bytes | None:
+        if (line := self._line_at_offset(entry)) is not None:
             return line
-        path = self.clients[one.kind].folder.inbox(one.mailbox)
+        path = self.clients[entry.kind].folder.inbox(entry.mailbox)
         if self._has_changed(path):  # a prune moves the lines that it keeps
-            self.update_mailbox(one.kind, os.path.basename(path).removesuffix(".jsonl"))
-        now = self.known(one.message_id)
-        return self._line_at_offset(now) if now is not None and now.offset != one.offset else None
+            self.update_mailbox(entry.kind, os.path.basename(path).removesuffix(".jsonl"))
+        now = self.known(entry.message_id)
+        return self._line_at_offset(now) if now is not None and now.offset != entry.offset else None
 
-    def _line_at_offset(self, one: Indexed) -> bytes | None:
-        path = self.clients[one.kind].folder.inbox(one.mailbox)
+    def _line_at_offset(self, entry: Indexed) -> bytes | None:
+        path = self.clients[entry.kind].folder.inbox(entry.mailbox)
         try:
             fd = open_regular(path)
             try:
-                line = next(whole_lines_between(fd, one.offset, os.fstat(fd).st_size), b"").partition(b"\n")[0]
+                line = next(whole_lines_between(fd, entry.offset, os.fstat(fd).st_size), b"").partition(b"\n")[0]
             finally:
                 os.close(fd)
         except FileNotFoundError:
@@ -233,7 +233,7 @@ class MessageIndex:
         except OSError as error:
             raise SotbusError(f"cannot read {path}: {error.strerror or error}") from error
         more = (message.parse(line) or {}).get("sotbus")
-        return line if isinstance(more, dict) and more.get("id") == one.message_id else None
+        return line if isinstance(more, dict) and more.get("id") == entry.message_id else None
 
     def mailboxes(self, kind: str, after: str = "") -> Iterator[str]:
         """Yield the file stems of the indexed mailboxes of one kind, sorted by path."""
@@ -247,7 +247,7 @@ class MessageIndex:
     def ids_in(self, kind: str, keys: Iterable[str]) -> list[str]:
         """Return the IDs of the messages in these mailboxes, including those of the sessions' subagents."""
         query = f"SELECT message_id FROM messages WHERE {_OWNED}"
-        return [one for key in keys for (one,) in self._query(query, *_owned(kind, key))]
+        return [message_id for key in keys for (message_id,) in self._query(query, *_owned(kind, key))]
 
     def drop(self, kind: str, keys: Iterable[str]) -> None:
         """Remove mailboxes and their messages from the index. The caller has locked them and will delete them."""
@@ -301,11 +301,11 @@ class MessageIndex:
         settled = min(newest, time.time()) - SETTLED_S
         try:
             with os.scandir(folder) as found:
-                for one in found:
-                    if one.name.endswith(".jsonl") and one.name.isascii() and (at := _mtime(one)) >= settled:
+                for entry in found:
+                    if entry.name.endswith(".jsonl") and entry.name.isascii() and (at := _mtime(entry)) >= settled:
                         newest = max(newest, at)
-                        if self._has_changed(one.path):
-                            changed.append(one.name.removesuffix(".jsonl"))
+                        if self._has_changed(entry.path):
+                            changed.append(entry.name.removesuffix(".jsonl"))
         except FileNotFoundError:
             return []
         except OSError as error:
@@ -459,5 +459,5 @@ def _after_all_below(folder: str) -> str:
 
 def _without_copies(several: list[Indexed]) -> list[Indexed]:
     """Filter out the copies that were handed over from subagents to their sessions, keeping the originals."""
-    copies = {one.moved for one in several}
-    return [one for one in several if one.message_id not in copies]
+    copies = {entry.moved for entry in several}
+    return [entry for entry in several if entry.message_id not in copies]

@@ -33,19 +33,19 @@ def history_of(boxes: Iterable[Mailbox], sender: str, receipts: Receipts) -> lis
 
     *Errors*: SotbusError.
     """
-    lines = [*(one for box in boxes for one in _received(box)), *(_sent(sender, receipts) if sender else ())]
-    parsed = [(one, more) for line, more in lines if (one := message_of(line, "")) is not None]
+    lines = [*(entry for box in boxes for entry in _received(box)), *(_sent(sender, receipts) if sender else ())]
+    parsed = [(entry, more) for line, more in lines if (entry := message_of(line, "")) is not None]
     parsed.sort(key=lambda pair: filed_at(pair[0].raw))
     found, ids, size, now = [], set(), 0, message.stamp()
-    for one, more in reversed(parsed[-LATEST:]):
-        if one.id and one.id in ids:
+    for entry, more in reversed(parsed[-LATEST:]):
+        if entry.id and entry.id in ids:
             continue  # a message to itself appears as both sent and received
-        ids.add(one.id)
-        data = PastMessage(**as_data(one, now), **more)
-        if origin := one.id and one.raw["sotbus"]["origin"]:
+        ids.add(entry.id)
+        data = PastMessage(**as_data(entry, now), **more)
+        if origin := entry.id and entry.raw["sotbus"]["origin"]:
             data["sender"] = f"{origin.get('id')}@{origin.get('node')}" if isinstance(origin, dict) else ""
-        if len(one.text) > MAX_TEXT:
-            data.update(text=one.text[:MAX_TEXT], cut=f"{len(one.text) - MAX_TEXT} more characters")
+        if len(entry.text) > MAX_TEXT:
+            data.update(text=entry.text[:MAX_TEXT], cut=f"{len(entry.text) - MAX_TEXT} more characters")
         size += len(json.dumps(data))
         if size > PAGE_BYTES:
             break
@@ -64,9 +64,9 @@ def _received(box: Mailbox) -> Iterator[tuple[bytes, dict[str, Any]]]:
 def _sent(sender: str, receipts: Receipts) -> Iterator[tuple[bytes, dict[str, Any]]]:
     index, crossings = receipts.index, receipts.crossings
     index.update()
-    for one in index.sent_by(sender, receipts.node, LATEST):
-        to = f"@{one.mailbox}" if one.kind == HANDLE else f"{one.mailbox}@{receipts.node}"
-        yield index.line_of(one) or b"", {"to": to}
+    for entry in index.sent_by(sender, receipts.node, LATEST):
+        to = f"@{entry.mailbox}" if entry.kind == HANDLE else f"{entry.mailbox}@{receipts.node}"
+        yield index.line_of(entry) or b"", {"to": to}
     for away in crossings.sent_by(sender, LATEST):
         to = away.recipient if away.recipient.startswith("@") else f"{away.recipient}@{away.node}"
         yield crossings.line_of(away), {"to": to}

@@ -72,7 +72,7 @@ class OverviewService:
         nodes = sorted(links.federated)
         listed = await list_nodes(links, nodes, deadline - GRACE_S, wanted=Filter(LIVE), states=True)
         remote = (row for node in nodes for row in listed[node].rows)
-        rows = list(with_remote((one.row for one in local), remote, self._box_of))
+        rows = list(with_remote((entry.row for entry in local), remote, self._box_of))
         page, events = _page(rows[skip:]), [*_problems(status, listed), *self.events.recent()]
         _escape_surrogates(*page, *events)
         return Overview(

@@ -91,7 +91,9 @@ class LocalSessions:
 
     def with_states(self, rows: Iterable[Listed], agents: Mapping[str, Any]) -> None:
         """Add ``harness`` and ``state`` to the live sessions and handles of this node's listing."""
-        live = {str(one.instance): one for one in self._instances.running() if self._instances.is_live(one)}
+        live = {
+            str(session.instance): session for session in self._instances.running() if self._instances.is_live(session)
+        }
         state_of = self._states(agents)
         for row in rows:
             name = row.address.partition("@")[0]
@@ -117,24 +119,26 @@ class LocalSessions:
         candidates = [*self._parked, *dead] if version == self._parked_at else self._instances
         self._parked_at = version
         found: dict[str, tuple[RegisteredSession, Local]] = {}
-        for one in candidates:
-            if not one.ended and str(one.instance) not in live:
-                local = self._session(one, agents, PARKED)
-                if local.row.unread and outcome_of(one.instance, directory) is not None:
+        for session in candidates:
+            if not session.ended and str(session.instance) not in live:
+                local = self._session(session, agents, PARKED)
+                if local.row.unread and outcome_of(session.instance, directory) is not None:
                     why = "the conversation was closed; it gets its mail once it is resumed"
-                    local.row.update(why=why, label=one.label or one.handle, hint=PARKED_HINT)
-                    found[local.row.id] = one, local
-        self._parked = [one for one, _ in found.values()]
+                    local.row.update(why=why, label=session.label or session.handle, hint=PARKED_HINT)
+                    found[local.row.id] = session, local
+        self._parked = [session for session, _ in found.values()]
         return [local for _, local in found.values()]
 
-    def _session(self, one: RegisteredSession, agents: Mapping[str, Any], state: str) -> Local:
-        name, entry = str(one.instance), own_entry(one, agents)
+    def _session(self, session: RegisteredSession, agents: Mapping[str, Any], state: str) -> Local:
+        name, entry = str(session.instance), own_entry(session, agents)
         row = self._row(INSTANCE, f"{name}@{self._recipients.node}", state)
-        row.update(id=name, label=one.label or "", harness=one.harness[:MAX_TEXT])
+        row.update(id=name, label=session.label or "", harness=session.harness[:MAX_TEXT])
         if entry is not None:
-            row.update(handle=one.handle, summary=entry.summary[:MAX_TEXT])
+            row.update(handle=session.handle, summary=entry.summary[:MAX_TEXT])
         services = self._mail.clients[SERVICE]  # services have their own rows
-        return self._with_mail(row, [box for box in self._mail.mailboxes(one, agents) if box.client is not services])
+        return self._with_mail(
+            row, [box for box in self._mail.mailboxes(session, agents) if box.client is not services]
+        )
 
     def _handle(self, name: str, entry: Entry, here: str) -> Local:
         row, host = self._row(HANDLE, f"@{name}", declared_state(entry)), entry.host[:MAX_TEXT]
@@ -157,9 +161,9 @@ class LocalSessions:
             row.update(why=str(error), hint=error.hint or "run 'sotbus doctor'")
             return Local(row, boxes)
         if waiting:
-            age = age_s(min(one.oldest for one in waiting))
-            row.update(unread=sum(one.unread for one in waiting), oldest_s=age and max(0, age))
-            if row.state != PARKED and not any(one.asks(stamp()) for one in waiting):
+            age = age_s(min(backlog.oldest for backlog in waiting))
+            row.update(unread=sum(backlog.unread for backlog in waiting), oldest_s=age and max(0, age))
+            if row.state != PARKED and not any(backlog.asks(stamp()) for backlog in waiting):
                 row["why"] = "not woken: quiet or expired mail"
         else:
             row.pop("why", None)
@@ -172,15 +176,17 @@ def with_remote(local: Iterable[Session], listed: Iterable[Listed], box_of: Call
     A handle is merged into the session that holds it. On a shared comm folder the two are on different nodes.
     """
     sessions, others = {}, []
-    for one in listed:
-        name, _, node = one.address.partition("@")
-        state = UP if one.kind == SERVICE else one.state or {True: WORKING, False: IDLE, None: "live"}[one.busy]
-        row = Session(kind=one.kind, address=one.address, box=box_of(node), state=state, harness=one.harness)
-        if one.kind == INSTANCE:
-            row.update(id=name, label=one.label)
-            sessions[one.address] = row
-        elif one.kind != SUBAGENT:
-            row.update({"handle": name, "id": one.instance} if one.kind == HANDLE else {"label": name})
+    for remote in listed:
+        name, _, node = remote.address.partition("@")
+        state = (
+            UP if remote.kind == SERVICE else remote.state or {True: WORKING, False: IDLE, None: "live"}[remote.busy]
+        )
+        row = Session(kind=remote.kind, address=remote.address, box=box_of(node), state=state, harness=remote.harness)
+        if remote.kind == INSTANCE:
+            row.update(id=name, label=remote.label)
+            sessions[remote.address] = row
+        elif remote.kind != SUBAGENT:
+            row.update({"handle": name, "id": remote.instance} if remote.kind == HANDLE else {"label": name})
             others.append(row)
     by_id, shared = {row.id: row for row in sessions.values()}, set()
     for row in local:

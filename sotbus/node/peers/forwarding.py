@@ -84,8 +84,8 @@ async def offer(links: Links, boxes: Sequence[str], request: FileRequest, deadli
     async with trio.open_nursery() as nursery:
         for box in boxes:
             nursery.start_soon(ask, box)
-    for box, one in results.items():
-        if one.result == FILED:
+    for box, outcome in results.items():
+        if outcome.result == FILED:
             return box
     raise _refusal(request.to, [results[box] for box in boxes])
 
@@ -96,22 +96,22 @@ def _refusal(to: str, results: Sequence[Offered]) -> SotbusError:
     In order of preference: the refusal of a box that has the handle, a box that did not answer, or "unknown handle"
     (sot-comm v1, The wire). The outcome is marked unknown if any box may have filed the message.
     """
-    unsure = next((one for one in results if one.unsure), None)
-    silent = next((one for one in results if one.result == NO_ANSWER), None)
-    refused = [one for one in results if one.result == REFUSED]
+    unsure = next((outcome for outcome in results if outcome.unsure), None)
+    silent = next((outcome for outcome in results if outcome.result == NO_ANSWER), None)
+    refused = [outcome for outcome in results if outcome.result == REFUSED]
     if refused:
-        first = max(refused, key=lambda one: one.unsure)
+        first = max(refused, key=lambda outcome: outcome.unsure)
         words = first.words
         if unsure is not None and not first.unsure:
             words += f"; {unsure.node} did not answer, so the outcome is unknown"
         return Refused(words, first.code, hint=first.hint, outcome_unknown=unsure is not None)
     if silent is not None:
         return FilingFailed(f"{silent.node} did not answer: {silent.words}", hint=silent.hint, outcome_unknown=True)
-    not_sent = [one for one in results if one.result == NOT_SENT]
-    for one in not_sent:
-        if one.code == Busy.code:
-            return Busy(f"{one.node} was not asked: {one.words}")
+    not_sent = [outcome for outcome in results if outcome.result == NOT_SENT]
+    for outcome in not_sent:
+        if outcome.code == Busy.code:
+            return Busy(f"{outcome.node} was not asked: {outcome.words}")
     unknown = f"no box knows that handle: {to}"
     if not_sent:
-        unknown += f" (no link is up to {', '.join(sorted(one.node for one in not_sent))})"
+        unknown += f" (no link is up to {', '.join(sorted(outcome.node for outcome in not_sent))})"
     return NotHere(unknown)

@@ -43,10 +43,10 @@ class Listing(NamedTuple):
     omitted: int = 0
 
     def claims(self) -> list[Claim]:
-        named = ((one, parse(one.address).recipient) for one in self.rows)
+        named = ((listed, parse(listed.address).recipient) for listed in self.rows)
         return [
-            Claim(one.kind, recipient, self.answer.node, one.live, one.parked, one.label)
-            for one, recipient in named
+            Claim(listed.kind, recipient, self.answer.node, listed.live, listed.parked, listed.label)
+            for listed, recipient in named
             if not isinstance(recipient, Subagent)
         ]
 
@@ -90,7 +90,7 @@ async def _list(links: Links, node: str, deadline: float, to: str, wanted: Filte
             taken += len(page.recipients)
             if taken > most or (page.more and (to or not page.recipients)):
                 raise Refused(f"it lists more than {most} recipients", "too_large")
-            rows += filter(None, (_checked(one, node, states) for one in page.recipients))
+            rows += filter(None, (_checked(listed, node, states) for listed in page.recipients))
             if not page.more:
                 rows, omitted = wanted.apply(rows)  # older nodes ignore the filter
                 return Listing(NodeAnswer(node=node, status=OK), rows, omitted + max(0, page.omitted))
@@ -102,29 +102,29 @@ async def _list(links: Links, node: str, deadline: float, to: str, wanted: Filte
         return Listing(NodeAnswer(node=node, status=UNREACHABLE, detail=detail[:MAX_DETAIL]), [])
 
 
-def _checked(one: Listed, node: str, states: bool) -> Listed | None:
+def _checked(listed: Listed, node: str, states: bool) -> Listed | None:
     """Sanitise a row from a peer, keeping only known fields. Return None if it is invalid or about another node."""
     try:
-        address = parse(one.address)
+        address = parse(listed.address)
     except BadRequest:
         return None
-    if address.node.lower() != node.lower() or not is_kind(one.kind, address.recipient):
+    if address.node.lower() != node.lower() or not is_kind(listed.kind, address.recipient):
         return None
     row = Listed(
-        kind=one.kind,
+        kind=listed.kind,
         address=str(Address(address.recipient, node)),
-        label=clean(one.label) or "",
-        live=one.live,
-        parked=one.parked and not one.live,
-        since=one.since,
-        busy=one.busy,
+        label=clean(listed.label) or "",
+        live=listed.live,
+        parked=listed.parked and not listed.live,
+        since=listed.since,
+        busy=listed.busy,
     )
-    if one.kind == HANDLE and 0 < len(one.instance) <= MAX_DETAIL:
-        row["instance"] = one.instance
-    if row.parked and (project := clean(one.project)):
+    if listed.kind == HANDLE and 0 < len(listed.instance) <= MAX_DETAIL:
+        row["instance"] = listed.instance
+    if row.parked and (project := clean(listed.project)):
         row["project"] = project
     if states:
-        row.update(harness=clean(one.harness) or "", state=clean(one.state) or "")
+        row.update(harness=clean(listed.harness) or "", state=clean(listed.state) or "")
     return row
 
 

@@ -87,5 +87,7 @@ class Reloading:
             )
         peers = setup.read_peers()
         facts = setup.facts(peers)
-        over_links = [(name, one) for name, one in self._links.deliveries.items() if hasattr(one, "prepare")]
-        return peers, [one.prepare(setup.plugins.facts_for(facts, name)) for name, one in over_links]
+        over_links = [
+            (name, delivery) for name, delivery in self._links.deliveries.items() if hasattr(delivery, "prepare")
+        ]
+        return peers, [delivery.prepare(setup.plugins.facts_for(facts, name)) for name, delivery in over_links]

@@ -68,7 +68,7 @@ class Remote:
         got = new.replied_to.mailbox if new.replied_to else ""
         request = PeerSend(to, new.text, fields, got, new.is_repeatable, live_only)
 
-        async def ask(one: Crossing) -> Crossing:
+        async def ask(crossing: Crossing) -> Crossing:
             try:
                 result = await self._links.call(sent.node, request, new.deadline - trio.current_time())
             except SotbusError as error:
@@ -80,7 +80,7 @@ class Remote:
                 raise OutcomeUnknownError(f"{sent.node} sent an invalid response; the outcome is unknown")
             waits = "" if result.to.live else result.waits[:MAX_WAITS] or "it will be read later"
             filed_on = node if node == sent.node else address.node
-            return one._replace(kind=kind, recipient=str(address.recipient), node=filed_on, waits=waits)
+            return crossing._replace(kind=kind, recipient=str(address.recipient), node=filed_on, waits=waits)
 
         done = await self._recorded(new, sent, link_id, node, ask)
         return sent._replace(kind=done.kind, mailbox="", address=f"{done.recipient}@{done.node}", waits=done.waits)
@@ -99,8 +99,8 @@ class Remote:
             await forward(links, sent.node, request, new.deadline)
             return sent.node
 
-        async def ask(one: Crossing) -> Crossing:
-            return one._replace(node=await deliver())
+        async def ask(crossing: Crossing) -> Crossing:
+            return crossing._replace(node=await deliver())
 
         if sent.message_id and "origin" in new.fields and not links.federated.keys().isdisjoint(boxes):
             await self._recorded(new, sent._replace(mailbox=f"@{sent.mailbox}"), sent.message_id, sent.node, ask)
@@ -117,59 +117,61 @@ class Remote:
         origin: Any = new.fields["origin"]
         thread, re = str(new.fields.get("thread", sent.message_id)), str(new.fields.get("re", ""))
         route = (new.hop.peer, sent.node, sent.kind, sent.mailbox, node)
-        one = Crossing(
+        crossing = Crossing(
             link_id, sent.message_id, thread, re, origin["id"], origin["node"], *route, "", False, time.time()
         )
         line = b""
         if not new.hop.peer:
-            head = (sent.name, sent.address, new.sender.repo, new.text, message.stamp(one.at), sent.message_id)
+            head = (sent.name, sent.address, new.sender.repo, new.text, message.stamp(crossing.at), sent.message_id)
             line = message.encode(*head, more=new.fields)[:-1]
 
         def record() -> Crossing | None:
             earlier = self._crossings.on_link(link_id) if new.is_repeatable else None
             if earlier is None or not earlier.filed:
-                self._crossings.record(one, line)
+                self._crossings.record(crossing, line)
             return earlier
 
         earlier = await run_in_thread(record, self._threads)
         if earlier is not None and earlier.filed and sent.kind != HANDLE:
             return earlier
         try:
-            one = await ask(one)
+            crossing = await ask(crossing)
         except SotbusError as error:
             if earlier is None and not error.outcome_unknown:
-                self._crossings.forget(one)
+                self._crossings.forget(crossing)
             raise
-        self._crossings.confirm(one)
-        return one
+        self._crossings.confirm(crossing)
+        return crossing
 
-    async def ack(self, one: Indexed, origin: Mapping[str, object], note: str, deadline: float) -> None:
+    async def ack(self, entry: Indexed, origin: Mapping[str, object], note: str, deadline: float) -> None:
         """Notify the sender's node that ``origin`` has acknowledged a message."""
-        if (peer := self._links.way_back(one.via, one.node)) is None:
-            raise Unavailable(f"no link to {one.node}")
-        request = PeerAck({"origin": origin, "re": one.message_id}, one.mailbox, note)
+        if (peer := self._links.way_back(entry.via, entry.node)) is None:
+            raise Unavailable(f"no link to {entry.node}")
+        request = PeerAck({"origin": origin, "re": entry.message_id}, entry.mailbox, note)
         await self._links.call(peer, request, deadline - trio.current_time())
 
-    async def receipt(self, one: Crossing, deadline: float) -> Receipt:
+    async def receipt(self, crossing: Crossing, deadline: float) -> Receipt:
         """Build a remote message's receipt from the other node's report and the responses that have arrived here."""
-        address = one.recipient if one.recipient.startswith("@") else f"{one.recipient}@{one.node}"
-        peer = one.node if one.peer == ANY_BOX else one.peer
-        origin = {"kind": "", "id": one.sender, "node": one.origin}
+        address = crossing.recipient if crossing.recipient.startswith("@") else f"{crossing.recipient}@{crossing.node}"
+        peer = crossing.node if crossing.peer == ANY_BOX else crossing.peer
+        origin = {"kind": "", "id": crossing.sender, "node": crossing.origin}
         try:
             if peer == ANY_BOX:
                 raise Unavailable("no box confirmed delivery")
-            request = PeerMessage({"origin": origin, "id": one.link_id})
+            request = PeerMessage({"origin": origin, "id": crossing.link_id})
             far = await self._links.call(peer, request, deadline - trio.current_time())
             facts = [_checked(fact) for fact in far.facts[:MAX_FACTS] if fact.state in STATES]
             with suppress(BadRequest):
                 address = str(parse(far.address))
         except SotbusError as error:
-            facts = [Fact(state=FILED, at=message.stamp(one.at), by=f"confirmed by {peer}")] if one.filed else []
+            facts = (
+                [Fact(state=FILED, at=message.stamp(crossing.at), by=f"confirmed by {peer}")] if crossing.filed else []
+            )
             facts.append(Fact(state=UNKNOWN, at="", by=str(error).removesuffix("; nothing was sent")))
-        here = await run_in_thread(partial(self._receipts.responses, one.indexed(), fresh=True), self._threads)
+        here = await run_in_thread(partial(self._receipts.responses, crossing.indexed(), fresh=True), self._threads)
         takes_ack = self._links.may(peer, REPLY) and all(fact.state != ACKED for fact in here)
         facts = [fact for fact in facts if fact.state != REPLIED and (takes_ack or fact.state != ACKED)] + here
-        return Receipt(id=one.message_id, state=state_of(facts), address=address, facts=facts)
+        return Receipt(id=crossing.message_id, state=state_of(facts), address=address, facts=facts)
 
 
 def _address_on(selector: str, text: str) -> Address | None:

@@ -54,17 +54,19 @@ def sender_of(origin: Mapping[str, Any], peer: Peer, here: str) -> Sender:
     return Sender(kind, address.recipient, origin_node(origin, peer, here), label, proof=proof, is_remote=True)
 
 
-def may_respond(peer: Peer, sender: Sender, got: str, one: Crossing) -> bool:
+def may_respond(peer: Peer, sender: Sender, got: str, crossing: Crossing) -> bool:
     """Return whether a reply or acknowledgement comes from the link, node and recipient that the message went to.
 
     Mail for a handle may have been filed on any box behind the hub, so there the hub's right to relay decides.
     """
-    if one.peer == ANY_BOX and peer.role == LINKED:
-        one = one._replace(peer=peer.name, node=peer.name)
-    is_selector = one.kind == REMOTE and one.node != one.peer  # the forwarding node has not said which node it chose
-    is_node = may_select(one.node, sender.node) if is_selector else one.node == sender.node
-    is_node |= one.kind in (HANDLE, REMOTE) and peer.may(RELAYED)
-    return one.peer == peer.name and is_node and one.was_for(got, str(sender.recipient))
+    if crossing.peer == ANY_BOX and peer.role == LINKED:
+        crossing = crossing._replace(peer=peer.name, node=peer.name)
+    is_selector = (
+        crossing.kind == REMOTE and crossing.node != crossing.peer
+    )  # the forwarding node has not said which node it chose
+    is_node = may_select(crossing.node, sender.node) if is_selector else crossing.node == sender.node
+    is_node |= crossing.kind in (HANDLE, REMOTE) and peer.may(RELAYED)
+    return crossing.peer == peer.name and is_node and crossing.was_for(got, str(sender.recipient))
 
 
 def may_reach(peer: Peer, kind: str, key: str, *aliases: str) -> bool:
@@ -76,5 +78,5 @@ def may_reach(peer: Peer, kind: str, key: str, *aliases: str) -> bool:
     if peer.targets is None:
         return True
     names = {f"@{key}" if kind == HANDLE else key.partition("/")[0], *aliases}
-    listed = {one if one.startswith("@") else one.lower() for one in peer.targets}
+    listed = {target if target.startswith("@") else target.lower() for target in peer.targets}
     return any((name if name.startswith("@") else name.lower()) in listed for name in names)

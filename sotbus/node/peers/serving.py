@@ -97,11 +97,11 @@ class PeerService:
         peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
         given = _fields(request.sotbus, "re")
         sender = rights.sender_of(given["origin"], peer, self._node)
-        one = await self._responded_to(peer, sender, given["re"], request.got, deadline)
-        if one.node == self._node:
-            await in_thread(partial(self._receipts.ack, [one.message_id], request.note), bound_s, self._threads)
+        entry = await self._responded_to(peer, sender, given["re"], request.got, deadline)
+        if entry.node == self._node:
+            await in_thread(partial(self._receipts.ack, [entry.message_id], request.note), bound_s, self._threads)
         else:
-            await self._remote.ack(one, sender.origin(), request.note, deadline)
+            await self._remote.ack(entry, sender.origin(), request.note, deadline)
         return results.Acknowledged(ids=[given["re"]])
 
     async def message(self, request: PeerMessage, caller: Caller, bound_s: float) -> results.Receipt:
@@ -118,9 +118,11 @@ class PeerService:
             return await self._remote.receipt(passed_on, deadline - GRACE_S)
 
         def work() -> results.Receipt | None:
-            one = self._messages.find(given["id"])
-            is_from_peer = sender.node == peer.name or peer.may(RELAYED) or (one is not None and one.via == peer.name)
-            is_own = one is None or sender.has_sent(one)  # do not reveal that another sender's message exists
+            entry = self._messages.find(given["id"])
+            is_from_peer = (
+                sender.node == peer.name or peer.may(RELAYED) or (entry is not None and entry.via == peer.name)
+            )
+            is_own = entry is None or sender.has_sent(entry)  # do not reveal that another sender's message exists
             return self._messages.facts(sender, given["id"]) if is_from_peer and is_own else None
 
         if (found := await in_thread(work, bound_s, self._threads)) is None:
@@ -140,9 +142,9 @@ class PeerService:
         is_guest = (await self._router.snapshot(deadline)).guest
         if peer.role == (HUB if is_guest else GUEST) and (sender.node == peer.name or peer.may(RELAYED)):
             # Handle mail in a shared comm folder never crosses a link, so look for it in the inbox instead.
-            one = await in_thread(partial(self._messages.find_for_handle, got, link_id), bound_s, self._threads)
-            if one is not None and (one.node == self._node or not is_guest):
-                return one
+            entry = await in_thread(partial(self._messages.find_for_handle, got, link_id), bound_s, self._threads)
+            if entry is not None and (entry.node == self._node or not is_guest):
+                return entry
         raise Refused(f"this node did not send {bounded(link_id)} to {sender.identity}", "not_recipient")
 
 

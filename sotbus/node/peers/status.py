@@ -53,16 +53,16 @@ def links_of(links: Links) -> list[LinkStatus]:
         )
 
     reports, found = _reports(links), []
-    for name, one in sorted(links.peers.items()):
+    for name, peer in sorted(links.peers.items()):
         since = min(links.up.get(name, {}).values(), default=None)
-        found.append(row(name, one.role, DIALLED if one.address else DIALS_IN, one.address, since))
-    return found + [row(name, LINK, DIALS_SOCKET, "", one.opened_at) for name, one in sorted(links.clients.items())]
+        found.append(row(name, peer.role, DIALLED if peer.address else DIALS_IN, peer.address, since))
+    return found + [row(name, LINK, DIALS_SOCKET, "", peer.opened_at) for name, peer in sorted(links.clients.items())]
 
 
 async def contact_peers(links: Links, here: str, selector: str) -> list[PeerStatus]:
     """Contact all peers, or those that match a selector, and return their status. *Errors*: UnknownNode."""
     peers = links.peers
-    known = [KnownNode(one.user, one.host, one.nickname or "") for one in peers.values()]
+    known = [KnownNode(peer.user, peer.host, peer.nickname or "") for peer in peers.values()]
     names = sorted(select(selector, known) if selector else peers)
     if selector and not names:
         raise UnknownNode(f"unknown peer {bounded(selector)}", hint="run 'sotbus peers' to list peers")

@@ -52,7 +52,7 @@ class View:
         if self._named_for is not peers:  # the peers file was read again
             self._named, self._named_for = {}, peers
         if (found := self._named.get((selector, nicknames))) is None:
-            known = [KnownNode(one.user, one.host, (nicknames and one.nickname) or "") for one in peers.values()]
+            known = [KnownNode(peer.user, peer.host, (nicknames and peer.nickname) or "") for peer in peers.values()]
             found = select(selector, [self._own, *known])
             if found == [selector]:  # cache only full node names, which replies use, to keep the cache bounded
                 self._named[selector, nicknames] = found
@@ -61,7 +61,7 @@ class View:
     def unknown(self, selector: str) -> UnknownNode:
         """Build the error, with a hint, for a selector that matches no node."""
         links, hint = self._links, f"this node is {self._own.name}"
-        if named := select(selector, [KnownNode(one.user, one.host) for one in links.peers.values()]):
+        if named := select(selector, [KnownNode(peer.user, peer.host) for peer in links.peers.values()]):
             hint += f"; run 'sotbus link' to enable addresses on the link to {named[0]}; {HANDLE_HINT}"
         elif links.default_route:
             hint += f"; {links.default_route} forwards mail for NAME@{selector}, but cannot list its recipients"
@@ -188,6 +188,6 @@ def _step(node: str, claims: Sequence[Claim], failure: str) -> tuple[str, str]:
     """Summarise one node's answer as a step in the output of ``sotbus resolve``."""
     if failure:
         return node, f"query failed ({failure})"
-    states = ("live" if one.live else "parked" if one.parked else "down" for one in claims)
-    listed = [f"{one.kind} {one.recipient} ({state})" for one, state in zip(claims, states, strict=True)]
+    states = ("live" if claim.live else "parked" if claim.parked else "down" for claim in claims)
+    listed = [f"{claim.kind} {claim.recipient} ({state})" for claim, state in zip(claims, states, strict=True)]
     return node, ", ".join(listed) or "no match"

@@ -50,12 +50,12 @@ class Connections:
         At the limit, the connection that has been idle longest is closed to make room. Connections with the role
         ``link`` are closed last, because they wait for offers.
         """
-        if len(self._open) >= self._most and sum(not one.is_watcher for one in self._open) >= self._most:
-            idle = [one for one in self._open if one.is_idle]
+        if len(self._open) >= self._most and sum(not other.is_watcher for other in self._open) >= self._most:
+            idle = [other for other in self._open if other.is_idle]
             if not idle:
                 self._ended(connection, f"too many connections ({len(self._open)}), and none is idle")
                 return False
-            longest = min(idle, key=lambda one: (one.is_link, one.active_at))
+            longest = min(idle, key=lambda other: (other.is_link, other.active_at))
             self._end(longest, f"too many connections ({len(self._open)}); this one was idle longest")
         self._open.add(connection)
         return True
@@ -90,7 +90,7 @@ class Clients:
         self._log = log
         self._nursery = nursery
         self._scopes = trio.CancelScope(), trio.CancelScope()
-        self.connections = Connections(lambda one, why: log.warning("client ended", client=one.name, reason=why))
+        self.connections = Connections(lambda client, why: log.warning("client ended", client=client.name, reason=why))
 
     async def start(self, listening: Listening, for_agents: AgentListening) -> None:
         """Start listening on both sockets. *Errors*: see :meth:`Listening.run`."""

@@ -149,7 +149,7 @@ def refusals(place: Place, name: str, guard: HttpClient) -> Iterator[tuple[str, 
     yield "mailbox_full", anybody.post("/v1/messages", {**message, "from": f"last {name}"})
 
 
-def test_each_refusal_says_its_code_and_files_nothing(place: Place) -> None:
+def test_error_responses_have_a_code_and_file_nothing(place: Place) -> None:
     name, guard = place.service()
     seen = set()
     for code, answer in refusals(place, name, guard):
@@ -210,7 +210,7 @@ RAW = {
 
 
 @pytest.mark.parametrize("what", RAW)
-def test_a_request_that_is_none_is_refused_before_it_is_read_whole(place: Place, what: str) -> None:
+def test_an_invalid_request_is_refused_before_it_is_fully_read(place: Place, what: str) -> None:
     data, status = RAW[what]
     with place.anybody.connect() as sock:
         sock.sendall(data)
@@ -219,7 +219,7 @@ def test_a_request_that_is_none_is_refused_before_it_is_read_whole(place: Place,
     assert place.anybody.get("/healthz").body == {"status": "ok"}
 
 
-def test_a_request_that_waits_hears_of_mail_at_once(place: Place) -> None:
+def test_a_long_poll_returns_as_soon_as_mail_arrives(place: Place) -> None:
     name, guard = place.service()
     asked = place.send(name)
     (position,) = [one["position"] for one in guard.get("/v1/inbox").body["messages"]]
@@ -249,7 +249,7 @@ def test_a_request_that_waits_hears_of_mail_at_once(place: Place) -> None:
     )
 
 
-def test_a_stream_goes_on_where_it_ended_without_a_gap_or_a_repeat(nodes: NodeWorld) -> None:
+def test_an_event_stream_resumes_without_gaps_or_repeats(nodes: NodeWorld) -> None:
     place = Place(nodes)
     name, guard = place.service()
     for number in range(3):
@@ -300,7 +300,7 @@ print(sock.recv(99))
 """A program of another user."""
 
 
-def test_a_session_may_take_no_mail_from_anonymous_senders(place: Place) -> None:
+def test_a_session_can_refuse_anonymous_mail(place: Place) -> None:
     agent = Agent(place.world, "claude", "muting")
     try:
         session = agent.join("muting", CLAUDE_CODE_SESSION_ID=U)
@@ -315,7 +315,7 @@ def test_a_session_may_take_no_mail_from_anonymous_senders(place: Place) -> None
         agent.end()
 
 
-def test_an_address_on_this_machine_is_for_this_user_alone(nodes: NodeWorld) -> None:
+def test_a_loopback_listener_accepts_only_this_user(nodes: NodeWorld) -> None:
     port = free_port()
     place = Place(nodes, f'listen = "127.0.0.1:{port}"\n')
     client = HttpClient(port)
@@ -329,7 +329,7 @@ def test_an_address_on_this_machine_is_for_this_user_alone(nodes: NodeWorld) -> 
     assert until(lambda: place.node.events("client refused"))[0]["uid"] == 65534
 
 
-def test_an_address_with_a_token_is_for_whoever_shows_it(nodes: NodeWorld) -> None:
+def test_a_listener_with_a_token_accepts_any_client_that_presents_it(nodes: NodeWorld) -> None:
     port, token = free_port(), nodes.base / "token"
     token.write_text("0123456789abcdef\n")
     token.chmod(0o644)
@@ -370,7 +370,7 @@ def test_a_node_does_not_start_where_it_cannot_listen(nodes: NodeWorld) -> None:
     assert not Path(nodes.socket).exists()
 
 
-def test_metrics_count_and_name_nobody(place: Place) -> None:
+def test_metrics_have_counts_but_no_addresses(place: Place) -> None:
     name, _ = place.service()
     place.send(name, "a secret")
     found = place.anybody.get("/metrics").body
@@ -388,14 +388,14 @@ STATUS_OF = {
 
 
 @pytest.mark.parametrize("code", STATUS_OF)
-def test_a_refusal_of_the_node_keeps_its_code_and_what_comes_with_it(code: str) -> None:
+def test_a_node_error_keeps_its_code_and_details(code: str) -> None:
     more = {"hint": "do this", "candidates": ["a@n"], "outcome_unknown": True}
     made = refusal({"error": "why", "code": code, **more})
     assert made.status_code == STATUS_OF[code]
     assert json.loads(bytes(made.body)) == {"error": code, "detail": "why", **more}
 
 
-def test_too_many_requests_that_wait_are_busy(place: Place) -> None:
+def test_excess_long_polls_are_refused_as_busy(place: Place) -> None:
     name, guard = place.service()
     socks = []
 

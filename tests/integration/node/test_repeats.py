@@ -21,7 +21,7 @@ def written(repeats: RepeatLimiter, event: str, many: int, **fields: object) -> 
     return sum(repeats.admits("warning", event, fields) for _ in range(many))
 
 
-def test_what_goes_on_and_on_is_one_line_a_minute_with_a_count() -> None:
+def test_a_repeating_event_is_summarised_once_a_minute() -> None:
     clock = Clock()
     repeats = RepeatLimiter(clock)
     assert written(repeats, "filing failed", 12, handle="a", error="x") == MOST_OF_ONE
@@ -40,7 +40,7 @@ def test_what_goes_on_and_on_is_one_line_a_minute_with_a_count() -> None:
     assert written(repeats, "filing failed", 1, handle="a") == 1, "after a quiet minute it is news again"
 
 
-def test_names_that_a_client_thinks_of_make_no_lines_without_end() -> None:
+def test_lines_are_limited_across_many_subjects() -> None:
     clock = Clock()
     repeats = RepeatLimiter(clock)
     assert sum(written(repeats, "notice", 1, client=str(number)) for number in range(1000)) == MOST_OF_ALL
@@ -49,7 +49,7 @@ def test_names_that_a_client_thinks_of_make_no_lines_without_end() -> None:
     assert [fields["repeated"] for _, _, fields in repeats.due()] == [1000 - MOST_OF_ALL]
 
 
-def test_a_log_tells_at_its_end_what_it_left_out(tmp_path: Path) -> None:
+def test_closing_the_log_writes_pending_summaries(tmp_path: Path) -> None:
     path = tmp_path / "node.log"
     with EventLog(Sink(str(path)), repeats=RepeatLimiter(Clock())) as log:
         for number in range(20):
@@ -71,7 +71,7 @@ def test_the_count_is_written_after_the_period_without_a_further_event(tmp_path,
         assert [json.loads(line).get("repeated") for line in path.read_text().splitlines()] == [None, 1]
 
 
-def test_what_a_plugin_logs_is_an_event_without_the_text_of_its_exception(tmp_path: Path) -> None:
+def test_plugin_records_are_logged_without_exception_text(tmp_path: Path) -> None:
     path = tmp_path / "node.log"
     plugin = logging.getLogger("stranger.spool")
     with EventLog(Sink(str(path))):
@@ -94,7 +94,7 @@ def test_what_a_plugin_logs_is_an_event_without_the_text_of_its_exception(tmp_pa
     assert "swordfish" not in path.read_text()
 
 
-def test_a_node_without_a_descriptor_to_spare_says_so_once_and_serves_who_waited(nodes: NodeWorld) -> None:
+def test_descriptor_shortage_is_logged_once_and_waiting_clients_are_served(nodes: NodeWorld) -> None:
     node = nodes.serve()
     soft, hard = resource.prlimit(node.pid, resource.RLIMIT_NOFILE)
     assert soft == hard

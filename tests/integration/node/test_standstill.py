@@ -21,7 +21,7 @@ from sotbus.node.sockets.unix_stream import UnixStream
 from sotbus.node.standstill import DRAIN_S, TICK_S, Standstill
 
 
-def test_what_is_read_just_after_a_standstill_may_be_as_old_as_that() -> None:
+def test_a_request_read_just_after_a_standstill_gets_its_age() -> None:
     clock, noticed = Clock(), list[float]()
     standstill = Standstill(clock, noticed.append)
     for _ in range(8):  # a busy machine

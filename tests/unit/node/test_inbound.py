@@ -101,7 +101,7 @@ async def test_each_node_has_what_its_role_allows(world: World) -> None:
     assert (await near.ask("u.hub", MESSAGE))["code"] == "peer_rejected", "the peers as they are now"
 
 
-async def test_a_peer_that_asks_without_end_is_stopped_and_others_are_not(world: World) -> None:
+async def test_rate_limits_apply_to_each_peer_separately(world: World) -> None:
     near = Near(client_of(world), {"u.peer": "peer", "u.guest": "guest"})
     near.inbound = NodeInbound(near.service, lambda _event, **_fields: None, rates=Rates(3, time.monotonic))
     hellos = [await near.ask("u.peer", {}, "hello") for _ in range(4)]
@@ -123,7 +123,7 @@ async def test_only_a_senders_own_node_says_who_it_is(world: World) -> None:
         assert (await near.ask("u.linked", {**MESSAGE, "sotbus": {"origin": wrong}}))["code"] == "bad_request"
 
 
-async def test_an_unknown_op_is_answered_as_such_and_a_stranger_learns_nothing(world: World) -> None:
+async def test_an_unknown_op_is_reported_only_to_known_peers(world: World) -> None:
     near = Near(client_of(world), {"u.linked": "linked", "u.peer": "peer"})
     for node in ("u.linked", "u.peer"):
         assert await near.ask(node, {}, "x") == {"error": "unknown op: x", "code": "unknown_op"}
@@ -196,7 +196,7 @@ async def test_a_refusal_can_always_be_sent_and_keeps_its_code_and_outcome(world
     assert len(frames.encode(1, "res", "comm.file", answer)) < 10_000
 
 
-async def test_a_node_with_too_much_under_way_is_busy_and_the_others_are_not(world: World) -> None:
+async def test_the_concurrency_limit_applies_to_each_peer_separately(world: World) -> None:
     client = client_of(world)
     setup.claim_record(client)
     near = Near(client, {"u.one": "linked", "u.two": "linked"})
@@ -244,7 +244,7 @@ async def test_mailboxes_that_hang_leave_room_on_the_link_for_the_others(world: 
     assert await near.ask("u.one", MESSAGE) == {"ok": True}
 
 
-async def test_a_link_is_up_from_when_it_came_to_when_it_went(world: World) -> None:
+async def test_link_state_follows_up_and_down_calls(world: World) -> None:
     near = Near(client_of(world), {"u.one": "linked"})
     near.inbound.up("u.one")
     assert set(near.links.up) == {"u.one"}

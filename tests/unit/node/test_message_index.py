@@ -64,7 +64,7 @@ def again(node: AddressNode) -> MessageIndex:
     ],
     ids=["whole", "gone", "empty", "garbage", "cut"],
 )
-def test_an_index_that_was_lost_is_made_again(node: AddressNode, spoil: Callable[[str], object]) -> None:
+def test_a_lost_index_is_rebuilt(node: AddressNode, spoil: Callable[[str], object]) -> None:
     sent = [node.send(V, U, f"text {number}").message_id for number in range(3)]
     assert node.receipts.index.find(sent[0]) is not None
     index = again(node)
@@ -94,7 +94,7 @@ def test_the_first_message_with_an_id_keeps_it(node: AddressNode) -> None:
     assert found(node.receipts.index, first).sender == V
 
 
-def test_a_mailbox_that_was_made_again_is_read_from_its_start(node: AddressNode) -> None:
+def test_a_recreated_mailbox_is_reindexed(node: AddressNode) -> None:
     first, second = node.send(V, U, "one").message_id, node.send(V, U, "two").message_id
     old = node.receipts.index.find(first)
     assert old is not None
@@ -146,7 +146,7 @@ def test_what_is_old_and_pruned_is_forgotten(node: AddressNode) -> None:
     assert [index.known(message_id) is None for message_id in (first, second)] == [True, False]
 
 
-def test_a_file_with_an_odd_name_is_no_mailbox(node: AddressNode) -> None:
+def test_files_with_invalid_names_are_not_indexed(node: AddressNode) -> None:
     message_id = node.send(V, U).message_id
     Path(os.fsdecode(os.fsencode(inbox(node).parent) + b"/\xff.jsonl")).write_text("{}\n")
     assert node.receipts.index.find(message_id) is not None
@@ -163,14 +163,14 @@ def test_a_line_in_the_place_of_one_that_was_cut_back_is_not_shown(node: Address
     assert [state_of(node.receipts.of(one)) for one in (found[0], found[2]) if one is not None] == ["shown", "filed"]
 
 
-def test_a_reply_that_reaches_nobody_is_kept_once_and_not_without_end(node: AddressNode) -> None:
+def test_undeliverable_replies_are_stored_once_and_bounded(node: AddressNode) -> None:
     for number in (1, 1, *range(2, 101)):
         assert node.receipts.keep(f"r{number}", "m", "t", b"line")
     assert not node.receipts.keep("r101", "m", "t", b"line")
     assert len(node.receipts.kept("t")) == 100
 
 
-def test_a_mute_ends_by_itself_and_outlives_a_node(node: AddressNode) -> None:
+def test_a_mute_expires_and_survives_a_restart(node: AddressNode) -> None:
     now = 1000.0
     mutes = MuteLists(node.store, lambda: now)
     mutes.add(U, V, 60)

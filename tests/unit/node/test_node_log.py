@@ -55,7 +55,7 @@ def lines(log: EventLog, path: Path) -> list[dict[str, Any]]:
     return [json.loads(line) for line in path.read_text("ascii").splitlines()]
 
 
-def test_an_event_is_one_json_line_in_the_order_that_it_was_said(opened: Opened, path: Path) -> None:
+def test_events_are_written_in_order_as_json_lines(opened: Opened, path: Path) -> None:
     log = opened()
     log.info("link up", node="ann.lab", took_s=0.25, count=3)
     log.warning("filing failed", handle="b-vm", outcome_unknown=True)
@@ -81,7 +81,7 @@ BODY = "the secret is swordfish"
 
 @pytest.mark.parametrize("level", ["debug", "info"])
 @pytest.mark.parametrize("name", ["text", "msg", "message", "body", "payload", "content", "data", "to", "line"])
-def test_there_is_no_field_for_what_a_message_says(opened: Opened, path: Path, name: str, level: str) -> None:
+def test_no_field_can_hold_message_text(opened: Opened, path: Path, name: str, level: str) -> None:
     log = opened(level=level)
     fields: Any = {name: BODY, "handle": "b-vm"}
     log.error("filed", **fields)
@@ -229,7 +229,7 @@ def test_nothing_that_is_logged_can_raise(opened: Opened, path: Path) -> None:
 # A sink that is slow, full or gone
 
 
-def test_a_sink_that_takes_nothing_holds_nobody_up_and_what_is_lost_is_counted(
+def test_a_blocked_sink_blocks_no_caller_and_drops_are_counted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(log_module, "MAX_QUEUED", 100)
@@ -312,7 +312,7 @@ def test_a_log_file_is_private_and_appended_to(path: Path, opened: Opened) -> No
     assert [line["event"] for line in lines(log, path)] == ["before", "after"]
 
 
-def test_after_a_rotation_the_file_of_that_name_goes_on(opened: Opened, path: Path, tmp_path: Path) -> None:
+def test_the_log_file_is_reopened_after_rotation(opened: Opened, path: Path, tmp_path: Path) -> None:
     log = opened()
     log.info("old")
     until(lambda: log.written)
@@ -328,7 +328,7 @@ def test_after_a_rotation_the_file_of_that_name_goes_on(opened: Opened, path: Pa
     ]
 
 
-def test_a_rotation_into_nothing_goes_on_in_the_old_file(opened: Opened, path: Path) -> None:
+def test_a_failed_reopen_keeps_the_old_file(opened: Opened, path: Path) -> None:
     folder = path.parent / "sub"
     folder.mkdir()
     log = EventLog(Sink(str(folder / "a.log")))
@@ -348,7 +348,7 @@ def test_a_log_file_that_cannot_be_opened_stops_the_start_with_its_name(tmp_path
             Sink(bad)
 
 
-def test_where_a_person_looks_on_lines_are_readable_by_default() -> None:
+def test_a_terminal_gets_readable_lines_by_default() -> None:
     for is_terminal in (True, False):
         reader, writer = os.openpty() if is_terminal else os.pipe()
         with EventLog(Sink(fd=writer)) as log:

@@ -87,16 +87,14 @@ def test_without_a_socket_nothing_is_sent(name: str) -> None:
     assert (notifier.sent, notifier.failed) == (0, 0)
 
 
-def test_a_manager_that_is_not_there_harms_nobody(base: Path) -> None:
+def test_a_missing_service_manager_raises_nothing(base: Path) -> None:
     for name in (f"{base}/none", "/" + "x" * 200, f"@sotbus-none-{os.getpid()}"):
         notifier = Notifier({"NOTIFY_SOCKET": name})
         assert not notifier.ready()
         assert notifier.failed == 1
 
 
-def test_a_manager_that_reads_nothing_is_waited_for_only_where_it_matters(
-    base: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_only_state_changes_wait_for_a_blocked_manager(base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sd_notify, "SEND_WAIT_S", 3600)
     manager = Manager(f"{base}/notify")
     notifier = Notifier({"NOTIFY_SOCKET": manager.name})
@@ -123,5 +121,7 @@ def test_a_manager_that_reads_nothing_is_waited_for_only_where_it_matters(
         ({"WATCHDOG_USEC": "9" * 30}, None),
     ],
 )
-def test_the_watchdogs_interval_is_this_processes_own(environ: dict[str, str], watchdog_s: float | None) -> None:
+def test_the_watchdog_interval_applies_only_to_the_named_process(
+    environ: dict[str, str], watchdog_s: float | None
+) -> None:
     assert Notifier(environ).watchdog_s == watchdog_s
