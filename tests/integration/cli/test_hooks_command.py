@@ -125,10 +125,10 @@ def test_the_shell_alone_sees_that_no_stamp_is_due(tmp_path: Path) -> None:
 
     presence = Presence(environ, "abc", time.time)
     assert runs()
-    presence._note()
+    presence._save_state()
     assert not runs()
     assert not presence.is_due()
-    presence._note("blocked")
+    presence._save_state("blocked")
     assert runs()
     assert presence.is_due()
 

@@ -201,8 +201,8 @@ def test_a_touch_that_hangs_is_noted_and_the_answer_stands(
     config = tmp_path / "config.toml"
     config.write_text("[comm]\nmount_wait_s = 0.1\n")
     code = (
-        "import os; from sotbus.cli import poll; from sotbus.comm import sending\n"
-        f"sending.touch = poll.touch = lambda *_: os.open({str(tmp_path / 'hangs')!r}, os.O_RDONLY)\n"
+        "import os; from sotbus.cli import poll; from sotbus.comm.session import outbox\n"
+        f"outbox.touch = poll.touch = lambda *_: os.open({str(tmp_path / 'hangs')!r}, os.O_RDONLY)\n"
         "os.environ.update(SOT_INBOX_LOCK_WAIT_SECS='0', SOT_INBOX_READ_WAIT_SECS='0')"
     )
     words = ("send", "@b-vm", "x") if command == "send" else ("poll",)

@@ -21,11 +21,11 @@ probe.run = lambda place: (check for check in ())  # the lock proofs take second
 MAIN = "\nsys.exit(sotbus_command.main())\n"
 
 SIGNALLED = """
-expect = round_trip._Session.expect
+expect = round_trip._ProbeSession.expect
 def signalled(*arguments):
     os.kill(os.getpid(), {number})
     expect(*arguments)
-round_trip._Session.expect = signalled
+round_trip._ProbeSession.expect = signalled
 signal.signal(signal.SIGINT, signal.default_int_handler)
 """
 
