@@ -24,7 +24,7 @@ from typing import Any
 from benchmarks.agent_place import SOTBUS, Parent
 from benchmarks.node_place import NodePlace, ask
 from sotbus.comm.mailbox import cursor
-from sotbus.comm.mailbox import reader as reading
+from sotbus.comm.mailbox.reader import advance, look_at
 from sotbus.machine.processes import start_ticks
 from sotbus.node.messages.ids import ALPHABET
 from sotbus.wire import message
@@ -212,7 +212,7 @@ class Day:
         registry.write_text(json.dumps(document, indent=2))
         reader = self._place.client("reader")
         for handle in (Path(os.fsdecode(path)).stem for path in self._lines if self._lines[path]):  # they were read
-            reading.advance(reader, handle, reading.look_at(reader, handle, print))
+            advance(reader, handle, look_at(reader, handle, print))
         upkeep(self._place)
         with closing(sqlite3.connect(_state(self._place) / "node.db")) as database:
             database.execute("VACUUM")  # a real store never holds all those rows at once

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from benchmarks.harness import at_most, memory_mib, ms, ratio, sized, timed
 from benchmarks.place import client
-from sotbus.comm.mailbox import reader as reading
+from sotbus.comm.mailbox.reader import advance, look_at
 from sotbus.comm.session import join
 from sotbus.comm.session.client import Client
 from sotbus.comm.session.outbox import Outbox
@@ -51,11 +51,11 @@ def polls(base: Path) -> bool:
 
 def poll(reader: Client, handle: str, expected: int) -> None:
     """What ``sotbus poll`` does but for printing."""
-    seen = reading.look_at(reader, handle, print)
+    seen = look_at(reader, handle, print)
     shown = [message.parse(line) for line in seen.lines]
     if len(shown) != expected:
         raise RuntimeError(f"a poll showed {len(shown)} messages instead of {expected}")
-    reading.advance(reader, handle, seen)
+    advance(reader, handle, seen)
 
 
 MAX_MB = 64

@@ -14,7 +14,7 @@ from benchmarks.crowd import crowd
 from benchmarks.harness import at_most, cpu_s, sized, until
 from benchmarks.node_place import SOTBUS, NodePlace, must, sending
 from sotbus.client.connection import encode
-from sotbus.comm.mailbox import reader as reading
+from sotbus.comm.mailbox.reader import advance, look_at
 from sotbus.comm.mailbox.state_folder import StateMail
 
 SESSIONS = sized(1000, 3)
@@ -54,7 +54,7 @@ def busy(base: Path) -> bool:
             must(sock, sending(ids[sent % len(ids)], "the build is green"))
             sent += 1
             if sent >= READ_AFTER and (at := (sent - READ_AFTER) % len(ids)) % NEVER_READS:
-                reading.advance(reader, ids[at], reading.look_at(reader, ids[at], print))
+                advance(reader, ids[at], look_at(reader, ids[at], print))
             draw()
         return [100 * (cpu_s(pid) - used) / (time.monotonic() - begun) for pid, used in zip(pids, before, strict=True)]
 

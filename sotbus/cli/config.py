@@ -9,9 +9,8 @@ from dataclasses import dataclass
 
 from sotbus.cli import layout, output
 from sotbus.cli.context import this_box
-from sotbus.comm import settings as bounds
 from sotbus.comm.folder import Folder
-from sotbus.comm.settings import ENDPOINT, Topology
+from sotbus.comm.settings import ENDPOINT, WAIT_VARIABLES, Topology, seconds
 from sotbus.config import loader as configuration
 from sotbus.config.key import OWN
 from sotbus.config.key_file import key_path
@@ -238,9 +237,9 @@ def _with_effective_value(row: SettingRow, config: Config, here: Box) -> Setting
             if os.environ.get("SOT_COMM_HOME"):
                 return _overridden(row, row.value, "SOT_COMM_HOME")
         case "comm.lock_wait_s" | "comm.inbox_lock_wait_s" | "comm.inbox_read_wait_s":
-            variable = bounds.WAIT_VARIABLES[row.setting.removeprefix("comm.")]
+            variable = WAIT_VARIABLES[row.setting.removeprefix("comm.")]
             text = os.environ.get(variable, "")
-            wait = bounds.seconds(text)
+            wait = seconds(text)
             if wait is not None:
                 return _overridden(row, wait, variable)
             if text:

@@ -52,6 +52,15 @@ PROGRESS_AFTER_S = 0.5
 
 PROGRESS_EVERY_S = 0.1
 
+PAGE_WAIT_S = 65.0
+"""Timeout of the request for one page of results. The node's own limit is 60 s."""
+
+NODE_WAIT_S = 20.0
+"""How long to wait for a node that holds the store to start listening or to exit."""
+
+OFFLINE_PAUSE_S = 0.05
+"""Pause before each offline page, during which a starting node can take the store."""
+
 
 def run_prune(given: Namespace) -> int:
     if given.older is not None and not (given.rows or given.ended):
@@ -216,16 +225,6 @@ def prune_rows(client: Client, older_days: float, *, yes: bool, as_json: bool) -
     return 0
 
 
-PAGE_WAIT_S = 65.0
-"""Timeout of the request for one page of results. The node's own limit is 60 s."""
-
-NODE_WAIT_S = 20.0
-"""How long to wait for a node that holds the store to start listening or to exit."""
-
-PAUSE_S = 0.05
-"""Pause before each offline page, during which a starting node can take the store."""
-
-
 def prune_ended(client: Client, older_days: float, *, unread: bool, yes: bool, as_json: bool) -> int:
     """List ended sessions' data, and remove it if ``yes``. *Errors*: SotbusError, after reporting the progress."""
     if not HAS_NODE:
@@ -237,13 +236,13 @@ def prune_ended(client: Client, older_days: float, *, unread: bool, yes: bool, a
     mailboxes: list[PrunedMailbox] = []
     try:
         while True:
-            page = _page(client, request)
+            page = _prune_ended_page(client, request)
             counts.update(page.counts)
             mailboxes += page.mailboxes
             for box in page.mailboxes if not as_json else ():
                 if box.removed:  # at once, in case this command is interrupted
                     report(
-                        f"  {_name(box)}: {counted(box.unread, 'unread message')} "
+                        f"  {_mailbox_label(box)}: {counted(box.unread, 'unread message')} "
                         f"{'removed' if yes else 'would be removed'}"
                     )
                     output.flush()
@@ -256,13 +255,13 @@ def prune_ended(client: Client, older_days: float, *, unread: bool, yes: bool, a
         if as_json:
             report(json.dumps({"done": yes, "counts": counts, "mailboxes": mailboxes}))
         elif counts or mailboxes:
-            _summary(report, counts, [box for box in mailboxes if not box.removed], yes=yes)
+            _report_ended(report, counts, [box for box in mailboxes if not box.removed], yes=yes)
     if not (as_json or counts or mailboxes):
         report(f"Nothing to remove for sessions that ended more than {older_days:g} days ago.")
     return EX_FAILED if any(box.problem for box in mailboxes) else 0
 
 
-def _page(client: Client, request: PruneRequest) -> Pruned:
+def _prune_ended_page(client: Client, request: PruneRequest) -> Pruned:
     deadline = time.monotonic() + NODE_WAIT_S
     while True:
         try:
@@ -271,7 +270,7 @@ def _page(client: Client, request: PruneRequest) -> Pruned:
             from sotbus.node.pruning.offline import prune_offline
             from sotbus.node.store.database import StoreHeld
 
-        time.sleep(PAUSE_S)
+        time.sleep(OFFLINE_PAUSE_S)
         try:
             return prune_offline(client, request)
         except StoreHeld:
@@ -279,26 +278,26 @@ def _page(client: Client, request: PruneRequest) -> Pruned:
                 raise
 
 
-def _summary(report: Callable[[str], None], counts: Counter[str], kept: list[PrunedMailbox], *, yes: bool) -> None:
+def _report_ended(report: Callable[[str], None], counts: Counter[str], kept: list[PrunedMailbox], *, yes: bool) -> None:
     if counts:
         report("Removed:" if yes else "Would remove:")
     for kind, count in counts.items():
         report(f"{count:>9}  {kind}")
     for box in kept:
         if box.problem:
-            report(f"Skipped {_name(box)}: {output.shown(box.problem)}")
+            report(f"Skipped {_mailbox_label(box)}: {output.shown(box.problem)}")
     if unread := [box for box in kept if not box.problem]:
         total = counted(sum(box.unread for box in unread), "unread message")
         report(f"Kept because of {total} (--unread removes these too):")
         for box in unread[: layout.FEW]:
-            report(f"{box.unread:>9}  {_name(box)}")
+            report(f"{box.unread:>9}  {_mailbox_label(box)}")
         if len(unread) > layout.FEW:
             report(f"           and {len(unread) - layout.FEW} more; --json lists all")
     if counts and not yes:
         report("Nothing was changed; add --yes to prune.")
 
 
-def _name(box: PrunedMailbox) -> str:
+def _mailbox_label(box: PrunedMailbox) -> str:
     return output.shown({"handle": "@", "subagent": "subagent mailbox "}.get(box.kind, "") + box.key)
 
 

@@ -29,6 +29,25 @@ if TYPE_CHECKING:
 
     from sotbus.comm.settings import Settings
 
+INTERRUPTED_SAMPLES = 3
+"""Number of consecutive samples with SIGINT pending before exiting: 0.5 s, longer than a normal disk wait."""
+
+EX_INTERRUPTED = 128 + signal.SIGINT
+
+USUAL_PREFIX = "FAILED: "
+"""The default prefix of the watchdog's message. With it, Ctrl-C exits with ``EX_INTERRUPTED``, not a send's status."""
+
+SAMPLE_S = 0.25
+"""Interval between samples, in seconds."""
+
+WAITING_STATES = (b"D", b"S")
+"""The states in /proc of a thread that sleeps in a system call: uninterruptibly or killably (D), or not (S)."""
+
+WAITING_MODULES = ("threading", "sotbus.client.connection")
+"""Modules in which blocking is ignored: they wait for a lock or the node, with their own deadline."""
+
+HINT = "the disk is overloaded or the mount is hung; for a network mount, check that its server is reachable"
+
 
 class Interrupts:
     """A SIGINT handler that raises KeyboardInterrupt, but defers it between :meth:`hold` and :meth:`allow`.
@@ -109,26 +128,6 @@ def _interrupt_importer(importing: FrameType) -> None:
 
 interrupts = Interrupts()
 """The process-wide instance; a process runs one command at a time."""
-
-
-INTERRUPTED_SAMPLES = 3
-"""Number of consecutive samples with SIGINT pending before exiting: 0.5 s, longer than a normal disk wait."""
-
-EX_INTERRUPTED = 128 + signal.SIGINT
-
-USUAL_PREFIX = "FAILED: "
-"""The default prefix of the watchdog's message. With it, Ctrl-C exits with ``EX_INTERRUPTED``, not a send's status."""
-
-SAMPLE_S = 0.25
-"""Interval between samples, in seconds."""
-
-WAITING_STATES = (b"D", b"S")
-"""The states in /proc of a thread that sleeps in a system call: uninterruptibly or killably (D), or not (S)."""
-
-WAITING_MODULES = ("threading", "sotbus.client.connection")
-"""Modules in which blocking is ignored: they wait for a lock or the node, with their own deadline."""
-
-HINT = "the disk is overloaded or the mount is hung; for a network mount, check that its server is reachable"
 
 
 class BlockedCall:

@@ -141,14 +141,14 @@ class Folder:
         if root in ("/", os.path.realpath(os.path.expanduser("~"))) or os.path.lexists(root + "/.git"):
             return f"warning: {root} is a root, home or git folder; its permissions were not changed"
         try:
-            if not _is_open(root):
+            if not _is_accessible_to_others(root):
                 return None
         except OSError as error:
             return f"warning: {root} cannot be read ({error.strerror}); its permissions were not changed"
         for path in self._known_entries(root):
-            _close(path)
-        _close(root)
-        still = next((path for path in (*self._known_entries(root), root) if _open_now(path)), None)
+            _make_private(path)
+        _make_private(root)
+        still = next((path for path in (*self._known_entries(root), root) if _is_still_accessible(path)), None)
         return f"warning: {still} is still accessible to other users" if still else None
 
     @staticmethod
@@ -394,18 +394,18 @@ def _is_hidden(path: str) -> bool:
     return False
 
 
-def _is_open(path: str) -> bool:
+def _is_accessible_to_others(path: str) -> bool:
     return bool(stat.S_IMODE(os.lstat(path).st_mode) & OTHERS)
 
 
-def _open_now(path: str) -> bool:
+def _is_still_accessible(path: str) -> bool:
     try:
-        return _is_open(path)
+        return _is_accessible_to_others(path)
     except OSError:
         return False
 
 
-def _close(path: str) -> None:
+def _make_private(path: str) -> None:
     """Remove the permissions of group and others; :meth:`Folder.tighten` checks the result."""
     try:
         mode = stat.S_IMODE(os.lstat(path).st_mode)

@@ -29,6 +29,28 @@ PEER = "peer"
 ENDPOINT = "SOT_RELAY_ENDPOINT"
 """The environment variable with the hub's address. Setting it implies a topology, even if no hub is named."""
 
+LOCK_WAIT_S = 10.0
+"""How long a join, leave, spawn or work-state change waits for the registry lock (``SOT_LOCK_WAIT_SECS``)."""
+
+TOUCH_WAIT_S = 1.0
+"""How long a send or poll waits for the registry lock to update ``last_seen``, which is best effort."""
+
+INBOX_LOCK_WAIT_S = 2.0
+"""How long an append waits for the inbox lock (``SOT_INBOX_LOCK_WAIT_SECS``)."""
+
+INBOX_READ_WAIT_S = 3.0
+"""How long a reader waits for the shared inbox lock (``SOT_INBOX_READ_WAIT_SECS``)."""
+
+MOUNT_WAIT_S = 10.0
+"""How long a file system call may take, excluding waits for locks, before the mount counts as hung."""
+
+WAIT_VARIABLES = {
+    "lock_wait_s": "SOT_LOCK_WAIT_SECS",
+    "inbox_lock_wait_s": "SOT_INBOX_LOCK_WAIT_SECS",
+    "inbox_read_wait_s": "SOT_INBOX_READ_WAIT_SECS",
+}
+"""The environment variable that overrides each timeout of the config file."""
+
 
 class Topology:
     """The configured ownership of the comm folder. Together with the folder's mount, it determines a box's role.
@@ -93,29 +115,6 @@ class Topology:
 
 NO_TOPOLOGY = Topology()
 """The default topology: a single box, which is its own hub."""
-
-
-LOCK_WAIT_S = 10.0
-"""How long a join, leave, spawn or work-state change waits for the registry lock (``SOT_LOCK_WAIT_SECS``)."""
-
-TOUCH_WAIT_S = 1.0
-"""How long a send or poll waits for the registry lock to update ``last_seen``, which is best effort."""
-
-INBOX_LOCK_WAIT_S = 2.0
-"""How long an append waits for the inbox lock (``SOT_INBOX_LOCK_WAIT_SECS``)."""
-
-INBOX_READ_WAIT_S = 3.0
-"""How long a reader waits for the shared inbox lock (``SOT_INBOX_READ_WAIT_SECS``)."""
-
-MOUNT_WAIT_S = 10.0
-"""How long a file system call may take, excluding waits for locks, before the mount counts as hung."""
-
-WAIT_VARIABLES = {
-    "lock_wait_s": "SOT_LOCK_WAIT_SECS",
-    "inbox_lock_wait_s": "SOT_INBOX_LOCK_WAIT_SECS",
-    "inbox_read_wait_s": "SOT_INBOX_READ_WAIT_SECS",
-}
-"""The environment variable that overrides each timeout of the config file."""
 
 
 class Settings:

@@ -29,10 +29,13 @@ if TYPE_CHECKING:
     from sotbus.plugin.base_harness import BaseHarness
 
 
-LEAF = "hooks.log"
+LOG_NAME = "hooks.log"
 
-MAX_BYTES = 256 << 10
+MAX_LOG_BYTES = 256 << 10
 """Size above which the log file is emptied before the next write."""
+
+MAX_INPUT_BYTES = 16 << 20
+"""Maximum size of a hook's input. It is large because the input may contain a tool's result."""
 
 
 class HookLog:
@@ -60,9 +63,9 @@ class HookLog:
             return
         try:
             make_folders(self.folder.state)
-            fd = open_regular(f"{self.folder.state}/{LEAF}", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+            fd = open_regular(f"{self.folder.state}/{LOG_NAME}", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
             try:
-                if os.fstat(fd).st_size > MAX_BYTES:
+                if os.fstat(fd).st_size > MAX_LOG_BYTES:
                     os.ftruncate(fd, 0)
                 os.write(fd, f"{stamp(time.time())} {self._title}: {text}\n".encode("utf-8", "backslashreplace"))
             finally:
@@ -92,10 +95,6 @@ def end_after(bound_s: float) -> Callable[[], object]:
     except RuntimeError:
         pass
     return done.release
-
-
-MAX_INPUT_BYTES = 16 << 20
-"""Maximum size of a hook's input. It is large because the input may contain a tool's result."""
 
 
 class HookCall:

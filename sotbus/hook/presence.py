@@ -24,10 +24,19 @@ if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
 
 
-MAX_CHARACTERS = 4096
+MAX_TICK_CHARACTERS = 4096
 
-SHORT_BYTES = 64
+PADDED_TICK_BYTES = 64
 """Length to which in-place writes are padded, so that concurrent hooks cannot leave a mix of two texts."""
+
+REFRESH_EVERY_S = 60
+"""Minimum interval between updates of a session's ``last_seen``. A handle stays live for 600 s after one."""
+
+KEPT_S = 90
+"""Age below which ``last_seen`` is left alone, because a node refreshes the sessions it watches once a minute."""
+
+BLOCKED_WAIT_S = 1.0
+"""How long a state change waits for the registry lock. A refresh of ``last_seen`` alone does not wait."""
 
 
 class Tick:
@@ -43,7 +52,7 @@ class Tick:
         """Return the text, or ``""`` if the file is missing or unreadable."""
         try:
             with open(self._path, encoding="utf-8") as file:
-                return file.read(MAX_CHARACTERS).strip()
+                return file.read(MAX_TICK_CHARACTERS).strip()
         except (OSError, UnicodeDecodeError):
             return ""
 
@@ -61,7 +70,7 @@ class Tick:
         try:
             fd = open_regular(self._path, os.O_WRONLY)
             try:
-                os.write(fd, f"{text}\n".encode().ljust(max(SHORT_BYTES, os.fstat(fd).st_size), b"\n"))
+                os.write(fd, f"{text}\n".encode().ljust(max(PADDED_TICK_BYTES, os.fstat(fd).st_size), b"\n"))
             finally:
                 os.close(fd)
         except OSError:
@@ -95,16 +104,6 @@ def last_event(folder: Folder, harness: str) -> str:
     return Tick(folder, f"last-{harness}").read()
 
 
-EVERY_S = 60
-"""Minimum interval between updates of a session's ``last_seen``. A handle stays live for 600 s after one."""
-
-KEPT_S = 90
-"""Age below which ``last_seen`` is left alone, because a node refreshes the sessions it watches once a minute."""
-
-BLOCKED_WAIT_S = 1.0
-"""How long a state change waits for the registry lock. A refresh of ``last_seen`` alone does not wait."""
-
-
 def gate_path(environ: Mapping[str, str], key: str) -> str:
     return f"{cache_folder(environ)}/hook-{key}"
 
@@ -126,7 +125,7 @@ class Presence:
     def is_due(self) -> bool:
         """Return whether a refresh is due. This costs one ``stat``."""
         try:
-            return not 0 < os.stat(self._path).st_mtime - self._clock() <= EVERY_S
+            return not 0 < os.stat(self._path).st_mtime - self._clock() <= REFRESH_EVERY_S
         except OSError:
             return True
 
@@ -195,7 +194,7 @@ class Presence:
 
         After ``blocked`` a refresh is due at once, because the next event must end that state.
         """
-        due_s = self._clock() + (0 if state == BLOCKED else EVERY_S)
+        due_s = self._clock() + (0 if state == BLOCKED else REFRESH_EVERY_S)
         try:
             make_folders(os.path.dirname(self._path))
             replace_file(self._path, state.encode())

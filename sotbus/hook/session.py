@@ -36,6 +36,9 @@ CONTINUING_REASONS = ("clear", "resume")
 MAX_REMEMBERED = 64
 """Maximum number of finished subagents, and of tool uses, that a record keeps."""
 
+STATE_FILES_KEPT_S = 30 * 86400
+"""How long the hooks' state files are kept after their last write."""
+
 
 def report(event: str, call: HookCall, client: Client) -> None:
     """Update the session's record, joining if necessary.
@@ -147,10 +150,6 @@ def _note_subagents(event: str, call: HookCall, record: Record) -> None:
     record.tools = dict(list(record.tools.items())[-MAX_REMEMBERED:])
 
 
-KEPT_S = 30 * 86400
-"""How long the hooks' state files are kept after their last write."""
-
-
 def establish(client: Client, record: Record, *, may_rejoin: bool) -> None:
     """Give the calling conversation its handle and its ID. The caller must be editing the record.
 
@@ -225,7 +224,7 @@ def _join(client: Client) -> str:
 
 
 def _remove_old_files(client: Client) -> None:
-    before_s = client.clock() - KEPT_S
+    before_s = client.clock() - STATE_FILES_KEPT_S
     remove_old(client.folder.state, ("mail-", "lock-fault-"), before_s)
     remove_old(cache_folder(client.environ), ("hook-",), before_s)
     Records(client.folder, client.box).remove_old()

@@ -14,7 +14,7 @@ from sotbus.comm.session.autostart import node_of
 from sotbus.comm.session.outbox import touch
 from sotbus.errors import GateRefused, NeedsNode, SotbusError
 from sotbus.hook import session
-from sotbus.hook.presence import EVERY_S
+from sotbus.hook.presence import REFRESH_EVERY_S
 from sotbus.machine.processes import ancestry, is_alive
 from sotbus.wire.operations import WaitRequest
 
@@ -78,7 +78,7 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
                 return 0
             continue  # an older watcher reached the node after this one
         if time.monotonic() >= stamp_at:
-            stamp_at = time.monotonic() + EVERY_S
+            stamp_at = time.monotonic() + REFRESH_EVERY_S
             _keep_live(client)
         time.sleep(AGAIN_S)
     return 0

@@ -18,6 +18,14 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+BUNDLED = {name: f"sotbus_{name}" for name in bundled_plugins("file_systems", "lock_manager")}
+"""The plugins for the file systems of the sot-comm specification, and their packages."""
+
+MOUNTINFO = "/proc/self/mountinfo"
+
+RECENT_S, RECENT_FOLDERS = 1.0, 64
+"""The lifetime and size of the cache of network folders, which saves :func:`open_file` a stat(2) on the server."""
+
 
 class Mount:
     """One line of mountinfo. ``options`` are the mount's own, ``super_options`` the file system's."""
@@ -77,15 +85,6 @@ def mount_of(path: str, mountinfo: str) -> Mount | None:
         if components >= depth and inside.startswith(fold(f"{prefix}/")) and (mount := parse_line(line)):
             best, depth = mount, components
     return best
-
-
-BUNDLED = {name: f"sotbus_{name}" for name in bundled_plugins("file_systems", "lock_manager")}
-"""The plugins for the file systems of the sot-comm specification, and their packages."""
-
-MOUNTINFO = "/proc/self/mountinfo"
-
-RECENT_S, RECENT_FOLDERS = 1.0, 64
-"""The lifetime and size of the cache of network folders, which saves :func:`open_file` a stat(2) on the server."""
 
 
 class FileSystem:

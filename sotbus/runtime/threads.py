@@ -27,6 +27,17 @@ T = TypeVar("T")
 OLDEST_TRIO = (0, 27)
 """The oldest supported trio, as in pyproject.toml. With 0.25 and 0.26, stopping a node fails with a TypeError."""
 
+THREADS_PER_MOUNT = 16
+"""Maximum number of concurrent threads for one mount. They mostly wait, but each costs a stack."""
+
+DISK_S = 5.0
+"""The time allowed for one job's system calls on a busy disk, in seconds, excluding waits for locks."""
+
+_limiters: trio.lowlevel.RunVar[dict[int, trio.CapacityLimiter]] = trio.lowlevel.RunVar("sotbus mount limiters")
+
+FREE, BUSY, ENDED, REVOKED = "free", "busy", "ended", "revoked"
+"""The states of a job: not started, running in its thread, finished, or cancelled before it started."""
+
 
 def check_trio() -> None:
     """Check that an old trio earlier on the import path does not shadow the installed one. *Errors*: SotbusError."""
@@ -77,18 +88,6 @@ def start_thread(work: Callable[[], object], done: Callable[[], object]) -> None
         trio.lowlevel.start_thread_soon(work, lambda _outcome: done())
     except (RuntimeError, MemoryError) as error:
         raise no_thread(error) from error
-
-
-THREADS_PER_MOUNT = 16
-"""Maximum number of concurrent threads for one mount. They mostly wait, but each costs a stack."""
-
-DISK_S = 5.0
-"""The time allowed for one job's system calls on a busy disk, in seconds, excluding waits for locks."""
-
-_limiters: trio.lowlevel.RunVar[dict[int, trio.CapacityLimiter]] = trio.lowlevel.RunVar("sotbus mount limiters")
-
-FREE, BUSY, ENDED, REVOKED = "free", "busy", "ended", "revoked"
-"""The states of a job: not started, running in its thread, finished, or cancelled before it started."""
 
 
 def device_number(path: str) -> int:

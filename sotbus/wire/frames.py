@@ -19,10 +19,23 @@ from sotbus.text import bounded
 from sotbus.wire.frame_lines import MAX_BLOB_BYTES, MAX_FRAME_BYTES, FrameLines, LineError, blob_bytes
 from sotbus.wire.message import is_deeper
 
+__all__ = ["MAX_BLOB_BYTES", "MAX_DEPTH", "MAX_FRAME_BYTES", "Decoder", "Frame", "FrameError", "encode"]
+
 MAX_DEPTH = 32
 """Maximum nesting of objects and lists, including the outermost. No operation needs as much."""
 
 TOO_DEEP = f"nested more than {MAX_DEPTH} levels deep"
+
+
+VERSION = 1
+
+KINDS = frozenset(["req", "res", "evt"])
+
+MAX_ID = 2**64 - 1
+"""The largest frame ID. IDs are unsigned 64-bit integers."""
+
+MAX_OP = 256
+"""Maximum length of an op that an error response repeats in full, in characters."""
 
 
 class JSONError(ValueError):
@@ -56,21 +69,21 @@ def parse_json(data: bytes) -> Any:
     return value
 
 
-def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _parse_object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     value = dict(pairs)
     if len(value) != len(pairs):
         raise JSONError("duplicate key in an object")
     return value
 
 
-def _fraction(text: str) -> float:
+def _parse_fraction(text: str) -> float:
     number = float(text)
     if not math.isfinite(number):
         raise JSONError("a number is too large")
     return number
 
 
-def _constant(text: str) -> Any:
+def _reject_constant(text: str) -> Any:
     raise JSONError(f"{text} is not JSON")
 
 
@@ -79,20 +92,9 @@ encode_json = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_
 NaN.
 """
 
-_decoder = json.JSONDecoder(object_pairs_hook=_object, parse_float=_fraction, parse_constant=_constant)
-
-
-__all__ = ["MAX_BLOB_BYTES", "MAX_DEPTH", "MAX_FRAME_BYTES", "Decoder", "Frame", "FrameError", "encode"]
-
-VERSION = 1
-
-KINDS = frozenset(["req", "res", "evt"])
-
-MAX_ID = 2**64 - 1
-"""The largest frame ID. IDs are unsigned 64-bit integers."""
-
-MAX_OP = 256
-"""Maximum length of an op that an error response repeats in full, in characters."""
+_decoder = json.JSONDecoder(
+    object_pairs_hook=_parse_object, parse_float=_parse_fraction, parse_constant=_reject_constant
+)
 
 
 class FrameError(BadRequest):

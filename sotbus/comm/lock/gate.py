@@ -136,7 +136,7 @@ def refusal(folder: Folder, box: Box, own: str | None, record: ManagerRecord | N
     if role == GUEST:
         return f"a forwarded frame reached a daemon that is not its folder's hub ({box.declared_host})"
     if own is None:
-        return f"{_no_mount(folder)}, so its inbox lock is unknown"
+        return f"{_no_mount_reason(folder)}, so its inbox lock is unknown"
     if own == NONE:
         return (
             f"this hub has no machine id, so it cannot own the inbox lock record at {path}: "
@@ -156,7 +156,7 @@ def refusal(folder: Folder, box: Box, own: str | None, record: ManagerRecord | N
     )
 
 
-def _no_mount(folder: Folder) -> str:
+def _no_mount_reason(folder: Folder) -> str:
     """Explain why this box has no lock manager for a folder."""
     try:
         if is_there(folder.inboxes):
@@ -201,7 +201,7 @@ def guest_reason(folder: Folder, own: str | None, record: ManagerRecord | None, 
     """Explain why a guest with the lock manager ``own`` may not append, and what to do about it."""
     if own is None:
         hub = topology.hub_name
-        return f"this box counts as a guest of {hub}, because {_no_mount(folder)}"
+        return f"this box counts as a guest of {hub}, because {_no_mount_reason(folder)}"
     if record is None:
         why = f"there is no inbox lock record at {folder.manager_record}"
     else:
@@ -238,11 +238,11 @@ def writer_manager(folder: Folder, box: Box, topology: Topology) -> LockManager:
             except FilingFailed as error:
                 reason = str(error)
         else:
-            reason = _hubs_reason(folder, box, own, record, topology)
+            reason = _hub_reason(folder, box, own, record, topology)
     raise CannotAppend("this box cannot take the inbox lock itself, and no daemon is reachable to file it", hint=reason)
 
 
-def _hubs_reason(folder: Folder, box: Box, own: str | None, record: ManagerRecord | None, topology: Topology) -> str:
+def _hub_reason(folder: Folder, box: Box, own: str | None, record: ManagerRecord | None, topology: Topology) -> str:
     """Explain why a command on the folder's hub may not append, and what to run."""
     if record is None and own not in (None, NONE):
         described = topology.described(own, box.declared_host)
@@ -285,7 +285,7 @@ class WriterGate:
         self._answer: LockManager | None = None
         self._asked_at = 0.0
         self._mutex = _thread.allocate_lock()
-        self._facts: tuple[int, ...] | None = None
+        self._fingerprint: tuple[int, ...] | None = None
         self._local = False
         self._boots: Boots | None = None
         self._watched: int | None = None
@@ -313,9 +313,9 @@ class WriterGate:
         self._answer = None
         self._asked_at = now
         self._watch()
-        before = self._facts_now()
+        before = self._read_fingerprint()
         answer = writer_manager(self.folder, self.box, self.topology)
-        self._answer, self._facts = answer, before if before == self._facts_now() else None
+        self._answer, self._fingerprint = answer, before if before == self._read_fingerprint() else None
         self._local = mounts.of_lock(answer.identity).own_disk
         if not self._local:
             self._boots = Boots.on(self.box.mount_of(self.folder.root), self.folder, self.box)
@@ -328,17 +328,17 @@ class WriterGate:
         once.
         """
         if self._local:
-            return self._facts is not None and self._facts == self._facts_now()
+            return self._fingerprint is not None and self._fingerprint == self._read_fingerprint()
         try:
             inboxes = os.stat(self.folder.inboxes)
-            if self._facts is None or self._facts[:2] != (inboxes.st_dev, inboxes.st_ino):
+            if self._fingerprint is None or self._fingerprint[:2] != (inboxes.st_dev, inboxes.st_ino):
                 return False
             clone = self._boots is not None and self._boots.clone()
             return not clone and allows(read(self.folder), answer.identity)
         except OSError:
             return False
 
-    def _facts_now(self) -> tuple[int, ...] | None:
+    def _read_fingerprint(self) -> tuple[int, ...] | None:
         """Return a fingerprint of the inbox folder and the lock record, or None if either cannot be examined."""
         try:
             inboxes = os.stat(self.folder.inboxes)

@@ -31,6 +31,10 @@ MAYBE_A_CLONE = "it may be another machine with the same host name and machine i
 
 NAME_BYTES = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._-")
 
+TEMP_PREFIX = ".registry.lock.tmp."
+TEMP_RANDOM_PREFIX = "x"
+"""The prefix of the random part of a temp file's name, which distinguishes it from the start tick before it."""
+
 
 class Holder:
     """A lock record, which identifies a process. An unknown field is ``-`` or empty, and never proves a match."""
@@ -186,11 +190,6 @@ def _state_here(record: Holder, start_of: Callable[[int], str | None]) -> tuple[
     return ALIVE, "it is running"
 
 
-TEMP_PREFIX = ".registry.lock.tmp."
-TEMP_MARK = "x"
-"""The prefix of the random part of a temp file's name, which distinguishes it from the start tick before it."""
-
-
 def link_record(target: str, folder: str, record: Holder) -> bool:
     """Write a record to a temp file and hard-link that to ``target``. Return False if ``target`` already exists.
 
@@ -200,7 +199,7 @@ def link_record(target: str, folder: str, record: Holder) -> bool:
     *Errors*: OSError. The temp file is removed in every case.
     *Cancellation*: KeyboardInterrupt removes the new target again.
     """
-    temp = f"{folder}/{TEMP_PREFIX}{record.leaf}.{TEMP_MARK}{os.urandom(4).hex()}"
+    temp = f"{folder}/{TEMP_PREFIX}{record.leaf}.{TEMP_RANDOM_PREFIX}{os.urandom(4).hex()}"
     fd = create_file(temp, os.O_RDWR, mounts.open_file)
     try:
         write_whole(fd, f"{record}\n".encode())

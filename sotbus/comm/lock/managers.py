@@ -26,6 +26,9 @@ if TYPE_CHECKING:
 
     Factory = Callable[[Mount | None, str | None], LockManager | None]
 
+NONE = "none"
+"""The lock manager identity of a machine without a machine id. It matches no record, not even ``none``."""
+
 
 def acquire(
     path: str,
@@ -72,10 +75,6 @@ def acquire(
             lock.release()
             raise
         lock.release()
-
-
-NONE = "none"
-"""The lock manager identity of a machine without a machine id. It matches no record, not even ``none``."""
 
 
 def is_fallback(identity: str) -> bool:

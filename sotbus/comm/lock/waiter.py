@@ -24,7 +24,7 @@ MAX_WAITERS = 8
 """Maximum number of lock files with a waiting thread. Callers for further files poll instead."""
 
 
-class _Call:
+class _LockRequest:
     """One caller's request for a lock. Once ``over`` is set, it holds either the lock or an error."""
 
     __slots__ = ("error", "kind", "lock", "over")
@@ -43,7 +43,7 @@ class _Waiter:
         self.key = key
         self.path = path
         self.reopen = reopen
-        self.calls: deque[_Call] = deque()
+        self.calls: deque[_LockRequest] = deque()
 
     def run(self, lock: FileLock) -> None:
         """Acquire the lock for each queued call in turn, until the queue is empty."""
@@ -100,7 +100,7 @@ def wait_for(lock: FileLock, path: str, kind: int, deadline: float, reopen: Call
     *Errors*: :class:`LockTimeoutError` past the deadline; OSError.
     *Cancellation*: an exception that arrives while waiting gives the lock up.
     """
-    call = _Call(kind)
+    call = _LockRequest(kind)
     try:
         waiter = _enter(call, lock, path, reopen)
         if waiter is None:
@@ -124,7 +124,7 @@ def wait_for(lock: FileLock, path: str, kind: int, deadline: float, reopen: Call
     return call.lock
 
 
-def _enter(call: _Call, lock: FileLock, path: str, reopen: Callable[[str], FileLock]) -> _Waiter | None:
+def _enter(call: _LockRequest, lock: FileLock, path: str, reopen: Callable[[str], FileLock]) -> _Waiter | None:
     """Queue a call and return its waiter, which takes over ``lock``. Return None if the caller must poll instead."""
     found = os.fstat(lock.fd)
     key = found.st_dev, found.st_ino
@@ -152,7 +152,7 @@ def _enter(call: _Call, lock: FileLock, path: str, reopen: Callable[[str], FileL
     return waiter
 
 
-def _leave(waiter: _Waiter, call: _Call) -> None:
+def _leave(waiter: _Waiter, call: _LockRequest) -> None:
     """Take a call out of the queue, if it is still there."""
     with _mutex:
         if call in waiter.calls:

@@ -21,6 +21,9 @@ BLOCK_BYTES = 1 << 20
 TAIL_BLOCK_BYTES = 4096
 """The size of each read when searching backwards for the newline before an incomplete last line."""
 
+Signature = tuple[int, int, int, int]
+"""A file's size, device, inode and modification time. One of them changes when it grows or is replaced."""
+
 
 def read_block(fd: int, size: int, at: int) -> bytes:
     """Read up to ``size`` bytes at offset ``at``. Reaching the end of the file is an error."""
@@ -90,10 +93,6 @@ def end_of_last_line(fd: int, length: int) -> int:
             return start + at + 1
         end = start
     return 0
-
-
-Signature = tuple[int, int, int, int]
-"""A file's size, device, inode and modification time. One of them changes when it grows or is replaced."""
 
 
 def signature_of(path: str) -> Signature | None:

@@ -29,6 +29,9 @@ _REVERSED = bytes(int(f"{byte:08b}"[::-1], 2) for byte in range(256))
 _POSIX_START = 0xFFFFFFFF
 """The initial CRC value. zlib complements it, so the register starts at 0, as in cksum(1)."""
 
+HINT_WORTH_BYTES = 64 * 1024
+"""Minimum inbox size for writing a hint. Counting the lines of a smaller inbox is faster."""
+
 
 def cksum(line: bytes) -> str:
     """Return the POSIX cksum(1) of a line as ``<crc>-<length>``, ignoring NUL bytes. Pass the line without its newline.
@@ -124,10 +127,6 @@ def _is_recent(temp: str) -> bool:
 def written_form(count: int, last_line: bytes) -> bytes:
     """Return the contents of a cursor file: ``<count> <crc>-<len>``, or ``0``."""
     return f"{count} {cksum(last_line)}".encode() if count else b"0"
-
-
-HINT_WORTH_BYTES = 64 * 1024
-"""Minimum inbox size for writing a hint. Counting the lines of a smaller inbox is faster."""
 
 
 class Hint:

@@ -304,7 +304,7 @@ def take_back(fd: int, length: int, blanks: int) -> None:
     os.ftruncate(fd, length + blanks)
     done = 0
     try:
-        write_where_told(fd)
+        clear_append_flag(fd)
         while done < blanks:
             done += os.pwrite(fd, b"\n" * (blanks - done), length + done)
     except OSError:
@@ -315,7 +315,7 @@ def take_back(fd: int, length: int, blanks: int) -> None:
         return  # as with a single line, the rollback need not survive a power loss
 
 
-def write_where_told(fd: int) -> None:
+def clear_append_flag(fd: int) -> None:
     """Clear O_APPEND, with which Linux's pwrite(2) ignores its offset and appends (see BUGS there).
 
     *Errors*: OSError.

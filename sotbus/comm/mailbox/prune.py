@@ -28,10 +28,9 @@ from sotbus.comm.folder import (
 from sotbus.comm.lock import gate
 from sotbus.comm.lock.flock import LockTimeoutError, fence, unfence
 from sotbus.comm.lock.managers import NONE
-from sotbus.comm.mailbox import blocks, reader
-from sotbus.comm.mailbox import cursor as cursors
-from sotbus.comm.mailbox import cursor as offset_hint
+from sotbus.comm.mailbox import blocks, cursor, reader
 from sotbus.comm.mailbox.blocks import blocks_between, line_before, newlines_between, whole_lines_between
+from sotbus.comm.mailbox.cursor import hint_path
 from sotbus.comm.mailbox.reader import History, Position, Snapshot, open_history
 from sotbus.comm.registry.entry import is_time
 from sotbus.errors import FolderError, InboxBusy, SotbusError
@@ -109,7 +108,7 @@ class Plan:
         self._blanks, self._position = 0, end
 
 
-def plan_of(context: Context, history: History, progress: Progress | None, ids: Collection[str] = ()) -> Plan:
+def make_plan(context: Context, history: History, progress: Progress | None, ids: Collection[str] = ()) -> Plan:
     """Decide which read lines of an open inbox to remove.
 
     :param ids: remove only these messages, whatever their age. By default, remove all that are old enough.
@@ -129,7 +128,7 @@ def plan_of(context: Context, history: History, progress: Progress | None, ids: 
             return plan
         done = 0
         plan.last_start, last = line_before(history.fd, history.new_from)
-        if context.folder.own_manager is not None and _id_of(last) in ids:
+        if context.folder.own_manager is not None and _parse_id(last) in ids:
             # Only sotbus reads the state folder's cursors, and a finished subagent never reads another message.
             plan.last_start, plan.blanks_last = history.new_from, True
         for block in whole_lines_between(history.fd, 0, plan.last_start):
@@ -142,7 +141,7 @@ def plan_of(context: Context, history: History, progress: Progress | None, ids: 
                 progress(history.handle, done, history.end)
         if staying := _ids_from(history, plan.last_start, ids):
             plan.found |= staying
-            is_last = _id_of(last) in staying
+            is_last = _parse_id(last) in staying
             plan.skipped = LAST_READ if is_last else "it is unread"
         if history.new_from and not plan.blanks_last:
             plan.keep(len(last) + 1)
@@ -168,7 +167,7 @@ def _plan_block(plan: Plan, block: bytes, oldest: str) -> None:
             plan.blank(len(run), lines)
             continue
         for line in run[:-1].split(b"\n"):
-            if not line or _goes(plan, line, oldest):
+            if not line or _count_if_prunable(plan, line, oldest):
                 plan.blank(len(line) + 1)
             else:
                 plan.keep(len(line) + 1)
@@ -180,7 +179,7 @@ def _plan_ids(plan: Plan, block: bytes, ids: Collection[str]) -> None:
         plan.keep(len(block), block.count(b"\n"))
         return
     for line in block[:-1].split(b"\n"):
-        if (found := _id_of(line)) is not None and found in ids:
+        if (found := _parse_id(line)) is not None and found in ids:
             plan.found.add(found)
             plan.pruned += 1
             plan.blank(len(line) + 1)
@@ -191,20 +190,20 @@ def _plan_ids(plan: Plan, block: bytes, ids: Collection[str]) -> None:
 def _ids_from(history: History, start: int, ids: Collection[str]) -> set[str]:
     """Return those of ``ids`` that occur in the inbox after byte offset ``start``."""
     blocks = whole_lines_between(history.fd, start, history.end) if ids else ()
-    return set(ids) & {_id_of(line) for block in blocks if _mentions(block, ids) for line in block.split(b"\n")}
+    return set(ids) & {_parse_id(line) for block in blocks if _mentions(block, ids) for line in block.split(b"\n")}
 
 
 def _mentions(block: bytes, ids: Collection[str]) -> bool:
     return any(json.dumps(wanted, ensure_ascii=False).encode(errors="replace") in block for wanted in ids)
 
 
-def _id_of(line: bytes) -> str | None:
+def _parse_id(line: bytes) -> str | None:
     more = (message.parse(line) or {}).get("sotbus")
     found = more.get("id") if isinstance(more, dict) else None
     return found if isinstance(found, str) else None
 
 
-def _goes(plan: Plan, line: bytes, oldest: str) -> bool:
+def _count_if_prunable(plan: Plan, line: bytes, oldest: str) -> bool:
     """Count a read line in the plan, and return whether it is old enough to remove. Undated lines are kept."""
     ts: object = plain_lines.stamp_of(line)
     if ts is None and (value := message.parse(line)) is not None:
@@ -250,7 +249,7 @@ def check_manager(context: Context) -> None:
 def survey(context: Context, handle: str, progress: Progress | None = None, ids: Collection[str] = ()) -> Plan:
     """Return the plan for pruning an inbox, without changing anything.
 
-    :param ids: see :func:`plan_of`.
+    :param ids: see :func:`make_plan`.
 
     *Errors*: :class:`InboxBusy`; :class:`FolderError`.
     """
@@ -260,7 +259,7 @@ def survey(context: Context, handle: str, progress: Progress | None = None, ids:
     if history is None:
         return Plan(handle)
     with history:
-        plan = plan_of(context, history, progress, ids)
+        plan = make_plan(context, history, progress, ids)
     if plan.found:
         check_manager(context)
     return plan
@@ -271,7 +270,7 @@ def prune(
 ) -> Plan:
     """Prune an inbox, and return the plan with its result.
 
-    :param ids: see :func:`plan_of`.
+    :param ids: see :func:`make_plan`.
     :param sweep: first remove the temp files that a killed prune of this inbox left.
 
     *Durability*: the new inbox is synced before it is renamed over the old one, and the folder before the lock is
@@ -288,7 +287,7 @@ def prune(
         if history is None:
             return Plan(handle)
         with history:
-            plan = plan_of(context, history, progress, ids)
+            plan = make_plan(context, history, progress, ids)
             if plan.skipped or not plan.freed:
                 return plan
             try:
@@ -362,7 +361,7 @@ def _replace(context: Context, plan: Plan, history: History, fd: int, temp: str)
         for block in blocks_between(history.fd, history.end, size):
             write_whole(fd, block)
         sync_file(fd)
-    remove_quietly(offset_hint.hint_path(folder, plan.handle))
+    remove_quietly(hint_path(folder, plan.handle))
     old = temp + ".old"
     os.link(path, old)
     try:
@@ -403,8 +402,8 @@ def _check(context: Context, plan: Plan, history: History, path: str, fd: int) -
     now = os.lstat(path)
     if not os.path.samestat(now, os.fstat(history.fd)) or now.st_size < history.end:
         raise ChangedError
-    cursor = cursors.read(context.folder.cursor(plan.handle))
-    if cursor != history.cursor and not (cursor.hash and plan.shown <= (cursor.count or 0)):
+    current = cursor.read(context.folder.cursor(plan.handle))
+    if current != history.cursor and not (current.hash and plan.shown <= (current.count or 0)):
         raise ChangedError
     last = min(blocks.BLOCK_BYTES, history.end - plan.last_start)
     if os.pread(fd, last, os.fstat(fd).st_size - last) != os.pread(history.fd, last, history.end - last):
@@ -440,10 +439,10 @@ def _locked(context: Context, handle: str, inbox_fd: int | None = None) -> Abstr
 def _sweep(context: Context, handle: str) -> None:
     """Remove the temp files that a killed prune of this inbox left. *Errors*: InboxBusy, FolderError."""
     try:
-        if not _left_over(context, handle):
+        if not _leftover_files(context, handle):
             return
         with _locked(context, handle):
-            for path in _left_over(context, handle):
+            for path in _leftover_files(context, handle):
                 try:
                     fd = open_regular(path)
                 except FileNotFoundError:
@@ -463,7 +462,7 @@ def _sweep(context: Context, handle: str) -> None:
         ) from error
 
 
-def _left_over(context: Context, handle: str) -> list[str]:
+def _leftover_files(context: Context, handle: str) -> list[str]:
     """List the files that prunes of this inbox created: ``<inbox>.prune.<pid>.<n>``, with or without ``.old``."""
     start = f"{handle}.jsonl.prune."
     found = []

@@ -11,7 +11,6 @@ import os
 from sotbus.comm.folder import close_quietly, open_regular, refresh_folder, replace_file
 from sotbus.comm.lock.gate import reads_under_lock
 from sotbus.comm.mailbox import blocks, cursor, shown_replies
-from sotbus.comm.mailbox import cursor as offset_hint
 from sotbus.comm.mailbox.blocks import blocks_between, end_of_last_line, line_before, lines_between, whole_lines_between
 from sotbus.comm.mailbox.cursor import Hint, cksum
 from sotbus.comm.mailbox.inbox import Inbox
@@ -28,6 +27,9 @@ if TYPE_CHECKING:
 
     from sotbus.comm.context import Context
     from sotbus.comm.mailbox.cursor import Cursor
+
+BACKWARD_BLOCK_BYTES = 1 << 16
+"""The size of each read when scanning an inbox backwards: a few screens of lines."""
 
 
 class Position:
@@ -110,7 +112,7 @@ def _count(fd: int, wanted: int, count: int, end: int) -> tuple[int, int]:
     return count, end
 
 
-class _File:
+class _InboxDescriptor:
     """An inbox's file descriptor, which is closed when the last reference is dropped."""
 
     __slots__ = ("fd",)
@@ -133,7 +135,9 @@ class Snapshot:
     At most one block of lines is in memory; the others are read again, since lines never change.
     """
 
-    def __init__(self, place: Position, first: bytes, file: _File | None = None, lines: int | None = None) -> None:
+    def __init__(
+        self, place: Position, first: bytes, file: _InboxDescriptor | None = None, lines: int | None = None
+    ) -> None:
         """Create a snapshot that starts at ``place``.
 
         :param first: the first block of complete lines. Without ``file``, it must hold all of them.
@@ -220,7 +224,7 @@ def snapshot_of(path: str, cursor: Cursor, hint: Hint | None = None) -> Snapshot
     *Errors*: OSError where the file is there and cannot be read.
     """
     try:
-        file = _File(open_regular(path))
+        file = _InboxDescriptor(open_regular(path))
     except FileNotFoundError:
         return Snapshot(Position(0, 0, cut_back=cursor.count == 1 and bool(cursor.hash)), b"")
     place = position_of(file.fd, cursor, hint)
@@ -239,10 +243,6 @@ def snapshot_of(path: str, cursor: Cursor, hint: Hint | None = None) -> Snapshot
         seen.last_start, seen.last = line_before(file.fd, end)
     seen.inode = os.fstat(file.fd).st_ino
     return seen
-
-
-BACKWARD_BLOCK_BYTES = 1 << 16
-"""The size of each read when scanning an inbox backwards: a few screens of lines."""
 
 
 class ReadLock:
@@ -319,7 +319,7 @@ def look_at(
             if seen.offset == after.count and not seen.cut_back:
                 seen.marks = marks
                 return seen
-        seen = snapshot_of(folder.inbox(handle), before, offset_hint.read_hint(folder, handle))
+        seen = snapshot_of(folder.inbox(handle), before, cursor.read_hint(folder, handle))
     seen.cursor, seen.marks = before, marks
     if seen.cut_back:
         client.notify(f"note: the last line read from @{handle}'s inbox was cut back; reading from the line before it")
@@ -347,8 +347,8 @@ def advance(client: Context, handle: str, seen: Snapshot) -> None:
         raise SotbusError(
             f"the cursor of @{handle} could not be written ({reason_of(error)}); these messages will be shown again"
         ) from error
-    if seen.end >= offset_hint.HINT_WORTH_BYTES:
-        offset_hint.write_hint(client.folder, handle, seen.hint)
+    if seen.end >= cursor.HINT_WORTH_BYTES:
+        cursor.write_hint(client.folder, handle, seen.hint)
     if seen.marks:
         shown_replies.remove_passed(client.folder, handle, seen.end)
 
@@ -462,7 +462,7 @@ def open_history(context: Context, handle: str, warn: Callable[[str], None] | No
             return None
         try:
             end = end_of_last_line(fd, os.fstat(fd).st_size)
-            new_from = position_of(fd, before, offset_hint.read_hint(folder, handle)).at
+            new_from = position_of(fd, before, cursor.read_hint(folder, handle)).at
             history = History(handle, fd, before, new_from, end)
             history.marks = shown_replies.read(folder, handle)
             return history

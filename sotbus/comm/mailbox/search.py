@@ -13,7 +13,7 @@ from json.encoder import encode_basestring
 
 from sotbus.comm.folder import close_quietly, open_regular
 from sotbus.comm.mailbox.blocks import end_of_last_line, read_block
-from sotbus.comm.mailbox.inbox import write_where_told
+from sotbus.comm.mailbox.inbox import clear_append_flag
 from sotbus.errors import Conflict, FilingFailed
 from sotbus.files import sync_file
 from sotbus.wire import message
@@ -109,7 +109,7 @@ class IdSearch:
             self.found, begin = {}, 0
         self.found.update(find_lines(fd, self._begins.keys() - self.found.keys(), begin, length))
         if self.found:
-            write_where_told(fd)
+            clear_append_flag(fd)
             for offset, line in self.found.values():
                 while line:
                     done = os.pwrite(fd, line, offset)
@@ -123,7 +123,7 @@ class IdSearch:
         return all(os.pread(fd, len(line), begin) == line for begin, line in self.found.values())
 
 
-class _FiledOnce(IdSearch):
+class _AppendOnce(IdSearch):
     """An append that writes its line only if the inbox does not contain the message ID yet."""
 
     def __init__(self, path: str, message_id: str, line: bytes) -> None:
@@ -153,7 +153,7 @@ def append_once(inbox: Inbox, message_id: str, line: bytes, deadline: float) -> 
     *Durability*: the line is on disk when this returns, whether it was appended or found.
     *Errors*: Conflict if a different message has the ID; see also :meth:`Inbox.append`.
     """
-    with _FiledOnce(inbox.path, message_id, line) as once:
+    with _AppendOnce(inbox.path, message_id, line) as once:
         inbox.append(once, max(0.0, deadline - time.monotonic()))
 
 

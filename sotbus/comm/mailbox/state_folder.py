@@ -32,6 +32,10 @@ if TYPE_CHECKING:
         settings: Settings
 
 
+FOLDERS = {"instance": "instance", "service": "service", "subagent": "turn"}
+"""The subfolder of ``mail/`` for each kind of recipient."""
+
+
 def state_path(environ: Mapping[str, str], configured: str | None) -> str:
     """Return the node's state folder: the configured one, or else ``$XDG_STATE_HOME/sotbus``.
 
@@ -67,10 +71,6 @@ def state_of(client: Located) -> tuple[str, bool]:
 
 def _announcement(client: Located) -> str:
     return f"{client.folder.state}/state-folder.{client.box.declared_host}"
-
-
-FOLDERS = {"instance": "instance", "service": "service", "subagent": "turn"}
-"""The subfolder of ``mail/`` for each kind of recipient."""
 
 
 class StateMail(Folder):

@@ -71,10 +71,10 @@ def dump(document: dict[str, Any]) -> bytes:
     """
     if not isinstance(document.get("agents"), dict):
         raise NotARegistryError("its 'agents' field is not an object")
-    return _encoded(_text_of(document, "\n") + "\n")
+    return _encoded(_encode_value(document, "\n") + "\n")
 
 
-class Text:
+class RegistryText:
     """The bytes of a registry, in which one entry can be read or replaced without parsing the others.
 
     That works only if the text is *plain*: it is indented, and its only objects are the document, ``agents`` and the
@@ -118,7 +118,7 @@ class Text:
             self._is_plain = is_written_by_lines and data.count(b"{\n") == data.count(b"{") == opened
         return self._is_plain
 
-    def find(self, handle: str, start: int = 0) -> Member | None:
+    def find(self, handle: str, start: int = 0) -> LocatedEntry | None:
         """Locate a handle's entry, searching from byte ``start``.
 
         Return None if it is missing or the text is not plain.
@@ -132,58 +132,61 @@ class Text:
             entry = _decoder.decode(self.data[start + len(name) : end].decode())
         except ValueError:
             return None
-        return Member(self, start, end, handle, entry) if isinstance(entry, dict) else None
+        return LocatedEntry(self, start, end, handle, entry) if isinstance(entry, dict) else None
 
 
-class Member:
+class LocatedEntry:
     """A parsed entry and its byte range in the registry, from the newline before its handle to its closing brace."""
 
     __slots__ = ("_text", "end", "entry", "handle", "start")
 
-    def __init__(self, text: Text, start: int, end: int, handle: str, entry: dict[str, Any]) -> None:
+    def __init__(self, text: RegistryText, start: int, end: int, handle: str, entry: dict[str, Any]) -> None:
         self._text = text
         self.start = start
         self.end = end
         self.handle = handle
         self.entry = entry
 
-    def put(self) -> Text:
+    def put(self) -> RegistryText:
         """Return a new registry text that contains the entry's current value. *Errors*: ValueError, RecursionError."""
-        member, data = _member(self.handle, self.entry), self._text.data
-        is_plain = _has_no_object(member)
-        return Text(b"".join((data[: self.start], member, data[self.end :])), is_plain=is_plain)
+        member, data = _encode_entry(self.handle, self.entry), self._text.data
+        is_plain = _is_flat_object(member)
+        return RegistryText(b"".join((data[: self.start], member, data[self.end :])), is_plain=is_plain)
 
 
-class Snapshot:
+class RegistryBaseline:
     """A registry's text and a copy of its entries, so that a write encodes only those that changed."""
 
     __slots__ = ("_entries", "_text", "_top")
 
-    def __init__(self, text: Text, document: dict[str, Any]) -> None:
+    def __init__(self, text: RegistryText, document: dict[str, Any]) -> None:
         agents = document["agents"]
         self._text = text
         self._entries: dict[str, bytes] = {}
         if text.is_plain:
             try:
-                self._top = _top_of(document)
+                self._top = _serialize_top_level(document)
                 self._entries = dict(zip(agents, map(marshal.dumps, agents.values()), strict=True))
             except ValueError:  # marshal cannot serialize a Number
                 return
 
-    def put(self, document: dict[str, Any]) -> Text:
+    def put(self, document: dict[str, Any]) -> RegistryText:
         """Encode the changed document, reusing the text of unchanged entries if possible.
 
         If :func:`dump` wrote the original text, the result and the errors are the same as its own.
         """
-        return self._spliced(document) or Text(dump(document), document)
+        return self._spliced(document) or RegistryText(dump(document), document)
 
-    def _spliced(self, document: dict[str, Any]) -> Text | None:
+    def _spliced(self, document: dict[str, Any]) -> RegistryText | None:
         """Splice the changed entries into the original text. Return None if the whole document must be encoded."""
         agents, before = document.get("agents"), self._entries
         if not before or not isinstance(agents, dict):
             return None
         try:
-            top, now = _top_of(document), dict(zip(agents, map(marshal.dumps, agents.values()), strict=True))
+            top, now = (
+                _serialize_top_level(document),
+                dict(zip(agents, map(marshal.dumps, agents.values()), strict=True)),
+            )
         except ValueError:
             return None
         handles, kept = list(agents), [handle for handle in before if handle in agents]
@@ -204,34 +207,34 @@ class Snapshot:
             out += data[done : found.start]
             done = found.end
             if handle in agents:
-                member = _member(handle, agents[handle])
-                is_plain = is_plain and _has_no_object(member)
+                member = _encode_entry(handle, agents[handle])
+                is_plain = is_plain and _is_flat_object(member)
                 out += member
             elif self._text.data.startswith(b",", done):
                 done += 1
             else:
                 del out[-1:]  # the comma before it
         for handle in added:
-            member = _member(handle, agents[handle])
-            is_plain = is_plain and _has_no_object(member)
+            member = _encode_entry(handle, agents[handle])
+            is_plain = is_plain and _is_flat_object(member)
             out += b"," + member
         out += data[done:]
-        return Text(bytes(out), is_plain=is_plain)
+        return RegistryText(bytes(out), is_plain=is_plain)
 
 
-def _has_no_object(member: bytes) -> bool:
+def _is_flat_object(member: bytes) -> bool:
     """Check that an encoded entry is a multi-line object that contains no nested object."""
     return member.count(b"{\n") == member.count(b"{") == 1
 
 
-def _top_of(document: dict[str, Any]) -> bytes:
+def _serialize_top_level(document: dict[str, Any]) -> bytes:
     """Serialize everything in a document except its entries, for comparison. *Errors*: ValueError."""
     return marshal.dumps([(key, value) if key != "agents" else key for key, value in document.items()])
 
 
-def _member(handle: str, entry: Any) -> bytes:
+def _encode_entry(handle: str, entry: Any) -> bytes:
     """Encode an entry together with its handle, indented as in the registry."""
-    return _encoded(f"\n    {encode_string(handle)}: " + _text_of(entry, "\n    "))
+    return _encoded(f"\n    {encode_string(handle)}: " + _encode_value(entry, "\n    "))
 
 
 def _encoded(text: str) -> bytes:
@@ -241,20 +244,20 @@ def _encoded(text: str) -> bytes:
         return "".join(f"\\u{ord(c):04x}" if "\ud800" <= c <= "\udfff" else c for c in text).encode("utf-8")
 
 
-def _text_of(value: Any, newline: str) -> str:
+def _encode_value(value: Any, newline: str) -> str:
     """Encode a value as indented JSON. ``newline`` is a line feed plus the indentation of the value's first line."""
     if isinstance(value, str):
         return encode_string(value)
     if isinstance(value, dict):
         inner = newline + "  "
         members = [
-            f"{encode_string(key)}: {encode_string(item) if type(item) is str else _text_of(item, inner)}"
+            f"{encode_string(key)}: {encode_string(item) if type(item) is str else _encode_value(item, inner)}"
             for key, item in value.items()
         ]
         return "{" + inner + ("," + inner).join(members) + newline + "}" if members else "{}"
     if isinstance(value, list):
         inner = newline + "  "
-        items = [_text_of(item, inner) for item in value]
+        items = [_encode_value(item, inner) for item in value]
         return "[" + inner + ("," + inner).join(items) + newline + "]" if items else "[]"
     if isinstance(value, Number):
         return value.text

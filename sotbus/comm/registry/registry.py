@@ -47,6 +47,9 @@ if TYPE_CHECKING:
 READ_PAUSES_S = (0.0, 0.1, 0.1)
 """The pause before each retry of a failed read, in seconds: up to 3 retries in about 200 ms."""
 
+RACY_S = 0.1
+"""The age, in seconds, below which the registry could change again without getting a new modification time."""
+
 
 class Registry:
     """A comm folder's registry. Every query reads the file again, so results are never out of date."""
@@ -56,7 +59,7 @@ class Registry:
     def __init__(self, folder: Folder, box: Box, *, settle_s: float | None = None) -> None:
         self.folder = folder
         self.box = box
-        self._text: json_text.Text | None = None
+        self._text: json_text.RegistryText | None = None
         """The text last read or written, which saves parsing the file again if it is unchanged."""
         self.lock = RegistryLock(folder, box) if settle_s is None else RegistryLock(folder, box, settle_s)
 
@@ -129,12 +132,12 @@ class Registry:
         """Return the whole document. *Errors*: :class:`RegistryUnreadable` if the file is missing or invalid."""
         return self._load().document()
 
-    def _load(self) -> json_text.Text:
+    def _load(self) -> json_text.RegistryText:
         """Read the file, and parse it unless it is unchanged. *Errors*: RegistryUnreadable."""
         data, text = self._bytes(), self._text
         if text is None or text.data != data:
             try:
-                text = self._text = json_text.Text(data)
+                text = self._text = json_text.RegistryText(data)
             except json_text.NotARegistryError as error:
                 raise RegistryUnreadable(
                     f"{self.folder.registry}: {error}",
@@ -239,7 +242,7 @@ class Registry:
             self._replace(found.put)
             return True
 
-    def _fresh(self) -> json_text.Text:
+    def _fresh(self) -> json_text.RegistryText:
         """Read the registry in order to update it. The lock must be held. *Errors*: RegistryWriteFailed."""
         self._check_boot()
         try:
@@ -252,10 +255,10 @@ class Registry:
                 hint=getattr(error, "hint", ""),
             ) from error
 
-    def _change(self, text: json_text.Text, change: Callable[[dict[str, Any]], bool]) -> bool:
+    def _change(self, text: json_text.RegistryText, change: Callable[[dict[str, Any]], bool]) -> bool:
         """Change and write the whole document. *Errors*: see :meth:`update`."""
         document = text.document()
-        before = json_text.Snapshot(text, document)
+        before = json_text.RegistryBaseline(text, document)
         if not change(document):
             return False
         self._replace(lambda: before.put(document))
@@ -277,7 +280,7 @@ class Registry:
         except OSError:
             return  # the write reports what is wrong with the folder
 
-    def _replace(self, make: Callable[[], json_text.Text]) -> None:
+    def _replace(self, make: Callable[[], json_text.RegistryText]) -> None:
         """Write the text from ``make`` to a temp file, sync it and rename it into place.
 
         A failure removes the temp file.
@@ -356,10 +359,6 @@ def _was_moved_aside(folder: Folder, box: Box, since_s: float) -> bool:
 def _change_entry(agents: Mapping[str, Any], handle: str, change: Callable[[Entry], bool]) -> bool:
     entry = Entry.find(agents, handle)
     return entry is not None and change(entry)
-
-
-RACY_S = 0.1
-"""The age, in seconds, below which the registry could change again without getting a new modification time."""
 
 
 class RegistryFile:

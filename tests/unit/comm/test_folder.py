@@ -222,7 +222,7 @@ def test_the_pass_closes_every_entry_it_knows_and_no_other(tmp_path: Path) -> No
 
 @pytest.mark.spec("S9")
 @pytest.mark.parametrize(("before", "after"), [(0o640, 0o600), (0o466, 0o400), (0o777, 0o700), (0o602, 0o600)])
-def test_the_pass_takes_group_and_other_bits_and_leaves_the_owners(before: int, after: int, tmp_path: Path) -> None:
+def test_tighten_removes_only_group_and_other_permissions(before: int, after: int, tmp_path: Path) -> None:
     folder = loose(tmp_path / "c")
     (tmp_path / "c" / "registry.json").chmod(before)
     assert folder.tighten() is None

@@ -490,7 +490,7 @@ KINDS = ["right", "stale inode", "wrong hash", "beyond", "replaced", "shifted", 
     block=st.integers(1, 9),
     shift=st.sampled_from([-3, -1, 1, 2, 40]),
 )
-def test_a_hint_never_changes_what_a_look_finds(
+def test_offset_hint_never_changes_a_snapshot(
     kind: str,
     drawn: list[bytes],
     torn: bytes,

@@ -413,7 +413,7 @@ def test_long_work_says_how_far_it_is_on_one_line_of_a_terminal(monkeypatch: pyt
     os.close(terminal)
 
 
-def test_work_says_nothing_where_standard_error_is_no_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_progress_is_shown_without_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     stderr = io.StringIO()
     monkeypatch.setattr(sys, "stderr", stderr)
     clock = Clock(0.0)

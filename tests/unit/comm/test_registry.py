@@ -379,13 +379,13 @@ AGENTS = st.dictionaries(st.sampled_from(["a", "b", "c", "agents", 'q"', "é", "
 @given(AGENTS, AGENTS, st.sets(st.sampled_from("abc")), st.integers(0, 1))
 @example({"a": {"n": 1}, "b": {"n": 2}, "c": {"n": 3}}, {"b": {"n": 4}, "d": {"n": 5}}, {"c"}, 0)
 @example({"a": {"n": 1}, "b": {"n": 2}, "c": {"n": 3}}, {}, {"b", "c"}, 0)
-def test_a_write_of_what_changed_is_the_text_of_the_whole(
+def test_incremental_write_equals_a_full_encoding(
     agents: dict[str, Any], put: dict[str, Any], left: set[str], version: int
 ) -> None:
     data = json_text.dump({"agents": agents, "protocol_version": 0})
-    text = json_text.Text(data)
+    text = json_text.RegistryText(data)
     document = text.document()
-    before = json_text.Snapshot(text, document)
+    before = json_text.RegistryBaseline(text, document)
     document["protocol_version"] = version
     for handle in left:
         document["agents"].pop(handle, None)
@@ -399,9 +399,9 @@ def test_a_write_of_what_changed_is_the_text_of_the_whole(
 
 def test_a_write_encodes_only_the_entries_that_changed(monkeypatch: pytest.MonkeyPatch) -> None:
     data = json_text.dump({"agents": {f"h{n}": {"l": ["x"], "n": n} for n in range(9)}, "protocol_version": 1})
-    text = json_text.Text(data)
+    text = json_text.RegistryText(data)
     document = text.document()
-    before = json_text.Snapshot(text, document)
+    before = json_text.RegistryBaseline(text, document)
     document["agents"]["h3"]["l"].append("y")
     expected = json_text.dump(document)
     monkeypatch.setattr(json_text, "dump", None)
@@ -416,7 +416,7 @@ def test_a_write_encodes_only_the_entries_that_changed(monkeypatch: pytest.Monke
 def test_an_entry_that_is_put_alone_gives_the_text_of_the_whole(
     agents: dict[str, Any], put: dict[str, Any], handle: str
 ) -> None:
-    text = json_text.Text(json_text.dump({"protocol_version": 1, "agents": agents}))
+    text = json_text.RegistryText(json_text.dump({"protocol_version": 1, "agents": agents}))
     for _ in range(2):
         found = text.find(handle)
         if found is None:
@@ -437,9 +437,9 @@ def test_a_registry_is_written_as_the_standard_library_writes_it(agents: dict[st
 
 def test_text_that_looks_like_an_entry_elsewhere_is_not_taken_for_it() -> None:
     data = b'{\n  "x": {\n    "a": {\n      "n": 1\n    }\n  },\n  "agents": {"a": {"n": 1}}\n}\n'
-    text = json_text.Text(data)
+    text = json_text.RegistryText(data)
     document = text.document()
-    before = json_text.Snapshot(text, document)
+    before = json_text.RegistryBaseline(text, document)
     document["agents"]["a"]["n"] = 2
     assert json.loads(before.put(document).data) == {"x": {"a": {"n": 1}}, "agents": {"a": {"n": 2}}}
 
@@ -733,9 +733,7 @@ def _garbage(path: Path) -> None:
 
 @pytest.mark.spec("S24")
 @pytest.mark.parametrize("make", [Path.touch, Path.mkdir, _dangling, _garbage, os.mkfifo])
-def test_whatever_is_there_is_never_replaced_truncated_or_repaired(
-    make: Callable[[Path], None], none_yet: Registry
-) -> None:
+def test_create_never_changes_an_existing_registry(make: Callable[[Path], None], none_yet: Registry) -> None:
     make(path_of(none_yet))
     before = facts(path_of(none_yet))
     none_yet.create()

@@ -90,7 +90,7 @@ def test_a_process_with_the_same_record_does_not_take_the_others_link_for_its_ow
     assert taken == [True]
 
 
-def test_an_interrupt_just_after_the_link_takes_it_back(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupt_just_after_the_link_removes_the_lock(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> None:
     folder.world.mountinfo.write_text(EXT4.replace("ext4", "virtiofs"))  # nobody could prove the holder dead
     real = os.link
 
@@ -105,7 +105,7 @@ def test_an_interrupt_just_after_the_link_takes_it_back(folder: Folder, monkeypa
 
 
 @pytest.mark.spec("S35")
-def test_a_link_whose_answer_was_lost_is_a_take(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lock_is_taken_if_only_the_reply_to_link_was_lost(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> None:
     real = os.link
 
     def link(source: str, target: str) -> None:
@@ -176,7 +176,7 @@ def test_the_bounds_are_the_specifications_and_the_environments() -> None:
     assert Settings.of({"SOT_LOCK_WAIT_SECS": "5"}).touch_wait_s == 1
 
 
-def test_a_lock_that_is_gone_at_each_look_ends_at_the_bound(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wait_times_out_if_the_lock_vanishes_before_each_read(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> None:
     tries: list[str] = []
 
     def link(source: str, target: str) -> None:
@@ -298,7 +298,7 @@ def test_a_lock_that_is_garbage_after_the_settle_is_left(folder: Folder, monkeyp
 
 
 @pytest.mark.spec("S48")
-def test_a_reclaimer_that_nobody_can_prove_dead_brings_the_by_hand_clause(folder: Folder) -> None:
+def test_error_suggests_manual_removal_if_the_reclaimer_is_unprovable(folder: Folder) -> None:
     dead, reclaimer = folder.dead(), Holder("far", "-", "-", "-", "5", "-")
     folder.hold_as(dead)
     folder.hold_as(reclaimer, folder.marker(dead))
@@ -363,7 +363,7 @@ def test_a_marker_that_names_a_record_already_passed_ends_the_walk(
     assert re.fullmatch(by_hand(folder, why), folder.failure(0.5))
 
 
-def test_a_chain_is_walked_no_longer_than_the_bound(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_following_a_reclaim_chain_stops_at_the_timeout(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> None:
     first, second = folder.dead(1), folder.dead(2)
     folder.hold_as(first)
     folder.hold_as(second, folder.marker(first))

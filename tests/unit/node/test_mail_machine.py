@@ -12,7 +12,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from support.address_node import AddressNode
 
 from sotbus.address import Instance
-from sotbus.comm.mailbox import reader as reading
+from sotbus.comm.mailbox.reader import advance, look_at
 from sotbus.machine.box import Box
 from sotbus.node.send.sender import Indexed
 
@@ -82,10 +82,10 @@ class MailMachine(RuleBasedStateMachine):
     @rule(reader=st.sampled_from([U, V, CHILD]))
     def poll(self, reader: str) -> None:
         client = self.node.receipts.index.clients["subagent" if reader == CHILD else "instance"]
-        seen = reading.look_at(client, reader, print)
+        seen = look_at(client, reader, print)
         new = [letter for letter in self.letters.values() if letter.mailbox == reader and "shown" not in letter.states]
         assert len(seen.lines) == len(new)
-        reading.advance(client, reader, seen)
+        advance(client, reader, seen)
         for letter in new:
             letter.add("shown")
 
