@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from sotbus.comm.session.client import Client
     from sotbus.comm.session.mail import Mailbox
-    from sotbus.comm.session.outbox import Alone
+    from sotbus.comm.session.outbox import NoDaemonError
 
 
 class HandleSender:
@@ -42,10 +42,10 @@ class HandleSender:
         self._registry = RegistryFile(client)
         self._outbox: Outbox | None = None
         self._clock = client.clock
-        self._for_node: dict[tuple[str, bool], Alone] = {}
+        self._for_node: dict[tuple[str, bool], NoDaemonError] = {}
         self._asked_at = 0.0
 
-    def send(self, to: str, text: str, *, broadcast: bool = False) -> tuple[Sent, Alone | None]:
+    def send(self, to: str, text: str, *, broadcast: bool = False) -> tuple[Sent, NoDaemonError | None]:
         """Append a message if this process may; see :meth:`Outbox.file_here`. *Errors*: also :class:`NotJoined`."""
         outbox = self._verified()
         now = self._clock()
@@ -60,7 +60,7 @@ class HandleSender:
             self._for_node[to, broadcast] = alone
         return Sent(to, message.stamp(now)), alone
 
-    def recent(self, to: str, text: str, *, broadcast: bool = False) -> tuple[Sent, Alone | None] | None:
+    def recent(self, to: str, text: str, *, broadcast: bool = False) -> tuple[Sent, NoDaemonError | None] | None:
         """Return what :meth:`send` would, if it found within ``RECENT_S`` that a daemon must file for this recipient.
 
         Return None otherwise. This reads no file, so it needs no worker thread.
@@ -71,7 +71,7 @@ class HandleSender:
         message.check_text(text, self.client.settings.max_text_bytes)
         return Sent(to, message.stamp(self._clock())), alone
 
-    def hand_over(self, to: str, text: str, alone: Alone, *, broadcast: bool = False) -> None:
+    def hand_over(self, to: str, text: str, alone: NoDaemonError, *, broadcast: bool = False) -> None:
         """Ask a daemon to file a message, over a new connection; see :meth:`Outbox.hand_over`."""
         self._verified().hand_over(to, text, alone, broadcast=broadcast)
 

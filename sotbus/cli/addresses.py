@@ -8,10 +8,9 @@ from sotbus.cli import layout, output
 from sotbus.cli.context import open_client
 from sotbus.cli.watchdog import watchdog
 from sotbus.comm.mailbox.state_folder import state_of
-from sotbus.comm.session import mail
-from sotbus.comm.session import record as own_record
 from sotbus.comm.session.autostart import node_of
-from sotbus.comm.session.mail import SERVICE_VARIABLE
+from sotbus.comm.session.mail import SERVICE_VARIABLE, read_claim
+from sotbus.comm.session.record import OwnRecordEditor
 from sotbus.errors import EX_FAILED, SotbusError, UsageError
 from sotbus.lean_json import dumps
 from sotbus.machine.processes import start_ticks
@@ -68,7 +67,7 @@ def run_service(given: Namespace) -> int:
         return 0
     if given.action == "release":
         node.call(ServiceRequest("release", given.name))
-        with own_record.Editing(client) as record:
+        with OwnRecordEditor(client) as record:
             record.services.pop(given.name.lower(), None)
         output.out(f"released {given.name}")
         return 0
@@ -84,8 +83,8 @@ def run_service(given: Namespace) -> int:
     answer = node.call(ServiceRequest("register", given.name, pid, start))
     if given.action == "run":
         return _exec(given.command, {**os.environ, SERVICE_VARIABLE: given.name})
-    with own_record.Editing(client) as record:
-        record.services[given.name.lower()] = mail.read(state_of(client)[0], given.name) or ""
+    with OwnRecordEditor(client) as record:
+        record.services[given.name.lower()] = read_claim(state_of(client)[0], given.name) or ""
     output.out(answer.address)
     return 0
 

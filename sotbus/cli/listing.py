@@ -5,8 +5,8 @@ from __future__ import annotations
 from sotbus.cli import layout, output
 from sotbus.cli.context import open_client
 from sotbus.comm.registry.entry import Entry, age_s
-from sotbus.comm.session import record
 from sotbus.comm.session.mail import own_mailboxes
+from sotbus.comm.session.record import load_own_record
 from sotbus.comm.session.selection import select
 from sotbus.errors import NotJoined, RegistryUnreadable, SotbusError
 from sotbus.lean_json import dumps
@@ -151,4 +151,4 @@ def _mail_facts(client: Client) -> dict[str, Any]:
     except SotbusError as error:
         output.err(f"note: {output.shown(str(error))}")
         return {}
-    return {"id": record.load(client).instance or None, "unread": unread}
+    return {"id": load_own_record(client).instance or None, "unread": unread}

@@ -17,7 +17,7 @@ def run_join(given: Namespace) -> int:
     joined = register.join(
         client,
         name=given.name,
-        expertise=register.expertise_of(listed),
+        expertise=register.parse_expertise(listed),
         repin=given.repin,
         fresh=given.fresh,
         pid=given.pid,

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from sotbus.comm.session import record as own_record
-from sotbus.comm.session.mail import has_news, line_counts, own_mailboxes
+from sotbus.comm.session.mail import has_new_batch, line_counts, own_mailboxes
+from sotbus.comm.session.record import OwnRecordEditor
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -18,9 +18,9 @@ def notice(client: Client, words: str) -> str:
     *Errors*: SotbusError, OSError.
     """
     boxes = own_mailboxes(client)
-    with own_record.Editing(client) as record:  # parallel tool calls give one notice
+    with OwnRecordEditor(client) as record:  # parallel tool calls give one notice
         snapshots = boxes.read(client.notify)
-        is_new = has_news(boxes, snapshots, record.told)
+        is_new = has_new_batch(boxes, snapshots, record.told)
         record.told = line_counts(boxes, snapshots)
     if not is_new:
         return ""

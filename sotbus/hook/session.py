@@ -9,9 +9,17 @@ from __future__ import annotations
 import os
 
 from sotbus.comm.registry.entry import SPAWNING
-from sotbus.comm.session import record as own_record
 from sotbus.comm.session.autostart import ensure_node
-from sotbus.comm.session.record import BLOCKED, IDLE, WORKING, Records
+from sotbus.comm.session.record import (
+    BLOCKED,
+    IDLE,
+    WORKING,
+    OwnRecordEditor,
+    Records,
+    is_current,
+    load_own_record,
+    previous_handle,
+)
 from sotbus.config import loader
 from sotbus.config.loader import cache_folder
 from sotbus.errors import NotJoined, SlotTaken
@@ -52,17 +60,17 @@ def report(event: str, call: HookCall, client: Client) -> None:
     tick, agent_id = _start_tick(client), call.text("agent_id")
     if event.startswith("subagent") and agent_id:
         call.restart()
-    with own_record.Editing(client) as record:
-        is_current = own_record.is_current(client, record)
+    with OwnRecordEditor(client) as record:
+        was_current = is_current(client, record)
         is_late = record.process.matches(client.session.running_in) and tick < record.tick
-        if record.instance and not is_current and (is_late or agent_id):
+        if record.instance and not was_current and (is_late or agent_id):
             return  # it belongs to a conversation that the session has left
         was_pending, subagents = record.pending, _copy_subagents(record)
         try:
-            if event == "start" or was_pending or not (is_current and record.handles and record.since):
+            if event == "start" or was_pending or not (was_current and record.handles and record.since):
                 call.restart()
                 is_start = event == "start" and call.text("source") != "compact"
-                establish(client, record, may_rejoin=is_start or not (is_current and record.handles))
+                establish(client, record, may_rejoin=is_start or not (was_current and record.handles))
         finally:
             if not (is_late or agent_id or event == "wait"):  # a watcher starts together with another hook
                 record.tick, record.interactive = tick, call.is_interactive
@@ -82,7 +90,7 @@ def report_end(call: HookCall, client: Client) -> None:
         return
     _check_caller(client)
     try:
-        with own_record.Editing(client) as record:
+        with OwnRecordEditor(client) as record:
             record.ended, record.since, record.tick = True, float(client.clock()), _start_tick(client)
     finally:
         leave(client)
@@ -108,7 +116,7 @@ def _sync(event: str, call: HookCall, client: Client) -> None:
 
             send_subagent_event(event, call, client)
             return
-        with own_record.Editing(client) as record:
+        with OwnRecordEditor(client) as record:
             record.pending = True
         raise
 
@@ -116,7 +124,7 @@ def _sync(event: str, call: HookCall, client: Client) -> None:
 def note_activity(client: Client, activity: str) -> None:
     """Store the session's activity and the current time in its record. *Errors*: GateRefused, OSError."""
     _check_caller(client)
-    with own_record.Editing(client) as record:
+    with OwnRecordEditor(client) as record:
         record.activity, record.active_at = activity, float(client.clock())
 
 
@@ -161,7 +169,7 @@ def establish(client: Client, record: Record, *, may_rejoin: bool) -> None:
 
     client.ensure()  # a self file may be older than the registry
     handle = _own_handle(client)
-    previous = "" if client.session.guarded else own_record.previous_handle(client)
+    previous = "" if client.session.guarded else previous_handle(client)
     if handle and previous in ("", *record.handles.values()):
         register.register(client, handle)
     elif may_rejoin:
@@ -212,7 +220,7 @@ def _join(client: Client) -> str:
     """
     from sotbus.comm.session import register
 
-    expertise = register.expertise_of(client.environ.get("SOT_COMM_EXPERTISE", ""))
+    expertise = register.parse_expertise(client.environ.get("SOT_COMM_EXPERTISE", ""))
     try:
         return register.join(client, expertise=expertise).handle
     except SlotTaken as error:
@@ -241,7 +249,7 @@ def leave(client: Client) -> None:
     """Release the agent's handle in each project that it has joined."""
     from sotbus.comm.session import join
 
-    for _ in range(max(1, len(own_record.load(client).handles))):
+    for _ in range(max(1, len(load_own_record(client).handles))):
         try:
             client.identity(check=False)
         except NotJoined:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from sotbus.comm.mailbox.cursor import Hint
 from sotbus.comm.registry.entry import Entry
-from sotbus.comm.session import record
-from sotbus.comm.session.mail import READS, has_news, line_counts, own_mailboxes
+from sotbus.comm.session.mail import READS, has_new_batch, line_counts, own_mailboxes
+from sotbus.comm.session.record import load_own_record
 from sotbus.errors import InboxBusy, NotJoined, RegistryUnreadable, SotbusError
 from sotbus.hook.presence import Tick
 from sotbus.wire import message
@@ -49,7 +49,7 @@ class TurnEnd:
             boxes = own_mailboxes(self._client)
         except NotJoined:
             return ""
-        instance = record.load(self._client).instance
+        instance = load_own_record(self._client).instance
         if "~" in instance:  # another process runs the same conversation, so the usual key is not unique
             self._key = instance
         handle = boxes[0].owner
@@ -97,7 +97,7 @@ class TurnEnd:
         faults: list[str] = []
         name = boxes[0].key
         tick = Tick(self._client.folder, f"mail-{self._key}")
-        told, reads = _parse_totals(tick.read(), boxes[0].name), record.load(self._client).unfinished_reads
+        told, reads = _parse_totals(tick.read(), boxes[0].name), load_own_record(self._client).unfinished_reads
         if reads > told.get(READS, 0):
             told = {}
         ends = Tick(self._client.folder, f"mail-{self._key}.ends")
@@ -108,7 +108,7 @@ class TurnEnd:
             self._note(f"the inbox for @{name} is being written; it will be checked again at the next turn end")
             return ""
         boxes.check(faults.append, has_mail=True)
-        waits = has_news(boxes, snapshots, told)
+        waits = has_new_batch(boxes, snapshots, told)
         counts = enumerate((line_counts(boxes, snapshots) | ({READS: reads} if reads else {})).items())
         totals = [f"{total} {box}" if at else str(total) for at, (box, total) in counts]
         fault = self._new_fault(name, " ".join(faults))

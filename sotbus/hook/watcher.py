@@ -9,9 +9,9 @@ import os
 import sys
 import time
 
-from sotbus.comm.session import record as own_record
 from sotbus.comm.session.autostart import node_of
 from sotbus.comm.session.outbox import touch
+from sotbus.comm.session.record import OwnRecordEditor, load_own_record
 from sotbus.errors import GateRefused, NeedsNode, SotbusError
 from sotbus.hook import session
 from sotbus.hook.presence import REFRESH_EVERY_S
@@ -56,7 +56,7 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
     call.restart()
     is_recorded, noted, stamp_at = False, "", 0.0
     while is_alive(harnesses[0].pid, harnesses[0].start):
-        if is_recorded and ((record := own_record.load(client)).ended or record.watcher not in (0, os.getpid())):
+        if is_recorded and ((record := load_own_record(client)).ended or record.watcher not in (0, os.getpid())):
             return 0
         try:
             is_recorded = is_recorded or _take_over(call, client)
@@ -74,7 +74,7 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
             sys.stderr.write(f"{LINE}{call.harness.wake_words}\n")
             return WOKEN
         if why == "replaced":
-            if own_record.load(client).watcher != os.getpid():
+            if load_own_record(client).watcher != os.getpid():
                 return 0
             continue  # an older watcher reached the node after this one
         if time.monotonic() >= stamp_at:
@@ -87,7 +87,7 @@ def wait(call: HookCall, client: Client, note: Callable[[str], None]) -> int:
 def _take_over(call: HookCall, client: Client) -> bool:
     """Become the session's only watcher, joining if the start hook has not yet. *Errors*: SotbusError, OSError."""
     session.report("wait", call, client)
-    with own_record.Editing(client) as record:
+    with OwnRecordEditor(client) as record:
         record.watcher = os.getpid()
     return True
 

@@ -17,8 +17,8 @@ from mcp.server.lowlevel.server import Server
 from mcp.server.stdio import stdio_server
 
 from sotbus.client.kept import ReplyWaits
-from sotbus.comm.session import record as own_record
 from sotbus.comm.session.conversation import environ_at_start
+from sotbus.comm.session.record import load_own_record
 from sotbus.comm.session.register import register_session, sync
 from sotbus.errors import BadRequest, NotJoined, SotbusError
 from sotbus.machine import harnesses
@@ -210,7 +210,7 @@ def _run(tool: Tool, new_call: Callable[[], Call]) -> tuple[dict[str, Any], Call
             return {"messages": [], "more": False, "note": f"{error}. {error.hint}"}, call
         if error.code != NotJoined.code and not getattr(error, "unattested", False):
             raise
-    record = own_record.load(call.client)
+    record = load_own_record(call.client)
     if record.activity and record.instance:  # hooks know the conversation; our environment is stale after a /clear
         sync(call.client)
     else:

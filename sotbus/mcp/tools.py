@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from sotbus.bus.workers import pass_over
-from sotbus.comm.session import record as own_record
 from sotbus.comm.session.autostart import node_of
 from sotbus.comm.session.outbox import Outbox, touch
+from sotbus.comm.session.record import load_own_record
 from sotbus.machine import HAS_NODE
 from sotbus.mcp import mail
 from sotbus.wire.operations import AckRequest, MessageRequest, NodeRequest, ResolveRequest, SendRequest
@@ -52,7 +52,7 @@ class Call:
     @property
     def child(self) -> str:
         """The subagent to act for: the one named in the arguments, else the calling one; ``""`` if neither."""
-        record = own_record.load(self.client)
+        record = load_own_record(self.client)
         thread = self.thread if record.activity else ""  # without hooks, subagents have no mailboxes
         return str(self.given.get("child") or record.tools.get(self.tool) or thread)
 

@@ -12,9 +12,8 @@ from typing import TYPE_CHECKING
 
 from sotbus.address import UUID
 from sotbus.comm.folder import make_folders, read_file, remove_quietly, replace_file
-from sotbus.comm.session import record as own_record
 from sotbus.comm.session.mail import mailboxes
-from sotbus.comm.session.record import Records
+from sotbus.comm.session.record import OwnRecordEditor, Records, load_own_record, own_record_path
 from sotbus.errors import SotbusError
 
 if TYPE_CHECKING:
@@ -29,7 +28,7 @@ def remember(client: Client, handle: str) -> None:
         _, unread = mailboxes(client, handle).totals(client.notify)
         if not unread:
             return
-    if instance := own_record.load(client).instance:
+    if instance := load_own_record(client).instance:
         make_folders(str(_folder(client)))
         replace_file(str(_folder(client) / instance), handle.encode())
 
@@ -50,12 +49,12 @@ def resuming(client: Client, instance: str) -> Iterator[None]:
 
     *Errors*: OSError.
     """
-    with own_record.Editing(client) as record:
+    with OwnRecordEditor(client) as record:
         record.instance = record.conversation = instance
     try:
         yield
     except BaseException:
-        remove_quietly(own_record.path_of(client))
+        remove_quietly(own_record_path(client))
         raise
     remove_quietly(str(_folder(client) / instance))
 

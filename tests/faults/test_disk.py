@@ -29,7 +29,7 @@ from support.world import MACHINE, World
 from sotbus.comm.mailbox import reader
 from sotbus.comm.registry.registry import Registry
 from sotbus.comm.session import join
-from sotbus.comm.session import outbox as sending
+from sotbus.comm.session.outbox import Outbox, touch
 from sotbus.comm.settings import Settings
 from sotbus.errors import RegistryUnreadable, SotbusError
 from sotbus.wire import message
@@ -116,11 +116,11 @@ class ThroughApi(Session):
         return Answer(status, "".join(f"{line}\n" for line in out), "".join(f"{line}\n" for line in err))
 
     def _send(self, out: list[str], target: str, text: str) -> None:
-        outbox = sending.Outbox(self.client)
+        outbox = Outbox(self.client)
         try:
             outbox.send(target.removeprefix("@"), text)
         finally:
-            sending.touch(self.client, outbox.sender.handle)
+            touch(self.client, outbox.sender.handle)
         out.append(f"  filed -> {target}")
 
     def _poll(self, out: list[str]) -> None:
@@ -129,7 +129,7 @@ class ThroughApi(Session):
         mail = filter(None, map(message.parse, seen.lines))
         out.extend(f"[{one['ts']}] [{one['from']}:{one['repo']}] {message.text_of(one)}" for one in mail)
         reader.advance(self.client, handle, seen)
-        sending.touch(self.client, handle)
+        touch(self.client, handle)
 
     def _join(self, out: list[str], *name: str) -> None:
         out.append(join.join(self.client, name=name[1] if name else None).handle)
@@ -152,7 +152,7 @@ class Bus:
             client = behind.client(name)
             client.environ = {**client.environ, "SOT_COMM_SELF_FILE": str(home / "self" / f"pin-{name}.txt")}
             join.join(client)
-        sending.Outbox(client).send("b-vm", FIRST)
+        Outbox(client).send("b-vm", FIRST)
         self.world = World(base, home=home)
         self.api = {name: ThroughApi(self.world, name) for name in "ab"}
         self.command = {name: ThroughCommand(self.world, name) for name in "ab"}

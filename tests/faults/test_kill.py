@@ -39,8 +39,8 @@ from sotbus.comm.registry import json_text
 from sotbus.comm.registry.lock import RegistryLock
 from sotbus.comm.registry.registry import Registry
 from sotbus.comm.session import join
-from sotbus.comm.session import outbox as sending
 from sotbus.comm.session.client import Client
+from sotbus.comm.session.outbox import Outbox
 from sotbus.comm.session.session import Session
 from sotbus.comm.settings import Topology
 from sotbus.errors import NotJoined
@@ -369,7 +369,7 @@ def test_a_send_keeps_its_word_wherever_it_is_killed(world: World) -> None:
         lay(world, {"registry.json": registry_of(world), "self/pin-a.txt": self_file_of(world)})
 
     def send(text: str) -> str:
-        sending.Outbox(client).send("b-vm", text)
+        Outbox(client).send("b-vm", text)
         return "filed"
 
     def check(point: KillPoint) -> None:
@@ -396,7 +396,7 @@ def test_a_broadcast_keeps_its_word_to_each_handle(world: World) -> None:
     }
 
     def broadcast(text: str) -> None:
-        outbox = sending.Outbox(client)
+        outbox = Outbox(client)
         for to in outbox.others():
             outbox.send(to, text, broadcast=True)
             answer(to)
@@ -742,7 +742,7 @@ def test_a_killed_send_command_has_filed_what_it_printed(world: World, session: 
         assert check_inbox(world, "b-vm", ["one"], "killed", filed) in (b"", TORN)
         check_lock_is_whole(world)
         by_another_process(
-            lambda: sending.Outbox(session).send("b-vm", "again"),
+            lambda: Outbox(session).send("b-vm", "again"),
             lambda: set_summary(session.registry, "a-vm", "again"),
         )
         assert check_inbox(world, "b-vm", ["one"], "killed", filed, "again") == b""

@@ -74,7 +74,7 @@ class Client(Context):
         self.bus_name = ""
         """The name of a Python program's bus. One process can open several, and each is a session."""
         self.edited: Record | None = None
-        """The session's record while :class:`sotbus.comm.session.record.Editing` holds its lock."""
+        """The session's record while :class:`sotbus.comm.session.record.OwnRecordEditor` holds its lock."""
         self._session: Session | None = None
         self._project: Project | None = None
 
@@ -109,22 +109,22 @@ class Client(Context):
             return ""
         from sotbus.comm.session.record import Records
 
-        for one in Records(self.folder, self.box).live():
-            if one.process.matches(session.shared) and session.conversation in one.running | one.finished:
-                return one.native
+        for record in Records(self.folder, self.box).live():
+            if record.process.matches(session.shared) and session.conversation in record.running | record.finished:
+                return record.native
         return ""
 
     def _is_script(self, session: Session) -> bool:
         """Check whether a pin belongs to a script that an agent runs: the agent then has a record under another key."""
         from sotbus.comm.session import record
 
-        def is_agents(one: record.Record | None) -> bool:
-            if one is None or not one.activity or not one.process.matches(session.running_in):
+        def is_agent(found: record.Record | None) -> bool:
+            if found is None or not found.activity or not found.process.matches(session.running_in):
                 return False
-            return session.conversation.lower() in ("", one.conversation)
+            return session.conversation.lower() in ("", found.conversation)
 
         records = record.Records(self.folder, self.box)
-        return not is_agents(record.read(records.path(session.key))) and any(map(is_agents, records.live()))
+        return not is_agent(record.read(records.path(session.key))) and any(map(is_agent, records.live()))
 
     def _is_fork(self, session: Session) -> bool:
         """Check whether another process owns this conversation's self file, or did when this process joined."""
@@ -162,10 +162,10 @@ class Client(Context):
         """
         if not session.harness:
             return False
-        from sotbus.comm.session import record as own_record
+        from sotbus.comm.session.record import load_own_record
 
         before, self._session = self._session, session
-        record = own_record.load(self)
+        record = load_own_record(self)
         self._session = before
         if session.guarded and not (record.activity and record.process.matches(session.running_in)):
             return False  # the pin of a script that the agent runs is valid in one project only

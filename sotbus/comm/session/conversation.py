@@ -29,7 +29,7 @@ def conversation_of(harness: str, environ: Mapping[str, str], below: Iterable[in
     :param environ: this process's environment.
     :param below: the processes between the harness and this process, outermost first; see :func:`named_above`.
     """
-    return _plain(named_above(harness, below, proc) or named_in(harness, environ))
+    return _safe_in_file_name(named_above(harness, below, proc) or named_in(harness, environ))
 
 
 def environ_of_daemon(harness: str, pid: int, proc: str = "/proc") -> dict[str, str]:
@@ -88,10 +88,10 @@ def uuid_of(harness: str, conversation: str) -> str:
         return _hyphenated(digits)
     import hashlib
 
-    return uuid4_of(hashlib.sha256(ascii((harness, conversation.lower())).encode()).hexdigest())
+    return format_uuid4(hashlib.sha256(ascii((harness, conversation.lower())).encode()).hexdigest())
 
 
-def uuid4_of(digits: str) -> str:
+def format_uuid4(digits: str) -> str:
     """Format random hex digits as a version 4 UUID.
 
     The ``uuid`` module is avoided because importing it takes longer than a join holds the registry lock.
@@ -103,7 +103,7 @@ def _hyphenated(digits: str) -> str:
     return "-".join((digits[:8], digits[8:12], digits[12:16], digits[16:20], digits[20:]))
 
 
-def _plain(named: str) -> str:
+def _safe_in_file_name(named: str) -> str:
     """Return an ID unchanged if it is short and safe in a file name, or else its hash."""
     if not named:
         return ""

@@ -29,7 +29,7 @@ CONFIG_ENDINGS = (".links.json", ".peers.toml", ".toml", ".key")
 COMMON_CONFIG = "config.toml"
 """The config file for hosts that have none of their own."""
 
-MARK = "__"
+HOST_SEPARATOR = "__"
 """The separator after the host name in a self file's name."""
 
 
@@ -49,10 +49,10 @@ def former_hosts(folder: Folder, box: Box, config_folder: str, agents: dict[str,
         host, here = entry.host, entry.pidns == own_pids
         if entry.is_live() and not (here and own_disk):
             live.add(host)
-        elif here and own_disk and entry.slot.startswith(host + MARK):
+        elif here and own_disk and entry.slot.startswith(host + HOST_SEPARATOR):
             found.add(host)
     if _is_own_disk(config_folder, box):
-        found |= set(_of_config_files(config_folder, box.machine_id))
+        found |= set(_hosts_in_config(config_folder, box.machine_id))
     found -= live
     if box.machine_id:
         boots, end = Boots(folder, box), f".{box.machine_id}"
@@ -81,7 +81,7 @@ def move(folder: Folder, registry: Registry, box: Box, config_folder: str, old: 
         for entry in moved:
             entry.host = new
             slot = entry.slot
-            if slot.startswith(old + MARK):
+            if slot.startswith(old + HOST_SEPARATOR):
                 entry.slot = new + slot[len(old) :]
                 if entry.slot in taken:  # the session has joined again, and reads another handle's mail
                     entry.remove("slot", *PROCESS_FIELDS)
@@ -94,7 +94,7 @@ def move(folder: Folder, registry: Registry, box: Box, config_folder: str, old: 
     pairs = [
         *(
             (f"{folder.selves}/{name}", after + name.removeprefix(before))
-            for before, after in ((old + MARK, new + MARK), (program, renamed))
+            for before, after in ((old + HOST_SEPARATOR, new + HOST_SEPARATOR), (program, renamed))
             for name in _names(folder.selves)
             if name.startswith(before)
         ),
@@ -112,7 +112,7 @@ def move(folder: Folder, registry: Registry, box: Box, config_folder: str, old: 
         os.unlink(stamp)
 
 
-def _of_config_files(folder: str, machine_id: str | None) -> Iterator[str]:
+def _hosts_in_config(folder: str, machine_id: str | None) -> Iterator[str]:
     """Yield the hosts that have a key file in a config folder, or a config file that contains this machine's ID."""
     for name in _names(folder):
         if name.endswith(".key"):

@@ -15,8 +15,14 @@ from sotbus.comm.registry import handles
 from sotbus.comm.registry.entry import LIVE_S, Entry
 from sotbus.comm.registry.json_text import PROTOCOL_VERSION
 from sotbus.comm.session import legacy, self_file
-from sotbus.comm.session import record as own_record
-from sotbus.comm.session.record import Records, harness_instance
+from sotbus.comm.session.record import (
+    OwnRecordEditor,
+    Records,
+    choose_id,
+    harness_instance,
+    own_record_path,
+    previous_handle,
+)
 from sotbus.comm.session.self_file import SelfFile
 from sotbus.errors import (
     FilingFailed,
@@ -39,7 +45,7 @@ if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
     from sotbus.machine.processes import ProcessId
 
-OURS, OTHERS_HANDLE, ABSENT = "removed", "another's", "absent"
+REMOVED, OTHERS_HANDLE, ABSENT = "removed", "another's", "absent"
 """The outcomes of :func:`leave`: the entry was removed, belongs to another session, or did not exist."""
 
 NO_HANDLE = "FAILED: the registry could not be read, so no handle was derived; nothing was written"
@@ -172,7 +178,7 @@ def moved_rows(agents: Mapping[str, Any]) -> dict[Row, str]:
     found: dict[Row, str] = {}
     for _, entry in Entry.items(agents):
         if not entry.has_slot and entry.workspace_id:
-            row = _row_of(entry)
+            row = _row_key(entry)
             found[row] = max(found.get(row, ""), entry.joined)
     return found
 
@@ -182,10 +188,10 @@ def has_moved(entry: Entry, moved: Mapping[Row, str]) -> bool:
 
     :param moved: the result of :func:`moved_rows`.
     """
-    return entry.has_slot and moved.get(_row_of(entry), "") >= (entry.joined or "0")
+    return entry.has_slot and moved.get(_row_key(entry), "") >= (entry.joined or "0")
 
 
-def _row_of(entry: Entry) -> Row:
+def _row_key(entry: Entry) -> Row:
     return entry.workspace_id, entry.host, entry.root
 
 
@@ -211,7 +217,7 @@ def warn_of_live_owner(client: Client, agents: dict[str, Any], wanted: str) -> N
         )
 
 
-def forget_unborn(agents: dict[str, Any], now_s: float) -> None:
+def remove_expired_spawns(agents: dict[str, Any], now_s: float) -> None:
     """Remove the expired entries of spawned sessions that never joined. Their mail is kept."""
     before = stamp(now_s - LIVE_S)
     for handle, entry in list(Entry.items(agents)):
@@ -301,7 +307,7 @@ def join(
     warning = client.folder.tighten()
     if warning:
         client.notify(warning)
-    previous = "" if session.guarded and own is not None else own_record.previous_handle(client)
+    previous = "" if session.guarded and own is not None else previous_handle(client)
     taken: dict[str, Any] = {}
     asked: dict[str, bool] = {}  # each handle that the daemon was asked about, and whether a row holds it
 
@@ -323,7 +329,7 @@ def join(
         taken["qualified"] = "" if wanted else live_bare_name(client, agents, handle)
         taken["before"] = owner_before(client, agents, handle)
         now = stamp(client.clock())
-        forget_unborn(agents, client.clock())
+        remove_expired_spawns(agents, client.clock())
         agents[handle] = _entry(client, agents, now, expertise)
         taken["left"] = leave_others(client, agents, handle)
         taken.update(handle=handle, beside=beside, others=sorted(other for other in agents if other != handle))
@@ -394,7 +400,7 @@ def _entry(client: Client, agents: dict[str, Any], now: str, expertise: Sequence
     }
     if session.harness:
         entry["harness"] = session.harness
-    entry["instance"] = own_record.choose_id(client, agents)
+    entry["instance"] = choose_id(client, agents)
     return entry | session.entry_fields()
 
 
@@ -489,7 +495,7 @@ def leave(client: Client, name: str | None = None) -> tuple[str, str]:
             found.append(OTHERS_HANDLE)
             return False
         del agents[handle]
-        found.append(OURS)
+        found.append(REMOVED)
         return True
 
     _update(client, drop, NOT_REMOVED)
@@ -501,8 +507,8 @@ def leave(client: Client, name: str | None = None) -> tuple[str, str]:
 
 def _record_leave(client: Client, identity: SelfFile) -> None:
     """Note the released handle in the session's record, because the node does not read self files. Best effort."""
-    if os.path.exists(own_record.path_of(client)):
-        with suppress(OSError), own_record.Editing(client) as record:
+    if os.path.exists(own_record_path(client)):
+        with suppress(OSError), OwnRecordEditor(client) as record:
             record.left[identity.root] = identity.handle
 
 

@@ -17,9 +17,9 @@ import os
 from sotbus.comm.mailbox import reader
 from sotbus.comm.mailbox.reader import Position, Snapshot
 from sotbus.comm.mailbox.state_folder import StateMail, state_of
-from sotbus.comm.session import record as own_record
-from sotbus.comm.session import record as records
 from sotbus.comm.session.mailboxes import HANDLE, INSTANCE, list_mailboxes
+from sotbus.comm.session.record import OwnRecordEditor, Record, load_own_record, own_record_path
+from sotbus.comm.session.record import read as read_record
 from sotbus.errors import FolderError, GateRefused, NotJoined, RegistryUnreadable, SotbusError
 from sotbus.files import read_whole
 from sotbus.machine.processes import is_alive
@@ -43,7 +43,8 @@ if TYPE_CHECKING:
 SERVICE_VARIABLE = "SOTBUS_SERVICE"
 """The variable that ``sotbus service run`` sets to the service's name, for its command and that command's children."""
 
-SUFFIX = ".claim"
+CLAIM_SUFFIX = ".claim"
+"""The suffix of a service's claim file."""
 
 ULID_LENGTH = 26
 """Length of a ULID, in characters. A ULID begins with the time in milliseconds, so ULIDs sort by age."""
@@ -55,30 +56,30 @@ READS = "/reads"
 """The extra key, in a batch's line counts, that holds the session's ``unfinished_reads``."""
 
 
-def path_of(state: str, name: str) -> str:
+def claim_path(state: str, name: str) -> str:
     """Return the path of a service's claim file in the node's state folder."""
-    return f"{StateMail(state, 'service').root}/{name.lower()}{SUFFIX}"
+    return f"{StateMail(state, 'service').root}/{name.lower()}{CLAIM_SUFFIX}"
 
 
-def read(state: str, name: str) -> str | None:
+def read_claim(state: str, name: str) -> str | None:
     """Return a service's current claim, or None if it has no claim file (older nodes write none)."""
     try:
-        return read_whole(path_of(state, name)).partition(b"\n")[0].decode("ascii", "replace").strip()
+        return read_whole(claim_path(state, name)).partition(b"\n")[0].decode("ascii", "replace").strip()
     except FileNotFoundError:
         return None
 
 
-def holds(session: Session, state: str, name: str, claim: str) -> bool:
+def holds_service(session: Session, state: str, name: str, claim: str) -> bool:
     """Check whether a session currently holds a service. *Errors*: OSError.
 
     :param claim: the session's copy of the claim. If it is empty, as under ``service run``, the current claim must name
         this process, the session's process or an ancestor.
     """
-    current = read(state, name)
+    current = read_claim(state, name)
     if current is None or claim:
         return current in (None, claim)
     pid, start, *_ = [*current.split(), "", ""]
-    own = (os.getpid(), session.process.pid, *(one.pid for one in session.ancestry.chain))
+    own = (os.getpid(), session.process.pid, *(process.pid for process in session.ancestry.chain))
     return pid in map(str, own) and is_alive(int(pid), start, session.box.proc)
 
 
@@ -135,20 +136,20 @@ class Mailboxes(list[Mailbox]):
 
     def read(self, warn: Callable[[str], None]) -> list[Snapshot]:
         """Return a snapshot of each mailbox's unread lines. *Errors*: InboxBusy, FolderError, ``missing``."""
-        several = [box.read(warn) for box in self]
-        self.check(warn, has_mail=any(seen.has_lines for seen in several))
-        return several
+        snapshots = [box.read(warn) for box in self]
+        self.check(warn, has_mail=any(seen.has_lines for seen in snapshots))
+        return snapshots
 
-    def advance(self, several: Sequence[Snapshot]) -> None:
+    def advance(self, snapshots: Sequence[Snapshot]) -> None:
         """Move the cursors past what :meth:`read` returned. *Errors*: SotbusError."""
-        for box, seen in zip(self, several, strict=True):
+        for box, seen in zip(self, snapshots, strict=True):
             reader.advance(box.client, box.key, seen)
 
     def totals(self, warn: Callable[[str], None]) -> tuple[int, int]:
         """Return the total number of lines and the number of unread messages. *Errors*: see :meth:`read`."""
-        several = self.read(warn)
-        unread = sum(reader.unread(seen, box.key) for box, seen in zip(self, several, strict=True))
-        return sum(seen.total for seen in several), unread
+        snapshots = self.read(warn)
+        unread = sum(reader.unread(seen, box.key) for box, seen in zip(self, snapshots, strict=True))
+        return sum(seen.total for seen in snapshots), unread
 
     def histories(self, opened: ExitStack, warn: Callable[[str], None]) -> list[History]:
         """Open the history of each existing mailbox, to be closed with ``opened``. *Errors*: see :meth:`read`."""
@@ -202,7 +203,7 @@ def mailboxes(client: Client, handle: str, *, waits: bool = True) -> Mailboxes:
     state, is_announced = state_of(client)
     exists = os.path.isdir(f"{state}/mail")
     has_state = exists or is_announced or waits
-    record = own_record.load(client) if has_state or client.session.harness else records.Record()
+    record = load_own_record(client) if has_state or client.session.harness else Record()
     running = client.environ.get(SERVICE_VARIABLE)
     claims = {running.lower(): ""} if running else record.services
     services = {name: _service_mailbox(client, state, name, claim) for name, claim in claims.items()}
@@ -233,11 +234,11 @@ def mailboxes(client: Client, handle: str, *, waits: bool = True) -> Mailboxes:
 
 def _id_mailbox(client: Client, state: str, instance: str) -> Mailbox:
     """Return the mailbox of a session ID. It warns, and reads nothing more, if the session's ID changes."""
-    path, was_ours = own_record.path_of(client), True
+    path, was_ours = own_record_path(client), True
 
     def is_ours() -> bool:
         nonlocal was_ours
-        now = client.edited or records.read(path)
+        now = client.edited or read_record(path)
         still = now is None or not now.instance or instance in (now.instance, now.former)
         if was_ours and not still:
             client.notify(
@@ -254,8 +255,8 @@ def _service_mailbox(client: Client, state: str, name: str, claim: str) -> Mailb
     folder = client.with_folder(StateMail(state, "service"))
 
     def is_ours() -> bool:
-        latest = claim and own_record.load(client).services.get(name, claim)  # the session may register again
-        return holds(client.session, state, name, latest)
+        latest = claim and load_own_record(client).services.get(name, claim)  # the session may register again
+        return holds_service(client.session, state, name, latest)
 
     return Mailbox(folder, name, is_ours)
 
@@ -278,9 +279,9 @@ def _entry(client: Client, handle: str) -> Entry | None:
 
 def note_unfinished_read(client: Client) -> None:
     """Record that a size-limited read left mail unread, so that the rest wakes the session again. Best effort."""
-    if os.path.exists(own_record.path_of(client)):
+    if os.path.exists(own_record_path(client)):
         try:
-            with own_record.Editing(client) as record:
+            with OwnRecordEditor(client) as record:
                 record.unfinished_reads += 1
         except OSError:
             return
@@ -295,33 +296,33 @@ def filed_at(value: Mapping[str, Any]) -> str:
     return ts + made if isinstance(made, str) and len(made) == ULID_LENGTH else ts
 
 
-def merged(several: Iterable[Iterable[T]], value_of: Callable[[T], Mapping[str, Any]]) -> Iterator[T]:
+def merged(streams: Iterable[Iterable[T]], value_of: Callable[[T], Mapping[str, Any]]) -> Iterator[T]:
     """Merge the items of several mailboxes by filing time, preserving the order within each mailbox.
 
     :param value_of: returns the parsed message of an item.
     """
     from heapq import merge
 
-    return merge(*several, key=lambda item: filed_at(value_of(item)))
+    return merge(*streams, key=lambda item: filed_at(value_of(item)))
 
 
-def merged_lines(several: Iterable[Iterable[bytes]], *, few: bool = False) -> Iterator[bytes]:
+def merged_lines(streams: Iterable[Iterable[bytes]], *, few: bool = False) -> Iterator[bytes]:
     """Merge the raw lines (without newlines) of several mailboxes by filing time.
 
     :param few: parse each line, because there are too few to justify compiling a regular expression.
     """
     stamp_of = (lambda _: None) if few else plain_lines.stamp_of
-    return merged(several, lambda line: {"ts": ts} if (ts := stamp_of(line)) else message.parse(line) or {})
+    return merged(streams, lambda line: {"ts": ts} if (ts := stamp_of(line)) else message.parse(line) or {})
 
 
-def in_order(several: Sequence[Snapshot]) -> Iterator[bytes]:
+def in_order(snapshots: Sequence[Snapshot]) -> Iterator[bytes]:
     """Yield the unread lines of several snapshots in order of filing time, as blocks of newline-terminated lines.
 
     A reply that ``ask`` has already shown is replaced by a blank line.
 
     *Errors*: SotbusError if a mailbox can no longer be read.
     """
-    new = [seen for seen in several if seen.has_lines]
+    new = [seen for seen in snapshots if seen.has_lines]
     if len(new) == 1:
         yield from new[0].new_blocks()
     elif new:
@@ -330,24 +331,24 @@ def in_order(several: Sequence[Snapshot]) -> Iterator[bytes]:
         yield from (line + b"\n" for line in merged_lines(lines, few=few))
 
 
-def has_news(boxes: Sequence[Mailbox], several: Sequence[Snapshot], before: Mapping[str, int]) -> bool:
+def has_new_batch(boxes: Sequence[Mailbox], snapshots: Sequence[Snapshot], before: Mapping[str, int]) -> bool:
     """Check whether mail that needs attention has arrived since the previous batch. *Errors*: SotbusError.
 
     :param before: the :func:`line_counts` at the previous batch.
     """
-    for box, seen in zip(boxes, several, strict=True):
+    for box, seen in zip(boxes, snapshots, strict=True):
         known = before.get(box.name, 0)
-        if asks(seen, box.key, box.client.clock(), known if known <= seen.total else 0):
+        if needs_attention(seen, box.key, box.client.clock(), known if known <= seen.total else 0):
             return True
     return False
 
 
-def line_counts(boxes: Sequence[Mailbox], several: Sequence[Snapshot]) -> dict[str, int]:
+def line_counts(boxes: Sequence[Mailbox], snapshots: Sequence[Snapshot]) -> dict[str, int]:
     """Return the total number of lines in each mailbox, by mailbox name."""
-    return {box.name: seen.total for box, seen in zip(boxes, several, strict=True)}
+    return {box.name: seen.total for box, seen in zip(boxes, snapshots, strict=True)}
 
 
-def asks(seen: Snapshot, handle: str, now_s: float, after: int = 0) -> bool:
+def needs_attention(seen: Snapshot, handle: str, now_s: float, after: int = 0) -> bool:
     """Check whether a snapshot has an unread message that needs attention. Reading stops at the first one.
 
     :param after: the number of lines to skip, counted from the start of the mailbox.
@@ -364,18 +365,20 @@ def asks(seen: Snapshot, handle: str, now_s: float, after: int = 0) -> bool:
             if not block:
                 continue
         first, _, rest = block.partition(b"\n")
-        if _asks(first, handle, now_s):
+        if _line_needs_attention(first, handle, now_s):
             return True
-        if plain_lines.count_unread(rest, handle) and any(_asks(line, handle, now_s) for line in rest.split(b"\n")):
+        if plain_lines.count_unread(rest, handle) and any(
+            _line_needs_attention(line, handle, now_s) for line in rest.split(b"\n")
+        ):
             return True
     return False
 
 
-def _asks(line: bytes, handle: str, now_s: float) -> bool:
-    return asks_until(line, handle) > message.stamp(now_s)
+def _line_needs_attention(line: bytes, handle: str, now_s: float) -> bool:
+    return attention_deadline(line, handle) > message.stamp(now_s)
 
 
-def asks_until(line: bytes, handle: str) -> str:
+def attention_deadline(line: bytes, handle: str) -> str:
     """Return the time stamp until which a line needs attention: its expiry, ``FOREVER``, or ``""`` for never."""
     if not message.counts(line, handle):
         return ""

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
     from sotbus.comm.session.self_file import SelfFile
 
-    Alone = Callable[[], SotbusError]
+    NoDaemonError = Callable[[], SotbusError]
 
 
 class Outbox:
@@ -95,7 +95,9 @@ class Outbox:
             else:
                 yield to, None
 
-    def file_here(self, to: str, text: str, *, broadcast: bool = False, message_id: str | None = None) -> Alone | None:
+    def file_here(
+        self, to: str, text: str, *, broadcast: bool = False, message_id: str | None = None
+    ) -> NoDaemonError | None:
         """Append the message to the inbox and return None, if this process may do so; see :meth:`send`.
 
         Otherwise file nothing, and return a function that creates the error to raise if no daemon is reachable.
@@ -130,7 +132,7 @@ class Outbox:
         return None
 
     def hand_over(
-        self, to: str, text: str, alone: Alone, *, broadcast: bool = False, message_id: str | None = None
+        self, to: str, text: str, alone: NoDaemonError, *, broadcast: bool = False, message_id: str | None = None
     ) -> None:
         """Ask a daemon to file the message. *Errors*: the daemon's, or the result of ``alone`` if none is reachable."""
         from sotbus.client.node import NodeClient

@@ -16,7 +16,7 @@ from sotbus.comm.folder import make_folders, open_regular, read_file, remove_qui
 from sotbus.comm.lock import flock
 from sotbus.comm.mailbox.state_folder import state_of
 from sotbus.comm.registry.entry import Entry
-from sotbus.comm.session.conversation import named_in, uuid4_of, uuid_of
+from sotbus.comm.session.conversation import format_uuid4, named_in, uuid_of
 from sotbus.errors import RegistryUnreadable
 from sotbus.lean_json import Decoder, dumps
 from sotbus.machine.processes import ProcessId, is_alive, pid_namespace
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from sotbus.comm.session.session import Project, Session
     from sotbus.machine.box import Box
 
-    class Caller(Located, Protocol):
+    class RecordOwner(Located, Protocol):
         """The parts of a client that are needed to find its record. Its handle may not be known yet."""
 
         registry: Registry
@@ -222,7 +222,8 @@ def read(path: str) -> Record | None:
     for name, default in vars(record).items():
         value = stored.get(name, default)
         inner = value.values() if isinstance(value, dict) else ()
-        if type(value) is not type(default) or any(type(one) is not (int if name == "told" else str) for one in inner):
+        item_type = int if name == "told" else str
+        if type(value) is not type(default) or any(type(item) is not item_type for item in inner):
             return None
         setattr(record, name, value)
     return record
@@ -258,34 +259,34 @@ def lock(path: str, wait_s: float) -> flock.FileLock:
     return held
 
 
-def path_of(client: Caller) -> str:
+def own_record_path(client: RecordOwner) -> str:
     """Return the path of the calling session's record."""
     return Records(client.folder, client.box).path(client.session.key)
 
 
-def load(client: Caller) -> Record:
+def load_own_record(client: RecordOwner) -> Record:
     """Return the calling session's record; a blank one if it has never joined or registered."""
-    return client.edited or read(path_of(client)) or _derived(client)
+    return client.edited or read(own_record_path(client)) or _rebuild(client)
 
 
-class Editing:
+class OwnRecordEditor:
     """A context manager that locks and loads this session's record, and stores the changes, even after an error.
 
     Nested uses with one client share the record. *Errors*: OSError.
     """
 
-    def __init__(self, client: Caller) -> None:
+    def __init__(self, client: RecordOwner) -> None:
         self._client = client
         self._is_outermost = client.edited is None
 
     def __enter__(self) -> Record:
         client = self._client
         if client.edited is None:
-            self._path = path_of(client)
+            self._path = own_record_path(client)
             self._lock = lock(self._path, client.settings.lock_wait_s)
             stored = read(self._path)
             self._before = (repr(vars(stored)), stored.since) if stored else ("", None)
-            client.edited = stored or _derived(client)
+            client.edited = stored or _rebuild(client)
         return client.edited
 
     def __exit__(self, *_: object) -> None:
@@ -301,7 +302,7 @@ class Editing:
                 write(Records(client.folder, client.box).path_of_id(record.instance), record)
 
 
-def _derived(client: Caller) -> Record:
+def _rebuild(client: RecordOwner) -> Record:
     """Build a record for a session that has none on disk, from its registry entries and the files of release 0.1.0."""
     from sotbus.comm.session import legacy
 
@@ -323,7 +324,7 @@ def _derived(client: Caller) -> Record:
     return record
 
 
-def describe_process(client: Caller, record: Record) -> None:
+def describe_process(client: RecordOwner, record: Record) -> None:
     """Store the session's process in a record, and clear the activity that a previous process reported."""
     session = client.session
     process = session.running_in
@@ -335,36 +336,36 @@ def describe_process(client: Caller, record: Record) -> None:
     record.shared = bool(client.bus_name or (process.pid and not session.process.pid))
 
 
-def conversation_of(client: Caller) -> str:
+def own_conversation(client: RecordOwner) -> str:
     """Return the harness's ID for the calling conversation, or ``""`` if the harness provides none."""
     session = client.session
     return session.conversation or ("" if session.shared.pid else named_in(session.harness, client.environ))
 
 
-def harness_instance(client: Caller) -> str:
+def harness_instance(client: RecordOwner) -> str:
     """Return the session ID derived from the harness's conversation ID, or ``""`` if the harness provides none."""
-    conversation = conversation_of(client)
+    conversation = own_conversation(client)
     return conversation and uuid_of(client.session.harness, conversation)
 
 
-def is_current(client: Caller, record: Record) -> bool:
+def is_current(client: RecordOwner, record: Record) -> bool:
     """Check whether a record's ID belongs to the calling conversation and process."""
     session = client.session
     if not record.instance or record.ended or (session.harness and not record.process.matches(session.running_in)):
         return False
-    return conversation_of(client).lower() in ("", record.conversation, record.instance.partition("~")[0])
+    return own_conversation(client).lower() in ("", record.conversation, record.instance.partition("~")[0])
 
 
-def previous_handle(client: Caller) -> str:
+def previous_handle(client: RecordOwner) -> str:
     """Return the handle that a resumed conversation had before, or ``""`` if this session is not resuming one."""
     named = harness_instance(client)
-    if not named or is_current(client, load(client)):
+    if not named or is_current(client, load_own_record(client)):
         return ""
     before = read(Records(client.folder, client.box).path_of_id(named))
     return before.handles.get(before.root_for(client.project.root), "") if before else ""
 
 
-def choose_id(client: Caller, agents: dict[str, Any]) -> str:
+def choose_id(client: RecordOwner, agents: dict[str, Any]) -> str:
     """Choose the calling session's ID. A node may later assign a different one.
 
     An ID names a mailbox, so no two running sessions may share one. A second process on a conversation therefore gets
@@ -373,7 +374,7 @@ def choose_id(client: Caller, agents: dict[str, Any]) -> str:
     :param agents: the registry's entries.
     """
     session, named = client.session, harness_instance(client)
-    record = client.edited or read(path_of(client))
+    record = client.edited or read(own_record_path(client))
     if record is not None and is_current(client, record):
         return record.instance
     entries, process = [entry for _, entry in Entry.items(agents)], session.running_in
@@ -385,13 +386,13 @@ def choose_id(client: Caller, agents: dict[str, Any]) -> str:
             return kept
     if named:
         live = Records(client.folder, client.box).live()
-        others = (one for one in live if not one.process.matches(process))
+        others = (other for other in live if not other.process.matches(process))
         listed = (entry for entry in entries if entry.instance == named)
-        if all(one.instance != named for one in others) and not any(map(session.taken_by_another, listed)):
+        if all(other.instance != named for other in others) and not any(map(session.taken_by_another, listed)):
             return named
     else:
         from sotbus.comm.session import legacy
 
         if registered := record.instance if record else legacy.read_id(state_of(client)[0], session):
             return registered
-    return uuid4_of(os.urandom(16).hex())
+    return format_uuid4(os.urandom(16).hex())

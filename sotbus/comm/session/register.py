@@ -11,8 +11,16 @@ import os
 from sotbus.comm.registry.entry import Entry
 from sotbus.comm.session import autostart
 from sotbus.comm.session import join as membership
-from sotbus.comm.session import record as own_record
 from sotbus.comm.session.autostart import node_of
+from sotbus.comm.session.record import (
+    OwnRecordEditor,
+    choose_id,
+    describe_process,
+    harness_instance,
+    is_current,
+    own_conversation,
+    own_record_path,
+)
 from sotbus.errors import GateRefused, NeedsNode, NotJoined, SotbusError
 from sotbus.machine.runtime_folder import socket_path, sockets_of
 from sotbus.wire.message import shown
@@ -29,10 +37,10 @@ if TYPE_CHECKING:
 WAIT_S = 2.0
 """Seconds that a join waits for each response from the daemon before it continues without one."""
 
-HELD = "held_by_row"
+HELD_CODE = "held_by_row"
 """The error code with which a daemon reports that one of its rows holds a handle."""
 
-NO_ANSWER = ("unknown_op", "unknown_workspace")
+UNSUPPORTED_CODES = ("unknown_op", "unknown_workspace")
 """The error codes of daemons that do not support asking whether a row holds a handle."""
 
 NODE_WAIT_S = 8.0
@@ -58,15 +66,15 @@ def held_by_row(client: Client, handle: str) -> str:
     try:
         node_of(client).call(JoinRequest("", handle, client.session.row), WAIT_S)
     except SotbusError as error:
-        if error.code == HELD:
-            return str(error) or HELD
-        if not (isinstance(error, NeedsNode) or error.code in NO_ANSWER or str(error).startswith("unknown op")):
+        if error.code == HELD_CODE:
+            return str(error) or HELD_CODE
+        if not (isinstance(error, NeedsNode) or error.code in UNSUPPORTED_CODES or str(error).startswith("unknown op")):
             why = shown(str(error))
             client.notify(f"warning: cannot ask the node whether another session holds @{handle}: {why}")
     return ""
 
 
-def watch(client: Client, process: tuple[int, str]) -> str:
+def watch_process(client: Client, process: tuple[int, str]) -> str:
     """Ask the node to watch a process and keep its handle live; return the row's workspace ID, or ``""``."""
     if not has_socket(client):
         return ""
@@ -78,7 +86,7 @@ def watch(client: Client, process: tuple[int, str]) -> str:
         return ""
 
 
-def declare(client: Client, handle: str) -> None:
+def declare_handle(client: Client, handle: str) -> None:
     """Report the row's handle to the daemon. A failure is only a warning, because the join has succeeded."""
     if not (client.session.row and has_socket(client)):
         return
@@ -116,25 +124,25 @@ def register(client: Client, handle: str) -> None:
     """
     has_node = has_socket(client)
     needs_record = has_node or client.session.harness or client.bus_name or client.edited
-    if not (needs_record or os.path.exists(own_record.path_of(client))):
+    if not (needs_record or os.path.exists(own_record_path(client))):
         return  # a record would add nothing to the registry entry
     try:
-        with own_record.Editing(client) as record:
-            instance = own_record.choose_id(client, client.registry.agents())
+        with OwnRecordEditor(client) as record:
+            instance = choose_id(client, client.registry.agents())
             record.pending = has_node
             try:
                 if has_node:
                     instance = _ask_for_id(client, handle, instance)
                     record.pending = False
             finally:
-                _keep_id(client, record, instance, handle, own_record.conversation_of(client))
+                _store_id(client, record, instance, handle, own_conversation(client))
     except (SotbusError, OSError) as error:
         client.notify(f"warning: @{handle} has a handle but no address yet: {shown(str(error))}")
 
 
 def _ask_for_id(client: Client, handle: str, proposed: str) -> str:
     """Register with the node and return the ID that it assigns, or ``proposed`` without a node. *Errors*: Refused."""
-    conversation = own_record.harness_instance(client) or proposed.partition("~")[0]
+    conversation = harness_instance(client) or proposed.partition("~")[0]
     try:
         return node_of(client).call(_registration(client, handle, conversation), WAIT_S).id
     except NeedsNode:
@@ -164,16 +172,16 @@ def own_handle(client: Client) -> str:
         return ""
 
 
-def _keep_id(client: Client, record: Record, instance: str, handle: str, conversation: str) -> None:
+def _store_id(client: Client, record: Record, instance: str, handle: str, conversation: str) -> None:
     """Store the session's ID in its record and in all its registry entries. *Errors*: registry errors."""
     conversation = conversation.lower() or record.conversation
     if instance != record.instance:
-        is_same = conversation == record.conversation and own_record.is_current(client, record)
+        is_same = conversation == record.conversation and is_current(client, record)
         is_temporary = is_same and instance.startswith(conversation) and not record.instance.startswith(conversation)
         record.former = record.instance if is_temporary else ""
         record.label, record.running, record.finished, record.tools = "", {}, {}, {}
         record.told = {}
-    own_record.describe_process(client, record)
+    describe_process(client, record)
     record.instance, record.conversation = instance, conversation
     record.since, record.ended = float(client.clock()), False
     if not handle:
@@ -204,11 +212,11 @@ def register_session(client: Client, **named: str) -> str:
 
     *Errors*: NeedsNode; Refused; OSError; registry errors.
     """
-    conversation = "" if "harness" in named else own_record.conversation_of(client)
+    conversation = "" if "harness" in named else own_conversation(client)
     handle = own_handle(client)
     found = node_of(client).call(_registration(client, handle, conversation).replace(**named))
-    with own_record.Editing(client) as record:
-        _keep_id(client, record, found.id, handle, own_record.conversation_of(client))
+    with OwnRecordEditor(client) as record:
+        _store_id(client, record, found.id, handle, own_conversation(client))
         record.harness = record.harness if record.shared else named.get("harness") or record.harness
         record.label = named.get("label", record.label)
     return found.address
@@ -222,9 +230,12 @@ def join(client: Client, **wanted: Any) -> membership.Joined:
     """
     autostart.ensure_node(client, NODE_WAIT_S)
     joined = membership.join(
-        client, watch=lambda process: watch(client, process), ask=lambda handle: held_by_row(client, handle), **wanted
+        client,
+        watch=lambda process: watch_process(client, process),
+        ask=lambda handle: held_by_row(client, handle),
+        **wanted,
     )
-    declare(client, joined.handle)
+    declare_handle(client, joined.handle)
     register(client, joined.handle)
     return joined
 
@@ -242,6 +253,6 @@ def leave(client: Client, name: str | None = None) -> tuple[str, str]:
     return left
 
 
-def expertise_of(text: str) -> list[str]:
+def parse_expertise(text: str) -> list[str]:
     """Split a comma-separated list of topics, such as ``$SOT_COMM_EXPERTISE``, and drop the empty items."""
     return [word for part in text.split(",") if (word := part.strip())]

@@ -289,7 +289,10 @@ class Session:
                 hint=REPIN_HINT,
             )
         chain = self.ancestry.chain
-        joined = next((one for one in chain if entry is not None and entry.has_process(one.pid, one.start)), None)
+        joined = next(
+            (ancestor for ancestor in chain if entry is not None and entry.has_process(ancestor.pid, ancestor.start)),
+            None,
+        )
         below = chain[: chain.index(joined) + 1] if joined is not None else chain
         layers = Ancestry(below, readable=True, complete=True).layers()
         if len(layers) > 1:
@@ -345,7 +348,7 @@ def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str
             session_leader = leader(ancestors, box.proc)
             process = session_leader if is_alive(*session_leader, box.proc) else _outermost(ancestors)
     elif harnesses.is_shared(harness.harness) or environ.get(SHARED_PID) == str(harness.pid):
-        between = [one.pid for one in ancestors.chain[: ancestors.chain.index(harness)]]
+        between = [ancestor.pid for ancestor in ancestors.chain[: ancestors.chain.index(harness)]]
         shared = (harness.pid, harness.start)
         conversation = parent or _conversation(harness.harness, environ, between[::-1], box.proc)
     else:
@@ -359,25 +362,27 @@ def session_here(folder: Folder, box: Box, environ: Mapping[str, str], root: str
     name = harness.harness if harness else ""
     base = f"{folder.selves}/{box.declared_host}__"
 
-    def made(own: str, nopane: str | None, row: str, retired: str = "") -> Session:
+    def make_session(own: str, nopane: str | None, row: str, retired: str = "") -> Session:
         return Session(
             own, nopane, row, process, name, ancestors, box, conversation=conversation, shared=shared, retired=retired
         )
 
     if pin:
         pin = os.path.abspath(pin)
-        return made(pin, None, row_of(pin, box.declared_host))
+        return make_session(pin, None, row_of(pin, box.declared_host))
     if row:
-        return made(f"{base}{row_leaf(row)}.txt", None, row)
+        return make_session(f"{base}{row_leaf(row)}.txt", None, row)
     from zlib import crc32
 
     ending = f"-{crc32(os.fsencode(root)):08x}.txt"
     nopane = base + NOPANE[2:]
     if shared[0]:
         retired = f"{base}sotbus-{name}-{shared[0]}-{shared[1]}{ending}"
-        return made(f"{base}sotbus-{name}-thread-{conversation}{ending}" if conversation else "", nopane, "", retired)
-    key = hidden or _key(environ, ancestors, session_leader, box.proc)
-    return made(f"{base}sotbus-{key}{ending}" if key else nopane, nopane, "")
+        return make_session(
+            f"{base}sotbus-{name}-thread-{conversation}{ending}" if conversation else "", nopane, "", retired
+        )
+    key = hidden or _session_key(environ, ancestors, session_leader, box.proc)
+    return make_session(f"{base}sotbus-{key}{ending}" if key else nopane, nopane, "")
 
 
 def _conversation(harness: str, environ: Mapping[str, str], below: Sequence[int] = (), proc: str = "/proc") -> str:
@@ -432,7 +437,7 @@ def _outermost(ancestors: Ancestry) -> tuple[int, str]:
     return found
 
 
-def _key(environ: Mapping[str, str], ancestors: Ancestry, process: tuple[int, str], proc: str) -> str:
+def _session_key(environ: Mapping[str, str], ancestors: Ancestry, process: tuple[int, str], proc: str) -> str:
     """Return the part of the self file's name that identifies a session without a pin or a row, or ``""``."""
     layers = ancestors.layers()
     if layers:
@@ -461,7 +466,7 @@ def _tmux_server(environ: Mapping[str, str], ancestors: Ancestry) -> Process | N
     chain = ancestors.chain
     for at, process in enumerate(chain):
         if str(process.pid) == words[1] and at > 0:
-            terminals = {one.terminal for one in chain[:at] if one.terminal} | {ancestors.terminal} - {0}
+            terminals = {ancestor.terminal for ancestor in chain[:at] if ancestor.terminal} | {ancestors.terminal} - {0}
             return process if len(terminals) <= 1 else None
     return None
 

@@ -17,7 +17,7 @@ from sotbus.comm.registry import handles
 from sotbus.comm.registry.entry import SPAWNING, Entry
 from sotbus.comm.session import self_file
 from sotbus.comm.session.autostart import node_of
-from sotbus.comm.session.join import check_spelling, forget_unborn, other_spelling
+from sotbus.comm.session.join import check_spelling, other_spelling, remove_expired_spawns
 from sotbus.comm.session.outbox import Outbox
 from sotbus.comm.session.register import register_session
 from sotbus.comm.session.self_file import SelfFile
@@ -72,7 +72,7 @@ class Spawn:
         def put(document: dict[str, Any]) -> bool:
             agents: dict[str, Any] = document["agents"]
             now = client.clock()
-            forget_unborn(agents, now)
+            remove_expired_spawns(agents, now)
             for handle in [key for key, entry in Entry.items(agents) if _exited_before_joining(client, key, entry)]:
                 del agents[handle]
             if name is not None and name in agents:
@@ -158,7 +158,7 @@ class Spawn:
     def record(self, pid: int, start: str) -> None:
         """Write the spawn record, which :class:`Spawned` reads, with a PID and start tick. *Errors*: OSError."""
         found = {"pid": pid, "start": start, "host": self._client.box.declared_host, "task": self._task}
-        path = _record_of(self._client, self.handle)
+        path = _record_path(self._client, self.handle)
         make_folder(os.path.dirname(path))
         replace_file(path, json.dumps({**found, "slot": self._slot, "self_file": self.self_file}).encode())
 
@@ -211,7 +211,7 @@ def _drop_record(client: Client, handle: str) -> None:
         except (SotbusError, OSError) as error:
             client.notify(f"warning: an old task may still be unread ({error}); run 'sotbus log @{handle}' to check")
             return
-    remove_quietly(_record_of(client, handle))
+    remove_quietly(_record_path(client, handle))
 
 
 def _exited_before_joining(client: Client, handle: str, entry: Entry) -> bool:
@@ -225,11 +225,11 @@ def _exited_before_joining(client: Client, handle: str, entry: Entry) -> bool:
 
 def _read_record(client: Client, handle: str) -> dict[str, Any]:
     with suppress(OSError, ValueError, TypeError):
-        return dict(json.loads(read_file(_record_of(client, handle))))
+        return dict(json.loads(read_file(_record_path(client, handle))))
     return {}
 
 
-def _record_of(client: Client, handle: str) -> str:
+def _record_path(client: Client, handle: str) -> str:
     return f"{client.folder.state}/spawned-{handle}"
 
 

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 from sotbus.address import Subagent, parse
 from sotbus.comm.mailbox.state_folder import StateMail, state_of
-from sotbus.comm.session import record as own_record
 from sotbus.comm.session.autostart import node_of
 from sotbus.comm.session.mail import Mailbox, Mailboxes, own_mailboxes
+from sotbus.comm.session.record import load_own_record
 from sotbus.errors import FolderError, NeedsNode, NotJoined, Refused
 from sotbus.files import is_there, open_regular, reason_of
 from sotbus.text import quoted
@@ -29,7 +29,7 @@ def child_mailboxes(client: Client, named: str) -> Mailboxes:
     *Errors*: NotJoined; BadRequest; NeedsNode; Refused (``not_recipient``) if the parent is another session.
     """
     boxes = own_mailboxes(client, adopt=True)
-    record = own_record.load(client)
+    record = load_own_record(client)
     own = record.instance
     if not own:
         raise NotJoined(

@@ -98,15 +98,15 @@ class ServiceTable(Mapping[str, ServiceStatus]):
 
         *Errors*: StoreError, OSError.
         """
-        folder = os.path.dirname(mail.path_of(self._state, ""))
+        folder = os.path.dirname(mail.claim_path(self._state, ""))
         with self._mutex:
             for leaf in os.listdir(folder) if is_new_store else ():
-                if leaf.endswith(mail.SUFFIX):
+                if leaf.endswith(mail.CLAIM_SUFFIX):
                     with suppress(ValueError, TypeError):
                         *fields, token = json.loads(read_whole(f"{folder}/{leaf}").partition(b"\n")[2])
                         self._save(_registered_of(*fields, bytes.fromhex(token)))
             for service in self._registered.values():
-                claim = mail.read(self._state, service.name) or ""
+                claim = mail.read_claim(self._state, service.name) or ""
                 if not claim.startswith(f"{service.process.pid} {service.process.start} "):
                     self._write_claim(service.name, service)
 
@@ -114,7 +114,7 @@ class ServiceTable(Mapping[str, ServiceStatus]):
         """Write a new claim, followed by a backup of the registration. *Errors*: StoreError."""
         if not self._state:
             return
-        text, path = "", mail.path_of(self._state, name)
+        text, path = "", mail.claim_path(self._state, name)
         if holder is not None:
             backup = json.dumps([holder.name, *holder.process, holder.since, holder.token.hex()])
             text = f"{holder.process.pid} {holder.process.start} {secrets.token_hex(8)}\n{backup}\n"

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from sotbus.comm.mailbox import cursor, shown_replies
 from sotbus.comm.mailbox.cursor import Cursor
 from sotbus.comm.mailbox.reader import snapshot_of
-from sotbus.comm.session.mail import FOREVER, asks_until
+from sotbus.comm.session.mail import FOREVER, attention_deadline
 from sotbus.wire import message, plain_lines
 
 if TYPE_CHECKING:
@@ -21,7 +21,8 @@ class Backlog(NamedTuple):
 
     :param total: the number of lines in the mailbox.
     :param unread: the number of unread messages.
-    :param asking: line number and :func:`asks_until` of each unread message that no later one outlasts, oldest first.
+    :param asking: line number and :func:`attention_deadline` of each unread message that no later one outlasts, oldest
+        first.
     :param last: the last line, after which the next summary can continue.
     :param oldest: the time stamp of the first unread message.
     :param marks: the marks of the replies that were left out because ``ask`` has already shown them.
@@ -74,7 +75,7 @@ def _extended(before: Backlog, seen: Snapshot, key: str, marks: frozenset[bytes]
                 oldest = str(first.get("ts", ""))
             unread += count
             for back, line in enumerate(reversed(lines)):
-                if (until := asks_until(line, key)) > latest:
+                if (until := attention_deadline(line, key)) > latest:
                     new.append((total - back, latest := until))
                     if until == FOREVER:
                         break

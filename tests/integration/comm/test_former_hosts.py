@@ -63,13 +63,13 @@ def test_a_session_that_has_joined_again_keeps_its_new_handle_alone(renamed: Wor
     assert not {"slot", "pid"} & set(entries(renamed)["me"])
 
 
-def test_doctor_and_the_check_of_a_start_name_the_old_host(renamed: World) -> None:
+def test_doctor_and_serve_check_report_the_old_host_name(renamed: World) -> None:
     for words in (["doctor"], ["serve", "--check"]):
         done = run(renamed, *words, host="new")
         assert "sotbus init --rename old" in done.stdout + done.stderr, done
 
 
-def test_what_is_there_under_the_new_name_stands(renamed: World) -> None:
+def test_existing_files_under_the_new_host_name_are_kept(renamed: World) -> None:
     config = renamed.base / ".config" / "sotbus"
     (config / "new.toml").write_text("# newer\n")
     assert run(renamed, "init", "--rename", "old", host="new").returncode == 0
@@ -94,7 +94,7 @@ def test_on_a_shared_mount_only_a_stamp_of_this_machine_counts(renamed: World) -
     assert former_hosts(renamed.folder, box, folder, entries(renamed)) == []
 
 
-def test_a_container_that_mounts_the_folder_is_no_former_host(renamed: World) -> None:
+def test_a_container_that_mounts_the_folder_is_not_a_former_host(renamed: World) -> None:
     box, folder = renamed.box("new"), renamed.base / ".config" / "sotbus"
     agents = entries(renamed)
     assert former_hosts(renamed.folder, box, str(folder), agents) == ["old"]
@@ -118,6 +118,6 @@ def test_a_config_that_names_another_comm_folder_is_found_by_the_machines_id(wor
     assert "former name" not in run(world, "poll", host="new").stderr
 
 
-def test_a_session_that_is_not_joined_hears_of_the_old_host(renamed: World) -> None:
+def test_the_not_joined_error_mentions_the_old_host_name(renamed: World) -> None:
     done = run(renamed, "poll", host="new")
     assert "this machine has files under its former name old; run 'sotbus init --rename old'" in done.stderr

@@ -108,7 +108,7 @@ def test_a_free_handle_is_asked_about_once_before_it_is_written_and_never_again(
     ],
     ids=["no such op", "no such question", "a failure", "no answer"],
 )
-def test_a_daemon_that_does_not_know_keeps_nobody_from_joining(
+def test_join_succeeds_if_the_daemon_cannot_answer(
     world: World, daemon: Callable[..., Asked], answer: dict[str, Any] | None, warned: bool
 ) -> None:
     asked = daemon(lambda _: answer)

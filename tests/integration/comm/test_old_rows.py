@@ -43,7 +43,7 @@ def rows(world: World) -> Path:
     return path
 
 
-def test_the_rows_of_sessions_that_run_here_and_those_without_a_time_stay(world: World, rows: Path) -> None:
+def test_prune_keeps_running_sessions_and_entries_without_a_time_stamp(world: World, rows: Path) -> None:
     agents = json.loads(rows.read_text())["agents"]
     found = old_rows.find(world.client("a"), agents, 7 * DAY_S)
     assert {handle: age // DAY_S for handle, age in found.items()} == {"old": 8, "elsewhere": 40}
@@ -59,7 +59,7 @@ def test_a_row_that_was_seen_since_the_dry_run_stays(world: World, rows: Path) -
     assert json.loads(rows.read_text()) == document
 
 
-def test_the_command_says_what_would_go_and_removes_it_only_with_yes(world: World, rows: Path) -> None:
+def test_prune_rows_is_a_dry_run_without_yes(world: World, rows: Path) -> None:
     before = rows.read_bytes()
     done = world.sotbus("a", "prune", "--rows")
     assert (done.returncode, done.stderr) == (0, "")
@@ -86,7 +86,7 @@ def test_the_command_says_what_would_go_and_removes_it_only_with_yes(world: Worl
         (["--rows", "--all"], "not allowed with argument --rows"),
     ],
 )
-def test_wrong_words_are_refused(world: World, words: list[str], said: str) -> None:
+def test_invalid_arguments_are_refused(world: World, words: list[str], said: str) -> None:
     done = world.sotbus("a", "prune", *words)
     assert done.returncode == 2
     assert said in done.stderr

@@ -14,7 +14,7 @@ from sotbus.comm.session.outbox import Outbox
 from sotbus.errors import NotHere, SlotTaken
 
 
-def test_a_join_under_another_name_gives_the_first_handle_back_and_says_what_stays_in_it(world: World) -> None:
+def test_join_under_another_name_releases_the_old_handle_and_reports_its_unread_mail(world: World) -> None:
     join.join(world.client("proj"), name="one")
     sender = world.client("other")
     join.join(sender, name="far")
@@ -50,7 +50,7 @@ def test_a_join_leaves_the_entries_of_other_sessions_projects_and_boxes(world: W
     assert set(entries(world)) == {"box", "session", "foreign", "new"}
 
 
-def test_a_handle_that_another_session_has_taken_is_not_given_back_for_it(world: World) -> None:
+def test_join_does_not_release_a_handle_that_another_session_has_taken(world: World) -> None:
     join.join(world.client("proj"), name="one")
     amend(world, "one", slot="vm__other.txt")
     assert join.join(world.client("proj"), name="two").left == {}
@@ -65,7 +65,7 @@ def test_a_pin_that_moves_to_another_project_gives_back_the_handle_of_the_first(
     assert set(entries(world)) == {"other-vm"}
 
 
-def test_the_handle_of_a_row_that_another_program_moved_on_is_free_and_its_next_join_tidies_up(world: World) -> None:
+def test_a_rows_old_handle_is_free_after_it_joins_through_another_program(world: World) -> None:
     """The 0.6.6 scripts write an entry without a slot, over the row's self file, and leave the old entry."""
     row = world.client("proj")
     row.environ = {**row.environ, "SOT_COMM_SELF_FILE": str(world.home / "self" / "vm__ws-1.txt")}

@@ -111,7 +111,7 @@ def test_a_session_whose_window_was_closed_gives_its_handle_back(boss: Spawner) 
     assert list(entries(boss.world)) == ["boss"]
 
 
-def test_of_two_spawners_that_want_one_name_one_has_it(boss: Spawner) -> None:
+def test_only_one_of_two_concurrent_spawns_gets_a_name(boss: Spawner) -> None:
     words = ("spawn", str(boss.api), "--name", "helper", "--", "sleep", "600")
     with ThreadPoolExecutor(2) as threads:
         done = list(threads.map(lambda _: boss(*words), range(2)))
@@ -135,7 +135,7 @@ def test_of_two_spawners_that_want_one_name_one_has_it(boss: Spawner) -> None:
         (["--name", "a b", "--", "sleep", "1"], {}, "a b"),
     ],
 )
-def test_where_nothing_starts_nothing_is_left(
+def test_a_failed_spawn_leaves_nothing_behind(
     boss: Spawner, words: list[str], environ: dict[str, str], reason: str
 ) -> None:
     done = boss("spawn", str(boss.api), *words, **environ)

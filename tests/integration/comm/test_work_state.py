@@ -54,7 +54,7 @@ def test_a_status_changes_its_own_fields_and_the_stamp_and_nothing_else(joined: 
     assert after == before
 
 
-def test_a_status_without_a_summary_clears_the_one_of_the_state_before(joined: World) -> None:
+def test_status_without_a_summary_clears_the_previous_summary(joined: World) -> None:
     assert joined.sotbus("a", "status", "working", "on it").returncode == 0
     done = joined.sotbus("a", "status", "idle", "--json")
     said = json.loads(done.stdout)
@@ -63,7 +63,7 @@ def test_a_status_without_a_summary_clears_the_one_of_the_state_before(joined: W
     assert "    [idle] · just now\n" in joined.sotbus("b", "list").stdout
 
 
-def test_a_wrong_state_is_a_usage_error_that_names_the_four(joined: World) -> None:
+def test_an_invalid_state_is_a_usage_error_that_lists_the_valid_states(joined: World) -> None:
     before = Path(joined.folder.registry).read_bytes()
     done = joined.sotbus("a", "status", "busy", "x")
     assert (done.returncode, done.stdout) == (2, "")
@@ -106,7 +106,7 @@ def test_an_agent_that_merely_inherited_the_identity_declares_nothing(joined: Wo
 
 
 @pytest.mark.spec("S44")
-def test_a_registry_lock_that_is_held_is_waited_for_by_its_own_bound_and_its_holder_named(joined: World) -> None:
+def test_status_times_out_on_a_held_registry_lock_and_names_the_holder(joined: World) -> None:
     before = Path(joined.folder.registry).read_bytes()
     waiting = joined.client("a", settings=Settings(lock_wait_s=0.1, touch_wait_s=0))
     began = time.monotonic()
@@ -117,7 +117,7 @@ def test_a_registry_lock_that_is_held_is_waited_for_by_its_own_bound_and_its_hol
     assert Path(joined.folder.registry).read_bytes() == before
 
 
-def test_a_registry_that_cannot_be_read_is_a_failed_that_writes_nothing(joined: World) -> None:
+def test_status_fails_without_writing_if_the_registry_is_unreadable(joined: World) -> None:
     Path(joined.folder.registry).write_text("{")
     with pytest.raises(RegistryWriteFailed) as failed:
         work_state.declare(joined.client("a"), "working")
@@ -125,14 +125,14 @@ def test_a_registry_that_cannot_be_read_is_a_failed_that_writes_nothing(joined: 
     assert Path(joined.folder.registry).read_text() == "{"
 
 
-def test_a_handle_that_has_no_row_gets_none_by_a_status(joined: World) -> None:
+def test_status_does_not_create_a_missing_registry_entry(joined: World) -> None:
     assert joined.sotbus("b", "leave", "--name", "a-vm").returncode == 0
     with pytest.raises(NotJoined, match="@a-vm has no registry row; nothing was written"):
         work_state.declare(joined.client("a"), "working")
     assert "a-vm" not in registry(joined)["agents"]
 
 
-def test_a_handle_that_another_project_took_between_the_look_and_the_lock_is_left_alone(
+def test_status_does_not_change_a_handle_taken_over_just_before_it_locks(
     joined: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client = joined.client("a")

@@ -19,7 +19,7 @@ from support.world import ENTRY, World, held, until
 from sotbus.comm.mailbox.cursor import Cursor
 from sotbus.comm.mailbox.reader import snapshot_of
 from sotbus.comm.session.join import join
-from sotbus.comm.session.mail import asks
+from sotbus.comm.session.mail import needs_attention
 from sotbus.config.loader import Config
 from sotbus.errors import FolderError
 from sotbus.hook.call import HookCall, HookLog
@@ -334,9 +334,9 @@ def test_quiet_and_expired_mail_asks_for_no_attention(
     others = {**line, "to": "c", "sotbus": {}}
     (tmp_path / "inbox").write_text("".join(json.dumps(one) + "\n" for one in (others, line, others)))
     seen = snapshot_of(str(tmp_path / "inbox"), Cursor(None, "", ""))
-    assert asks(seen, "a", time.time()) == asks_for_it
-    assert asks(seen, "c", time.time())
-    assert not asks(seen, "d", time.time())
+    assert needs_attention(seen, "a", time.time()) == asks_for_it
+    assert needs_attention(seen, "c", time.time())
+    assert not needs_attention(seen, "d", time.time())
 
 
 def test_a_session_is_stamped_once_a_minute_at_most(world: World, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -103,7 +103,7 @@ def files(folder: Path) -> dict[str, tuple[int, bytes | None]]:
 
 
 @pytest.mark.spec("S11", "S12", "S13", "S16")
-def test_a_join_writes_exactly_the_fields_of_the_page_and_those_of_sotbus(world: World) -> None:
+def test_join_writes_exactly_the_sot_comm_and_sotbus_fields(world: World) -> None:
     client = world.client("proj", now=NOW)
     joined = join.join(client, expertise=["files", "nfs"])
     assert (joined.handle, joined.others, joined.beside) == ("proj-vm", [], "")
@@ -180,13 +180,15 @@ def test_a_join_never_truncates_an_inbox_and_leaves_the_cursor(world: World) -> 
 
 
 @pytest.mark.spec("S61", "S62")
-def test_a_join_on_a_fresh_folder_makes_the_record_that_other_programs_append_under(world: World) -> None:
+def test_join_creates_the_lock_manager_record_in_a_new_folder(world: World) -> None:
     join.join(world.client("a"))
     assert Path(world.folder.manager_record).read_text() == f"local {MACHINE}\n{MACHINE}\n"
 
 
 @pytest.mark.parametrize("reason", ["a guest", "no machine id", "another's record"])
-def test_a_join_stands_where_this_box_may_not_make_the_record(world: World, sotbus: Command, reason: str) -> None:
+def test_join_succeeds_if_this_box_may_not_create_the_lock_manager_record(
+    world: World, sotbus: Command, reason: str
+) -> None:
     record = Path(world.folder.manager_record)
     if reason == "a guest":
         assert sotbus("join", env={"SOT_RELAY_ENDPOINT": "unix:/nowhere"}).status == 0
@@ -230,7 +232,7 @@ def test_expertise_comes_from_the_environment_where_none_is_given(world: World, 
     assert entries(world)["proj-vm"]["expertise"] == ["a", "b"]
 
 
-def test_a_pid_that_is_given_is_recorded_with_its_start_and_one_that_runs_nowhere_is_refused(world: World) -> None:
+def test_join_records_an_explicit_pid_and_refuses_one_that_does_not_exist(world: World) -> None:
     join.join(world.client("proj"), pid=os.getppid())
     assert entries(world)["proj-vm"]["pid"] == os.getppid()
     before = files(world.home)
@@ -243,7 +245,7 @@ def test_a_pid_that_is_given_is_recorded_with_its_start_and_one_that_runs_nowher
 
 
 @pytest.mark.spec("S81")
-def test_a_name_comes_before_the_environments_before_the_self_files_before_the_derived(world: World) -> None:
+def test_handle_precedence_is_argument_environment_self_file_derived(world: World) -> None:
     client = world.client("proj")
     assert join.join(client).handle == "proj-vm"
     client = world.client("proj")
@@ -260,7 +262,7 @@ def test_a_derived_name_that_another_projects_root_holds_is_qualified(world: Wor
     assert entries(world)["proj-vm"] == foreign(world)
 
 
-def test_a_derived_name_that_is_qualified_because_another_holds_it_live_is_said_loudly(world: World) -> None:
+def test_join_warns_if_a_live_session_holds_the_unqualified_name(world: World) -> None:
     put_entries(world, {"proj-vm": foreign(world)})
     join.join(world.client("proj", now=NOW))
     assert len(world.notes) == 1
@@ -287,7 +289,7 @@ def test_a_derived_handle_is_legal_whatever_the_folder_is_called(folder: str, ho
     assert all(handles.is_handle(name) for name in (first, beside_parent, by_hash))
 
 
-def test_a_session_in_a_folder_with_two_dots_has_the_handle_that_its_join_says(world: World, sotbus: Command) -> None:
+def test_a_handle_derived_from_a_folder_with_two_dots_is_usable(world: World, sotbus: Command) -> None:
     assert sotbus("join", project="a..b").out.startswith("Joined sot-comm as @a.b-vm ")
     assert sotbus("poll", project="a..b").status == 0
     assert sotbus("leave", project="a..b").out == "Left sot-comm (@a.b-vm removed).\n"
@@ -313,7 +315,7 @@ def test_a_name_that_was_live_for_another_project_is_taken_with_a_loud_warning(w
     assert world.notes[0].startswith("WARNING: @bob was taken over from a live session")
 
 
-def test_a_join_that_asks_the_daemon_writes_the_registry_in_one_hold_and_warns_once(
+def test_a_join_that_asks_the_daemon_locks_the_registry_once_and_warns_once(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     put_entries(world, {"bob": foreign(world)})
@@ -351,7 +353,7 @@ def test_a_join_that_asks_the_daemon_writes_the_registry_in_one_hold_and_warns_o
         (1.5, "protocol v1.5"),
     ],
 )
-def test_another_protocol_version_warns_loudly_and_joins_and_stays(world: World, version: object, said: str) -> None:
+def test_join_warns_of_another_protocol_version_and_preserves_it(world: World, version: object, said: str) -> None:
     put_entries(world, {}, protocol_version=version)
     assert join.join(world.client("proj")).handle == "proj-vm"
     assert len(world.notes) == 1
@@ -437,7 +439,7 @@ def test_a_join_or_leave_that_cannot_take_the_registry_lock_writes_nothing(world
 # --- a step that fails after the registry
 
 
-def test_a_self_file_that_cannot_be_written_is_named_and_the_entry_is_said_to_stand(
+def test_join_reports_an_unwritable_self_file_and_keeps_the_entry(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(path: str, identity: self_file.SelfFile) -> None:
@@ -450,7 +452,7 @@ def test_a_self_file_that_cannot_be_written_is_named_and_the_entry_is_said_to_st
     assert list((world.home / "self").iterdir()) == []
 
 
-def test_a_folder_in_the_self_files_place_is_told_and_nothing_is_written(world: World) -> None:
+def test_join_refuses_a_self_file_that_is_a_directory(world: World) -> None:
     (world.home / "self" / "pin-proj.txt").mkdir(parents=True)
     with pytest.raises(FolderError, match=r"pin-proj.txt cannot be read \(it is a folder, not a regular file\)"):
         join.join(world.client("proj"))
@@ -506,7 +508,7 @@ def test_a_leave_with_a_name_removes_that_row_only_and_no_self_file(world: World
 
 
 @pytest.mark.parametrize("name", ["a..b-vm", "", "-x", "@x", "a b", "é", "a\x1b[31mb", "x" * 70, "a/b"])
-def test_a_leave_removes_each_row_that_list_shows_by_what_it_shows(world: World, sotbus: Command, name: str) -> None:
+def test_leave_accepts_every_name_as_list_displays_it(world: World, sotbus: Command, name: str) -> None:
     put_entries(world, {"x": foreign(world), name: foreign(world), "b": None})
     shown = sotbus("list").out.splitlines()[3][2:].split(" far ")[0].rstrip()
     assert shown.startswith("@")
@@ -538,7 +540,7 @@ def test_a_leave_does_not_delete_a_handle_that_another_project_has_taken_since(w
     assert not (world.home / "self" / "pin-proj.txt").exists()
 
 
-def test_a_leave_of_a_handle_that_is_listed_no_more_still_removes_the_self_file(world: World, sotbus: Command) -> None:
+def test_leave_removes_the_self_file_of_an_unregistered_handle(world: World, sotbus: Command) -> None:
     sotbus("join")
     put_entries(world, {})
     assert sotbus("leave").status == 0
@@ -546,9 +548,7 @@ def test_a_leave_of_a_handle_that_is_listed_no_more_still_removes_the_self_file(
 
 
 @pytest.mark.parametrize("pruned", [False, True], ids=["its row stays", "its row is gone"])
-def test_a_join_says_whose_unread_mail_it_takes_over_and_fresh_begins_after_it(
-    world: World, sotbus: Command, pruned: bool
-) -> None:
+def test_join_reports_inherited_unread_mail_and_fresh_skips_it(world: World, sotbus: Command, pruned: bool) -> None:
     for project in ("old", "ann"):
         sotbus("join", "--name", project, project=project)
     for text in ("one", "two"):
@@ -577,9 +577,7 @@ refused_names = pytest.mark.parametrize(
 
 @pytest.mark.spec("S80")
 @refused_names
-def test_a_join_with_a_name_that_is_no_handle_is_refused_and_makes_no_file(
-    world: World, sotbus: Command, name: str
-) -> None:
+def test_join_refuses_an_invalid_handle_and_creates_no_file(world: World, sotbus: Command, name: str) -> None:
     asked = [sotbus("join", env={"SOT_COMM_NAME": name})]
     if name != "--":
         asked.append(sotbus("join", f"--name={name}"))
@@ -615,9 +613,7 @@ def test_a_join_with_a_name_that_an_option_parser_may_lose_is_refused_and_makes_
 
 @pytest.mark.spec("S80")
 @pytest.mark.parametrize("name", ["", "a/b", "../x", "a@n1"])
-def test_a_leave_with_a_name_that_is_no_handle_is_refused_and_writes_nothing(
-    world: World, sotbus: Command, name: str
-) -> None:
+def test_leave_refuses_an_invalid_handle_and_writes_nothing(world: World, sotbus: Command, name: str) -> None:
     sotbus("join")
     before = files(world.home)
     done = sotbus("leave", f"--name={name}")
@@ -627,13 +623,13 @@ def test_a_leave_with_a_name_that_is_no_handle_is_refused_and_writes_nothing(
 
 
 @pytest.mark.spec("S80")
-def test_a_leave_with_a_name_that_is_no_handle_makes_no_file(world: World, sotbus: Command) -> None:
+def test_leave_with_an_invalid_handle_creates_no_file(world: World, sotbus: Command) -> None:
     assert sotbus("leave", "--name", "a/b").status == 1
     assert not world.home.exists()
 
 
 @pytest.mark.spec("S80")
-def test_a_name_that_is_no_handle_is_refused_in_the_library_too(world: World) -> None:
+def test_the_library_also_refuses_an_invalid_handle(world: World) -> None:
     with pytest.raises(BadHandle) as caught:
         join.join(world.client("proj"), name="a/b")
     assert isinstance(caught.value, SotbusError)

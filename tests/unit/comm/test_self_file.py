@@ -59,7 +59,7 @@ def test_the_repo_is_the_folder_as_it_was_written_and_the_root_is_resolved(world
 
 
 @pytest.mark.parametrize("name", [b"b\xf6x", b"two\nlines", b"tab\there"], ids=repr)
-def test_a_project_whose_name_no_self_file_can_carry_is_refused_with_nothing_written(world: World, name: bytes) -> None:
+def test_join_refuses_a_project_name_that_a_self_file_cannot_store(world: World, name: bytes) -> None:
     folder = os.fsdecode(os.fsencode(world.base) + b"/" + name)
     os.mkdir(folder)
     client = client_of(world, pinned(world, "mine.txt"))
@@ -131,7 +131,7 @@ def test_a_file_names_a_handle_only_with_all_three_lines(tmp_path: Path, text: s
         assert found.root == "/p"
 
 
-def test_what_is_no_readable_file_is_told_from_none_and_does_not_block(tmp_path: Path) -> None:
+def test_an_unreadable_self_file_is_an_error_and_does_not_block(tmp_path: Path) -> None:
     assert self_file.read(str(tmp_path / "absent")) is None
     os.mkfifo(tmp_path / "fifo")
     for path in (tmp_path, tmp_path / "fifo"):
@@ -154,9 +154,7 @@ def test_a_pinned_file_of_another_root_is_not_used_and_a_note_says_so(world: Wor
 
 @pytest.mark.spec("S78")
 @pytest.mark.parametrize("leaf", ["mine.txt", "vm__ws-1.txt", "vm__nopane.txt"])
-def test_a_file_without_a_root_line_names_nobody_even_where_the_registry_knows_the_handle(
-    world: World, leaf: str
-) -> None:
+def test_a_self_file_without_a_root_is_ignored_even_for_a_registered_handle(world: World, leaf: str) -> None:
     join.join(client_of(world, pinned(world, leaf)), name="alice")
     put(world, leaf, "alice\nrepo=proj\n")
     with pytest.raises(NotJoined):
@@ -189,7 +187,7 @@ def test_a_project_below_the_root_of_a_self_file_is_another_project(world: World
     ],
     ids=repr,
 )
-def test_the_bytes_of_a_row_that_no_file_name_should_have_are_written_as_underscores(row: str, leaf: str) -> None:
+def test_unsafe_bytes_in_a_row_id_become_underscores(row: str, leaf: str) -> None:
     assert self_file.row_leaf(row) == leaf
 
 
@@ -219,7 +217,7 @@ def test_the_name_of_a_pinned_file_names_its_row(leaf: str, row: str) -> None:
     assert self_file.row_of(f"/some__where/{leaf}", "vm") == row
 
 
-def test_a_host_with_the_mark_in_its_own_name_still_finds_its_rows() -> None:
+def test_a_host_name_with_a_double_underscore_still_finds_its_rows() -> None:
     assert self_file.row_of("/x/a__b__ws-1.txt", "a__b") == "ws-1"
 
 
@@ -270,7 +268,7 @@ def test_a_slot_of_another_project_is_refused_with_nothing_written(
 
 @pytest.mark.spec("S79")
 @pytest.mark.parametrize("environ", GUARDED)
-def test_a_slot_of_another_project_is_taken_when_asked_to(world: World, environ: dict[str, str]) -> None:
+def test_repin_takes_over_the_self_file_of_another_project(world: World, environ: dict[str, str]) -> None:
     environ = filled(world, environ)
     join.join(client_of(world, environ), name="alice")
     client = client_of(world, environ, project="other")

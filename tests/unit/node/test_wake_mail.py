@@ -9,8 +9,7 @@ import pytest
 from sotbus.address import Instance
 from sotbus.comm.mailbox import blocks, reader, shown_replies
 from sotbus.comm.mailbox.state_folder import StateMail
-from sotbus.comm.session import mail as attention
-from sotbus.comm.session.mail import Mailbox
+from sotbus.comm.session.mail import Mailbox, needs_attention
 from sotbus.machine import mounts
 from sotbus.machine.process_id import ProcessId
 from sotbus.node.wake import changes as changes_module
@@ -61,7 +60,7 @@ def test_the_running_summary_agrees_with_a_full_read(client, seed, monkeypatch):
         assert (summary.total, summary.unread) == (seen.total, reader.unread(seen, "a"))
         for after in range(max(0, seen.total - 4), seen.total + 1):
             now = NOW + chance.randrange(10)
-            assert summary.asks(message.stamp(now), after) == attention.asks(seen, "a", now, after)
+            assert summary.asks(message.stamp(now), after) == needs_attention(seen, "a", now, after)
 
 
 @pytest.mark.parametrize("more", [{"id": "m"}, {"quiet": True}, {"exp": message.stamp(NOW)}], ids=str)
@@ -181,4 +180,4 @@ def test_the_running_summary_leaves_out_the_replies_that_ask_has_shown(client, t
             shown_replies.add(folder, "a", unread.pop(chance.randrange(len(unread))), message.stamp(NOW))
         summary = backlog_of(box, summary)
         assert summary.unread == reader.unread(box.read(print), "a") == len(unread)
-        assert summary.asks(message.stamp(NOW)) == attention.asks(box.read(print), "a", NOW) == bool(unread)
+        assert summary.asks(message.stamp(NOW)) == needs_attention(box.read(print), "a", NOW) == bool(unread)
