@@ -20,7 +20,7 @@ from sotbus.setup.record import SetupRecord
 
 @pytest.fixture
 def home(tmp_path, monkeypatch):
-    """Set up, with no node running."""
+    """Provide a home folder in which setup has run, but no node is running."""
     monkeypatch.setattr(autostart, "START_S", 60)
     with setup_home(tmp_path) as home:
         home.write(home.config, f'[box]\nmachine_id = "{"a" * 32}"\n[node]\nautostart = true\n')

@@ -1,4 +1,4 @@
-"""A machine that got another host name: what is left under the old one is named, and moved on request."""
+"""A change of host name: files under the old name are reported, and renamed on request."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ NFS = "21 1 0:44 / / rw - nfs4 srv:/home rw,vers=4.2,local_lock=none\n"
 
 
 def run(world: World, *words: str, host: str) -> subprocess.CompletedProcess[str]:
-    """A command of one and the same session, on the machine under a host name."""
+    """Run a command under a given host name, always as the same session."""
     return world.run(*words, cwd=world.project("proj"), env={"SOT_SELF_HOST": host, "SOT_WORKSPACE_ID": "ws-1"})
 
 

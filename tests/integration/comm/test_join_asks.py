@@ -29,7 +29,7 @@ OK = {"ok": True}
 
 
 class Asked:
-    """A daemon that answers ``agent.join``; ``questions`` are the payloads of those, as they came."""
+    """A fake daemon that answers ``agent.join`` and collects the requests' payloads in ``questions``."""
 
     def __init__(self, folder: Path, answers: Callable[[str], dict[str, Any] | None]) -> None:
         self.path = folder / "sotbus.sock"

@@ -1,4 +1,4 @@
-"""``prune --rows``: which registry rows go, and that nothing else does."""
+"""``prune --rows``: which registry entries it removes, and that it removes nothing else."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def stamp(days: float) -> str:
 
 @pytest.fixture
 def rows(world: World) -> Path:
-    """@a and @b of sessions that run here and others that do not, last seen 8 days ago if nothing says more."""
+    """Register @a and @b for running sessions, and others for dead ones; by default last seen 8 days ago."""
     join(world.client("a"), name="a")
     join(world.client("b"), name="b")
     path = Path(world.folder.registry)

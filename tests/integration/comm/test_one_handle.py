@@ -1,4 +1,4 @@
-"""A session holds one handle: whoever joins under another name gives the first one back."""
+"""A session holds one handle: joining under another name releases the previous one."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Sessions as they are: shells on terminals of their own, tmux panes, agent harnesses that run each command apart.
+"""Session identity in real terminals, tmux panes, and agent harnesses that run each command separately.
 
-Every command here is a process of its own. The shells are started as orphans, so that whatever runs this suite (an
-agent harness, too) is none of their ancestors.
+Every command runs in its own process. The shells are started as orphans, so that the program that runs this suite,
+which may be an agent harness, is not among their ancestors.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ done
 
 
 class Place(Protocol):
-    """Where commands are run: a terminal or a pane."""
+    """A terminal or a tmux pane in which commands run."""
 
     def run(self, *words: str, env: Mapping[str, str] | None = None) -> Answer: ...
 
@@ -56,7 +56,7 @@ class Place(Protocol):
 
 
 def command_line(words: Sequence[str], base: Path, env: Mapping[str, str] | None = None) -> str:
-    """A sotbus command for a shell, its two outputs in files at ``base``."""
+    """Return a shell command that runs sotbus and redirects stdout and stderr to files named after ``base``."""
     settings = "".join(f"{name}={shlex.quote(value)} " for name, value in (env or {}).items())
     command = shlex.join([sys.executable, str(ENTRY), *words])
     return f"{settings}{command} </dev/null >{shlex.quote(f'{base}.out')} 2>{shlex.quote(f'{base}.err')}"
@@ -67,18 +67,18 @@ def outcome(status: int, base: Path) -> Answer:
 
 
 class Process:
-    """A process that is no child of ours, held by a descriptor so that its pid can never mean another."""
+    """A process that is not our child, tracked by a descriptor so that PID reuse cannot confuse it with another."""
 
     def __init__(self, pid: int) -> None:
         self.pid = pid
         self._fd = pidfd_open(pid)
 
     def wait_ended(self) -> None:
-        """Until it runs no more; it may be a zombie still."""
+        """Wait until the process has exited; it may still be a zombie."""
         assert select.select([self._fd], [], [], BOUND_S)[0], f"process {self.pid} does not end"
 
     def wait_gone(self) -> None:
-        """Until it has ended and has been reaped, by us where it became our child."""
+        """Wait until the process has exited and been reaped. Reap it if it has become our child."""
         self.wait_ended()
         until = time.monotonic() + BOUND_S
         while os.path.exists(f"/proc/{self.pid}"):
@@ -129,7 +129,7 @@ class Terminal:
         os.write(self._master, line.encode() + b"\n")
 
     def _answer(self, word: str) -> int:
-        """The number that follows a word which a line on the terminal begins with."""
+        """Return the number that follows a word at the start of a line of terminal output."""
         until = time.monotonic() + BOUND_S
         while True:
             found = re.search(rb"(?:^|\n)" + word.encode() + rb" (\d+)\r?\n", self._read)
@@ -146,7 +146,7 @@ class Terminal:
         return process
 
     def begin(self, *words: str, env: Mapping[str, str] | None = None) -> Callable[[], Answer]:
-        """Start a command; what is answered waits for its end."""
+        """Start a command, and return a function that waits for it to finish."""
         self._number += 1
         number, base = self._number, self._scratch / str(self._number)
         settings = {**self._exported, **(env or {})}
@@ -164,10 +164,11 @@ class Terminal:
         self._exported.update(variables)
 
     def enter(self, argv0: str, script: str = "harness", *, direct: bool = False) -> Process:
-        """Run a harness in the foreground; further commands are its.
+        """Start a harness in the foreground; it runs all further commands.
 
-        :param argv0: what it calls itself. :param script: the path of the script that it runs, below a scratch folder.
-        :param direct: below a harness, with no shell between the two.
+        :param argv0: the harness's program name.
+        :param script: the path of the script that it runs, relative to a scratch folder.
+        :param direct: start it directly from the current harness, with no shell in between.
         """
         path = self._scratch / script
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -177,7 +178,7 @@ class Terminal:
         return self._started()
 
     def quit(self) -> None:
-        """End the innermost harness by its own command."""
+        """Make the innermost harness exit normally."""
         self._type("quit")
         self.processes[-1].wait_ended()
 
@@ -202,7 +203,7 @@ Open = Callable[..., Terminal]
 
 @pytest.fixture
 def terminal(world: World) -> Iterator[Open]:
-    """Opens terminals in a project's folder; all are closed at the end."""
+    """Provide a function that opens a terminal in a project's folder. All terminals are closed afterwards."""
     opened: list[Terminal] = []
 
     def open_one(project: str = "proj", env: Mapping[str, str] | None = None) -> Terminal:
@@ -264,7 +265,7 @@ class Tmux:
         return done.stdout.strip()
 
     def pane(self, project: str = "proj") -> Pane:
-        """A new pane in a project's folder, in the one window of the server."""
+        """Open a pane in a project's folder, in the server's only window."""
         where = ["-c", str(self._world.project(project)), "-P", "-F", "#{pane_id}", self._shell]
         if self._server is None:
             found = self.ask("new-session", "-d", "-x", "220", "-y", "50", *where)
@@ -292,7 +293,7 @@ def cursors(world: World) -> dict[str, bytes]:
 
 
 def join(place: Place, *words: str, env: Mapping[str, str] | None = None) -> str:
-    """Join; the handle that it printed."""
+    """Join, and return the printed handle."""
     done = place.run("join", *words, env=env)
     found = re.match(r"Joined sot-comm as @(\S+)  \(", done.out)
     assert done.status == 0, done
@@ -301,7 +302,7 @@ def join(place: Place, *words: str, env: Mapping[str, str] | None = None) -> str
 
 
 def texts(place: Place) -> list[str]:
-    """Poll; the messages' texts, or none."""
+    """Poll, and return the texts of the messages."""
     done = place.run("poll", "--json")
     assert done.status == 0, done
     return [json.loads(line)["msg"] for line in done.out.splitlines()]
@@ -313,7 +314,7 @@ def whoami(place: Place) -> dict[str, Any]:
 
 
 def check_that_mail_stays_apart(world: World, first: Place, second: Place) -> None:
-    """Two sessions that have not joined yet, in one folder: handles, mail and cursors never mix."""
+    """Join two sessions in one folder, and check that their handles, mail and cursors stay separate."""
     assert join(first) == "proj-vm"
     before = second.run("poll")
     assert (before.status, before.out) == (1, ""), before
@@ -440,7 +441,7 @@ def test_two_conversations_of_one_codex_process_never_share_a_handle_a_cursor_or
 
 
 def test_two_conversations_of_one_claude_process_stay_one_session(world: World, terminal: Open) -> None:
-    """It runs one at a time, so the next one (``/clear``, ``/resume``) goes on with the handle and the mail."""
+    """Claude runs one conversation at a time, so the next (``/clear``, ``/resume``) keeps the handle and mail."""
     place = terminal()
     process = place.enter("claude")
     a, b = ({"CLAUDE_CODE_SESSION_ID": str(uuid.uuid4()), **THREAD} for _ in range(2))

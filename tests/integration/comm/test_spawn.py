@@ -1,4 +1,4 @@
-"""Sessions that another one starts, in a real tmux and by the real commands."""
+"""Spawned sessions, tested with a real tmux and the real commands."""
 
 from __future__ import annotations
 

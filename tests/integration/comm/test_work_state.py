@@ -1,4 +1,4 @@
-"""``sotbus status``: what a session declares about itself, and that it declares nothing else."""
+"""``sotbus status``: it writes the session's work state and changes nothing else."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ NOW = 1_800_000_000.0
 
 @pytest.fixture
 def joined(world: World) -> World:
-    """@a-vm and @b-vm, the first with a day-old stamp and what other programs keep in its entry."""
+    """Join @a-vm and @b-vm. The first entry has a day-old time stamp and fields from other programs."""
     assert world.sotbus("a", "join").returncode == 0
     assert world.sotbus("b", "join").returncode == 0
     document = registry(world)

@@ -1,4 +1,4 @@
-"""Join and leave: what becomes of the registry, the inbox and the cursor, and what is refused with nothing written."""
+"""Join and leave: their effects on the registry, the inbox and the cursor, and the requests that they refuse."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ Command = Callable[..., Answer]
 def sotbus(
     world: World, monkeypatch: pytest.MonkeyPatch, capfdbinary: pytest.CaptureFixture[bytes]
 ) -> Iterator[Command]:
-    """Runs a command line in this process, as the session that is pinned to a project."""
+    """Return a function that runs a command line in this process, as a session pinned to a project."""
 
     def run(*words: str, project: str = "proj", env: dict[str, str] | None = None) -> Answer:
         pin = {"SOT_COMM_SELF_FILE": str(world.home / "self" / f"pin-{project}.txt")}
@@ -77,7 +77,7 @@ def put_entries(world: World, agents: dict[str, Any], **top: Any) -> Path:
 
 
 def foreign(world: World, project: str = "other", **more: Any) -> dict[str, Any]:
-    """An entry as another client writes it, with a project of its own."""
+    """Return a registry entry as another sot-comm client writes it, for a different project."""
     return {
         "host": "far",
         "workspace_id": "",
@@ -92,7 +92,7 @@ def foreign(world: World, project: str = "other", **more: Any) -> dict[str, Any]
 
 
 def files(folder: Path) -> dict[str, tuple[int, bytes | None]]:
-    """Every path below a folder with its inode and bytes, None for a folder."""
+    """Return the inode and contents of every path below a folder; None for a directory."""
     return {
         str(path.relative_to(folder)): (path.stat().st_ino, path.read_bytes() if path.is_file() else None)
         for path in folder.rglob("*")

@@ -1,4 +1,4 @@
-"""The self file: its three lines, where it lies, which row it names, and the conflict guard of pins and rows."""
+"""The self file: its format, its location, its row ID, and the project check for pins and rows."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from sotbus.machine.box import Box
 def client_of(
     world: World, environ: Mapping[str, str], *, project: str = "proj", host: str = "vm", box: Box | None = None
 ) -> Client:
-    """A client in this process with just this environment."""
+    """Return an in-process client with exactly this environment."""
     client = Client(world.folder, box or world.box(host), environ, Settings(), notify=world.notes.append)
     client._project = project_of(str(world.project(project)))
     return client
