@@ -208,7 +208,7 @@ def test_everything_that_is_written_is_private_even_under_umask_0(world: World) 
 
 
 @pytest.mark.spec("S9")
-def test_the_pass_closes_every_entry_it_knows_and_no_other(tmp_path: Path) -> None:
+def test_tighten_changes_only_known_entries(tmp_path: Path) -> None:
     root = tmp_path / "c"
     folder = loose(root, KNOWN_FILES + UNKNOWN_FILES, KNOWN_FOLDERS + UNKNOWN_FOLDERS)
     assert folder.tighten() is None
@@ -229,7 +229,7 @@ def test_tighten_removes_only_group_and_other_permissions(before: int, after: in
     assert mode(tmp_path / "c" / "registry.json") == after
 
 
-def test_the_pass_follows_no_link(tmp_path: Path) -> None:
+def test_tighten_follows_no_symbolic_link(tmp_path: Path) -> None:
     outside = tmp_path / "outside"
     loose(outside)
     root = tmp_path / "c"
@@ -252,7 +252,7 @@ def test_a_link_to_the_folder_is_the_folder_it_names(tmp_path: Path) -> None:
     assert mode(tmp_path / "c" / "inbox" / "a.jsonl") == 0o600
 
 
-def test_the_pass_does_not_walk_a_closed_root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tighten_skips_a_private_root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     folder = loose(tmp_path / "c")
     (tmp_path / "c").chmod(0o700)
 

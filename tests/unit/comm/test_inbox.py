@@ -179,7 +179,7 @@ def test_short_writes_are_continued(size: int, box: Inbox, monkeypatch: pytest.M
 
 @pytest.mark.spec("S49", "S57")
 @pytest.mark.parametrize("size", [64 * 1024, (1 << 20) - 2, 1 << 20, 3_000_000])
-def test_a_long_line_is_filed_whole_and_looked_at_whole(size: int, box: Inbox) -> None:
+def test_long_line_is_written_and_read_completely(size: int, box: Inbox) -> None:
     long = b"y" * size + b"\n"
     for line in (LINE, long, LINE):
         box.append(line, 0)
@@ -314,7 +314,7 @@ def test_a_close_that_fails_after_the_sync_takes_nothing_back(
 
 
 @pytest.mark.spec("S56", "S57")
-def test_a_cut_is_told_also_where_the_append_fails(box: Inbox, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_truncation_is_reported_even_if_the_append_fails(box: Inbox, monkeypatch: pytest.MonkeyPatch) -> None:
     path_of(box).write_bytes(LINE + b"torn")
     monkeypatch.setattr(os, "fdatasync", refuse(errno.EIO))
     cuts: list[int] = []
@@ -449,7 +449,7 @@ def inboxes(draw: st.DrawFn) -> tuple[bytes, str]:
 @pytest.mark.spec("S55", "S68", "S69", "S70", "S71")
 @settings(max_examples=150, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(case=inboxes(), block=st.integers(1, 9))
-def test_a_look_finds_what_splitting_the_whole_file_finds(case: tuple[bytes, str], block: int, tmp_path: Path) -> None:
+def test_snapshot_matches_splitting_the_whole_file(case: tuple[bytes, str], block: int, tmp_path: Path) -> None:
     data, text = case
     path = tmp_path / "b.jsonl"
     path.write_bytes(data)
@@ -575,7 +575,7 @@ def test_a_hint_is_kept_beside_the_other_scratch_and_read_back(world: World) -> 
 
 
 @pytest.mark.parametrize("text", ["", "1 2 3 4", "a b c d e", "1 2 3", "\xff 1 2 3 x", "1.5 1 2 3 x"])
-def test_a_malformed_hint_is_none(text: str, world: World) -> None:
+def test_malformed_hint_is_ignored(text: str, world: World) -> None:
     Path(world.folder.state).mkdir(parents=True)
     Path(cursor.hint_path(world.folder, "b")).write_bytes(text.encode("latin-1"))
     assert cursor.read_hint(world.folder, "b") is None

@@ -55,9 +55,7 @@ def test_every_shown_line_but_the_last_becomes_a_bare_newline(mailbox: Mailbox) 
 
 
 @pytest.mark.parametrize("worth", [0, plain_lines.WORTH_BYTES])
-def test_lines_of_the_last_day_and_lines_whose_time_cannot_be_told_stay(
-    mailbox: Mailbox, worth: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_recent_and_undated_lines_are_kept(mailbox: Mailbox, worth: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(plain_lines, "WORTH_BYTES", worth)
     goes = line("goes", message.stamp(NOW - DAY_S - 1))
     stays = [
@@ -207,7 +205,7 @@ def test_a_folder_whose_record_names_another_manager_is_refused(mailbox: Mailbox
     assert mailbox.inbox.read_bytes() == data
 
 
-def test_an_inbox_lock_that_is_held_is_waited_for_and_then_told(mailbox: Mailbox) -> None:
+def test_held_inbox_lock_is_reported_after_the_timeout(mailbox: Mailbox) -> None:
     data = mailbox.lay(lines(3))
     mailbox.client.settings = Settings(inbox_lock_wait_s=0.05, inbox_read_wait_s=5)
     with open(mailbox.world.folder.inbox_lock("a-vm"), "w+") as lock:

@@ -66,7 +66,7 @@ def test_one_document_with_an_object_of_agents_is_a_registry(data: bytes, regist
     assert registry.agents() == json.loads(data)["agents"]
 
 
-def test_a_registry_that_cannot_be_looked_at_is_unreadable_and_not_missing(
+def test_inaccessible_registry_is_reported_as_unreadable_not_missing(
     registry: Registry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The name is missing for the read, as in the middle of a rename on NFS, and then nothing can be looked at."""
@@ -488,7 +488,7 @@ def test_a_touch_changes_last_seen_and_nothing_else(world: World, registry: Regi
 
 
 @pytest.mark.parametrize("handle", ["absent", "null", "text"])
-def test_a_touch_of_no_entry_makes_none_and_is_silent(handle: str, world: World, registry: Registry) -> None:
+def test_touching_a_missing_entry_does_nothing(handle: str, world: World, registry: Registry) -> None:
     path_of(registry).write_text('{"agents": {"null": null, "text": "x"}}')
     before = facts(path_of(registry))
     touch(world.client("a"), handle)
@@ -776,7 +776,7 @@ def test_a_skeleton_that_fails_is_not_published(
     assert leaves(none_yet) == {"inbox", "self", "read"}
 
 
-def test_a_folder_sync_that_fails_is_not_answered_nothing_was_written(
+def test_failed_folder_sync_does_not_claim_that_nothing_was_written(
     none_yet: Registry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real = os.fsync

@@ -41,9 +41,7 @@ def mount(world: World, what: str) -> None:
     world.mountinfo.write_text(EXT4 + f"22 21 0:50 / {world.home} rw,relatime - {what}\n")
 
 
-def test_a_kept_answer_is_not_asked_again_within_its_moment_and_is_after_it(
-    here: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_cached_manager_is_rechecked_only_after_it_expires(here: World, monkeypatch: pytest.MonkeyPatch) -> None:
     now = 100.0
     monkeypatch.setattr(time, "monotonic", lambda: now)
     gate = WriterGate(here.folder, here.box(), NO_TOPOLOGY)
@@ -58,7 +56,7 @@ def test_a_kept_answer_is_not_asked_again_within_its_moment_and_is_after_it(
 
 
 @pytest.mark.spec("S63", "S66")
-def test_a_kept_answer_ends_with_another_record(here: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_new_lock_record_invalidates_the_cached_manager(here: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(writer_gate, "RECENT_S", 0)
     gate = WriterGate(here.folder, here.box(), NO_TOPOLOGY)
     assert gate.manager().identity == gate.manager().identity == LOCAL
@@ -70,9 +68,7 @@ def test_a_kept_answer_ends_with_another_record(here: World, monkeypatch: pytest
     assert record(here).read_text() == f"{LOCAL}\n{MACHINE}\n"
 
 
-def test_a_kept_answer_ends_with_another_folder_in_the_inboxes_place(
-    here: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_replaced_inbox_folder_invalidates_the_cached_manager(here: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(writer_gate, "RECENT_S", 0)
     gate = WriterGate(here.folder, here.box(), NO_TOPOLOGY)
     gate.manager()
@@ -105,7 +101,7 @@ def test_one_thread_asks_at_a_time(here: World, monkeypatch: pytest.MonkeyPatch)
     assert max(most) == 1
 
 
-def test_a_kept_answer_asks_for_nothing_while_all_is_the_same(here: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cached_manager_is_reused_while_nothing_changes(here: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(writer_gate, "RECENT_S", 0)
     gate = WriterGate(here.folder, here.box(), NO_TOPOLOGY)
     gate.manager()
@@ -120,7 +116,7 @@ def test_a_kept_answer_asks_for_nothing_while_all_is_the_same(here: World, monke
 
 
 @pytest.mark.spec("S63")
-def test_an_answer_on_nfs_is_kept_for_its_moment_and_no_longer(here: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cached_manager_on_nfs_expires(here: World, monkeypatch: pytest.MonkeyPatch) -> None:
     now = 100.0
     monkeypatch.setattr(time, "monotonic", lambda: now)
     mount(here, "nfs4 filer.example:/export rw,vers=4.2,local_lock=none")
