@@ -17,10 +17,10 @@ from sotbus.address import Instance, Name
 from sotbus.machine.box import Box
 from sotbus.machine.process_id import Processes
 from sotbus.machine.processes import start_ticks
-from sotbus.node.recipients.children import Children
-from sotbus.node.recipients.directory import LocalRecipients
-from sotbus.node.recipients.instances import Instances
-from sotbus.node.recipients.services import ServiceTable
+from sotbus.node.sessions.directory import LocalRecipients
+from sotbus.node.sessions.instances import Instances
+from sotbus.node.sessions.services import ServiceTable
+from sotbus.node.sessions.subagents import Children
 from sotbus.node.store.store import Store
 from sotbus.resolve.local import resolve
 

@@ -26,7 +26,7 @@ from benchmarks.node_place import NodePlace, ask
 from sotbus.comm.mailbox import cursor
 from sotbus.comm.mailbox.reader import advance, look_at
 from sotbus.machine.processes import start_ticks
-from sotbus.node.messages.ids import ALPHABET
+from sotbus.node.messages.lines import ALPHABET
 from sotbus.wire import message
 
 DAY_S = 86_400
@@ -37,9 +37,9 @@ CONVERSATIONS = ("killed worktree", "subagent unread", "killed", "worktree", "",
 
 UPKEEP = """\
 import os, sys
-from sotbus.node import setup
+from sotbus.node import config as setup
 from sotbus.node.log.log import EventLog
-from sotbus.node.recipients.addresses import Addresses
+from sotbus.node.wiring import Addresses
 from sotbus.node.send.repeats import Repeats
 from sotbus.node.store.store import Store
 

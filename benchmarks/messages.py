@@ -20,8 +20,8 @@ from sotbus.node.messages.index import MessageIndex
 from sotbus.node.messages.messages import Messages
 from sotbus.node.messages.mutes import MuteLists
 from sotbus.node.messages.receipts import Receipts
-from sotbus.node.send.sender import claimed
 from sotbus.node.store.store import Store
+from sotbus.node.values import claimed
 
 ROUNDS = sized(300, 3)
 BACKLOG = sized(5000, 5)

@@ -120,7 +120,7 @@ def _check(given: Namespace, here: Box) -> int:
 
 def _server(given: Namespace, here: Box) -> int:
     """Print the broker config for this node and the peers in the given peers files. *Errors*: SotbusError."""
-    from sotbus.node.setup import read
+    from sotbus.node.config import read
 
     setup = read(os.environ, given.config, [])
     peers: list[Peer] = []

@@ -289,6 +289,6 @@ def _node_pid(here: NodeKeyContext) -> int | None:
         return None
     if not sockets:
         return None  # the usual case without a node, which avoids the import below
-    from sotbus.node.checking import running_node
+    from sotbus.node.preflight import running_node
 
     return next((node.pid for path in sockets if (node := running_node(path)) is not None), None)

@@ -10,7 +10,7 @@ from sotbus.cli import messages, output
 from sotbus.cli.context import open_client
 from sotbus.comm.session.mail import merged
 from sotbus.config.nicknames import Nicknames
-from sotbus.node.messages.ids import canonical_id
+from sotbus.node.messages.lines import canonical_id
 from sotbus.wire import message
 
 TYPE_CHECKING = False

@@ -64,7 +64,7 @@ def _control(action: str, box: Box) -> int:
             hint="run 'sotbus setup'; or 'sotbus node stop', then 'sotbus serve'",
         )
     if action == "restart":  # a running node keeps its last valid files, and could not start again with invalid ones
-        from sotbus.node.setup import read
+        from sotbus.node.config import read
 
         read(node.record.node["environ"], None, [])
     pid = node.stop()

@@ -28,8 +28,7 @@ from sotbus.comm.session.subagent_mail import subagent_mailboxes
 from sotbus.doctor.check import counted
 from sotbus.errors import EX_FAILED, FolderError, InboxBusy, NeedsNode, Refused, SotbusError, UsageError
 from sotbus.machine import HAS_NODE
-from sotbus.node.messages.ids import canonical_id
-from sotbus.node.messages.lines import moved_id
+from sotbus.node.messages.lines import canonical_id, moved_id
 from sotbus.text import ago, bounded
 from sotbus.wire.operations import PruneRequest, ThreadRequest
 

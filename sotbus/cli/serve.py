@@ -7,14 +7,14 @@ import os
 from sotbus.cli import output
 from sotbus.errors import EX_FAILED, SotbusError
 from sotbus.machine import HAS_NODE, NO_NODE
-from sotbus.node.log.sink import Sink
-from sotbus.node.sd_notify import Notifier
+from sotbus.node.log.log import Sink
+from sotbus.node.process import Notifier
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from argparse import Namespace
 
-    from sotbus.node.setup import Setup
+    from sotbus.node.config import Setup
 
 
 GC_OBJECTS = 20_000
@@ -30,7 +30,7 @@ def run_serve(given: Namespace) -> int:
         raise SotbusError(NO_NODE)
     if given.check:
         return _check()
-    from sotbus.node.setup import read
+    from sotbus.node.config import read
 
     warnings: list[SotbusError] = []
     setup = read(os.environ, None, warnings)
@@ -54,10 +54,10 @@ def _serve(setup: Setup, sink: Sink | None, level: str, notifier: Notifier) -> i
 
     import trio
 
+    from sotbus.node.log.formatter import RepeatLimiter
     from sotbus.node.log.log import EventLog, causes
-    from sotbus.node.log.repeats import RepeatLimiter
-    from sotbus.node.memory import limit_arenas
     from sotbus.node.node import Node
+    from sotbus.node.process import limit_arenas
 
     limit_arenas()
     _allow_open_files()
@@ -90,7 +90,7 @@ def _allow_open_files() -> None:
 
 def _check() -> int:
     """Print a line for each precondition of starting the node, without writing files or listening."""
-    from sotbus.node.checking import FAULT, check
+    from sotbus.node.preflight import FAULT, check
 
     status = 0
     for line in check(os.environ, None):

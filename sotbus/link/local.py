@@ -27,7 +27,7 @@ from sotbus.link.memo import Memo
 from sotbus.machine import HAS_NODE, NO_NODE, installation, mounts
 from sotbus.machine.box import Box
 from sotbus.machine.terminals import wait_until
-from sotbus.node.setup import read as read_node_setup
+from sotbus.node.config import read as read_node_setup
 from sotbus.plugin.own_node import OwnNode
 from sotbus.setup import node_steps, systemd
 from sotbus.setup.control import NodeControl

@@ -20,31 +20,29 @@ import trio
 
 from sotbus.comm.lock.gate import WriterGate
 from sotbus.errors import FilingFailed, NoThread, SotbusError
-from sotbus.node import conditions
-from sotbus.node import setup as setups
-from sotbus.node.filing.folder_writer import FolderWriter
-from sotbus.node.filing.group_commit import Target
-from sotbus.node.filing.mailbox_writer import Workers, WriterStatistics
+from sotbus.node import config as setups
+from sotbus.node import preflight
+from sotbus.node.filing.batch import Target
 from sotbus.node.filing.settling import settle_open
-from sotbus.node.folder_view import FolderView
-from sotbus.node.heartbeat import Heartbeat
-from sotbus.node.memory import release_free_pages
-from sotbus.node.peers.inbound import NodeInbound
+from sotbus.node.filing.writer import FolderWriter, Workers, WriterStatistics
+from sotbus.node.handlers.inbound import NodeInbound
+from sotbus.node.handlers.table import Service
 from sotbus.node.peers.links import OFFER_MORE_S, Links
 from sotbus.node.peers.reloading import Reloading
 from sotbus.node.peers.status import links_of, statistics_of
-from sotbus.node.recipients.addresses import Addresses
+from sotbus.node.process import release_free_pages
 from sotbus.node.send.admission import Rates
 from sotbus.node.send.first_prompts import FirstPrompts
 from sotbus.node.send.routing import Router
-from sotbus.node.service import Service
+from sotbus.node.sessions.registry_view import FolderView
+from sotbus.node.sessions.rows import Heartbeat, Rows
 from sotbus.node.sockets.connection import Wire
 from sotbus.node.sockets.connections import Clients
-from sotbus.node.sockets.listening import AgentListening, Listening
+from sotbus.node.sockets.listener import AgentListening, Listening
 from sotbus.node.sockets.node_lock import NodeLock
 from sotbus.node.standstill import Standstill
-from sotbus.node.store.rows import Rows
 from sotbus.node.store.store import Store
+from sotbus.node.wiring import Addresses
 from sotbus.package import __version__
 from sotbus.runtime.threads import Worker, limiter_of, run_in_thread
 from sotbus.wire.results import NodeStatus
@@ -53,9 +51,9 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
 
     from sotbus.comm.session.client import Client
+    from sotbus.node.config import Setup
     from sotbus.node.log.log import EventLog
-    from sotbus.node.sd_notify import Notifier
-    from sotbus.node.setup import Setup
+    from sotbus.node.process import Notifier
     from sotbus.plugin.protocols import Delivery
 
 DRAIN_S = 5.0
@@ -124,7 +122,7 @@ class Node:
         """Each step runs in a thread, and a cancelled start undoes the steps before it."""
         setup = self.setup
         steps = Worker(trio.CapacityLimiter(1), START_END_S)
-        await steps.run(lambda: conditions.require(setup))
+        await steps.run(lambda: preflight.require(setup))
         client = await steps.run(setup.make_client)
         await steps.run(client.ensure)
         root, host = client.folder.root, setup.box.declared_host

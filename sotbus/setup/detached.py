@@ -8,8 +8,8 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from sotbus.comm.session.autostart import LOG_BYTES, open_log
-from sotbus.node.log.sink import STDERR, Sink
-from sotbus.node.sd_notify import Notifier
+from sotbus.node.log.log import STDERR, Sink
+from sotbus.node.process import Notifier
 
 
 class StartLock(Notifier):

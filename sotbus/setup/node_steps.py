@@ -18,7 +18,7 @@ from sotbus.config.node_name import own_user
 from sotbus.errors import ConfigError
 from sotbus.machine import HAS_NODE, NO_NODE
 from sotbus.machine.mounts import mount_of, of_mount
-from sotbus.node.setup import DATABASE
+from sotbus.node.config import DATABASE
 from sotbus.node.store.database import check_folder, make_folder, network_mount
 from sotbus.plugin.harnesses import is_configured
 from sotbus.setup import launch, systemd

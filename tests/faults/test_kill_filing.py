@@ -24,11 +24,9 @@ from support.world import MACHINE, World
 from sotbus.comm.lock.gate import WriterGate
 from sotbus.comm.lock.managers import FlockManager
 from sotbus.comm.settings import NO_TOPOLOGY, Settings
-from sotbus.node.filing.folder_writer import FolderWriter
-from sotbus.node.filing.group_commit import Target
-from sotbus.node.filing.mailbox_writer import Workers
-from sotbus.node.filing.queue import body_hash, line_of
+from sotbus.node.filing.batch import Target, body_hash, line_of
 from sotbus.node.filing.settling import Settled, line_hash, settle_open
+from sotbus.node.filing.writer import FolderWriter, Workers
 from sotbus.node.store.store import FILED, NOT_FILED, Intent, Store
 from sotbus.plugin.protocols import Filing
 from sotbus.wire import message

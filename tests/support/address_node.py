@@ -19,27 +19,25 @@ from sotbus.errors import SotbusError
 from sotbus.machine.box import Box
 from sotbus.machine.process_id import Processes
 from sotbus.machine.processes import start_ticks
-from sotbus.node.filing.folder_writer import FolderWriter
-from sotbus.node.filing.mailbox_writer import Workers
 from sotbus.node.filing.unread_limit import UnreadLimit
+from sotbus.node.filing.writer import FolderWriter, Workers
 from sotbus.node.messages.index import MessageIndex
 from sotbus.node.messages.mutes import MuteLists
 from sotbus.node.messages.receipts import Receipts
 from sotbus.node.peers.links import Links
-from sotbus.node.recipients.addresses import open_mailboxes
-from sotbus.node.recipients.children import Children
-from sotbus.node.recipients.directory import LocalRecipients
-from sotbus.node.recipients.hand_over import HandOver
-from sotbus.node.recipients.instances import Instances
-from sotbus.node.recipients.services import ServiceTable
 from sotbus.node.send.admission import Admission, Rates
 from sotbus.node.send.deliveries import Deliveries
-from sotbus.node.send.outgoing import Dispatch, Outgoing
 from sotbus.node.send.pipeline import Pipeline
 from sotbus.node.send.repeats import Repeats
 from sotbus.node.send.routing import Router
-from sotbus.node.send.sender import Sender, anonymous
+from sotbus.node.sessions.directory import LocalRecipients
+from sotbus.node.sessions.hand_over import HandOver
+from sotbus.node.sessions.instances import Instances
+from sotbus.node.sessions.services import ServiceTable
+from sotbus.node.sessions.subagents import Children
 from sotbus.node.store.store import Store
+from sotbus.node.values import Dispatch, Outgoing, Sender, anonymous
+from sotbus.node.wiring import open_mailboxes
 from sotbus.resolve.directory import RegisteredSession
 from sotbus.wire.operations import SendRequest
 

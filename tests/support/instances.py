@@ -12,7 +12,7 @@ import pytest
 from sotbus.machine.box import Box
 from sotbus.machine.process_id import Processes, ProcessId
 from sotbus.machine.processes import start_ticks
-from sotbus.node.recipients.instances import Instances
+from sotbus.node.sessions.instances import Instances
 from sotbus.node.store.store import Store
 from sotbus.resolve.directory import RegisteredSession
 from support.world import Clock

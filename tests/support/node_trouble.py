@@ -10,9 +10,9 @@ from typing import Any
 
 def begin() -> None:
     if "TEST_LOOK_S" in os.environ:
-        from sotbus.node.sockets import listening
+        from sotbus.node.sockets import listener
 
-        listening.LOOK_S = float(os.environ["TEST_LOOK_S"])
+        listener.LOOK_S = float(os.environ["TEST_LOOK_S"])
     if "TEST_HANGS" in os.environ:
         hang_while_there(os.environ["TEST_HANGS"])
     if "TEST_NO_THREADS" in os.environ:

@@ -10,7 +10,7 @@ import socket
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from sotbus.node.peers.inbound import NodeInbound
+from sotbus.node.handlers.inbound import NodeInbound
 from sotbus.node.peers.links import Links
 from sotbus.node.store.store import Store
 from sotbus.wire.link_frames import decode_request

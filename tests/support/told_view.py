@@ -9,17 +9,16 @@ import trio
 
 from sotbus.comm.lock.managers import FlockManager
 from sotbus.errors import SotbusError
-from sotbus.node.folder_view import Snapshot
+from sotbus.node.handlers.overview import Events
+from sotbus.node.handlers.table import Service
 from sotbus.node.messages.mutes import MuteLists
-from sotbus.node.overview.events import Events
 from sotbus.node.peers.links import Links
 from sotbus.node.send.deliveries import Deliveries
-from sotbus.node.send.events import Counters
-from sotbus.node.send.outgoing import Outgoing
-from sotbus.node.send.pipeline import Pipeline
+from sotbus.node.send.pipeline import Counters, Pipeline
 from sotbus.node.send.repeats import Repeats
 from sotbus.node.send.routing import Router
-from sotbus.node.service import Service
+from sotbus.node.sessions.registry_view import Snapshot
+from sotbus.node.values import Outgoing
 from sotbus.resolve.nodes import KnownNode
 from sotbus.wire import message
 from sotbus.wire.response import refusal_payload

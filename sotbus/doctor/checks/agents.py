@@ -43,7 +43,7 @@ def state_folder(place: Place) -> Check:
             return fault(f"{path} is missing or inaccessible", f"restore it if you can, then {RESTART}")
     if not os.path.exists(store):
         return fault(f"{store} is missing; the next node rebuilds it from the session records", RESTART)
-    from sotbus.node.conditions import check_store
+    from sotbus.node.preflight import check_store
 
     check_store(store)
     return ok(state)

@@ -41,7 +41,7 @@ def obstacle(place: Place, *, is_needed: bool) -> Check | None:
         client = place.client
     except NotChecked:
         return None
-    from sotbus.node.checking import FAULT, check
+    from sotbus.node.preflight import FAULT, check
 
     record, config = _record(place), place.config
     launch = record.node if record.node and autostart.serves(record.node, client, config.path or "") else {}

@@ -111,7 +111,7 @@ def _describe_lock_holder(environ: Mapping[str, str], folder: Folder, box: Box) 
     """Describe the unreachable node that holds the comm folder's lock, or return ``""`` if there is none."""
     if not any(sockets_of(environ, folder.root)) and not _had_node(folder):
         return ""  # the usual case, which avoids the imports below
-    from sotbus.node.setup import own_lock
+    from sotbus.node.config import own_lock
     from sotbus.node.sockets.node_lock import check_unlocked, folder_lock_paths
 
     own = own_lock(folder, box)

@@ -19,9 +19,8 @@ from sotbus.node.http import metrics, openapi
 from sotbus.node.http.errors import STATUSES
 from sotbus.node.http.guard import body_of
 from sotbus.node.http.routes import EVENTS, JSON, SERVICE
-from sotbus.node.operation import ANSWER_S, HTTP, Caller
-from sotbus.node.send.events import LONGEST_WAIT_S, REPLY
-from sotbus.node.send.sender import Sender, anonymous
+from sotbus.node.send.pipeline import LONGEST_WAIT_S, REPLY
+from sotbus.node.values import ANSWER_S, HTTP, Caller, Sender, anonymous
 from sotbus.resolve import local
 from sotbus.text import quoted
 from sotbus.wire.operations import MailRequest, RecipientsRequest, RepliesRequest
@@ -33,11 +32,11 @@ if TYPE_CHECKING:
 
     from starlette.requests import Request
 
+    from sotbus.node.handlers.table import Service
     from sotbus.node.http.guard import Guard
     from sotbus.node.http.metrics import Metrics
     from sotbus.node.http.routes import Route
-    from sotbus.node.send.events import Waiters
-    from sotbus.node.service import Service
+    from sotbus.node.send.pipeline import Waiters
 
 MOST_WAITERS = 128
 """Maximum number of concurrent long-poll requests. Event streams are not counted."""

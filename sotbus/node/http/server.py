@@ -22,7 +22,7 @@ from sotbus.node.http.routes import ROUTES
 from sotbus.node.http.settings import is_loopback, read_token
 from sotbus.node.http.stream import HttpStream
 from sotbus.node.http.tcp_listener import TcpListener
-from sotbus.node.sockets.listening import AgentListening
+from sotbus.node.sockets.listener import AgentListening
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -30,15 +30,13 @@ if TYPE_CHECKING:
     from starlette.requests import Request
     from starlette.responses import Response
 
+    from sotbus.node.config import Setup
+    from sotbus.node.handlers.table import Service
     from sotbus.node.http.routes import Route
     from sotbus.node.log.log import EventLog
-    from sotbus.node.recipients.addresses import Addresses
-    from sotbus.node.service import Service
-    from sotbus.node.setup import Setup
-    from sotbus.node.sockets.listening import Listening
+    from sotbus.node.sockets.listener import Listening, UnixListener, UnixStream
     from sotbus.node.sockets.node_lock import NodeLock
-    from sotbus.node.sockets.unix_listener import UnixListener
-    from sotbus.node.sockets.unix_stream import UnixStream
+    from sotbus.node.wiring import Addresses
 
 SOCKET = "http.sock"
 SOCKET_NAMES = ("localhost", "sotbus")

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from sotbus.node.sockets.unix_stream import UnixStream
+from sotbus.node.sockets.listener import UnixStream
 
 if TYPE_CHECKING:
     from sotbus.machine.runtime_folder import PeerProcess

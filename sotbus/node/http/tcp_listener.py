@@ -15,7 +15,7 @@ from sotbus.errors import ConfigError
 from sotbus.machine.runtime_folder import PeerProcess
 from sotbus.machine.tcp_owner import owner_of
 from sotbus.node.http.stream import HttpStream
-from sotbus.node.sockets.unix_listener import SHORTAGE_PAUSE_S, SHORTAGES
+from sotbus.node.sockets.listener import SHORTAGE_PAUSE_S, SHORTAGES
 from sotbus.runtime.threads import run_in_thread
 
 if TYPE_CHECKING:

@@ -3,20 +3,111 @@
 from __future__ import annotations
 
 import logging
+import math
 import os
+import select
 import threading
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from itertools import islice
 from logging.handlers import QueueListener
 from queue import Empty, SimpleQueue
-from typing import Any, Unpack
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Unpack
 
-from sotbus.errors import SotbusError
-from sotbus.node.log.formatter import NAMES, EventFormatter, Fields
-from sotbus.node.log.repeats import RepeatLimiter
-from sotbus.node.log.sink import Sink
+from sotbus.errors import FolderError, SotbusError
+from sotbus.node.log.formatter import NAMES, EventFormatter, Fields, RepeatLimiter
 from sotbus.runtime.daemon_thread import no_thread
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+SPAN_S = 60.0
+"""The average's time constant, in seconds: an event of this age has weight 1/e, as in proc_loadavg(5)."""
+
+
+class Rate:
+    """The average number of events per second over roughly the last minute.
+
+    :param clock: returns monotonic time in seconds.
+    """
+
+    __slots__ = ("_at", "_clock", "_value")
+
+    def __init__(self, clock: Callable[[], float] = monotonic) -> None:
+        self._clock = clock
+        self._at = clock()
+        self._value = 0.0
+
+    def note(self, count: int = 1) -> None:
+        """Record ``count`` events at the current time."""
+        before, self._at = self._at, self._clock()
+        self._value = self._value * math.exp((before - self._at) / SPAN_S) + count / SPAN_S
+
+    def per_s(self) -> float:
+        """Return the current rate, in events per second."""
+        return self._value * math.exp((self._at - self._clock()) / SPAN_S)
+
+
+STDERR = 2
+LINE_FEED = 0x0A
+
+
+class Sink:
+    """The log's destination: a file descriptor, or a file that can be reopened after log rotation.
+
+    *Errors* of the constructor: :class:`FolderError` where the file cannot be opened.
+    """
+
+    def __init__(self, path: str | None = None, fd: int = STDERR) -> None:
+        self._path = path
+        self._torn = False
+        if path is None:
+            self._fd = fd
+            return
+        try:
+            self._fd = _opened(path)
+        except OSError as error:
+            raise FolderError(
+                f"cannot open the log file {path}: {error.strerror}", hint="choose another file with --log"
+            ) from error
+
+    @property
+    def is_terminal(self) -> bool:
+        try:
+            return os.isatty(self._fd)
+        except OSError:
+            return False
+
+    def write(self, data: bytes) -> None:
+        """Write whole lines. *Errors*: OSError; if part of a line was written, the next write begins a new line."""
+        view = memoryview(b"\n" + data if self._torn else data)
+        while view:
+            try:
+                written = os.write(self._fd, view)
+            except BlockingIOError:  # a terminal or pipe that somebody else made non-blocking
+                select.select([], [self._fd], [])
+                continue
+            self._torn = view[written - 1] != LINE_FEED
+            view = view[written:]
+
+    def reopen(self) -> None:
+        """Reopen the log file by its path. *Errors*: OSError, in which case the old file stays in use."""
+        if self._path is not None:
+            fd = _opened(self._path)
+            os.close(self._fd)
+            self._fd, self._torn = fd, False
+
+    def close(self) -> None:
+        if self._path is not None:
+            os.close(self._fd)
+
+
+def _opened(path: str) -> int:
+    """Open the log file for appending; a new one is 0600. A FIFO without a reader is an error. *Errors*: OSError."""
+    return os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOCTTY | os.O_NONBLOCK, 0o600)
+
 
 LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
 

@@ -10,9 +10,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.address import UUID
-from sotbus.node.messages.ids import id_on_links
-from sotbus.node.send.sender import Indexed
+from sotbus.node.messages.lines import id_on_links
 from sotbus.node.store.database import StoreError
+from sotbus.node.values import Indexed
 from sotbus.resolve.local import HANDLE, REMOTE
 from sotbus.wire.message import stamp
 

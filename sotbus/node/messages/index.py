@@ -1,4 +1,4 @@
-"""An index for finding messages by ID in a node's mailboxes.
+"""The index that finds a message by its ID in this node's mailboxes, and the tracking of written mailboxes.
 
 The mailboxes are the source of truth. The index is a cache in a separate database, which is rebuilt if it is lost. A
 message is indexed only after its line is on disk, so the index adds no cost to sending.
@@ -13,6 +13,7 @@ import threading
 import time
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
+from itertools import count
 from typing import TYPE_CHECKING, Any
 
 from sotbus.comm.folder import open_regular
@@ -20,17 +21,61 @@ from sotbus.comm.mailbox import reader
 from sotbus.comm.mailbox.blocks import end_of_last_line, whole_lines_between
 from sotbus.errors import SotbusError
 from sotbus.node.messages.lines import rows_of
-from sotbus.node.send.sender import Indexed
-from sotbus.node.store.database import StoreError
-from sotbus.node.store.schema import transaction
+from sotbus.node.store.database import StoreError, transaction
+from sotbus.node.values import Indexed
 from sotbus.resolve.local import HANDLE, INSTANCE, SUBAGENT
 from sotbus.wire import message
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
+    from sotbus.comm.protocols import LockManager
     from sotbus.comm.session.client import Client
-    from sotbus.node.messages.writes import Writes
+
+
+class Writes:
+    """A lock manager wrapper that records each exclusive lock as a write to that mailbox. Thread-safe.
+
+    It is for folders that only this node appends to. Mailboxes are identified by their file stems.
+    """
+
+    def __init__(self, manager: LockManager) -> None:
+        self.identity = manager.identity
+        self.fences_data = manager.fences_data
+        self.proves_fresh_read = manager.proves_fresh_read
+        self.leased = getattr(manager, "leased", True)
+        self._manager = manager
+        self._mutex = threading.Lock()
+        self._serial = count()
+        self._pending: dict[str, int] = {}
+
+    def fence(self, fd: int, bound_s: float) -> bool:
+        return self._manager.fence(fd, bound_s)
+
+    @contextmanager
+    def hold(self, path: str, exclusive: bool, bound_s: float) -> Iterator[None]:
+        with self._manager.hold(path, exclusive, bound_s):
+            try:
+                yield
+            finally:
+                if exclusive:
+                    self.add(os.path.basename(path).removesuffix(".lock"))
+
+    def add(self, stem: str) -> None:
+        with self._mutex:
+            self._pending[stem] = next(self._serial)
+
+    def pending(self) -> list[tuple[str, int]]:
+        """Return the mailboxes with unindexed writes, each with the serial number of its last write."""
+        with self._mutex:
+            return list(self._pending.items())
+
+    def done(self, stem: str, serial: int) -> None:
+        """Mark a mailbox as indexed, unless it was written again after the write numbered ``serial``."""
+        with self._mutex:
+            if self._pending.get(stem) == serial:
+                del self._pending[stem]
+
 
 FILE = "messages.db"
 """The file name of the index database in the state folder."""

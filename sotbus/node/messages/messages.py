@@ -11,7 +11,7 @@ from sotbus.comm.mailbox.state_folder import FOLDERS
 from sotbus.comm.registry.handles import is_handle
 from sotbus.comm.session.mail import filed_at
 from sotbus.errors import Refused
-from sotbus.node.messages.ids import canonical_id
+from sotbus.node.messages.lines import canonical_id
 from sotbus.node.messages.receipts import FILED, state_of
 from sotbus.resolve.errors import NotFound
 from sotbus.resolve.local import HANDLE
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from sotbus.bus.values import Message as Reply
     from sotbus.node.messages.crossings import Crossing
     from sotbus.node.messages.receipts import Receipts
-    from sotbus.node.send.sender import Indexed, Sender
+    from sotbus.node.values import Indexed, Sender
 
 PAGE_BYTES = 1 << 19
 """Lines of a thread in one response, which has 1 MiB; a longer one is alone in its response."""

@@ -12,7 +12,7 @@ from sotbus.comm.mailbox.state_folder import FOLDERS
 from sotbus.errors import BadRequest
 from sotbus.label import ANONYMOUS
 from sotbus.node.messages.crossings import Crossings
-from sotbus.node.send.sender import CLAIMED, Indexed
+from sotbus.node.values import CLAIMED, Indexed
 from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE
 from sotbus.wire import message
 from sotbus.wire.results import Fact
@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from sotbus.comm.folder import Folder
     from sotbus.node.messages.index import MessageIndex
     from sotbus.node.messages.mutes import MuteLists
-    from sotbus.node.send.outgoing import Dispatch, Outgoing
     from sotbus.node.store.store import Store
+    from sotbus.node.values import Dispatch, Outgoing
 
 FILED, SHOWN, ACKED, REPLIED = "filed", "shown", "acked", "replied"
 HANDED_OVER, EXPIRED, MUTED, UNKNOWN = "handed over", "expired unread", "muted", "unknown"

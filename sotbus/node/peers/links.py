@@ -11,8 +11,8 @@ from sotbus.address import parse
 from sotbus.comm.settings import HUB, LINKED, Settings
 from sotbus.config.peers import clash
 from sotbus.errors import BadRequest, Refused, SotbusError
-from sotbus.node.log.rate import Rate
-from sotbus.node.operation import FILE_S, GRACE_S
+from sotbus.node.log.log import Rate
+from sotbus.node.values import FILE_S, GRACE_S
 from sotbus.plugin.protocols import Destination, Filing, NotSentError, OutcomeUnknownError
 from sotbus.text import seconds
 from sotbus.wire.operations import FileRequest, HelloRequest

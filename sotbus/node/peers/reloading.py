@@ -14,10 +14,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from sotbus.config.peers import Peer
+    from sotbus.node.config import Setup
     from sotbus.node.log.log import EventLog
     from sotbus.node.peers.links import Links
-    from sotbus.node.sd_notify import Notifier
-    from sotbus.node.setup import Setup
+    from sotbus.node.process import Notifier
 
 RELOAD_S = 10.0
 """Timeout for reading the peers file and the deliveries' own files, such as a key file, in seconds."""

@@ -11,7 +11,7 @@ from sotbus.errors import BadRequest, Refused
 from sotbus.label import ANONYMOUS as ANON
 from sotbus.label import clean
 from sotbus.node.peers.listing import is_kind
-from sotbus.node.send.sender import ANONYMOUS, SAID, TOOL, Sender
+from sotbus.node.values import ANONYMOUS, SAID, TOOL, Sender
 from sotbus.resolve.local import ANY_BOX, HANDLE, REMOTE, SERVICE
 from sotbus.resolve.nodes import may_select
 from sotbus.text import quoted

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from sotbus.config.peers import Peer
-    from sotbus.node.log.rate import Rate
+    from sotbus.node.log.log import Rate
     from sotbus.node.peers.links import Links
 
 LINK = "link"

@@ -13,10 +13,10 @@ from sotbus.machine.process_id import Processes
 from sotbus.node.messages.index import MessageIndex
 from sotbus.node.messages.mutes import MuteLists
 from sotbus.node.pruning.pruner import Pruner
-from sotbus.node.recipients.children import Children
-from sotbus.node.recipients.instances import Instances
+from sotbus.node.sessions.instances import Instances
+from sotbus.node.sessions.subagents import Children
 from sotbus.node.store.store import FILE, Store
-from sotbus.node.wake.records import WakeHistory
+from sotbus.node.wake.loop import WakeHistory
 from sotbus.resolve.local import HANDLE
 
 if TYPE_CHECKING:

@@ -10,15 +10,15 @@ from typing import TYPE_CHECKING
 from sotbus.comm.lock.flock import LockTimeoutError
 from sotbus.errors import FolderError, InboxBusy
 from sotbus.files import reason_of
-from sotbus.node.messages.writes import Writes
-from sotbus.node.pruning import mailboxes
+from sotbus.node.filing import removal
+from sotbus.node.messages.index import Writes
 from sotbus.resolve.local import INSTANCE
 from sotbus.wire.operations import PROBE
 
 if TYPE_CHECKING:
     from sotbus.machine.process_id import ProcessId
     from sotbus.node.messages.index import MessageIndex
-    from sotbus.node.recipients.instances import Instances
+    from sotbus.node.sessions.instances import Instances
     from sotbus.node.store.store import Store
     from sotbus.resolve.directory import RegisteredSession
 
@@ -65,7 +65,7 @@ class Probes:
                 if isinstance(writes := getattr(folder, "manager", None), Writes):
                     writes.done(key, dict(writes.pending()).get(key, -1))  # indexing it would recreate its lock file
                 self._index.drop(INSTANCE, [key])
-                mailboxes.remove(folder, [mailboxes.examine(folder, key, None, opened)])
+                removal.remove(folder, [removal.examine(folder, key, None, opened)])
         except LockTimeoutError as error:
             raise InboxBusy(f"cannot remove {folder.inbox(key)}: it is in use") from error
         except OSError as error:

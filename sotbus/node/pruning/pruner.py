@@ -19,11 +19,11 @@ from sotbus.comm.session import record as records
 from sotbus.comm.session.record import paths_in
 from sotbus.errors import BadRequest, FolderError, SotbusError
 from sotbus.files import reason_of
-from sotbus.node.pruning import mailboxes
+from sotbus.node.filing import removal
 from sotbus.node.pruning.leftovers import RECORDS, Leftovers, old_entries
-from sotbus.node.recipients.directory import instance_of
+from sotbus.node.sessions.directory import instance_of
 from sotbus.node.store.store import KEPT_S
-from sotbus.node.wake.watchers import key_of
+from sotbus.node.wake.wakers import key_of
 from sotbus.resolve.local import HANDLE, INSTANCE, SUBAGENT
 from sotbus.wire.results import Pruned, PrunedMailbox
 
@@ -32,13 +32,13 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
     from sotbus.comm.session.client import Client
+    from sotbus.node.filing.removal import MailboxFiles
     from sotbus.node.messages.index import MessageIndex
     from sotbus.node.messages.mutes import MuteLists
-    from sotbus.node.pruning.mailboxes import MailboxFiles
-    from sotbus.node.recipients.children import Children
-    from sotbus.node.recipients.instances import Instances
+    from sotbus.node.sessions.instances import Instances
+    from sotbus.node.sessions.subagents import Children
     from sotbus.node.store.store import Store
-    from sotbus.node.wake.records import WakeHistory
+    from sotbus.node.wake.loop import WakeHistory
     from sotbus.wire.operations import PruneRequest
 
 KINDS = (INSTANCE, HANDLE, SUBAGENT)
@@ -162,7 +162,7 @@ class _Page:
 
     def _keys(self, kind: str, after: str) -> Iterable[str]:
         index = self._pruner.index
-        keys = mailboxes.keys_in(index.clients[kind].folder)
+        keys = removal.keys_in(index.clients[kind].folder)
         if kind == SUBAGENT:
             return keys
         keys = chain(keys, islice(index.mailboxes(kind, after), PAGE + 1))  # also those whose files are gone
@@ -176,7 +176,7 @@ class _Page:
         keys = self._ended(kind, keys)
         lock = (folder.own_manager or self._client.writer_gate.manager()) if request.apply and keys else None
         with ExitStack() as held:
-            found = {key: mailboxes.examine(folder, key, lock, held) for key in keys}
+            found = {key: removal.examine(folder, key, lock, held) for key in keys}
             # Again under the locks: a session announces itself before it reads, so it never sees half of a removal.
             going = [found[key] for key in self._ended(kind, keys) if self._may_go(kind, found[key])]
             if kind == INSTANCE:
@@ -184,7 +184,7 @@ class _Page:
             if kind != SUBAGENT:  # a subagent's index rows point to the parent's copies, and are removed with those
                 self._drop_messages(kind, [mailbox.key for mailbox in going])
             if request.apply:
-                mailboxes.remove(folder, going)
+                removal.remove(folder, going)
         for mailbox in going:
             self._counts["mailboxes"] += bool(mailbox.written_at)
             self._counts["cursors, locks and hints"] += len(mailbox.files) - bool(mailbox.written_at)
@@ -233,7 +233,7 @@ class _Page:
         for handle in set(filter(is_handle, record.handles.values())):
             if handle not in self._inboxes:
                 with ExitStack() as opened:
-                    self._inboxes[handle] = mailboxes.examine(self._client.folder, handle, None, opened)
+                    self._inboxes[handle] = removal.examine(self._client.folder, handle, None, opened)
             inbox = self._inboxes[handle]
             if inbox.unread and handle not in self._leftovers.in_use and inbox.read_at <= record.since:
                 return True  # a later read would show that another session has had the handle since

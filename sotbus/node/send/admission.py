@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from sotbus.comm.registry.entry import Entry
 from sotbus.errors import EX_TRY_AGAIN, SotbusError
-from sotbus.node.send.sender import ANONYMOUS
+from sotbus.node.values import ANONYMOUS
 from sotbus.resolve.local import HANDLE
 from sotbus.text import seconds
 
@@ -16,8 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from sotbus.node.messages.mutes import MuteLists
-    from sotbus.node.send.outgoing import Outgoing
-    from sotbus.node.send.sender import Sender
+    from sotbus.node.values import Outgoing, Sender
     from sotbus.resolve.local import ResolvedTarget
 
 SENDERS_KEPT = 10_000

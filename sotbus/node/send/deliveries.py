@@ -14,8 +14,8 @@ from sotbus.comm.folder import Folder
 from sotbus.errors import Refused, SotbusError
 from sotbus.node.messages.receipts import MAX_KEPT
 from sotbus.node.peers.links import deliver_by
-from sotbus.node.peers.remote import Remote
-from sotbus.node.send.sender import ANONYMOUS
+from sotbus.node.send.remote import Remote
+from sotbus.node.values import ANONYMOUS
 from sotbus.plugin.folder_delivery import NODE_WRITER, FolderDelivery
 from sotbus.plugin.protocols import Destination
 from sotbus.resolve.local import HANDLE, HERE, SUBAGENT
@@ -25,11 +25,11 @@ from sotbus.wire import message
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Iterable, Mapping
 
-    from sotbus.node.filing.folder_writer import FolderWriter
+    from sotbus.node.filing.writer import FolderWriter
     from sotbus.node.messages.receipts import Receipts
     from sotbus.node.peers.links import Links
-    from sotbus.node.recipients.hand_over import HandOver
-    from sotbus.node.send.outgoing import Dispatch, Outgoing
+    from sotbus.node.sessions.hand_over import HandOver
+    from sotbus.node.values import Dispatch, Outgoing
     from sotbus.plugin.protocols import Delivery, Filing
 
 THREADS = 4

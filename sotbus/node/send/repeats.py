@@ -17,9 +17,8 @@ from weakref import WeakValueDictionary
 import trio
 
 from sotbus.errors import BadRequest, Conflict, FilingFailed
-from sotbus.node.send.outgoing import Dispatch
-from sotbus.node.send.sender import ANONYMOUS, CLAIMED
 from sotbus.node.store.store import KEPT_S, NOT_FILED, OPEN
+from sotbus.node.values import ANONYMOUS, CLAIMED, Dispatch
 from sotbus.resolve.local import HANDLE, HERE
 from sotbus.runtime.threads import run_in_thread
 from sotbus.text import bounded
@@ -29,9 +28,9 @@ if TYPE_CHECKING:
     import sqlite3
     from collections.abc import AsyncIterator, Callable, Sequence
 
-    from sotbus.node.filing.folder_writer import FolderWriter
-    from sotbus.node.send.outgoing import Outgoing
+    from sotbus.node.filing.writer import FolderWriter
     from sotbus.node.store.store import Store
+    from sotbus.node.values import Outgoing
 
 MAX_KEY = 128
 """Maximum length of an idempotency key, in characters."""

@@ -17,11 +17,10 @@ from sotbus.comm.registry.handles import is_handle
 from sotbus.config.peers import FORWARD, SEND
 from sotbus.errors import BadHandle, FilingFailed, NoLiveSession, NotHere, NoThread, Refused, SotbusError
 from sotbus.label import ANONYMOUS as ANON
-from sotbus.node.folder_view import UNREADABLE
 from sotbus.node.peers import rights
 from sotbus.node.peers.view import View, remote
-from sotbus.node.send.outgoing import FIRST_HOP
-from sotbus.node.send.sender import ANONYMOUS
+from sotbus.node.sessions.registry_view import UNREADABLE
+from sotbus.node.values import ANONYMOUS, FIRST_HOP
 from sotbus.resolve.errors import Ambiguous, Gone, NotFound, Unavailable, UnknownNode
 from sotbus.resolve.local import (
     ANY_BOX,
@@ -43,12 +42,11 @@ if TYPE_CHECKING:
 
     from sotbus.address import Target
     from sotbus.config.peers import Peer
-    from sotbus.node.folder_view import FolderView, Snapshot
     from sotbus.node.peers.links import Links
-    from sotbus.node.recipients.directory import LocalRecipients
     from sotbus.node.send.first_prompts import FirstPrompts
-    from sotbus.node.send.outgoing import Hop
-    from sotbus.node.send.sender import Indexed
+    from sotbus.node.sessions.directory import LocalRecipients
+    from sotbus.node.sessions.registry_view import FolderView, Snapshot
+    from sotbus.node.values import Hop, Indexed
 
 STEPS = {HERE: "live", ANY_BOX: "not registered here; a send would be offered to the linked boxes"}
 

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sotbus.client.kept import enter
-from sotbus.node.operation import AGENT, ANSWER_S, DAEMON, LINK_S, SESSION, Caller
+from sotbus.node.handlers.table import OPERATIONS
 from sotbus.node.peers.links import WRITE_WAIT_S
-from sotbus.node.service import OPERATIONS
 from sotbus.node.standstill import Standstill, elapsed_s
+from sotbus.node.values import AGENT, ANSWER_S, DAEMON, LINK_S, SESSION, Caller
 from sotbus.package import __version__
 from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
 from sotbus.text import seconds
@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from sotbus.machine.process_id import CallingProcess
-    from sotbus.node.service import Service
-    from sotbus.node.sockets.unix_stream import UnixStream
+    from sotbus.node.handlers.table import Service
+    from sotbus.node.sockets.listener import UnixStream
 
 READ_BYTES = 1 << 16
 

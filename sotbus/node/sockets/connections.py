@@ -19,9 +19,7 @@ if TYPE_CHECKING:
     from sotbus.machine.process_id import CallingProcess
     from sotbus.node.log.log import EventLog
     from sotbus.node.sockets.connection import Wire
-    from sotbus.node.sockets.listening import AgentListening, Listening
-    from sotbus.node.sockets.unix_listener import UnixListener
-    from sotbus.node.sockets.unix_stream import UnixStream
+    from sotbus.node.sockets.listener import AgentListening, Listening, UnixListener, UnixStream
 
 MOST = 512
 """Maximum number of open connections, not counting sessions' watchers. A command uses one, briefly."""

@@ -14,8 +14,16 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from sotbus.machine.process_id import ProcessId
-from sotbus.node.store.database import RemovalGuard, StoreError, lock_store, make_folder
-from sotbus.node.store.schema import MIGRATIONS, open_database, sqlite_errors, transaction
+from sotbus.node.store.database import (
+    MIGRATIONS,
+    RemovalGuard,
+    StoreError,
+    lock_store,
+    make_folder,
+    open_database,
+    sqlite_errors,
+    transaction,
+)
 
 if TYPE_CHECKING:
     import sqlite3

@@ -1,11 +1,17 @@
-"""Wakes idle sessions with unread mail: once for each batch, and once more after ten minutes (sot-comm v1, Waking)."""
+"""The loop that wakes idle sessions with unread mail, and its stored record of each session's last wake.
+
+After a restart, the node therefore neither repeats a wake nor forgets a waker's pending Enter keystroke.
+"""
 
 from __future__ import annotations
 
+import json
 import math
 import time
 from collections import Counter
+from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -17,8 +23,7 @@ from sotbus.comm.session.record import BLOCKED, WORKING
 from sotbus.errors import PluginError, SotbusError
 from sotbus.node.wake.activity import BUSY, REASONS, SUSPENDED
 from sotbus.node.wake.mail import holds, request_notice
-from sotbus.node.wake.records import PID, Wake
-from sotbus.node.wake.watchers import key_of, watcher_key
+from sotbus.node.wake.wakers import key_of, watcher_key
 from sotbus.plugin.protocols import WakeOutcome
 from sotbus.resolve.local import HERE
 from sotbus.runtime.threads import run_in_thread
@@ -27,18 +32,77 @@ from sotbus.text import ago
 from sotbus.wire.results import WakeCheck
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping, Sequence
+    import sqlite3
+    from collections.abc import Awaitable, Callable, Sequence
 
     from sotbus.node.log.log import EventLog
-    from sotbus.node.recipients.instances import Instances
-    from sotbus.node.send.outgoing import Dispatch, Outgoing
+    from sotbus.node.sessions.instances import Instances
+    from sotbus.node.store.store import Store
+    from sotbus.node.values import Dispatch, Outgoing
     from sotbus.node.wake.activity import Activity
-    from sotbus.node.wake.changes import Changes
-    from sotbus.node.wake.mail import SessionMail, Waiting
-    from sotbus.node.wake.records import WakeHistory
-    from sotbus.node.wake.watchers import Watchers
+    from sotbus.node.wake.mail import Changes, SessionMail, Waiting
+    from sotbus.node.wake.wakers import Watchers
     from sotbus.plugin.protocols import Waker
     from sotbus.resolve.directory import RegisteredSession
+
+
+PID = "/pid"
+
+
+@dataclass(frozen=True)
+class Wake:
+    """The record of one wake of a session.
+
+    :param totals: how many lines each mailbox had, by its name; and under ``PID``, the process that was woken.
+    :param at: seconds since the epoch.
+    :param is_repeat: whether it was the second one for its batch.
+    :param by: the name of the waker if it has yet to press Enter, otherwise ``""``.
+    """
+
+    totals: Mapping[str, int]
+    at: float
+    is_repeat: bool = False
+    by: str = ""
+
+
+class WakeHistory:
+    """The last wake of each session, by its ID and harness. Any thread may read; a change waits for the disk.
+
+    *Durability*: a change is synced when its method returns.
+    *Errors*: every method that makes a change may raise StoreError.
+    """
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._last: dict[str, Wake] = {}
+
+    def load(self) -> None:
+        """Load the wakes from the store. *Errors*: StoreError."""
+        for session, totals, at, is_repeat, by in self._store.read(
+            "SELECT session, totals, at, is_repeat, by FROM wakes"
+        ):
+            self._last[session] = Wake(json.loads(totals), at, bool(is_repeat), by)
+
+    def of(self, session: str) -> Wake | None:
+        return self._last.get(session)
+
+    def put(self, session: str, wake: Wake) -> None:
+        """Record a wake. It stays in memory even if the store fails, so a full disk cannot cause endless wakes."""
+        values = (session, json.dumps(wake.totals), wake.at, wake.is_repeat, wake.by)
+        sql = "INSERT OR REPLACE INTO wakes (session, totals, at, is_repeat, by) VALUES (?, ?, ?, ?, ?)"
+        self._last[session] = wake
+        self._store.change(lambda database: database.execute(sql, values))
+
+    def forget(self, session: str) -> None:
+        """Forget a session's last wake, so that its next mail counts as a new batch."""
+        if session in self._last:
+
+            def work(database: sqlite3.Connection) -> None:
+                database.execute("DELETE FROM wakes WHERE session = ?", (session,))
+
+            self._store.change(work)
+            del self._last[session]
+
 
 LOOK_S = 2.0
 """Seconds between two passes that look for mail filed by other processes and retry failed wakes."""

@@ -1,29 +1,105 @@
-"""Detection of unread mail that should wake a session. For worker threads; it takes no lock and moves no cursor."""
+"""The unread mail that would wake each session, and detection of the sessions whose mail has changed."""
 
 from __future__ import annotations
 
 import os
+import stat
 import time
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
+from sotbus.comm.mailbox import cursor, shown_replies
+from sotbus.comm.mailbox.cursor import Cursor
+from sotbus.comm.mailbox.reader import snapshot_of
 from sotbus.comm.registry.entry import Entry
-from sotbus.comm.session.mail import READS, Mailbox
+from sotbus.comm.session.mail import FOREVER, READS, Mailbox, attention_deadline
 from sotbus.comm.session.mailboxes import is_entry_of, list_mailboxes
 from sotbus.comm.session.record import Record
 from sotbus.errors import SotbusError
-from sotbus.node.wake.backlog import Backlog, backlog_of
+from sotbus.node.wake.wakers import key_of
 from sotbus.resolve.local import INSTANCE
-from sotbus.wire import message
+from sotbus.runtime.watch import FolderWatch
+from sotbus.wire import message, plain_lines
 
 if TYPE_CHECKING:
+    from sotbus.comm.mailbox.cursor import Hint
+    from sotbus.comm.mailbox.reader import Snapshot
     from sotbus.comm.session.client import Client
-    from sotbus.node.recipients.reconciler import Reconciler
-    from sotbus.node.recipients.services import ServiceTable
+    from sotbus.node.sessions.instances import Instances
+    from sotbus.node.sessions.reconciler import Reconciler
+    from sotbus.node.sessions.services import ServiceTable
     from sotbus.resolve.directory import RegisteredSession
+
+
+class Backlog(NamedTuple):
+    """A summary of the lines between a reader's cursor and the end of a mailbox.
+
+    :param total: the number of lines in the mailbox.
+    :param unread: the number of unread messages.
+    :param asking: line number and :func:`attention_deadline` of each unread message that no later one outlasts, oldest
+        first.
+    :param last: the last line, after which the next summary can continue.
+    :param oldest: the time stamp of the first unread message.
+    :param marks: the marks of the replies that were left out because ``ask`` has already shown them.
+    :param clear: the latest earlier summary without unread mail. More marks cannot change that one.
+    """
+
+    read_to: Cursor
+    total: int = 0
+    unread: int = 0
+    asking: tuple[tuple[int, str], ...] = ()
+    last: Hint | None = None
+    oldest: str = ""
+    marks: frozenset[bytes] = frozenset()
+    clear: Backlog | None = None
+
+    def asks(self, now: str, after: int = 0) -> bool:
+        """Check whether any unread message after line ``after`` still warrants a wake at the time stamp ``now``."""
+        after = after if after <= self.total else 0  # the mailbox was pruned
+        return any(number > after and until > now for number, until in self.asking)
+
+
+def backlog_of(box: Mailbox, before: Backlog | None) -> Backlog:
+    """Summarize a mailbox without locking it. If ``before`` is still valid, read only the lines appended since.
+
+    *Errors*: OSError, SotbusError.
+    """
+    folder = box.client.folder
+    marks, read_to = shown_replies.read(folder, box.key), cursor.of(folder, box.key)
+    if before is not None and before.unread and before.marks != marks:
+        before = before.clear
+    if before is not None and before.read_to == read_to and (last := before.last) is not None:
+        seen = snapshot_of(box.path, Cursor(last.count, last.hash, ""), last)
+        if (seen.inode, seen.start, seen.cut_back) == (last.inode, last.end, False):
+            return _extended(before, seen, box.key, marks)
+    seen = snapshot_of(box.path, read_to, cursor.read_hint(folder, box.key))
+    found = _extended(Backlog(read_to, seen.offset), seen, box.key, marks)
+    is_exact = not read_to.stamp and seen.offset == (read_to.count or 0)  # else later lines can move the position
+    return found if is_exact else found._replace(last=None)
+
+
+def _extended(before: Backlog, seen: Snapshot, key: str, marks: frozenset[bytes]) -> Backlog:
+    seen.marks = marks
+    total, unread, asking, oldest = before.total, before.unread, before.asking, before.oldest
+    for block in seen.new_blocks():
+        total += block.count(b"\n")
+        if count := plain_lines.count_unread(block, key):
+            new, latest, lines = [], "", block[:-1].split(b"\n")
+            if not unread:
+                first = message.parse(next((line for line in lines if message.counts(line, key)), b"")) or {}
+                oldest = str(first.get("ts", ""))
+            unread += count
+            for back, line in enumerate(reversed(lines)):
+                if (until := attention_deadline(line, key)) > latest:
+                    new.append((total - back, latest := until))
+                    if until == FOREVER:
+                        break
+            asking = (*(earlier for earlier in asking if earlier[1] > latest), *reversed(new))
+    last, clear = seen.hint if seen.has_lines else before.last, before.clear if before.unread else before
+    return Backlog(before.read_to, total, unread, asking, last, oldest, marks, clear if unread else None)
 
 
 @dataclass(frozen=True)
@@ -162,3 +238,97 @@ def request_notice(record: Record, waiting: Waiting) -> None:
         past_s = time.time() - 60
         with suppress(OSError, ValueError):
             os.utime(record.gate, (past_s, past_s), follow_symlinks=False)
+
+
+SWEEP_S = 300.0
+"""Seconds between two checks of every mailbox, in case an inotify event was lost."""
+
+
+class Changes:
+    """Maps mailboxes to the sessions that read them. For one worker thread at a time, except :meth:`is_read`.
+
+    ``sessions`` has the sessions that have a process, by :func:`key_of`.
+    """
+
+    def __init__(self, instances: Instances, mail: SessionMail) -> None:
+        self.sessions: dict[str, RegisteredSession] = {}
+        self._instances = instances
+        self._mail = mail
+        self._watches = {
+            client.folder.inboxes: FolderWatch(client.folder.inboxes, client.box) for client in mail.clients.values()
+        }
+        self._version: object = None
+        self._paths: dict[str, tuple[str, ...]] = {}
+        self._states: dict[str, tuple[RegisteredSession, tuple[str, ...], int]] = {}
+        self._readers: dict[str, list[str]] = {}
+        self._sizes: dict[str, int] = {}
+        self._links: set[str] = set()  # a write through a symbolic link makes no event in the link's folder
+        self._sweep_at = 0.0
+
+    def is_read(self, path: str) -> bool:
+        """Check whether a mailbox may belong to a running session. No I/O."""
+        return path in self._readers or self._version != self._current_version()
+
+    def since_last(self, filed: Iterable[str], *, by_others: bool) -> set[str]:
+        """Return the keys of the sessions that changed or got mail since the last call, and have any mail.
+
+        :param filed: the paths of the mailboxes that this node has appended to.
+        :param by_others: also look for what other processes have written.
+        """
+        changed = self._reindex()
+        paths = {*filed, *(path for key in changed for path in self._paths[key])}
+        if by_others:
+            paths.update(self._written())
+        for path in paths & self._readers.keys():
+            size = self._size(path)
+            if size != self._sizes.get(path):
+                self._sizes[path] = size
+                changed.update(self._readers[path])
+        return {key for key in changed if any(map(self._sizes.get, self._paths[key]))}
+
+    def _current_version(self) -> object:
+        return self._instances.version, self._mail.version()
+
+    def _reindex(self) -> set[str]:
+        """Rebuild the map from mailboxes to sessions if it is stale, and return the keys of the changed sessions."""
+        version = self._current_version()
+        if version == self._version:
+            return set()
+        sessions = {key_of(session): session for session in self._instances.running()}
+        paths = {key: self._mail.paths(session) for key, session in sessions.items()}
+        states = {key: (session, paths[key], self._mail.unfinished_reads(session)) for key, session in sessions.items()}
+        changed = {key for key, state in states.items() if state != self._states.get(key)}
+        self._states = states
+        readers: dict[str, list[str]] = {}
+        for key, several in paths.items():
+            for path in several:
+                readers.setdefault(path, []).append(key)
+        for path in self._readers.keys() - readers.keys():
+            self._sizes.pop(path, None)
+            self._links.discard(path)
+            self._mail.forget(path)
+        self.sessions, self._paths, self._readers, self._version = sessions, paths, readers, version
+        return changed
+
+    def _written(self) -> set[str]:
+        found = set(self._links)
+        is_sweep = time.monotonic() >= self._sweep_at
+        if is_sweep:
+            self._sweep_at = time.monotonic() + SWEEP_S
+        for folder, watch in self._watches.items():
+            written = watch.written()
+            if written is None or is_sweep:
+                written = {path for path in self._readers if path.startswith(folder)}
+            found |= written
+        return found
+
+    def _size(self, path: str) -> int:
+        self._links.discard(path)
+        try:
+            found = os.lstat(path)
+            if stat.S_ISLNK(found.st_mode):
+                self._links.add(path)
+                found = os.stat(path)
+        except OSError:
+            return 0
+        return found.st_size

@@ -24,7 +24,7 @@ from sotbus.doctor.place import Place
 from sotbus.errors import FilingFailed, RegistryLockFailed, RegistryWriteFailed
 from sotbus.machine.box import Box
 from sotbus.machine.processes import ancestry
-from sotbus.node.folder_view import FolderView
+from sotbus.node.sessions.registry_view import FolderView
 
 NFS = "22 21 0:50 / {} rw,relatime - nfs4 filer:/home rw,vers=4.2,local_lock=none\n"
 SETTLE_S = 0.02

@@ -29,7 +29,7 @@ from sotbus.doctor.checks.node import AGAIN, SERVE
 from sotbus.doctor.checks.node_view import NodeView
 from sotbus.doctor.place import Place
 from sotbus.errors import ConfigError
-from sotbus.node.setup import own_lock
+from sotbus.node.config import own_lock
 from sotbus.node.sockets.node_lock import NodeLock
 from sotbus.wire.results import LinkStatus, NodeStatus
 

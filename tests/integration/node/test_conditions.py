@@ -15,8 +15,8 @@ import pytest
 from support.tools import require_root
 
 from sotbus.errors import SotbusError
-from sotbus.node import conditions, setup
-from sotbus.node.checking import FAULT, Line, check
+from sotbus.node import config, preflight
+from sotbus.node.preflight import FAULT, Line, check
 
 HOST = "vm"
 
@@ -50,7 +50,7 @@ class Start:
     def refusal(self) -> str:
         """What a start says before it makes anything; ``""`` where it goes ahead."""
         try:
-            conditions.require(setup.read(self.environ, None, []))
+            preflight.require(config.read(self.environ, None, []))
         except SotbusError as error:
             return str(error)
         return ""
@@ -156,7 +156,7 @@ AS_ANOTHER = """
 import os, sys
 from sotbus.comm.folder import Folder
 from sotbus.errors import SotbusError
-from sotbus.node import conditions
+from sotbus.node import preflight as conditions
 
 class Client:
     folder = Folder(sys.argv[1] + "/comm")

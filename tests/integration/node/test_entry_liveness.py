@@ -16,13 +16,13 @@ from sotbus.machine.box import Box
 from sotbus.machine.process_id import ProcessId
 from sotbus.node.filing.unread_limit import UnreadLimit
 from sotbus.node.pruning.leftovers import old_entries
-from sotbus.node.recipients.addresses import open_mailboxes
-from sotbus.node.recipients.children import Children
-from sotbus.node.recipients.directory import LocalRecipients
-from sotbus.node.recipients.hand_over import HandOver
-from sotbus.node.recipients.reconciler import Reconciler
-from sotbus.node.recipients.services import ServiceTable
-from sotbus.node.store.rows import Rows
+from sotbus.node.sessions.directory import LocalRecipients
+from sotbus.node.sessions.hand_over import HandOver
+from sotbus.node.sessions.reconciler import Reconciler
+from sotbus.node.sessions.rows import Rows
+from sotbus.node.sessions.services import ServiceTable
+from sotbus.node.sessions.subagents import Children
+from sotbus.node.wiring import open_mailboxes
 
 __all__ = ["node"]
 

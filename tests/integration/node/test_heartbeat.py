@@ -19,8 +19,7 @@ from sotbus.comm.lock.holder import own_record
 from sotbus.comm.registry.registry import Registry
 from sotbus.errors import RegistryWriteFailed
 from sotbus.machine.processes import start_ticks
-from sotbus.node.heartbeat import LOOK_S, STAMP_S, Heartbeat
-from sotbus.node.store.rows import Rows
+from sotbus.node.sessions.rows import LOOK_S, STAMP_S, Heartbeat, Rows
 from sotbus.node.store.store import Store
 from sotbus.wire import message
 

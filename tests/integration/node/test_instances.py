@@ -10,9 +10,9 @@ from support.instances import Node, U, node
 
 from sotbus.address import Instance
 from sotbus.machine.processes import ProcessId
-from sotbus.node.recipients.children import Children
-from sotbus.node.recipients.directory import LocalRecipients, label_of
-from sotbus.node.recipients.services import ServiceTable
+from sotbus.node.sessions.directory import LocalRecipients, label_of
+from sotbus.node.sessions.services import ServiceTable
+from sotbus.node.sessions.subagents import Children
 from sotbus.plugin.protocols import HarnessSession
 
 __all__ = ["node"]

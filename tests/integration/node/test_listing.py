@@ -16,9 +16,9 @@ from support.world import until
 from sotbus.client.node import NodeClient
 from sotbus.comm.session.selection import select
 from sotbus.errors import BadRequest, Refused
-from sotbus.node.recipients import directory
-from sotbus.node.recipients.children import Children
-from sotbus.node.recipients.services import ServiceTable
+from sotbus.node.sessions import directory
+from sotbus.node.sessions.services import ServiceTable
+from sotbus.node.sessions.subagents import Children
 from sotbus.wire.listing import STATUSES, Filter
 from sotbus.wire.message import stamp
 from sotbus.wire.operations import RecipientsRequest

@@ -10,7 +10,7 @@ import pytest
 import trio
 from support.node_world import NodeWorld
 
-from sotbus.node import memory
+from sotbus.node import process
 
 pytestmark = pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc's allocator")
 
@@ -33,6 +33,6 @@ async def test_free_pages_below_the_top_of_the_heap_are_released(autojump_clock)
     blocks = [b"x" * (60 << 10) for _ in range(1000)]
     blocks[:] = [max(blocks, key=id), *blocks[::50]]
     before = psutil.Process().memory_info().rss
-    with trio.move_on_after(memory.TRIM_EVERY_S + 1):
-        await memory.release_free_pages()
+    with trio.move_on_after(process.TRIM_EVERY_S + 1):
+        await process.release_free_pages()
     assert psutil.Process().memory_info().rss < before - (20 << 20)

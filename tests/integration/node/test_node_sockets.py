@@ -23,13 +23,13 @@ from sotbus.machine.runtime_folder import (
     PeerProcess,
 )
 from sotbus.node.sockets import node_lock
+from sotbus.node.sockets.listener import open_unix_listener
 from sotbus.node.sockets.node_lock import (
     NodeRunsError,
     RunningNode,
     lock_path,
     read_running,
 )
-from sotbus.node.sockets.unix_listener import open_unix_listener
 
 __all__ = ["base", "path", "place"]
 
@@ -55,7 +55,7 @@ def test_a_comm_folder_behind_a_bind_mount_is_the_same(place: Place, base: Path)
 NODE = """
 import sys, trio
 from sotbus.node.sockets.node_lock import NodeLock
-from sotbus.node.sockets.unix_listener import open_unix_listener
+from sotbus.node.sockets.listener import open_unix_listener
 async def main():
     lock = NodeLock.take(*sys.argv[1:4], "vm")
     listener = await open_unix_listener(sys.argv[1])

@@ -21,11 +21,12 @@ from sotbus.comm.session.client import Client
 from sotbus.comm.settings import Settings
 from sotbus.machine.box import Box
 from sotbus.machine.processes import start_ticks
+from sotbus.node.filing import removal
 from sotbus.node.messages.crossings import Crossing
-from sotbus.node.pruning import mailboxes, pruner
+from sotbus.node.pruning import pruner
 from sotbus.node.store import database
 from sotbus.node.store.store import Store
-from sotbus.node.wake.records import Wake, WakeHistory
+from sotbus.node.wake.loop import Wake, WakeHistory
 from sotbus.resolve.errors import NotFound
 from sotbus.wire.operations import PruneRequest
 
@@ -174,7 +175,7 @@ def before_call(monkeypatch: pytest.MonkeyPatch, owner: object, name: str, actio
 @pytest.mark.parametrize("step", ["examine", "drop"])
 def test_a_session_that_is_resumed_meanwhile_stays(past: Past, monkeypatch: pytest.MonkeyPatch, step: str) -> None:
     message_id = past.ended(U)
-    before_call(monkeypatch, mailboxes if step == "examine" else past.instances, step, lambda: past.register(U))
+    before_call(monkeypatch, removal if step == "examine" else past.instances, step, lambda: past.register(U))
     past.prune()
     assert past.index.line_of(past.index.find(message_id))
     assert past.send(V, U).waits == ""

@@ -17,7 +17,7 @@ from support.world import Clock
 from sotbus.client.connection import RESPONSE_WAIT_S
 from sotbus.machine.runtime_folder import peer_of
 from sotbus.node.sockets.connection import Connection, Wire
-from sotbus.node.sockets.unix_stream import UnixStream
+from sotbus.node.sockets.listener import UnixStream
 from sotbus.node.standstill import DRAIN_S, TICK_S, Standstill
 
 

@@ -23,9 +23,9 @@ from sotbus.comm.protocols import LockManager
 from sotbus.errors import BadRequest, Busy, FilingFailed
 from sotbus.machine.box import Box
 from sotbus.machine.process_id import ProcessId
-from sotbus.node.filing.folder_writer import FolderWriter
-from sotbus.node.recipients import children as limits
-from sotbus.node.recipients.children import Children
+from sotbus.node.filing.writer import FolderWriter
+from sotbus.node.sessions import subagents as limits
+from sotbus.node.sessions.subagents import Children
 from sotbus.plugin.protocols import Filing, Receipt
 from sotbus.resolve.errors import Gone
 from sotbus.resolve.local import for_parent

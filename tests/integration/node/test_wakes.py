@@ -15,8 +15,8 @@ from support.subagents import Parent
 from support.world import until
 
 from sotbus.machine.processes import is_alive, start_ticks
-from sotbus.node.wake import command
-from sotbus.node.wake.command import CommandWaker
+from sotbus.node.wake import wakers
+from sotbus.node.wake.wakers import CommandWaker
 from sotbus.plugin.protocols import WakeOutcome
 
 LINE = "[sot-comm] you have mail: run sotbus poll (in a sandbox or without a shell, use the sotbus tool 'inbox')\n"
@@ -186,7 +186,7 @@ async def test_a_program_hears_whom_to_wake_and_no_message(tmp_path: Path, mock_
 
     async def time_out() -> None:
         await trio.to_thread.run_sync(until, (tmp_path / "notify.pid").exists)
-        mock_clock.jump(command.BOUND_S)
+        mock_clock.jump(wakers.BOUND_S)
 
     nursery.start_soon(time_out)
     assert await waker.wake(recipient, 3) is WakeOutcome.REFUSED

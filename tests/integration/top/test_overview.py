@@ -7,7 +7,7 @@ import pytest
 from support.agent_world import conversation, desk
 from support.world import until
 
-from sotbus.node.overview import events
+from sotbus.node.handlers import overview as events
 
 __all__ = ["desk"]
 

@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 
 from sotbus.machine import runtime_folder
+from sotbus.node.sockets.listener import UnixStream
 from sotbus.node.sockets.node_lock import (
     NodeLock,
     NodeRunsError,
     RunningNode,
 )
-from sotbus.node.sockets.unix_stream import UnixStream
 
 UID = os.geteuid()
 STAMP = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ"

@@ -12,7 +12,7 @@ from sotbus.cli import commands, keys
 from sotbus.config.loader import Config
 from sotbus.config.node_name import NO_CONFIG, own_user
 from sotbus.errors import ConfigError
-from sotbus.node.checking import FAULT, check
+from sotbus.node.preflight import FAULT, check
 
 
 def named(monkeypatch: pytest.MonkeyPatch, name: str | None) -> None:

@@ -15,9 +15,8 @@ import trio.testing
 from sotbus.api import Delivery, Destination, Filing, FilingFailed, FlockManager, FolderDelivery, NotHere, SotbusError
 from sotbus.comm.folder import Folder
 from sotbus.comm.settings import Settings
-from sotbus.node.filing.folder_writer import FolderWriter
-from sotbus.node.filing.group_commit import Target
-from sotbus.node.filing.mailbox_writer import Workers
+from sotbus.node.filing.batch import Target
+from sotbus.node.filing.writer import FolderWriter, Workers
 from sotbus.node.store.store import Store
 from sotbus.plugin.folder_delivery import NODE_WRITER
 from sotbus.plugin.guards import GuardedDelivery

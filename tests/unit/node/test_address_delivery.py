@@ -16,7 +16,7 @@ from sotbus.machine.box import Box
 from sotbus.node.filing import unread_limit
 from sotbus.node.filing.unread_limit import MailboxFull
 from sotbus.node.send.pipeline import Pipeline
-from sotbus.node.send.sender import Indexed
+from sotbus.node.values import Indexed
 from sotbus.wire.operations import SendRequest
 
 MAX_UNREAD = 4

@@ -19,7 +19,7 @@ from sotbus.machine.runtime_folder import peer_of
 from sotbus.node.sockets.connection import FRAME_S, MAX_IN_FLIGHT, WRITE_WAIT_S, Connection
 from sotbus.node.sockets.connection import Wire as NodeWire
 from sotbus.node.sockets.connections import LOOK_S, Connections
-from sotbus.node.sockets.unix_stream import UnixStream
+from sotbus.node.sockets.listener import UnixStream
 from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
 from sotbus.wire.frames import MAX_FRAME_BYTES, encode
 

@@ -9,7 +9,7 @@ import pytest
 import trio
 import trio.testing
 
-from sotbus.node.deadlines import Deadlines, Wait
+from sotbus.node.filing.batch import Deadlines, Wait
 
 
 @asynccontextmanager

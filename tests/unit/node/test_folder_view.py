@@ -12,8 +12,8 @@ import trio.testing
 from support.world import World
 
 from sotbus.comm.session import join
-from sotbus.node import folder_view
-from sotbus.node.folder_view import FolderView
+from sotbus.node.sessions import registry_view
+from sotbus.node.sessions.registry_view import FolderView
 
 
 @pytest.fixture
@@ -41,7 +41,7 @@ async def test_many_who_ask_at_once_share_a_look_and_it_is_used_for_a_while(
     view: FolderView, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     begun, go_on, looks = slow(view, monkeypatch)
-    monkeypatch.setattr(folder_view, "RECENT_S", 60.0)
+    monkeypatch.setattr(registry_view, "RECENT_S", 60.0)
     assert view.recent() is None
     seen: list[object] = []
 
@@ -57,7 +57,7 @@ async def test_many_who_ask_at_once_share_a_look_and_it_is_used_for_a_while(
     assert "a" in again.agents
     assert view.recent() is again
     assert len(looks) == 1
-    monkeypatch.setattr(folder_view, "RECENT_S", -1.0)
+    monkeypatch.setattr(registry_view, "RECENT_S", -1.0)
     assert view.recent() is None
 
 
@@ -99,7 +99,7 @@ async def test_a_look_that_is_called_off_before_it_begins_gives_its_turn_back_on
 
 
 async def test_a_reported_change_ends_the_use_of_a_recent_snapshot(view, world, monkeypatch):
-    monkeypatch.setattr(folder_view, "RECENT_S", 60.0)
+    monkeypatch.setattr(registry_view, "RECENT_S", 60.0)
     await view.look()
     join.leave(world.client("a"))
     assert "a" in view.recent().agents

@@ -7,7 +7,7 @@ from starlette.requests import Request
 from sotbus.errors import FilingFailed
 from sotbus.node.http.api import Api, SharedState
 from sotbus.node.http.routes import ROUTES
-from sotbus.node.send.events import Waiters
+from sotbus.node.send.pipeline import Waiters
 
 
 async def test_an_idle_stream_reads_again_only_after_a_send_with_an_unknown_outcome(autojump_clock):

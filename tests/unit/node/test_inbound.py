@@ -18,11 +18,11 @@ from sotbus.comm.session.client import Client
 from sotbus.comm.settings import Topology
 from sotbus.config.peers import Peer
 from sotbus.errors import FilingFailed
-from sotbus.node import setup
-from sotbus.node.folder_view import FolderView
-from sotbus.node.peers.inbound import MAX_IN_FLIGHT, NodeInbound
+from sotbus.node import config
+from sotbus.node.handlers.inbound import MAX_IN_FLIGHT, NodeInbound
 from sotbus.node.peers.links import Links
 from sotbus.node.send.admission import Rates
+from sotbus.node.sessions.registry_view import FolderView
 from sotbus.node.standstill import DRAIN_S, Standstill
 from sotbus.plugin.link_delivery import LinkDelivery
 from sotbus.plugin.protocols import Filing
@@ -86,7 +86,7 @@ def client_of(world: World, *, hub: str | None = None) -> Client:
 
 async def test_each_node_has_what_its_role_allows(world: World) -> None:
     client = client_of(world)
-    setup.claim_record(client)
+    config.claim_record(client)
     roles = {"u.hub": "hub", "u.linked": "linked", "u.guest": "guest", "u.peer": "peer"}
     near = Near(client, roles)
     for node in ("u.hub", "u.linked", "u.guest"):
@@ -111,7 +111,7 @@ async def test_rate_limits_apply_to_each_peer_separately(world: World) -> None:
 
 async def test_only_a_senders_own_node_says_who_it_is(world: World) -> None:
     client = client_of(world)
-    setup.claim_record(client)
+    config.claim_record(client)
     near = Near(client, {"u.linked": "linked"})
     origin = {"kind": "instance", "id": "i", "node": "u.linked", "label": "x"}
     for node in ("u.linked", "u.else"):
@@ -175,7 +175,7 @@ async def test_a_malformed_request_is_answered_counted_and_reported(world: World
 )
 async def test_a_wrong_message_is_refused_with_its_code(world: World, wrong: dict[str, Any], code: str) -> None:
     client = client_of(world)
-    setup.claim_record(client)
+    config.claim_record(client)
     near = Near(client, {"u.linked": "linked"})
     assert (await near.ask("u.linked", MESSAGE | wrong))["code"] == code
     assert near.appended == []
@@ -186,7 +186,7 @@ async def test_a_wrong_message_is_refused_with_its_code(world: World, wrong: dic
 )
 async def test_a_refusal_can_always_be_sent_and_keeps_its_code_and_outcome(world: World, words: str) -> None:
     client = client_of(world)
-    setup.claim_record(client)
+    config.claim_record(client)
     near = Near(client, {"u.linked": "linked"})
 
     near.error = FilingFailed(words, hint=words, outcome_unknown=True)
@@ -198,7 +198,7 @@ async def test_a_refusal_can_always_be_sent_and_keeps_its_code_and_outcome(world
 
 async def test_the_concurrency_limit_applies_to_each_peer_separately(world: World) -> None:
     client = client_of(world)
-    setup.claim_record(client)
+    config.claim_record(client)
     near = Near(client, {"u.one": "linked", "u.two": "linked"})
     near.gate = trio.Event()
     answers: list[dict[str, Any]] = []
@@ -222,7 +222,7 @@ async def test_the_concurrency_limit_applies_to_each_peer_separately(world: Worl
 
 async def test_mailboxes_that_hang_leave_room_on_the_link_for_the_others(world: World) -> None:
     client = client_of(world)
-    setup.claim_record(client)
+    config.claim_record(client)
     near = Near(client, {"u.one": "linked"})
     near.gate = stuck = trio.Event()
     answers: list[dict[str, Any]] = []
@@ -268,7 +268,7 @@ async def test_a_guest_never_writes_the_record_and_forwards_once_what_it_cannot_
     path = Path(world.folder.manager_record)
     if record is not None:
         path.write_text(record)
-    setup.claim_record(client)
+    config.claim_record(client)
 
     def unchanged() -> bool:
         return gate.read(world.folder) is None if record is None else path.read_text() == record
@@ -308,7 +308,7 @@ async def test_a_guest_never_writes_the_record_and_forwards_once_what_it_cannot_
 def of_links(world: World, clock: Callable[[], float]) -> tuple[Near, list[float]]:
     """A node with a linked box, and the bounds of what it files."""
     client = client_of(world)
-    setup.claim_record(client)
+    config.claim_record(client)
     near = Near(client, {"u.box": "linked"})
     near.inbound = NodeInbound(near.service, lambda _event, **_fields: None, Standstill(clock))
     bounds: list[float] = []

@@ -14,7 +14,7 @@ from support.address_node import AddressNode
 from sotbus.address import Instance
 from sotbus.comm.mailbox.reader import advance, look_at
 from sotbus.machine.box import Box
-from sotbus.node.send.sender import Indexed
+from sotbus.node.values import Indexed
 
 U = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 V = "018f6d2a-77c1-7b3e-9d40-5a1c2b3d4e5f"

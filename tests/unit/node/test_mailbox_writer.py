@@ -27,12 +27,19 @@ from sotbus.comm.lock.managers import FlockManager
 from sotbus.comm.mailbox.search import message_id_of
 from sotbus.comm.settings import NO_TOPOLOGY, Settings
 from sotbus.errors import BadRequest, Busy, Conflict, FilingFailed, InboxLockHeld, SotbusError
-from sotbus.node.filing import group_commit
-from sotbus.node.filing.folder_writer import IDLE_KEPT, FolderWriter
-from sotbus.node.filing.group_commit import GroupCommit, Target
-from sotbus.node.filing.mailbox_writer import CROWD, LOCK_WAITERS, MailboxWriter, Workers
-from sotbus.node.filing.queue import FilingQueue, Limits, WaitingFiling, body_hash, copy_of, line_of
+from sotbus.node.filing import batch as group_commit
+from sotbus.node.filing.batch import (
+    FilingQueue,
+    GroupCommit,
+    Limits,
+    Target,
+    WaitingFiling,
+    body_hash,
+    copy_of,
+    line_of,
+)
 from sotbus.node.filing.settling import line_hash
+from sotbus.node.filing.writer import CROWD, IDLE_KEPT, LOCK_WAITERS, FolderWriter, MailboxWriter, Workers
 from sotbus.node.standstill import elapsed_s
 from sotbus.node.store.database import StoreError
 from sotbus.node.store.store import FILED, NOT_FILED, OPEN, Intent, Store
@@ -1004,7 +1011,7 @@ async def test_when_the_node_stops_a_batch_that_runs_is_waited_for_and_what_wait
 async def test_when_the_node_stops_a_batch_that_hangs_is_left_and_its_outcome_is_unknown(
     world: World, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("sotbus.node.filing.mailbox_writer.GRACE_S", 0.1)
+    monkeypatch.setattr("sotbus.node.filing.writer.GRACE_S", 0.1)
     node = Node(world, store)
     async with trio.open_nursery() as callers:
         async with trio.open_nursery() as nursery:

@@ -11,7 +11,7 @@ from support.told_view import View, entry, pipeline_of, response_of, service_of
 from support.world import World
 
 from sotbus.config.peers import Peer
-from sotbus.node.peers.inbound import NodeInbound
+from sotbus.node.handlers.inbound import NodeInbound
 from sotbus.node.peers.links import Links
 from sotbus.node.send.pipeline import Pipeline
 from sotbus.plugin.link_delivery import LinkDelivery

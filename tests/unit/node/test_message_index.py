@@ -20,7 +20,7 @@ from sotbus.node.messages.index import FILE, MessageIndex
 from sotbus.node.messages.mutes import MuteLists
 from sotbus.node.messages.receipts import Receipts, state_of
 from sotbus.node.send.admission import RateLimited, Rates
-from sotbus.node.send.sender import Indexed
+from sotbus.node.values import Indexed
 
 U = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
 V = "018f6d2a-77c1-7b3e-9d40-5a1c2b3d4e5f"

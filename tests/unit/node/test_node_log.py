@@ -19,8 +19,7 @@ from support.world import until
 from sotbus.errors import FilingFailed, FolderError
 from sotbus.node.log import log as log_module
 from sotbus.node.log.formatter import NAMES
-from sotbus.node.log.log import EventLog
-from sotbus.node.log.sink import Sink
+from sotbus.node.log.log import EventLog, Sink
 
 NOW = 1767323045.6789
 STAMP = "2026-01-02T03:04:05.678Z"

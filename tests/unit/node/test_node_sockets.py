@@ -28,7 +28,9 @@ from sotbus.machine.runtime_folder import (
     socket_path,
     sockets_of,
 )
-from sotbus.node.sockets import node_lock, unix_listener
+from sotbus.node.sockets import listener as unix_listener
+from sotbus.node.sockets import node_lock
+from sotbus.node.sockets.listener import open_unix_listener
 from sotbus.node.sockets.node_lock import (
     NodeLock,
     NodeRunsError,
@@ -36,7 +38,6 @@ from sotbus.node.sockets.node_lock import (
     lock_path,
     read_running,
 )
-from sotbus.node.sockets.unix_listener import open_unix_listener
 
 __all__ = ["base", "path", "place"]
 

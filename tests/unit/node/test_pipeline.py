@@ -16,13 +16,12 @@ from sotbus.api import FolderDelivery
 from sotbus.comm.folder import Folder
 from sotbus.config.peers import Peer
 from sotbus.errors import FilingFailed, InboxLockHeld
-from sotbus.node.filing.folder_writer import FolderWriter
-from sotbus.node.filing.group_commit import Target
-from sotbus.node.filing.mailbox_writer import Workers
-from sotbus.node.folder_view import MISSING, UNREADABLE
-from sotbus.node.peers.inbound import NodeInbound
+from sotbus.node.filing.batch import Target
+from sotbus.node.filing.writer import FolderWriter, Workers
+from sotbus.node.handlers.inbound import NodeInbound
 from sotbus.node.peers.links import Links
-from sotbus.node.send.events import REPLY, Waiters
+from sotbus.node.send.pipeline import REPLY, Waiters
+from sotbus.node.sessions.registry_view import MISSING, UNREADABLE
 from sotbus.node.store.store import Store
 from sotbus.plugin.link_delivery import LinkDelivery
 from sotbus.plugin.protocols import Filing, NotSentError, OutcomeUnknownError

@@ -7,7 +7,7 @@ import math
 import pytest
 from support.world import Clock
 
-from sotbus.node.log.rate import SPAN_S, Rate
+from sotbus.node.log.log import SPAN_S, Rate
 
 
 def test_a_steady_flow_is_its_rate() -> None:

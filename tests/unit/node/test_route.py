@@ -7,10 +7,10 @@ from support.told_view import MANAGER, entry
 
 from sotbus.config.peers import Peer
 from sotbus.errors import SotbusError
-from sotbus.node.folder_view import MISSING, UNREADABLE, Snapshot
 from sotbus.node.peers.links import Links
-from sotbus.node.send.outgoing import Hop
 from sotbus.node.send.routing import route
+from sotbus.node.sessions.registry_view import MISSING, UNREADABLE, Snapshot
+from sotbus.node.values import Hop
 from sotbus.resolve.local import ANY_BOX, HERE
 from sotbus.wire.message import stamp
 

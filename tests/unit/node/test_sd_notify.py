@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from sotbus.node import sd_notify
-from sotbus.node.sd_notify import Notifier
+from sotbus.node import process
+from sotbus.node.process import Notifier
 
 
 @pytest.fixture
@@ -95,13 +95,13 @@ def test_a_missing_service_manager_raises_nothing(base: Path) -> None:
 
 
 def test_only_state_changes_wait_for_a_blocked_manager(base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sd_notify, "SEND_WAIT_S", 3600)
+    monkeypatch.setattr(process, "SEND_WAIT_S", 3600)
     manager = Manager(f"{base}/notify")
     notifier = Notifier({"NOTIFY_SOCKET": manager.name})
     while notifier.watchdog():
         pass
     assert not notifier.status("x")
-    monkeypatch.setattr(sd_notify, "SEND_WAIT_S", 0.1)
+    monkeypatch.setattr(process, "SEND_WAIT_S", 0.1)
     began = time.monotonic()
     assert not notifier.ready()
     assert time.monotonic() - began >= 0.1

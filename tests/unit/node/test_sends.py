@@ -14,11 +14,11 @@ from support.address_node import AddressNode, Folder, outgoing
 
 from sotbus.errors import Conflict
 from sotbus.machine.box import Box
-from sotbus.node.send.outgoing import Dispatch
 from sotbus.node.send.pipeline import Pipeline
 from sotbus.node.send.repeats import Once, Repeats
-from sotbus.node.store.schema import MIGRATIONS
+from sotbus.node.store.database import MIGRATIONS
 from sotbus.node.store.store import Store
+from sotbus.node.values import Dispatch
 from sotbus.wire.operations import SendRequest
 
 U = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"

@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from sotbus.machine.runtime_folder import peer_of
-from sotbus.node.sockets.unix_stream import UnixStream
+from sotbus.node.sockets.listener import UnixStream
 
 MANY = 1 << 20
 """More than a socket's buffer takes."""

@@ -18,10 +18,9 @@ from sotbus.machine.process_id import ProcessId
 from sotbus.node.store.store import Store
 from sotbus.node.wake import loop as wake_loop
 from sotbus.node.wake.activity import Activity
-from sotbus.node.wake.loop import AGAIN_S, WakeLoop
+from sotbus.node.wake.loop import AGAIN_S, WakeHistory, WakeLoop
 from sotbus.node.wake.mail import Waiting, holds
-from sotbus.node.wake.records import WakeHistory
-from sotbus.node.wake.watchers import Watchers, key_of
+from sotbus.node.wake.wakers import Watchers, key_of
 from sotbus.plugin.protocols import HarnessSession, WakeOutcome
 from sotbus.resolve.directory import RegisteredSession
 from sotbus.wire import message

@@ -12,10 +12,9 @@ from sotbus.comm.mailbox.state_folder import StateMail
 from sotbus.comm.session.mail import Mailbox, needs_attention
 from sotbus.machine import mounts
 from sotbus.machine.process_id import ProcessId
-from sotbus.node.wake import changes as changes_module
-from sotbus.node.wake.backlog import backlog_of
-from sotbus.node.wake.changes import Changes
-from sotbus.node.wake.watchers import key_of
+from sotbus.node.wake import mail as changes_module
+from sotbus.node.wake.mail import Changes, backlog_of
+from sotbus.node.wake.wakers import key_of
 from sotbus.resolve.directory import RegisteredSession
 from sotbus.wire import message
 

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from sotbus.comm.registry.entry import LIVE_S, age_s, is_live
 from sotbus.errors import BadRequest, TooLarge
-from sotbus.node.send.outgoing import Dispatch, Outgoing
+from sotbus.node.values import Dispatch, Outgoing
 from sotbus.plugin.folder_delivery import line_of
 from sotbus.plugin.link_delivery import file_request
 from sotbus.wire import message

@@ -8,7 +8,7 @@ import pytest
 from support.paths import ROOT
 
 from sotbus.errors import BadRequest
-from sotbus.node.service import OPERATIONS as REQUESTS
+from sotbus.node.handlers.table import OPERATIONS as REQUESTS
 from sotbus.wire import operations
 from sotbus.wire.surface import DURATION, FLAG, OPERATIONS, TEXT
 

@@ -1,0 +1,470 @@
+"""The queue of messages for one mailbox, and the commit of one batch of them in a worker thread.
+
+The plain alternative, ``trio.move_on_after`` around an ``Event`` for each message, lowers the rate of 64 clients by
+20 % (``benchmarks.node.many``: from 4,000 to 3,200 messages a second).
+
+Nearly every wait ends long before its deadline. So a deadline costs a set's ``add`` and ``discard``, and they are
+checked only when the earliest one has passed.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+import threading
+import time
+from collections import deque
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+import trio
+
+from sotbus.comm.mailbox.inbox import Batch, Inbox
+from sotbus.errors import Conflict, FilingFailed, InboxLockHeld, SotbusError
+from sotbus.node.filing.settling import ids_on_disk, line_hash, settle
+from sotbus.node.standstill import elapsed_s
+from sotbus.node.store.database import StoreError
+from sotbus.node.store.store import FILED, NOT_FILED, Intent
+from sotbus.plugin.folder_delivery import line_of
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterable, Sequence
+
+    from sotbus.comm.folder import Folder
+    from sotbus.comm.protocols import LockManager
+    from sotbus.comm.settings import Settings
+    from sotbus.node.filing.unread_limit import UnreadLimit
+    from sotbus.node.store.store import Store
+    from sotbus.plugin.protocols import Filing
+
+
+COARSE_S = 0.01
+"""How much later than its deadline a wait may end, so that deadlines close together need one pass."""
+
+
+class Wait:
+    """One task's wait, which :meth:`passed` ends: when the result has come, or at ``at`` by trio's clock."""
+
+    __slots__ = ("_task", "at")
+
+    def __init__(self, at: float) -> None:
+        self.at = at
+        self._task: trio.lowlevel.Task | None = trio.lowlevel.current_task()
+
+    def over(self) -> Awaitable[object]:
+        """Wait. The task that created this object must await it before anything can call :meth:`passed`."""
+        return trio.lowlevel.wait_task_rescheduled(self._abort)
+
+    def passed(self) -> None:
+        """Wake the task, unless it was woken or cancelled before."""
+        task, self._task = self._task, None
+        if task is not None:
+            trio.lowlevel.reschedule(task)
+
+    def _abort(self, _: object) -> trio.lowlevel.Abort:
+        self._task = None
+        return trio.lowlevel.Abort.SUCCEEDED
+
+
+class Deadlines:
+    """The deadlines that are watched now. ``await nursery.start(deadlines.run)`` first."""
+
+    def __init__(self) -> None:
+        self._watched: set[Wait] = set()
+        self._next = math.inf
+        self._asleep: trio.CancelScope | None = None
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Watch until cancelled."""
+        try:
+            task_status.started()
+            while True:
+                with trio.CancelScope(deadline=self._next) as self._asleep:
+                    await trio.sleep_forever()
+                now = trio.current_time()
+                for overdue in [wait for wait in self._watched if wait.at <= now]:
+                    self._watched.discard(overdue)
+                    overdue.passed()
+                self._next = max(min((wait.at for wait in self._watched), default=math.inf), now + COARSE_S)
+        finally:
+            self._asleep = None
+
+    def add(self, deadline: Wait) -> None:
+        """Start watching a deadline."""
+        self._watched.add(deadline)
+        if deadline.at < self._next:
+            self._next = deadline.at
+            if self._asleep is not None:
+                self._asleep.deadline = deadline.at
+
+    def discard(self, deadline: Wait) -> None:
+        """Stop watching a deadline, whether or not it has passed."""
+        self._watched.discard(deadline)
+
+
+QUEUED, TAKEN, DECIDED = "queued", "taken", "decided"
+"""A filing can still be removed; it is in a batch, so that its line may be written; it has its result."""
+
+
+@dataclass(frozen=True)
+class Limits:
+    """Bounds of one mailbox's queue, past which a filing is refused as busy, and of one batch."""
+
+    queue_filings: int = 1024
+    queue_bytes: int = 32 << 20
+    batch_lines: int = 256
+    batch_bytes: int = 4 << 20
+
+
+def body_hash(filing: Filing) -> bytes:
+    """A hash of what must be the same in a repeat under one message ID: sender, text, and whether it is a broadcast."""
+    text = f"{len(filing.sender)} {filing.sender} {filing.broadcast} {filing.text}"
+    return hashlib.sha256(text.encode("utf-8", "surrogatepass")).digest()
+
+
+class WaitingFiling:
+    """A filing from its call to its result. Callers that gave the same message ID wait for the same one.
+
+    ``key`` is its folder and mailbox, ``deadline`` the latest one of its callers, by :func:`elapsed_s`. Once it is
+    ``done``, ``error`` is None where it was filed. ``state`` changes under the queue's lock only, ``waits`` and
+    ``done`` in the trio thread.
+    """
+
+    __slots__ = ("asked_at", "body_hash", "deadline", "done", "error", "key", "line", "message_id", "state", "waits")
+
+    def __init__(self, filing: Filing, key: tuple[str, str], ts: str, deadline: float) -> None:
+        self.line = line_of(filing, ts)
+        self.message_id = filing.message_id
+        self.body_hash = body_hash(filing) if filing.message_id is not None else b""
+        self.key = key
+        self.asked_at = elapsed_s()
+        self.deadline = deadline
+        self.waits: list[Wait] = []
+        self.state = QUEUED
+        self.error: SotbusError | None = None
+        self.done = False
+
+    def finish(self) -> None:
+        """Wake its callers: it has its result."""
+        self.done = True
+        for wait in self.waits:
+            wait.passed()
+
+    def check(self) -> None:
+        """Return where it was filed. *Errors*: the SotbusError that it ended with, another object for each caller."""
+        if self.error is not None:
+            raise copy_of(self.error)
+
+
+def copy_of(error: SotbusError) -> SotbusError:
+    """An equal error, made without the constructor of its class, whose arguments are not known here."""
+    kind = type(error)
+    made = kind.__new__(kind)
+    made.args = error.args
+    made.__dict__.update(error.__dict__)
+    return made
+
+
+class FilingQueue:
+    """What waits for one mailbox, in order of arrival. Thread-safe; ``lock`` is never held for long."""
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        self.bytes = 0
+        self._waiting: deque[WaitingFiling] = deque()
+
+    def __len__(self) -> int:
+        return len(self._waiting)
+
+    def all(self) -> list[WaitingFiling]:
+        """What waits now."""
+        with self.lock:
+            return list(self._waiting)
+
+    def put(self, waiting: WaitingFiling, limits: Limits | None = None) -> bool:
+        """Add one at the end; false if the queue is at its ``limits``."""
+        with self.lock:
+            if limits and (len(self._waiting) >= limits.queue_filings or self.bytes >= limits.queue_bytes):
+                return False
+            self._waiting.append(waiting)
+            self.bytes += len(waiting.line)
+            return True
+
+    def put_back(self, several: Iterable[WaitingFiling]) -> None:
+        """Put filings that were taken back at the front."""
+        with self.lock:
+            for waiting in reversed(list(several)):
+                waiting.state = QUEUED
+                self._waiting.appendleft(waiting)
+                self.bytes += len(waiting.line)
+
+    def remove(self, waiting: WaitingFiling) -> bool:
+        """Remove one for good; false where it was taken already, so that its line may be written."""
+        with self.lock:
+            if waiting.state != QUEUED:
+                return False
+            waiting.state = DECIDED
+            self._waiting.remove(waiting)
+            self.bytes -= len(waiting.line)
+            return True
+
+    def take(self, limits: Limits, now: float) -> tuple[list[WaitingFiling], list[WaitingFiling]]:
+        """Take the next batch, at least one filing if any waits; and apart from it those whose deadline has passed."""
+        batch: list[WaitingFiling] = []
+        late: list[WaitingFiling] = []
+        size = 0
+        with self.lock:
+            while self._waiting and len(batch) < limits.batch_lines:
+                waiting = self._waiting[0]
+                if batch and size + len(waiting.line) > limits.batch_bytes:
+                    break
+                self._waiting.popleft()
+                self.bytes -= len(waiting.line)
+                waiting.state = TAKEN
+                if waiting.deadline <= now:
+                    late.append(waiting)
+                else:
+                    batch.append(waiting)
+                    size += len(waiting.line)
+        return batch, late
+
+
+STILL_OPEN = "cannot check whether a message with this ID was already filed, so the outcome is unknown"
+
+
+@dataclass
+class Target:
+    """The comm folder that a node writes to, and what it needs for that.
+
+    :param manager: returns the lock manager to append under; called before each batch. It raises where this process may
+        not append.
+    :param store: asked only about filings that have a message ID.
+    :param known_as: the folder's path in the store; by default its own.
+    :param clock: seconds since the epoch, for the stamps in the lines.
+    :param unread_limit: how much unread mail a mailbox may have; None: any amount.
+    """
+
+    folder: Folder
+    manager: Callable[[], LockManager]
+    store: Store
+    settings: Settings
+    limits: Limits = field(default_factory=Limits)
+    known_as: str = ""
+    clock: Callable[[], float] = time.time
+    unread_limit: UnreadLimit | None = None
+
+
+class GroupCommit:
+    """One batch. :meth:`run` is for a worker thread; the trio thread reads the results after that.
+
+    ``decided`` are the filings that have their result, in order. ``lines`` counts what was written, ``syncs`` the
+    inbox's own syncs, ``cut_bytes`` what a dead writer had left; ``fault`` is an unexpected error, and ``lock_is_held``
+    says that another process had the inbox lock at the last try.
+
+    :param waits: whether to wait for the inbox lock. Without it a lock that another process has leaves all filings in
+        the queue.
+    """
+
+    def __init__(self, target: Target, handle: str, queue: FilingQueue, *, waits: bool) -> None:
+        self.waits = waits
+        self.lock_is_held = waits
+        self._target = target
+        self._handle = handle
+        self._queue = queue
+        self._taken: list[WaitingFiling] = []
+        self._written: list[WaitingFiling] = []
+        self._open: list[tuple[WaitingFiling, Intent]] = []
+        self._known: dict[WaitingFiling, Intent | None] = {}
+        self.decided: list[WaitingFiling] = []
+        self.lines = self.syncs = self.cut_bytes = 0
+        self.longest_wait_s = 0.0
+        self.fault: Exception | None = None
+
+    def run(self) -> None:
+        """File what waits. Raises nothing: each filing that was taken has its result after this, or waits again."""
+        first = self._queue.all()
+        if not first:
+            return
+        try:
+            self._run(first)
+        except Exception as error:
+            self.fault = error
+            why = f"the append failed: {type(error).__name__}: {error}"
+            if not self._taken:
+                self._decide_queued(first, FilingFailed(why))
+            self._decide(self._taken, FilingFailed(f"{why}; the outcome is unknown", outcome_unknown=True))
+
+    def end(self) -> list[WaitingFiling]:
+        """For the trio thread: the filings that have their result; where the run still hangs, all that it took."""
+        why = "the node stopped while writing the message; the outcome is unknown"
+        if hung := [waiting for waiting in self._taken if waiting.state == TAKEN]:
+            self._decide(hung, FilingFailed(why, outcome_unknown=True))
+        with self._queue.lock:
+            return list(self.decided)
+
+    def _run(self, first: Sequence[WaitingFiling]) -> None:
+        target = self._target
+        first = self._without_repeats(first)
+        if not first:
+            return
+        batch = Batch(self._choose)
+        inbox: Inbox | None = None
+        try:
+            inbox = Inbox(target.folder, self._handle, target.manager(), self._note_cut)
+            inbox.append(batch, target.settings.inbox_lock_wait_s if self.waits else 0.0)
+        except SotbusError as error:
+            self.lock_is_held = isinstance(error, InboxLockHeld)
+            if self.waits or not self.lock_is_held:
+                self._fail(error, first)
+        else:
+            self.lines = len(batch.lines)
+            if target.unread_limit is not None:
+                target.unread_limit.note_filed(target.folder, self._handle, batch.lines)
+            target.store.settle({one.message_id: True for one in self._written if one.message_id is not None})
+            self._decide(self._written, None)
+        self.syncs += batch.syncs
+        if self._open and inbox is not None:
+            self._settle(inbox)
+
+    def _note_cut(self, count: int) -> None:
+        self.cut_bytes += count
+
+    def _without_repeats(self, first: Sequence[WaitingFiling]) -> list[WaitingFiling]:
+        """What is left when the filings that were filed before have their result, for which no lock is needed."""
+        try:
+            self._look_up(first)
+        except StoreError:  # it fails again under the lock, where each filing gets its error
+            return list(first)
+        left = []
+        repeats: dict[WaitingFiling, Intent] = {}
+        for one in first:
+            before = self._known.get(one)
+            if before is None or before.state != FILED:
+                left.append(one)
+            elif self._is_same(one, before):
+                repeats[one] = before
+            else:
+                self._decide_queued([one], Conflict.of(before.message_id))
+        if not repeats:
+            return left
+        try:
+            on_disk = ids_on_disk(self._target.folder.inbox(self._handle), list(repeats.values()))
+        except SotbusError as error:
+            self._decide_queued(repeats, FilingFailed(f"{STILL_OPEN}: {error}", outcome_unknown=True))
+            return left
+        self._decide_queued([one for one in repeats if one.message_id in on_disk], None)
+        return left + [one for one in repeats if one.message_id not in on_disk]
+
+    def _look_up(self, several: Sequence[WaitingFiling]) -> None:
+        """Ask the store about each one's message ID, once: while it waits here, nobody else files under it.
+
+        *Errors*: StoreError.
+        """
+        named = {one: one.message_id for one in several if one.message_id is not None and one not in self._known}
+        if named:
+            known = self._target.store.known(named.values())
+            self._known.update((one, known.get(message_id)) for one, message_id in named.items())
+
+    def _is_same(self, one: WaitingFiling, before: Intent) -> bool:
+        """Whether an intent is of the same message for the same mailbox, wherever the folder lay at that time."""
+        return (before.mailbox, before.body_hash) == (self._handle, one.body_hash)
+
+    def _choose(self, offset: int) -> list[bytes]:
+        """Under the inbox lock: the lines of this batch, their intents committed."""
+        self.lock_is_held = False
+        now = elapsed_s()
+        self._taken, late = self._queue.take(self._target.limits, now)
+        self.longest_wait_s = max((now - one.asked_at for one in (*self._taken, *late)), default=0.0)
+        if late:
+            why = f"timed out waiting to write to @{self._handle} — nothing was appended"
+            self._decide(late, FilingFailed(why))
+        written: list[WaitingFiling] = self._taken
+        sure: set[WaitingFiling] = set()
+        try:
+            self._look_up(self._taken)
+            written, intents = self._sort(offset, *self._room(offset))
+            sure.update(written)
+            if intents:
+                self._target.store.intend(intents)
+        except StoreError as error:
+            self._open.clear()
+            for one in self._taken:
+                if one.message_id is not None:  # it may have been filed before, unless the store has said no
+                    why = f"{error} — nothing was appended"
+                    self._decide([one], FilingFailed(why, hint=error.hint, outcome_unknown=one not in sure))
+            written = [one for one in self._taken if one.message_id is None]
+        self._written = written
+        return [waiting.line for waiting in written]
+
+    def _room(self, offset: int) -> tuple[float, float]:
+        """How many lines and bytes the mailbox takes yet. *Errors*: OSError."""
+        limit = self._target.unread_limit
+        return (math.inf, math.inf) if limit is None else limit.room(self._target.folder, self._handle, offset)
+
+    def _sort(self, offset: int, lines: float, room: float) -> tuple[list[WaitingFiling], list[Intent]]:
+        """What is to be written, with the intents of those that have message IDs; the others are decided or open.
+
+        :param lines: how many lines the mailbox takes yet, and ``room`` how many bytes.
+        """
+        written: list[WaitingFiling] = []
+        intents: list[Intent] = []
+        for one in self._taken:
+            before = self._known.get(one)
+            if before is not None and before.state != NOT_FILED:
+                if self._is_same(one, before):
+                    self._open.append((one, before))
+                else:
+                    self._decide([one], Conflict.of(before.message_id))
+                continue
+            lines, room = lines - 1, room - len(one.line)
+            if self._target.unread_limit is not None and min(lines, room) < 0:
+                self._decide([one], self._target.unread_limit.refusal(self._handle))
+                continue
+            if one.message_id is not None:
+                size, hashed = len(one.line), line_hash(one.line)
+                intents.append(Intent(one.message_id, *one.key, one.body_hash, offset, size, hashed))
+            written.append(one)
+            offset += len(one.line)
+        return written, intents
+
+    def _fail(self, error: SotbusError, first: Sequence[WaitingFiling]) -> None:
+        """The append raised: nothing is filed, unless its outcome is unknown, which leaves the intents open."""
+        if not self._taken:
+            self._decide_queued(first, error)
+            return
+        if not error.outcome_unknown:
+            results = {one.message_id: False for one in self._written if one.message_id is not None}
+            self._target.store.settle(results)
+        self._decide(self._written, error)
+
+    def _settle(self, inbox: Inbox) -> None:
+        """Look in the inbox for the lines of filings that are open. The next batch files those that are missing."""
+        intents = [intent for _, intent in self._open]
+        try:
+            found = settle(self._target.store, inbox, intents, self._target.settings.inbox_lock_wait_s)
+        except SotbusError as error:
+            self._decide([one for one, _ in self._open], FilingFailed(f"{STILL_OPEN}: {error}", outcome_unknown=True))
+            return
+        self._decide([one for one, intent in self._open if intent.message_id in found], None)
+        self._queue.put_back(one for one, intent in self._open if intent.message_id not in found)
+
+    def _decide_queued(self, several: Iterable[WaitingFiling], error: SotbusError | None) -> None:
+        """Give those a result that were not taken, unless they have left the queue meanwhile."""
+        for waiting in several:
+            if self._queue.remove(waiting):
+                with self._queue.lock:
+                    self._record(waiting, error)
+
+    def _decide(self, several: Iterable[WaitingFiling], error: SotbusError | None) -> None:
+        """Give those that were taken their result, unless they have one. None: they are filed."""
+        with self._queue.lock:
+            for waiting in several:
+                if waiting.state == TAKEN:
+                    waiting.state = DECIDED
+                    self._record(waiting, error)
+
+    def _record(self, waiting: WaitingFiling, error: SotbusError | None) -> None:
+        if error is not None:
+            error.__traceback__ = error.__cause__ = error.__context__ = None  # they would keep this object alive
+        waiting.error = error
+        self.decided.append(waiting)

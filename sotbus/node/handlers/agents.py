@@ -1,0 +1,407 @@
+"""The operations of ``agent.sock``: sessions and services register there, and send to addresses."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import trio
+
+from sotbus.address import AtHandle
+from sotbus.errors import BadRequest, MountHung, SotbusError
+from sotbus.machine.harnesses import is_shared
+from sotbus.node.handlers.authentication import Unattested
+from sotbus.node.messages.crossings import Crossing
+from sotbus.node.messages.lines import ULID
+from sotbus.node.messages.messages import Messages, unknown
+from sotbus.node.messages.service_mailbox import ServiceMailbox
+from sotbus.node.peers.links import FOLLOW_UP_S
+from sotbus.node.pruning.probes import Probes, is_probe
+from sotbus.node.send.pipeline import REPLY
+from sotbus.node.store.store import FILED, NOT_FILED
+from sotbus.node.values import GRACE_S, Outgoing, hung, in_thread
+from sotbus.resolve.errors import NotFound, Unavailable
+from sotbus.resolve.local import REMOTE, SERVICE, ResolvedTarget, ResolveResult
+from sotbus.text import seconds
+from sotbus.wire import results
+from sotbus.wire.listing import Filter
+
+if TYPE_CHECKING:
+    from sotbus.node.handlers.authentication import Authenticator
+    from sotbus.node.handlers.overview import OverviewService
+    from sotbus.node.handlers.recipients import Roster
+    from sotbus.node.messages.receipts import Receipts
+    from sotbus.node.pruning.pruner import Pruner
+    from sotbus.node.send.pipeline import Pipeline, Waiters
+    from sotbus.node.sessions.hand_over import HandOver
+    from sotbus.node.sessions.reconciler import Reconciler
+    from sotbus.node.values import Caller, Indexed, Sender
+    from sotbus.node.wake.loop import WakeLoop
+    from sotbus.resolve.directory import Child, RegisteredSession
+    from sotbus.wire import operations as ops
+
+THREADS = 8
+"""Threads that may change the store for agents at a time."""
+
+PRUNE_S = 60.0
+"""How long a page of a prune may take on a busy disk. Its client waits longer than for other requests."""
+
+SEARCHES = 4
+"""Threads that may look for messages at a time, which can take long where much is new."""
+
+
+class AgentService:
+    """Does what the clients of ``agent.sock`` ask for.
+
+    *Errors* of every operation: SotbusError, which becomes a refusal; :class:`Unattested` where the node has to know
+    whose call it is, and cannot tell.
+    """
+
+    def __init__(
+        self,
+        auth: Authenticator,
+        pipeline: Pipeline,
+        receipts: Receipts,
+        waiters: Waiters,
+        wakes: WakeLoop,
+        reconciler: Reconciler,
+        hand_over: HandOver,
+        pruner: Pruner,
+        probes: Probes,
+        roster: Roster,
+        overview: OverviewService,
+    ) -> None:
+        self.pipeline = pipeline
+        self._auth = auth
+        self._router = pipeline.router
+        self._recipients = pipeline.router.recipients
+        self._children = self._recipients.children
+        self._receipts = receipts
+        self.messages = Messages(receipts)
+        self.roster = roster
+        self.overview = overview
+        self._waiters = waiters
+        self._wakes = wakes
+        self._reconciler = reconciler
+        self._hand_over = hand_over
+        self._pruner = pruner
+        self._probes = probes
+        self._pruning = trio.CapacityLimiter(1)
+        self._threads = trio.CapacityLimiter(THREADS)
+        self._searching = trio.CapacityLimiter(SEARCHES)
+
+    async def register(self, request: ops.RegisterRequest, caller: Caller, bound_s: float) -> results.Registered:
+        """A session says who it is; the response has its ``id`` and its ``address``.
+
+        *Durability*: synced before the response.
+        """
+
+        def work() -> RegisteredSession:
+            family = self._auth.family(caller)
+            process, harness = self._auth.subject(family, request.pid, request.start)
+            must_name = is_shared(harness)  # unlike a program that only gives such a harness's name
+            harness = harness if must_name else request.harness or harness
+            named = self._auth.callers.conversation(family, process, harness) if is_shared(harness) else ""
+            shared, conversation = bool(named), named or request.conversation
+            if (must_name or named) and not (named and request.conversation in ("", named)):
+                raise Unattested(f"{harness} did not set the conversation ID in the caller's environment")
+            shared = shared or (not harness and family.said == f"@{request.handle}")  # one of a program's buses
+            return self._recipients.instances.register(
+                harness, conversation, process, request.label, request.handle, cwd=request.cwd, shared=shared
+            )
+
+        self._router.view.changed()  # a join may have given up another handle
+        known = await in_thread(work, bound_s, self._threads)
+        return results.Registered(id=str(known.instance), address=f"{known.instance}@{self._recipients.node}")
+
+    async def sync(self, request: ops.SyncRequest, _: Caller, bound_s: float) -> None:
+        """Apply a session's record now. Anybody may ask, since the node would read it anyway."""
+        self._router.view.changed()
+        await in_thread(partial(self._reconciler.sync, request.key), bound_s, self._threads)
+        self._wakes.look_now()
+
+    async def check_wakes(self, _: ops.WakesRequest, __: Caller, bound_s: float) -> results.Wakes:
+        """For each live agent, what keeps it from being woken or from reading its mail."""
+        with trio.move_on_after(bound_s):
+            return results.Wakes(sessions=await self._wakes.check())
+        raise MountHung(f"timed out after {seconds(bound_s)} checking the sessions")
+
+    async def release(self, request: ops.ReleaseRequest, caller: Caller, bound_s: float) -> None:
+        """The caller's session ends for good."""
+        if request.ended not in ("closed", "released"):
+            raise BadRequest("release: 'ended' must be closed or released")
+
+        def work() -> None:
+            owner = self._auth.callers.owner(self._auth.family(caller))
+            if isinstance(owner, str):
+                raise BadRequest(f"{owner} is a service", hint=f"run 'sotbus service release {owner}'")
+            self._recipients.instances.release(owner, request.ended)
+            with suppress(SotbusError):  # it is tried again
+                self._hand_over.retry()
+
+        await in_thread(work, bound_s, self._threads)
+
+    async def end_probe(self, _: ops.EndProbeRequest, caller: Caller, bound_s: float) -> None:
+        """Remove the calling process's probe sessions, and those that killed processes have left."""
+        await in_thread(lambda: self._probes.remove(self._auth.family(caller).caller), bound_s, self._threads)
+
+    async def bind(self, request: ops.BindRequest, caller: Caller, bound_s: float) -> results.Bound:
+        """The caller's session has a subagent; the response has its ``address``.
+
+        *Durability*: synced before the response.
+        """
+
+        def work() -> Child:
+            return self._children.bind(self._auth.session(caller).instance, request.agent_id, request.name)
+
+        return self._bound(await in_thread(work, bound_s, self._threads))
+
+    async def turn(self, request: ops.TurnRequest, caller: Caller, bound_s: float) -> results.Bound:
+        """A subagent's turn begins or ends; the same request again changes nothing. What it has not read by the end its
+        session gets, at the latest within a minute.
+
+        *Durability*: synced before the response.
+        """
+
+        def work() -> Child | None:
+            session = self._auth.session(caller)
+            if request.action == "begin":
+                return self._children.begin(session, request.agent_id, request.name)
+            if request.action == "end":
+                child = self._children.end(session.instance, request.agent_id)
+                if child is not None:
+                    with suppress(SotbusError):  # it is tried again
+                        self._hand_over.run(f"{child.parent}/{child.agent_id}")
+                return child
+            raise BadRequest("turn: 'action' must be begin or end")
+
+        child = await in_thread(work, bound_s, self._threads)
+        return self._bound(child) if child is not None else results.Bound()
+
+    async def wait(self, caller: Caller, bound_s: float) -> results.Woken:
+        """Wait until the caller's session is to wake. :param bound_s: for finding out which one it is."""
+        session = await in_thread(lambda: self._auth.session(caller), bound_s, self._threads)
+        assert caller.process is not None
+        self._wakes.look_now()  # mail may be waiting for this watcher
+        return await self._wakes.watchers.wait(session, caller.process.runs)
+
+    async def tool(self, request: ops.ToolRequest, caller: Caller, bound_s: float) -> None:
+        """A subagent uses a tool, or has done so."""
+
+        def work() -> None:
+            parent = self._auth.session(caller).instance
+            if request.action == "begin":
+                self._children.begin_tool(parent, request.id, request.agent_id)
+            elif request.action == "end":
+                self._children.end_tool(parent, request.id)
+            else:
+                raise BadRequest("tool: 'action' must be begin or end")
+
+        await in_thread(work, bound_s, self._threads)
+
+    async def service(self, request: ops.ServiceRequest, caller: Caller, bound_s: float) -> results.Services:
+        """Register a service's name, or release it; without an action, list them."""
+        services, node = self._recipients.services, self._recipients.node
+
+        def work() -> results.Services:
+            if request.action == "register" and request.token:
+                self._auth.family(caller)  # anybody of this user, whose process the node can see
+                registered, token = services.register_token(request.name)
+                return results.Services(address=f"{registered.name}@{node}", token=token)
+            if request.action == "register":
+                process, _ = self._auth.subject(self._auth.family(caller), request.pid, request.start)
+                return results.Services(address=f"{services.register(request.name, process).name}@{node}")
+            if request.action == "release":
+                services.release(request.name, self._auth.family(caller).ids)
+                return results.Services()
+            if request.action == "list":
+                return results.Services(services=[results.Service(name=s.name, up=s.up) for s in services.listed()])
+            raise BadRequest("service: 'action' must be register, release or list")
+
+        return await in_thread(work, bound_s, self._threads)
+
+    async def send(self, request: ops.SendRequest, caller: Caller, bound_s: float) -> results.SendResult:
+        """Send a message or a reply: :meth:`Pipeline.send`."""
+        deadline = trio.current_time() + bound_s
+        with trio.move_on_at(deadline + GRACE_S):
+            try:
+                new = await self._outgoing(request, caller, bound_s, deadline)
+            except SotbusError as error:  # the pipeline reports its own failures
+                if not is_probe(caller.name):
+                    self.overview.events.refused(caller.name, request.to or f"re:{request.re}", error)
+                raise
+            sent = await self.pipeline.send(new)
+            return sent.result(new.unreachable)
+        raise hung(bound_s)
+
+    async def _outgoing(self, request: ops.SendRequest, caller: Caller, bound_s: float, deadline: float) -> Outgoing:
+        sender = await self._auth.sender(caller, bound_s, request.child, request.tool)
+        replied_to = None
+        if request.re:
+            re = await self._canonical(request.re, bound_s)
+            request = request.replace(re=re)
+
+            async def find(recipient: Sender) -> Indexed:
+                got = partial(self.messages.got, recipient, re)
+                is_recent = re in self._receipts.recent  # so that it does no I/O
+                return got() if is_recent else await in_thread(got, bound_s, self._searching)
+
+            replied_to = await self._auth.as_recipient(sender, caller, bound_s, find)
+        return Outgoing.of_send(request, sender, deadline, replied_to)
+
+    async def resolve(self, request: ops.ResolveRequest, _: Caller, bound_s: float) -> results.Resolved:
+        """Which recipient an address names, step by step; nothing is sent."""
+        deadline, nodes = trio.current_time() + bound_s, self._router.nodes
+        found = await self._router.resolve(request.to, deadline)
+        if isinstance(found.outcome, ResolvedTarget) and found.outcome.kind == REMOTE and found.claim is None:
+            found = await nodes.inspect(found.outcome, deadline)
+        if (cached := nodes.cached(request.to)) is not None:
+            found.steps.insert(0, ("cache", f"a send tries {cached.node} first, where the ID was recently live"))
+        return results.Resolved(resolution=_resolution(found))
+
+    async def recipients(self, request: ops.RecipientsRequest, _: Caller, bound_s: float) -> results.Recipients:
+        """Whom a text can be sent to, in pages: ``more`` says that there are others after the last one."""
+        wanted = Filter(request.status, request.name)
+        return await self.roster.for_agent(request.node, request.skip, trio.current_time() + bound_s, wanted)
+
+    async def message(self, request: ops.MessageRequest, caller: Caller, bound_s: float) -> results.Receipt:
+        """What became of a message: its state, and each fact that shows it."""
+        sender = await self._auth.with_mailboxes(await self._auth.sender(caller, bound_s), caller, bound_s)
+        request, deadline = (
+            request.replace(id=await self._canonical(request.id, bound_s)),
+            trio.current_time() + bound_s,
+        )
+
+        def work() -> Crossing | results.Receipt | None:
+            return self.messages.sent_away(sender, request.id) or self.messages.facts(sender, request.id)
+
+        found = await in_thread(work, bound_s, self._searching)
+        if isinstance(found, Crossing):
+            return await self.pipeline.deliveries.remote.receipt(found, deadline)
+        if found is None:  # it is being written, or another node files it, or nobody has
+            if (sent := await self.pipeline.repeats.by_id(request.id)) is None:
+                raise unknown(request.id)
+            state = {FILED: "filed", NOT_FILED: "not filed"}.get(await self.pipeline.repeats.state(sent), "unknown")
+            return results.Receipt(id=request.id, state=state, address=sent.address, facts=[])
+        return found
+
+    async def replies(self, request: ops.RepliesRequest, caller: Caller, bound_s: float) -> results.Replies:
+        """The replies to a message that the caller has sent, oldest first. With ``wait_s``, wait for one."""
+        if request.wait_s < 0:
+            raise BadRequest("replies: 'wait_s' must not be negative")
+        sender = await self._auth.sender(caller, bound_s)
+        work = partial(self.messages.replies, sender, await self._canonical(request.id, bound_s), request.after)
+        look = partial(in_thread, work, bound_s, self._searching)
+        found = await self._waiters.long_poll((REPLY, request.id), look, bool, request.wait_s, caller.disconnected)
+        return results.Replies(replies=found)
+
+    async def first_reply(self, request: ops.FirstReplyRequest, caller: Caller, bound_s: float) -> results.FirstReply:
+        """The stored line of the first reply to a message that the caller has sent. With ``wait_s``, wait for it."""
+        sender = await self._auth.sender(caller, bound_s)
+        message_id = await self._canonical(request.id, bound_s)
+
+        async def look() -> str | None:
+            return await in_thread(partial(self.messages.first_reply, sender, message_id), bound_s, self._searching)
+
+        topic, wait_s = (REPLY, request.id), request.wait_s
+        line = await self._waiters.long_poll(topic, look, lambda found: found is not None, wait_s, caller.disconnected)
+        return results.FirstReply(line=line or "")
+
+    async def mail(self, request: ops.MailRequest, caller: Caller, bound_s: float) -> results.Messages:
+        """The next messages in the mailbox of a service, after the one that it names, up to which it has read all.
+
+        *Durability*: the cursor is replaced before the response.
+        """
+        sender = await self._auth.sender(caller, bound_s)
+        if sender.kind != SERVICE:
+            raise Unattested("only a service can read its mail this way")
+        mailbox = ServiceMailbox(self._receipts.index.clients[SERVICE], str(sender.recipient).lower())
+        work = partial(mailbox.read, request.after, peek=request.peek)
+        return await in_thread(work, bound_s, self._searching)
+
+    async def ack(self, request: ops.AckRequest, caller: Caller, bound_s: float) -> results.Acknowledged:
+        """The caller has seen to some messages. *Durability*: synced before the response."""
+        deadline = trio.current_time() + bound_s
+        sender = await self._auth.sender(caller, bound_s, request.child)
+        ids = [await self._canonical(one, bound_s) for one in request.ids]
+
+        async def acknowledge(recipient: Sender) -> list[Indexed]:
+            return await in_thread(partial(self.messages.ack, recipient, ids, request.note), bound_s, self._searching)
+
+        found = await self._auth.as_recipient(sender, caller, bound_s, acknowledge)
+        with trio.move_on_at(min(deadline, trio.current_time() + FOLLOW_UP_S)):
+            for one in (one for one in found if one.node != self._receipts.node):
+                with suppress(SotbusError):  # the sender's node also learns of it when it asks for the receipt
+                    await self.pipeline.deliveries.remote.ack(one, sender.origin(), request.note, deadline)
+        return results.Acknowledged(ids=ids)
+
+    async def thread(self, request: ops.ThreadRequest, caller: Caller, bound_s: float) -> results.Thread:
+        """The lines of a thread, in pages."""
+        sender = await self._auth.with_mailboxes(await self._auth.sender(caller, bound_s), caller, bound_s)
+        work = partial(self.messages.thread, sender, await self._canonical(request.id, bound_s), request.skip)
+        return await in_thread(work, bound_s, self._searching)
+
+    async def history(self, request: ops.HistoryRequest, caller: Caller, bound_s: float) -> results.History:
+        """Any session's latest mail, for a process that the node can see: it could read the same files itself."""
+        deadline = trio.current_time() + bound_s
+        await in_thread(partial(self._auth.family, caller), bound_s, self._threads)
+        return await self.overview.history(request.address, deadline)
+
+    async def _canonical(self, typed: str, bound_s: float) -> str:
+        """The message ID that the caller means. The usual spellings need no search."""
+        if typed == typed.upper() or not ULID.fullmatch(typed):
+            return typed
+        return await in_thread(partial(self.messages.canonical, typed), bound_s, self._searching)
+
+    async def mute(self, request: ops.MuteRequest, caller: Caller, bound_s: float) -> results.Mutes:
+        """From whom the caller takes no mail. *Durability*: a change is synced before the response."""
+        mutes, deadline = self.pipeline.admission.mutes, trio.current_time() + bound_s
+        recipient = str((await self._auth.sender(caller, bound_s)).recipient).lower()
+        if request.action == "list":
+            return results.Mutes(muted=[results.Mute(address=who, until=until) for who, until in mutes.of(recipient)])
+        if request.action not in ("add", "remove") or request.for_s < 0:
+            raise BadRequest("mute: 'action' must be add, remove or list, and 'for_s' must not be negative")
+        remove = partial(mutes.remove, recipient)
+        if request.action == "remove" and await in_thread(partial(remove, request.address), bound_s, self._threads):
+            return results.Mutes(address=request.address)  # as it is listed, whoever is still there
+        sender = await self._router.identity(request.address, deadline)
+        if request.action == "add":
+            await in_thread(partial(mutes.add, recipient, sender, request.for_s), bound_s, self._threads)
+        elif not await in_thread(partial(remove, sender), bound_s, self._threads):
+            raise NotFound(f"{sender} is not muted", hint="run 'sotbus mutes' to list muted senders")
+        return results.Mutes(address=sender)
+
+    async def prune(self, request: ops.PruneRequest, _: Caller, __: float) -> results.Pruned:
+        """One page of :meth:`Pruner.run`. Anybody of this user may ask, since they could remove the files anyway."""
+        try:
+            return await in_thread(partial(self._pruner.run, request), PRUNE_S, self._pruning)
+        finally:
+            self._router.view.changed()
+
+    def _bound(self, child: Child) -> results.Bound:
+        return results.Bound(address=f"{child.parent}/{child.agent_id}@{self._recipients.node}")
+
+
+def _resolution(found: ResolveResult) -> results.Resolution:
+    """Each step, then the destination or the error. Optional fields are left out when empty."""
+    steps, one = [results.Step(step=step, found=what) for step, what in found.steps], found.outcome
+    if not isinstance(one, ResolvedTarget):
+        more = _given(hint=one.hint, **{name: list(getattr(one, name, ())) for name in ("candidates", "nodes")})
+        return results.Resolution(steps=steps, error=one.code, detail=str(one), **more)
+    is_live = not one.waits and (found.is_here or not isinstance(one.address, AtHandle))  # no other box was asked
+    if one.kind == REMOTE:
+        claim = found.claim
+        is_live = claim is not None and claim.live
+        if claim is not None and not (claim.live or claim.parked):
+            return _resolution(ResolveResult(Unavailable(f"{one.address} is registered but not running"), found.steps))
+        if claim is not None:
+            one = replace(one, kind=claim.kind, waits="" if is_live else "the conversation is parked")
+    more = _given(agent_id=one.child and one.child.agent_id, node=one.node)
+    to = results.Destination(kind=one.kind, address=str(one.address), live=is_live, waits=one.waits, **more)
+    return results.Resolution(steps=steps, destination=to)
+
+
+def _given(**fields: Any) -> dict[str, Any]:
+    return {name: value for name, value in fields.items() if value}

@@ -1,0 +1,351 @@
+"""Authentication of a client of ``agent.sock``: the session or service that it belongs to, and its mailboxes.
+
+The kernel reports which process connected. The nearest registered process among it and its ancestors owns the call.
+If that process runs several conversations, a variable that the harness put in the caller's environment selects one.
+A client never names its own sender.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from itertools import takewhile
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import trio
+
+from sotbus.address import Name
+from sotbus.comm.session.conversation import environ_at_start, named_above
+from sotbus.comm.session.mail import SERVICE_VARIABLE
+from sotbus.errors import BadRequest, Refused, SotbusError
+from sotbus.machine.processes import Ancestry, Process, ancestry, pid_namespace, read_process
+from sotbus.node.sessions.directory import label_of, own_entry
+from sotbus.node.values import SAID, TOOL, Sender, in_thread
+from sotbus.resolve.errors import NotFound
+from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
+from sotbus.text import quoted
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Mapping
+
+    from sotbus.machine.process_id import Processes, ProcessId
+    from sotbus.node.send.routing import Router
+    from sotbus.node.sessions.instances import Instances
+    from sotbus.node.sessions.services import ServiceTable
+    from sotbus.node.sessions.subagents import Children
+    from sotbus.node.values import Caller
+    from sotbus.node.wake.mail import SessionMail
+    from sotbus.resolve.directory import Child, RegisteredSession
+
+
+class Unattested(SotbusError):
+    """The node cannot identify the caller's session, so the caller may query but not send."""
+
+    code = "op_denied"
+    unattested = True
+
+    def __init__(self, why: str) -> None:
+        super().__init__(f"the caller is not in a session: {why}", hint="run 'sotbus join' or 'sotbus register' first")
+
+
+@dataclass(frozen=True)
+class Family:
+    """A calling process and its ancestors, nearest first. ``harnesses`` holds those that are agent harnesses.
+
+    ``said`` is the conversation that the caller claims to act for, or ``@`` and the name of one of its own buses.
+    """
+
+    chain: tuple[Process, ...]
+    ids: tuple[ProcessId, ...]
+    harnesses: tuple[Process, ...]
+    said: str = ""
+
+    @property
+    def caller(self) -> ProcessId:
+        return self.ids[0]
+
+    @property
+    def session(self) -> tuple[ProcessId, ...]:
+        """The caller and its ancestors up to the nearest harness, or else up to the session leader (setsid(2)).
+
+        A process further up either runs other sessions too, or is an outer session in which this one is nested.
+        """
+        if self.harnesses:
+            return self.ids[: self.chain.index(self.harnesses[0]) + 1]
+        session = _session_of(self.caller.pid)
+        return self.ids[:1] + tuple(takewhile(lambda member: _session_of(member.pid) == session, self.ids[1:]))
+
+    def below(self, process: ProcessId) -> list[int]:
+        """Return the pids from the child of ``process`` down to the caller, or the caller's if it is ``process``."""
+        at = self.ids.index(process) if process in self.ids else 0
+        return [member.pid for member in reversed(self.ids[: max(1, at)])]
+
+
+def _session_of(pid: int) -> int:
+    """Return the pid of a process's session leader, or -1 if the process has ended."""
+    try:
+        return os.getsid(pid)
+    except OSError:
+        return -1
+
+
+def family_of(pid: int, processes: Processes, said: str = "") -> Family:
+    """Read the chain of a connected process and its ancestors from ``/proc``.
+
+    :param said: see :class:`Family`.
+
+    *Errors*: :class:`Unattested` if any of the processes cannot be inspected.
+    """
+    if pid == 0 or (pid_namespace(pid, processes.proc) or "") != processes.pidns:
+        raise Unattested("its process is in another pid namespace")
+    try:
+        own = read_process(pid, processes.proc)
+    except OSError:
+        own = None
+    above = ancestry(pid, processes.proc)
+    if own is None or not above.readable:
+        raise Unattested("cannot inspect its process or one of its ancestors")
+    chain = (own, *above.chain)
+    ids = tuple(processes.named(member.pid, int(member.start)) for member in chain)
+    return Family(chain, ids, tuple(Ancestry(list(chain), readable=True, complete=True).layers()), said)
+
+
+class Callers:
+    """The lookup from a calling process to the session or service that owns the call."""
+
+    def __init__(self, processes: Processes, instances: Instances, services: ServiceTable, children: Children) -> None:
+        self.processes = processes
+        self._instances = instances
+        self._services = services
+        self._children = children
+
+    def owner(self, family: Family) -> RegisteredSession | str:
+        """Return the session that owns a call, or the name of the owning service.
+
+        The search stops at an unregistered harness: its calls do not belong to the sessions above it.
+
+        *Errors*: :class:`Unattested`.
+        """
+        for process, process_id in zip(family.chain, family.ids, strict=True):
+            sessions = self._instances.run_by(process_id)
+            service = None if sessions else self._services.held_by(process_id)
+            if (sessions or service) and not self.processes.runs(process_id):
+                raise Unattested(f"the session's process {process.pid} has exited")
+            if sessions:
+                return self._pick(family, process_id)
+            if service is not None:
+                return service
+            if process in family.harnesses:
+                raise Unattested(f"{process.harness} (process {process.pid}) is not registered")
+        raise Unattested("none of its ancestor processes is registered")
+
+    def session(self, family: Family) -> RegisteredSession | None:
+        """Return the session that a caller runs in, even if a service that the session started owns the call."""
+        try:
+            owner = self.owner(family)
+            if isinstance(owner, str):
+                at = next((at for at, process in enumerate(family.session) if self._instances.run_by(process)), None)
+                return None if at is None else self._pick(family, family.ids[at])
+        except Unattested:
+            return None
+        return owner
+
+    def _pick(self, family: Family, process: ProcessId) -> RegisteredSession:
+        """Choose the caller's session among those that a process runs. *Errors*: Unattested."""
+        sessions = self._instances.run_by(process)
+        if not sessions:
+            raise Unattested(f"the session of process {process.pid} has ended")
+        if any(session.shared and session.harness for session in sessions):
+            return self._conversation(family, process, sessions)
+        return next((session for session in sessions if family.said == f"@{session.handle}"), sessions[-1])
+
+    def conversation(self, family: Family, process: ProcessId, harness: str) -> str:
+        """Return the conversation that a call belongs to. For a subagent with its own ID, return its parent's."""
+        named = self._named(family, process, harness)
+        parents = (
+            session for session in self._instances.run_by(process) if self._children.find(session.instance, named)
+        )
+        return next((session.conversation for session in parents), named)
+
+    def subagent(self, family: Family, owner: RegisteredSession) -> Child | None:
+        """Return the calling subagent, if the harness gave a subagent's ID in place of the conversation's."""
+        if not (owner.shared and owner.harness and owner.process and owner.instance in self._children):
+            return None
+        return self._children.find(owner.instance, self._named(family, owner.process, owner.harness))
+
+    def _named(self, family: Family, process: ProcessId, harness: str) -> str:
+        """Return the conversation ID that a harness set for a call, as valid Unicode, or ``""`` if it set none.
+
+        A direct child of the harness may be a server that all its conversations share. Only the harness tells that
+        server which conversation a call is for, so the server's own claim is trusted.
+        """
+        named = named_above(harness, family.below(process), self.processes.proc)
+        if not named and family.ids[1:2] == (process,):
+            named = family.said
+        return named.encode("utf-8", "surrogateescape").decode("utf-8", "backslashreplace")
+
+    def _conversation(
+        self, family: Family, process: ProcessId, sessions: tuple[RegisteredSession, ...]
+    ) -> RegisteredSession:
+        """Choose the calling conversation among those of a shared process. *Errors*: Unattested."""
+        harness = sessions[0].harness
+        named = self.conversation(family, process, harness)
+        for session in sessions:
+            if named and named.lower() in (session.instance.uuid, session.native.lower()):
+                return session
+        what = f"the conversation {named} is not registered" if named else "the caller's conversation is unknown"
+        raise Unattested(f"{what}, and this {harness} process runs several conversations")
+
+
+T = TypeVar("T")
+
+THREADS = 8
+"""Threads that may inspect processes at a time."""
+
+
+class Authenticator:
+    """Identifies callers by their processes. HTTP does so by a token, and a link by its transport."""
+
+    def __init__(self, callers: Callers, router: Router, mail: SessionMail) -> None:
+        self._mail = mail
+        self.callers = callers
+        self._router = router
+        self._recipients = router.recipients
+        self._children = router.recipients.children
+        self._threads = trio.CapacityLimiter(THREADS)
+
+    async def as_recipient(
+        self, sender: Sender, caller: Caller, bound_s: float, work: Callable[[Sender], Awaitable[T]]
+    ) -> T:
+        """Run work that needs the caller to be a message's recipient, and that changes nothing if it is refused.
+
+        It gets the mailboxes that the node already knows. Only after a refusal are the session's files read.
+        """
+        keys = self._own(sender)
+        if caller.sender is None and sender.kind != SUBAGENT and (session := self.callers.session(self.family(caller))):
+            agents = (await self._router.snapshot(trio.current_time() + bound_s)).agents
+            # Without an entry, only the current record says whether the session has left the handle.
+            keys |= {(kind, key) for kind, key in self._mail.keys(session, agents) if kind != HANDLE or key in agents}
+        try:
+            return await work(sender._replace(mailboxes=frozenset(keys)))
+        except SotbusError as error:
+            if error.code not in ("not_recipient", NotFound.code):
+                raise
+        return await work(await self.with_mailboxes(sender, caller, bound_s))
+
+    @staticmethod
+    def _own(sender: Sender) -> set[tuple[str, str]]:
+        name = str(sender.recipient)
+        return {(sender.kind, name.lower() if sender.kind == SERVICE else name)}
+
+    async def with_mailboxes(self, sender: Sender, caller: Caller, bound_s: float) -> Sender:
+        """Return the sender with all its current mailboxes, for requests about messages that it may have received."""
+        own = self._own(sender)
+        if caller.sender is not None or sender.kind == SUBAGENT:
+            return sender._replace(mailboxes=frozenset(own))
+        family, deadline = self.family(caller), trio.current_time() + bound_s
+        session = self.callers.session(family)
+        agents = (await self._router.snapshot(deadline, since=trio.current_time())).agents
+
+        def list_current() -> frozenset[tuple[str, str]]:
+            keys = self._mail.current_keys(session, agents) if session else []
+            return frozenset((*own, *keys, *((SERVICE, service) for service in self._services_around(family, session))))
+
+        return sender._replace(mailboxes=await in_thread(list_current, bound_s, self._threads))
+
+    def _services_around(self, family: Family, session: RegisteredSession | None) -> list[str]:
+        """List the services that a caller runs in, apart from those that its session has registered."""
+        held_by = self._recipients.services.all_held_by
+        near = [process for process in family.session if not session or process != session.process]
+        running = environ_at_start(family.caller.pid, self.callers.processes.proc).get(SERVICE_VARIABLE, "").lower()
+        return [name for process in family.ids for name in held_by(process) if process in near or name == running]
+
+    async def sender(self, caller: Caller, bound_s: float, child: str = "", tool: str = "") -> Sender:
+        """The session that calls, or its subagent.
+
+        :param child: which one, by the session's own word; ``""`` for none.
+        :param tool: the ID of the tool use that the call is part of.
+
+        *Errors*: Unattested; Refused where the session has no such subagent.
+        """
+        if caller.sender is not None:
+            return caller.sender
+        if caller.process is not None and caller.process.family is not None:
+            owner = self._owner(caller)
+        else:  # reading a process's command line may block
+            owner = await in_thread(partial(self._owner, caller), bound_s, self._threads)
+        snapshot = await self._router.snapshot(trio.current_time() + bound_s)
+        sender = _make_sender(owner, self._recipients.node, snapshot.agents)
+        parent = None if isinstance(owner, str) else owner.instance
+        if child:
+            named = self._children.named(parent, child) if parent is not None else []
+            if len(named) != 1:
+                several = f"has {len(named)} subagents named" if named else "has no subagent"
+                hint = f"use one of their IDs: {', '.join(one.agent_id for one in named)}" if named else ""
+                raise Refused(f"this session {several} {quoted(child)}; nothing was sent", "op_denied", hint=hint)
+            return sender.child(named[0], SAID)
+        user = self._children.user_of(parent, tool) if parent is not None and tool else None
+        if user is None and not isinstance(owner, str) and owner.shared:
+            user = self.callers.subagent(self.family(caller), owner)
+        return sender.child(user, TOOL) if user is not None else sender
+
+    def session(self, caller: Caller) -> RegisteredSession:
+        """The session that a call is of, which alone speaks for its subagents. *Errors*: Unattested; BadRequest."""
+        owner = self._owner(caller)
+        if isinstance(owner, str):
+            raise BadRequest(f"{owner} is a service, which has no subagents")
+        return owner
+
+    def _owner(self, caller: Caller) -> RegisteredSession | str:
+        owner = self.callers.owner(self.family(caller))
+        if not isinstance(owner, str):
+            self._recipients.instances.note_call(owner)
+        return owner
+
+    def family(self, caller: Caller) -> Family:
+        """The process that connected, with its ancestors as they were at its first request.
+
+        *Errors*: Unattested, also where it has ended, so that another process uses its connection.
+        """
+        process = caller.process
+        if process is None or not process.runs():
+            raise Unattested("the calling process has exited or is not visible to the node")
+        family: Family = process.family or family_of(process.pid, self.callers.processes, process.conversation)
+        process.family = family
+        return family
+
+    def subject(self, family: Family, pid: int, start: int) -> tuple[ProcessId, str]:
+        """The process that a registration is about, and which harness it is, or ``""``.
+
+        *Errors*: Refused for a process that is not of the caller's session, and not below it either.
+        """
+        processes = self.callers.processes
+        if not pid:
+            pid, start = family.session[-1][:2] if family.harnesses else family.caller[:2]
+        process = processes.named(pid, start)
+        if process in family.session:
+            return process, family.chain[family.ids.index(process)].harness
+        with suppress(Unattested):
+            below = family_of(pid, processes)
+            if below.caller == process and family.caller in below.ids:
+                return process, below.chain[0].harness
+        raise Refused(
+            f"process {pid} is not in the caller's session or a descendant of the caller; nothing was registered",
+            "op_denied",
+        )
+
+
+def _make_sender(owner: RegisteredSession | str, node: str, agents: Mapping[str, Any]) -> Sender:
+    """Build the sender for a session, or for a service given by name.
+
+    :param agents: the registry's entries. A session that holds a handle sends under it, so that programs that know no
+        addresses can reply.
+    """
+    if isinstance(owner, str):
+        return Sender(SERVICE, Name(owner), node)
+    entry = own_entry(owner, agents)
+    if entry is None:
+        return Sender(INSTANCE, owner.instance, node, owner.label or "")
+    return Sender(INSTANCE, owner.instance, node, label_of(owner, agents), owner.handle, entry.repo)

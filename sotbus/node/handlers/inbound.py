@@ -1,0 +1,158 @@
+"""The handling of requests that arrive from other nodes, over any transport."""
+
+from __future__ import annotations
+
+from collections import Counter
+from copy import copy
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import trio
+
+from sotbus.comm.settings import PEER
+from sotbus.errors import BadRequest, Busy, Refused, SotbusError
+from sotbus.node.peers.status import why_down
+from sotbus.node.standstill import Standstill
+from sotbus.node.values import FILE_S, LINK_S, Caller
+from sotbus.text import bounded
+from sotbus.wire import link_frames
+from sotbus.wire.response import refusal_payload
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from sotbus.node.handlers.table import Service
+    from sotbus.node.send.admission import Rates
+
+T = TypeVar("T")
+
+MAX_IN_FLIGHT = 128
+"""Maximum number of concurrent requests from one peer; further ones are refused as ``busy``.
+
+One mailbox may use only as many slots as remain free. A blocked mailbox therefore takes at most half of the slots, the
+next one a quarter, and so on.
+"""
+
+RETURN_S = 0.25
+"""Time reserved before the sender's deadline for the response to travel back, in seconds."""
+
+
+class NodeInbound:
+    """The handler of requests from authenticated nodes. It refuses nodes that are not in the peers file.
+
+    :param service: executes the requests.
+    :param log: logs an event with its fields.
+    :param standstill: estimates how long a request waited while this process was suspended.
+    :param greet: called with each peer whose link comes up; it must not block or raise.
+    :param warn: like ``log``, for events that need attention.
+    :param rates: the rate limits for nodes with the role ``peer``.
+    """
+
+    def __init__(
+        self,
+        service: Service,
+        log: Callable[..., object],
+        standstill: Standstill | None = None,
+        greet: Callable[[str], object] = lambda _peer: None,
+        warn: Callable[..., object] | None = None,
+        rates: Rates | None = None,
+    ) -> None:
+        self._service = service
+        self._links = service.links
+        self._log = log
+        self._warn = warn or log
+        self._plugin = ""
+        self._rates = rates
+        self._standstill = standstill or Standstill()
+        self.greet = greet
+        self._in_flight: Counter[str] = Counter()
+        self._filing: Counter[tuple[str, str]] = Counter()
+        self.counts = {"requests": 0, "malformed": 0, "refused": 0, "busy": 0}
+
+    def for_plugin(self, plugin: str) -> NodeInbound:
+        """Return a copy for one plugin's ``serve``. It shares limits and counters, but tracks link state separately."""
+        own = copy(self)
+        own._plugin = plugin
+        return own
+
+    async def answer(self, peer: str, request: bytes) -> bytes:
+        """Handle a peer's request and return the encoded response. A malformed request gets an error response.
+
+        *Cancellation*: the request may be carried out.
+        """
+        self.counts["requests"] += 1
+        age_s = self._standstill.age_s()
+        self._service.under_way += 1
+        self._in_flight[peer] += 1
+        try:
+            payload = await self._respond(peer, request, age_s)
+        except SotbusError as error:
+            payload = refusal_payload(error)
+        finally:
+            self._service.under_way -= 1
+            _release(self._in_flight, peer)
+        return link_frames.encode_response(payload)
+
+    async def _respond(self, peer: str, request: bytes, age_s: float) -> dict[str, Any]:
+        await trio.lowlevel.checkpoint_if_cancelled()
+        others = self._in_flight[peer] - 1
+        if others >= MAX_IN_FLIGHT:
+            self.counts["busy"] += 1
+            raise Busy(f"too many requests from {peer} are in progress ({others}); nothing was done")
+        try:
+            op, payload, left_s = link_frames.decode_request(request)
+        except BadRequest as error:
+            self.counts["malformed"] += 1
+            self._log("malformed request", peer=peer, error=str(error))
+            raise BadRequest(f"invalid link request: {error}") from error
+        role = self._links.role(peer)
+        if not role:
+            self.counts["refused"] += 1
+            raise Refused(f"{peer} is not a peer of this node", "peer_rejected")
+        self._links.taken[peer].note()
+        if role == PEER and self._rates is not None:
+            self._rates.take(peer)
+        caller = self._caller(peer, role, left_s)
+        mailbox = (peer, str(payload.get("to", "")))
+        waiting = self._filing[mailbox]
+        if waiting > MAX_IN_FLIGHT - self._in_flight[peer]:
+            self.counts["busy"] += 1
+            raise Busy(
+                f"too many requests from {peer} are waiting for @{bounded(mailbox[1])} ({waiting}); nothing was done"
+            )
+        self._filing[mailbox] += 1
+        try:
+            response = await self._service.respond(op, payload, caller, age_s)
+        finally:
+            _release(self._filing, mailbox)
+        self.counts["refused"] += caller.kind == PEER and response.get("code") == "op_denied"
+        return response
+
+    def _caller(self, peer: str, role: str, left_s: float | None) -> Caller:
+        """Build the Caller for a peer's request. ``left_s`` is how long the peer will wait, or None if unknown."""
+        if left_s is None:
+            return Caller(role, peer, self._links.offer_s, LINK_S)  # assume the shortest timeout of any sender
+        return Caller(role, peer, left_s, min(FILE_S, left_s - min(RETURN_S, left_s / 2)))
+
+    def up(self, peer: str) -> None:
+        """Record that the link to a peer came up, and greet the peer."""
+        self._links.up.setdefault(peer, {})[self._plugin] = trio.current_time()
+        self._log("link up", peer=peer, role=self._links.role(peer))
+        self.greet(peer)
+
+    def down(self, peer: str, why: str = "") -> None:
+        """Record and log that the link to a peer went down."""
+        up = self._links.up.pop(peer, {})
+        since = up.pop(self._plugin, None)
+        if up:
+            self._links.up[peer] = up
+        up_s = trio.current_time() - since if since is not None else 0.0
+        log = self._log if self._service.draining else self._warn
+        why = why or why_down(self._links, peer) or "no reason given"
+        log("link down", peer=peer, role=self._links.role(peer), up_s=round(up_s, 1), reason=why)
+
+
+def _release(counts: Counter[T], key: T) -> None:
+    """Decrement a counter, and delete its key when it reaches zero."""
+    counts[key] -= 1
+    if not counts[key]:
+        del counts[key]

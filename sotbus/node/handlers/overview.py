@@ -1,0 +1,261 @@
+"""The operations behind ``sotbus top``: the overview, recent failures and a session's history (docs/top.md)."""
+
+from __future__ import annotations
+
+import json
+import math
+import time
+from functools import partial
+from itertools import islice
+from typing import TYPE_CHECKING, Any
+
+import trio
+
+from sotbus.bus.values import as_data, message_of
+from sotbus.comm.mailbox import reader
+from sotbus.comm.session.mail import filed_at
+from sotbus.errors import BadRequest, NotHere
+from sotbus.node.handlers.overview_rows import with_remote
+from sotbus.node.messages.messages import PAGE_BYTES
+from sotbus.node.peers.listing import OK, list_nodes
+from sotbus.node.values import GRACE_S, in_thread
+from sotbus.resolve.errors import NotFound
+from sotbus.resolve.local import HANDLE, HERE, SERVICE
+from sotbus.text import bounded
+from sotbus.wire import message
+from sotbus.wire.listing import LIVE, Filter
+from sotbus.wire.peer_operations import NOT_LIVE
+from sotbus.wire.results import Event, History, Overview, PastMessage
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping
+
+    from sotbus.comm.session.mail import Mailbox
+    from sotbus.errors import SotbusError
+    from sotbus.node.handlers.overview_rows import Local, LocalSessions
+    from sotbus.node.messages.receipts import Receipts
+    from sotbus.node.peers.listing import Listing
+    from sotbus.node.send.routing import Router
+    from sotbus.node.values import Dispatch, Outgoing
+    from sotbus.node.wake.loop import WakeLoop
+    from sotbus.wire.fields import Result
+    from sotbus.wire.results import NodeStatus, Session
+
+
+KEPT = 20
+
+MAX_EVENT_TEXT = 500
+"""Maximum length of a stored error or notice, in characters."""
+
+WATCHED_S = 60.0
+"""Notices are recorded only if an overview was requested within this many seconds, that is, if someone is watching."""
+
+NOTICE = "notice"
+
+NOTICE_TEXTS = ("title", "summary", "text", "msg", "message", "body")
+"""The keys of a notice's payload that hold human-readable text, which may begin with ``@``."""
+
+LIST_HINT = "run 'sotbus recipients' to list addresses"
+REMEDIES = {
+    **dict.fromkeys(("not_here", "no_live_session", "not_found", "gone", "bad_handle"), LIST_HINT),
+    "ambiguous": "send to one of the full addresses",
+    "too_large": "put the text in a file and send its path",
+    "mailbox_full": "have the recipient read its mail, then send again",
+    "op_denied": "check the recipient's mutes, and the rights in 'sotbus peers'",
+    "bad_request": "correct the request; sending it unchanged fails again",
+}
+"""Default hints by error code, for errors that have no hint of their own."""
+
+DOCTOR_HINT = "run 'sotbus doctor'"
+
+
+class Events:
+    """The last ``KEPT`` distinct failures and notices. A repeated event increments the count of its entry."""
+
+    def __init__(self) -> None:
+        self._events: dict[tuple[str, str, str], Event] = {}
+        self._watched_at = -math.inf
+
+    def failed(self, new: Outgoing, error: SotbusError) -> None:
+        """Record a failed send. Ignore declined offers and a peer's stale cache hits, which are normal in routing."""
+        if error.code != NOT_LIVE and not (new.hop.offer and error.code == NotHere.code):
+            self.refused(new.sender.label or new.sender.name, new.to, error)
+
+    def refused(self, sender: str, to: str, error: SotbusError) -> None:
+        subject = f"{bounded(sender or 'unknown sender')} -> {bounded(to)}"
+        self._add(error.code, subject, str(error), error.hint or REMEDIES.get(error.code, DOCTOR_HINT))
+
+    def notice(self, sender: str, payload: Mapping[str, Any]) -> None:
+        if time.monotonic() - self._watched_at < WATCHED_S:
+            texts = (text for key in NOTICE_TEXTS if isinstance(text := payload.get(key), str) and text)
+            self._add(NOTICE, bounded(sender), ": ".join(texts), "")
+
+    def recent(self) -> list[Event]:
+        """Return the events, newest first, and note that someone is watching."""
+        self._watched_at = time.monotonic()
+        return list(reversed(self._events.values()))
+
+    def _add(self, code: str, subject: str, detail: str, hint: str) -> None:
+        detail, hint = detail[:MAX_EVENT_TEXT], hint[:MAX_EVENT_TEXT]
+        key = code, subject, detail if code == NOTICE else ""
+        before = self._events.pop(key, None)
+        count = before.count + 1 if before else 1
+        self._events[key] = Event(at=time.time(), code=code, subject=subject, detail=detail, hint=hint, count=count)
+        if len(self._events) > KEPT:
+            del self._events[next(iter(self._events))]
+
+
+LATEST = 100
+
+MAX_MESSAGE_TEXT = 10_000
+"""Maximum length of a returned message text, in characters."""
+
+
+def history_of(boxes: Iterable[Mailbox], sender: str, receipts: Receipts) -> list[PastMessage]:
+    """Return the last ``LATEST`` sent and received messages, oldest first, or as many as fit into one response.
+
+    :param sender: the session's ID or the service's name. Only mail with an attested sender is found by it.
+
+    *Errors*: SotbusError.
+    """
+    lines = [*(entry for box in boxes for entry in _received(box)), *(_sent(sender, receipts) if sender else ())]
+    parsed = [(entry, more) for line, more in lines if (entry := message_of(line, "")) is not None]
+    parsed.sort(key=lambda pair: filed_at(pair[0].raw))
+    found, ids, size, now = [], set(), 0, message.stamp()
+    for entry, more in reversed(parsed[-LATEST:]):
+        if entry.id and entry.id in ids:
+            continue  # a message to itself appears as both sent and received
+        ids.add(entry.id)
+        data = PastMessage(**as_data(entry, now), **more)
+        if origin := entry.id and entry.raw["sotbus"]["origin"]:
+            data["sender"] = f"{origin.get('id')}@{origin.get('node')}" if isinstance(origin, dict) else ""
+        if len(entry.text) > MAX_MESSAGE_TEXT:
+            data.update(text=entry.text[:MAX_MESSAGE_TEXT], cut=f"{len(entry.text) - MAX_MESSAGE_TEXT} more characters")
+        size += len(json.dumps(data))
+        if size > PAGE_BYTES:
+            break
+        found.append(data)
+    return found[::-1]
+
+
+def _received(box: Mailbox) -> Iterator[tuple[bytes, dict[str, Any]]]:
+    history = reader.open_history(box.client, box.key, lambda _warning: None)
+    if history is not None:
+        with history:
+            for start, line in reversed(list(islice(history.backwards(), LATEST))):
+                yield line, {"unread": start >= history.new_from and message.counts(line, box.key)}
+
+
+def _sent(sender: str, receipts: Receipts) -> Iterator[tuple[bytes, dict[str, Any]]]:
+    index, crossings = receipts.index, receipts.crossings
+    index.update()
+    for entry in index.sent_by(sender, receipts.node, LATEST):
+        to = f"@{entry.mailbox}" if entry.kind == HANDLE else f"{entry.mailbox}@{receipts.node}"
+        yield index.line_of(entry) or b"", {"to": to}
+    for away in crossings.sent_by(sender, LATEST):
+        to = away.recipient if away.recipient.startswith("@") else f"{away.recipient}@{away.node}"
+        yield crossings.line_of(away), {"to": to}
+
+
+OVERVIEW_PAGE_BYTES = 700_000
+"""Maximum size of the session rows in one response, in bytes. The rest of the 1 MiB is for links and events."""
+
+EXPLAIN_S = 0.5
+"""How long one request may spend asking wakers why they cannot reach sessions. The next request continues."""
+
+
+class OverviewService:
+    """The handlers of the overview and history requests. Use them in the trio thread; deadlines use trio's clock."""
+
+    def __init__(self, router: Router, sessions: LocalSessions, wakes: WakeLoop, receipts: Receipts) -> None:
+        self.events = Events()
+        self._router = router
+        self._sessions = sessions
+        self._wakes = wakes
+        self._receipts = receipts
+        self._filed = 0
+        self._thread = trio.CapacityLimiter(1)
+        self._reading = trio.CapacityLimiter(1)
+
+    def filed(self, _: Outgoing, sent: Dispatch) -> None:
+        """Count a filed message. Local handle mail is counted from the inboxes instead, as much of it bypasses the
+        node.
+        """
+        self._filed += sent.node != HERE or sent.kind != HANDLE
+        if sent.waits and sent.node == HERE:
+            self._sessions.mail_queued()
+
+    async def overview(self, status: NodeStatus, skip: int, deadline: float) -> Overview:
+        """Return one page of sessions, with the links and events. *Errors*: SotbusError if a disk does not respond."""
+        if skip < 0:
+            raise BadRequest("skip must be 0 or more")
+        local, links = await self._local(deadline), self._router.links
+        explain_until = trio.current_time() + EXPLAIN_S
+        for row, _, session in local:
+            if session is not None and row.unread and not row.why:
+                row["why"], row["hint"] = await self._wakes.explain(session, row.state, explain_until)
+        nodes = sorted(links.federated)
+        listed = await list_nodes(links, nodes, deadline - GRACE_S, wanted=Filter(LIVE), states=True)
+        remote = (row for node in nodes for row in listed[node].rows)
+        rows = list(with_remote((entry.row for entry in local), remote, self._box_of))
+        page, events = _page(rows[skip:]), [*_problems(status, listed), *self.events.recent()]
+        _escape_surrogates(*page, *events)
+        return Overview(
+            node=status.node,
+            pid=status.pid,
+            sessions=page,
+            more=skip + len(page) < len(rows),
+            links=status.links,
+            messages=self._filed + self._sessions.unread.handle_lines,
+            events=events,
+        )
+
+    async def history(self, address: str, deadline: float) -> History:
+        """Return the recent mail of a local session or service.
+
+        *Errors*: NotFound; SotbusError if it cannot be read.
+        """
+        for row, boxes, _ in await self._local(deadline):
+            if row.address == address:
+                sender = row.label if row.kind == SERVICE else row.id
+                work = partial(history_of, boxes, sender, self._receipts)
+                return History(messages=await in_thread(work, deadline - trio.current_time(), self._reading))
+        raise NotFound(f"{bounded(address)} is not a running session or a service of this node", hint=LIST_HINT)
+
+    async def _local(self, deadline: float) -> list[Local]:
+        snapshot = await self._router.snapshot(deadline, since=trio.current_time())
+        work = partial(self._sessions.rows, snapshot.agents, self._router.host, self._router.is_live)
+        return await in_thread(work, deadline - trio.current_time(), self._thread)
+
+    def _box_of(self, node: str) -> str:
+        """Return a peer's display name: its nickname, else its host, or its full name if it belongs to another user."""
+        peer = self._router.links.peers.get(node)
+        return node if peer is None else peer.nickname or (peer.host if peer.same_user else node)
+
+
+def _page(rows: list[Session]) -> list[Session]:
+    while len(rows) > 1 and len(json.dumps(rows)) > OVERVIEW_PAGE_BYTES:
+        rows = rows[: len(rows) // 2]
+    return rows
+
+
+def _escape_surrogates(*results: Result) -> None:
+    """Escape surrogates in place. The registry and paths can contain invalid Unicode, which a frame cannot carry."""
+    for result in results:
+        for key, value in result.items():
+            if isinstance(value, str) and not value.isascii():
+                result[key] = value.encode("utf-8", "backslashreplace").decode()
+
+
+def _problems(status: NodeStatus, listed: Mapping[str, Listing]) -> Iterator[Event]:
+    """Yield an event, without a timestamp, for each current problem with the comm folder or a link."""
+    if status.folder_trouble:
+        yield Event(code="folder", subject="comm folder", detail=status.folder_trouble, hint=DOCTOR_HINT)
+    for link in status.links:
+        problem, hint = link.clash or link.fault, DOCTOR_HINT
+        if not link.up:
+            problem, hint = f"link down: {link.why or 'not connected'}", f"start its node, or {DOCTOR_HINT} there"
+        elif not problem and link.node in listed and (answer := listed[link.node].answer).status != OK:
+            problem, hint = f"sessions not listed: {answer.detail}", "run 'sotbus peers' to see its state and rights"
+        if problem:
+            yield Event(code="link", subject=link.node, detail=problem, hint=hint)

@@ -1,0 +1,256 @@
+"""The rows of the overview: one for each session or service, with its count of unread mail."""
+
+from __future__ import annotations
+
+import os
+import time
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from sotbus.comm.mailbox import shown_replies
+from sotbus.comm.registry.entry import Entry, age_s
+from sotbus.comm.registry.handles import is_handle
+from sotbus.comm.session.mail import Mailbox
+from sotbus.comm.session.record import IDLE, WORKING
+from sotbus.errors import SotbusError
+from sotbus.node.sessions.directory import outcome_of, own_entry
+from sotbus.node.wake.activity import declared_state
+from sotbus.node.wake.mail import Backlog, backlog_of
+from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT
+from sotbus.wire.listing import PARKED
+from sotbus.wire.message import stamp
+from sotbus.wire.results import Session
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+
+    from sotbus.node.sessions.directory import LocalRecipients
+    from sotbus.node.wake.activity import Activity
+    from sotbus.node.wake.mail import SessionMail
+    from sotbus.resolve.directory import Directory, RegisteredSession
+    from sotbus.wire.results import Listed
+
+
+Version = tuple[int, int, int] | None
+
+
+class UnreadCounts:
+    """A cache of each mailbox's unread mail. ``handle_lines`` counts new lines in handle inboxes, from any process."""
+
+    def __init__(self) -> None:
+        self.handle_lines = 0
+        self._before: dict[str, tuple[Version, Version, Version, Backlog | None]] = {}
+        self._now: dict[str, tuple[Version, Version, Version, Backlog | None]] = {}
+
+    def begin(self) -> None:
+        """Start a new pass over the mailboxes, evicting those that the previous pass did not use."""
+        self._before, self._now = self._now, {}
+
+    def of(self, box: Mailbox) -> Backlog | None:
+        """Return a mailbox's backlog, or None if it does not exist. Take no lock and move no cursor.
+
+        *Errors*: SotbusError.
+        """
+        path = box.path
+        known = self._now.get(path) or self._before.get(path)
+        before = known[3] if known else None
+        try:
+            inbox = _version(path)
+            folder = box.client.folder
+            marks = _version(shown_replies.path_of(folder, box.key)) if inbox and box.owner is None else None
+            versions = inbox, inbox and _version(folder.cursor(box.key)), marks
+            found = before if known and known[:3] == versions else inbox and backlog_of(box, before)
+        except OSError as error:
+            raise SotbusError(f"cannot read the mailbox {path}: {error.strerror}") from error
+        if known and found and box.owner is not None:
+            self.handle_lines += max(0, found.total - (before.total if before else 0))
+        self._now[path] = *versions, found
+        return found
+
+
+def _version(path: str) -> Version:
+    try:
+        found = os.stat(path)
+    except FileNotFoundError:
+        return None
+    return found.st_ino, found.st_size, found.st_mtime_ns
+
+
+UP, DOWN = "up", "down"
+
+MAX_TEXT = 300
+"""Maximum length of a field that another program supplied, in characters."""
+
+PARKED_S = 30.0
+"""Seconds between checks of all closed conversations for mail from other processes. There may be thousands of them."""
+
+PARKED_HINT = "resume it in its agent, and type a prompt if it stays parked"
+
+
+class Local(NamedTuple):
+    """An overview row with its locally readable mailboxes. ``session`` is set if this node wakes the session."""
+
+    row: Session
+    boxes: Sequence[Mailbox]
+    session: RegisteredSession | None = None
+
+
+class LocalSessions:
+    """The builder of the overview's rows for this node.
+
+    Only one worker thread may use it at a time, except for :meth:`with_states` and :meth:`mail_queued`.
+    """
+
+    def __init__(self, recipients: LocalRecipients, mail: SessionMail, activity: Activity) -> None:
+        self.unread = UnreadCounts()
+        self._recipients = recipients
+        self._instances = recipients.instances
+        self._mail = mail
+        self._activity = activity
+        self._parked: list[RegisteredSession] = []
+        self._parked_at: object = None
+
+    def mail_queued(self) -> None:
+        """Make the next listing check all closed conversations, because one of them has new mail."""
+        self._parked_at = None
+
+    def rows(self, agents: Mapping[str, Any], host: str, is_live: Callable[[str, Entry], bool]) -> list[Local]:
+        """Build rows for live sessions, closed sessions with unread mail, services, and any other live handles."""
+        recipients = self._recipients
+        directory, state_of = recipients.directory(agents, is_live), self._states(agents)
+        self.unread.begin()
+        found, dead = [], []
+        for one in self._instances.running():
+            if self._instances.is_live(one):
+                found.append(self._session(one, agents, state_of(one))._replace(session=one))
+            else:
+                dead.append(one)
+        found += self._parked_with_mail(dead, agents, directory, {one.row.id for one in found})
+        for service in recipients.services.listed():
+            row = self._row(SERVICE, f"{service.name}@{recipients.node}", UP if service.up else DOWN)
+            row.update(label=service.name, why="a service reads its own mail" if service.up else "the service is down")
+            found.append(self._with_mail(row, [Mailbox(self._mail.clients[SERVICE], service.name.lower())]))
+        taken = {box.owner for one in found for box in one.boxes}
+        for name, entry in Entry.items(agents):
+            if name not in taken and is_live(name, entry) and is_handle(name):
+                handle = directory.handles.get(name)
+                if handle is not None and handle.live:
+                    found.append(self._handle(name, entry, host))
+        return found
+
+    def with_states(self, rows: Iterable[Listed], agents: Mapping[str, Any]) -> None:
+        """Add ``harness`` and ``state`` to the live sessions and handles of this node's listing."""
+        live = {
+            str(session.instance): session for session in self._instances.running() if self._instances.is_live(session)
+        }
+        state_of = self._states(agents)
+        for row in rows:
+            name = row.address.partition("@")[0]
+            if row.kind == INSTANCE and name in live:
+                row.update(harness=live[name].harness[:MAX_TEXT], state=state_of(live[name]))
+            elif row.kind == HANDLE and row.live:
+                entry = Entry.find_or_empty(agents, name)
+                row.update(harness=entry.harness[:MAX_TEXT], state=declared_state(entry))
+
+    def _states(self, agents: Mapping[str, Any]) -> Callable[[RegisteredSession], str]:
+        shown = {(one.pid, one.conversation.lower()): one for one in self._recipients.shown()}
+
+        def state_of(one: RegisteredSession) -> str:
+            seen = shown.get((one.process.pid if one.process else 0, one.instance.uuid))
+            return self._activity.state(one, self._mail.last_record(one), own_entry(one, agents), seen)
+
+        return state_of
+
+    def _parked_with_mail(
+        self, dead: list[RegisteredSession], agents: Mapping[str, Any], directory: Directory, live: set[str]
+    ) -> list[Local]:
+        version = self._instances.version, time.monotonic() // PARKED_S
+        candidates = [*self._parked, *dead] if version == self._parked_at else self._instances
+        self._parked_at = version
+        found: dict[str, tuple[RegisteredSession, Local]] = {}
+        for session in candidates:
+            if not session.ended and str(session.instance) not in live:
+                local = self._session(session, agents, PARKED)
+                if local.row.unread and outcome_of(session.instance, directory) is not None:
+                    why = "the conversation was closed; it gets its mail once it is resumed"
+                    local.row.update(why=why, label=session.label or session.handle, hint=PARKED_HINT)
+                    found[local.row.id] = session, local
+        self._parked = [session for session, _ in found.values()]
+        return [local for _, local in found.values()]
+
+    def _session(self, session: RegisteredSession, agents: Mapping[str, Any], state: str) -> Local:
+        name, entry = str(session.instance), own_entry(session, agents)
+        row = self._row(INSTANCE, f"{name}@{self._recipients.node}", state)
+        row.update(id=name, label=session.label or "", harness=session.harness[:MAX_TEXT])
+        if entry is not None:
+            row.update(handle=session.handle, summary=entry.summary[:MAX_TEXT])
+        services = self._mail.clients[SERVICE]  # services have their own rows
+        return self._with_mail(
+            row, [box for box in self._mail.mailboxes(session, agents) if box.client is not services]
+        )
+
+    def _handle(self, name: str, entry: Entry, here: str) -> Local:
+        row, host = self._row(HANDLE, f"@{name}", declared_state(entry)), entry.host[:MAX_TEXT]
+        row.update(handle=name, id=entry.instance[:MAX_TEXT])
+        row.update(harness=entry.harness[:MAX_TEXT], summary=entry.summary[:MAX_TEXT])
+        if entry.is_on(here):
+            row["why"] = "it is not registered with this node, so it has to poll"
+        else:
+            row.update(box=host, why="only the node of its own box can wake it")
+        return self._with_mail(row, [Mailbox(self._mail.clients[HANDLE], name)])
+
+    def _row(self, kind: str, address: str, state: str) -> Session:
+        return Session(kind=kind, address=address, box=self._recipients.own.host, state=state, local=True)
+
+    def _with_mail(self, row: Session, boxes: Sequence[Mailbox]) -> Local:
+        """Add the unread count and the oldest unread message's age to a row. Remove ``why`` if nothing is unread."""
+        try:
+            waiting = [found for found in map(self.unread.of, boxes) if found and found.unread]
+        except SotbusError as error:
+            row.update(why=str(error), hint=error.hint or "run 'sotbus doctor'")
+            return Local(row, boxes)
+        if waiting:
+            age = age_s(min(backlog.oldest for backlog in waiting))
+            row.update(unread=sum(backlog.unread for backlog in waiting), oldest_s=age and max(0, age))
+            if row.state != PARKED and not any(backlog.asks(stamp()) for backlog in waiting):
+                row["why"] = "not woken: quiet or expired mail"
+        else:
+            row.pop("why", None)
+        return Local(row, boxes)
+
+
+def with_remote(local: Iterable[Session], listed: Iterable[Listed], box_of: Callable[[str], str]) -> Iterator[Session]:
+    """Yield this node's rows, then those of its peers.
+
+    A handle is merged into the session that holds it. On a shared comm folder the two are on different nodes.
+    """
+    sessions, others = {}, []
+    for remote in listed:
+        name, _, node = remote.address.partition("@")
+        state = (
+            UP if remote.kind == SERVICE else remote.state or {True: WORKING, False: IDLE, None: "live"}[remote.busy]
+        )
+        row = Session(kind=remote.kind, address=remote.address, box=box_of(node), state=state, harness=remote.harness)
+        if remote.kind == INSTANCE:
+            row.update(id=name, label=remote.label)
+            sessions[remote.address] = row
+        elif remote.kind != SUBAGENT:
+            row.update({"handle": name, "id": remote.instance} if remote.kind == HANDLE else {"label": name})
+            others.append(row)
+    by_id, shared = {row.id: row for row in sessions.values()}, set()
+    for row in local:
+        if row.kind == HANDLE:
+            shared.add((row.handle, row.id))
+            if (holder := by_id.get(row.id)) is not None:  # a peer supplies only the state, never the address
+                row["state"] = holder.state
+                sessions.pop(holder.address, None)
+        yield row
+    for row in others:
+        if row.kind != HANDLE:
+            yield row
+        elif (row.handle, row.id) not in shared:
+            holder = sessions.get(f"{row.id}@{row.address.partition('@')[2]}") or by_id.get(row.id)
+            if holder is None:
+                yield row
+            else:
+                holder.setdefault("handle", row.handle)
+    yield from sessions.values()

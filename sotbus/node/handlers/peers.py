@@ -1,0 +1,153 @@
+"""The handlers of address operations from other nodes. Each checks the peer's rights first."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import trio
+
+from sotbus.address import Name, Subagent, parse
+from sotbus.comm.settings import GUEST, HUB
+from sotbus.config.peers import LIST, RELAYED, REPLY, SEND
+from sotbus.errors import BadRequest, Conflict, Refused
+from sotbus.node.messages.lines import is_made_by
+from sotbus.node.messages.messages import unknown
+from sotbus.node.messages.receipts import ACKED, EXPIRED, MUTED
+from sotbus.node.peers import rights
+from sotbus.node.values import GRACE_S, Hop, Outgoing, Sender, hung, in_thread
+from sotbus.text import bounded
+from sotbus.wire import results
+from sotbus.wire.listing import Filter
+from sotbus.wire.message import check_fields
+
+if TYPE_CHECKING:
+    from sotbus.config.peers import Peer
+    from sotbus.node.handlers.recipients import Roster
+    from sotbus.node.messages.messages import Messages
+    from sotbus.node.send.pipeline import Pipeline
+    from sotbus.node.values import Caller, Indexed
+    from sotbus.wire.peer_operations import PeerAck, PeerMessage, PeerRecipients, PeerSend
+
+THREADS = 4
+"""Maximum number of threads that look up messages for peers. Local agents have a separate limit."""
+
+
+class PeerService:
+    """The operations that this node serves to its peers.
+
+    *Errors* of every operation: SotbusError, which becomes an error response; ``op_denied`` if the peer lacks the
+    right.
+    """
+
+    def __init__(self, pipeline: Pipeline, messages: Messages, roster: Roster) -> None:
+        self._pipeline = pipeline
+        self._router = pipeline.router
+        self._links = pipeline.router.links
+        self._node = pipeline.router.recipients.node
+        self._remote = pipeline.deliveries.remote
+        self._messages = messages
+        self._receipts = messages.receipts
+        self._roster = roster
+        self._threads = trio.CapacityLimiter(THREADS)
+
+    async def recipients(self, request: PeerRecipients, caller: Caller, bound_s: float) -> results.Recipients:
+        """List the local recipients that the peer is allowed to see."""
+        peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
+        rights.require(peer, LIST)
+        if not request.to:
+            selected = Filter(request.status, request.name)
+            return await self._roster.for_peer(peer, request.skip, deadline, selected, states=request.states)
+        wanted = parse(request.to).recipient
+        if isinstance(wanted, Subagent):
+            raise BadRequest("recipients: 'to' must be a name or an ID")
+        return await self._roster.matches(peer, wanted, deadline)
+
+    async def send(self, request: PeerSend, caller: Caller, bound_s: float) -> results.SendResult:
+        """File or forward a peer's message or reply; see :meth:`Pipeline.send`."""
+        peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
+        given = _fields(request.sotbus, "id")
+        message_id, sender = given["id"], rights.sender_of(given["origin"], peer, self._node)
+        with trio.move_on_at(deadline + GRACE_S):
+            replied_to, to = None, request.to
+            if "re" in given:
+                replied_to = await self._responded_to(peer, sender, given["re"], request.got, deadline)
+                to = f"re:{replied_to.message_id}"
+            elif sender.node != peer.name:
+                rights.require(peer, RELAYED)
+            if not is_made_by(message_id, sender.node):  # so that no node can use up the IDs of another
+                raise BadRequest(
+                    f"the message ID {bounded(message_id)} was not issued by {sender.node}; nothing was filed"
+                )
+            if not request.once and message_id in self._receipts.recent:
+                raise Conflict.of(message_id)
+            options = {key: given[key] for key in ("exp", "quiet") if key in given}
+            fields = Outgoing.fields_of(sender, replied_to) | options
+            hop = Hop(peer.name, forwarded=sender.node != peer.name, live_only=request.live_only)
+            new = Outgoing(sender, to, request.text, fields, deadline, replied_to=replied_to, hop=hop)
+            new.id, new.assigned_id = (message_id, None) if request.once else (None, message_id)
+            return (await self._pipeline.send(new)).result()
+        raise hung(bound_s)
+
+    async def ack(self, request: PeerAck, caller: Caller, bound_s: float) -> results.Acknowledged:
+        """Record an acknowledgement, or forward it towards the message's sender."""
+        peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
+        given = _fields(request.sotbus, "re")
+        sender = rights.sender_of(given["origin"], peer, self._node)
+        entry = await self._responded_to(peer, sender, given["re"], request.got, deadline)
+        if entry.node == self._node:
+            await in_thread(partial(self._receipts.ack, [entry.message_id], request.note), bound_s, self._threads)
+        else:
+            await self._remote.ack(entry, sender.origin(), request.note, deadline)
+        return results.Acknowledged(ids=[given["re"]])
+
+    async def message(self, request: PeerMessage, caller: Caller, bound_s: float) -> results.Receipt:
+        """Return the receipt of a message that came from the peer, with local file paths removed."""
+        peer, deadline = self._links.peers[caller.name], trio.current_time() + bound_s
+        rights.require(peer, REPLY if peer.may(REPLY) else SEND)
+        given = _fields(request.sotbus, "id")
+        origin = given["origin"]  # its ID is only compared with the message's, so it is not parsed
+        sender = Sender(
+            origin["kind"], Name(origin["id"]), rights.origin_node(origin, peer, self._node), is_remote=True
+        )
+        passed_on = await in_thread(partial(self._receipts.crossings.on_link, given["id"]), bound_s, self._threads)
+        if passed_on is not None and passed_on.via == peer.name and sender.has_sent(passed_on.indexed()):
+            return await self._remote.receipt(passed_on, deadline - GRACE_S)
+
+        def work() -> results.Receipt | None:
+            entry = self._messages.find(given["id"])
+            is_from_peer = (
+                sender.node == peer.name or peer.may(RELAYED) or (entry is not None and entry.via == peer.name)
+            )
+            is_own = entry is None or sender.has_sent(entry)  # do not reveal that another sender's message exists
+            return self._messages.facts(sender, given["id"]) if is_from_peer and is_own else None
+
+        if (found := await in_thread(work, bound_s, self._threads)) is None:
+            raise unknown(given["id"])
+        for fact in found.facts:
+            if fact.state not in (ACKED, EXPIRED, MUTED):
+                fact["by"] = f"on {self._node}"
+        return found
+
+    async def _responded_to(self, peer: Peer, sender: Sender, link_id: str, got: str, deadline: float) -> Indexed:
+        """Find the message that a peer responds to, and check that it was sent to the responder. *Errors*: Refused."""
+        rights.require(peer, REPLY)
+        bound_s = deadline - trio.current_time()
+        sent = await in_thread(partial(self._receipts.crossings.on_link, link_id), bound_s, self._threads)
+        if sent is not None and rights.may_respond(peer, sender, got, sent):
+            return sent.indexed(got)
+        is_guest = (await self._router.snapshot(deadline)).guest
+        if peer.role == (HUB if is_guest else GUEST) and (sender.node == peer.name or peer.may(RELAYED)):
+            # Handle mail in a shared comm folder never crosses a link, so look for it in the inbox instead.
+            entry = await in_thread(partial(self._messages.find_for_handle, got, link_id), bound_s, self._threads)
+            if entry is not None and (entry.node == self._node or not is_guest):
+                return entry
+        raise Refused(f"this node did not send {bounded(link_id)} to {sender.identity}", "not_recipient")
+
+
+def _fields(given: dict[str, Any], needed: str) -> dict[str, Any]:
+    """Validate a request's ``sotbus`` fields, which must include ``origin`` and ``needed``. *Errors*: BadRequest."""
+    fields = check_fields(given)
+    if "origin" not in fields or needed not in fields:
+        raise BadRequest(f"'sotbus' must contain 'origin' and '{needed}'; nothing was done")
+    return fields

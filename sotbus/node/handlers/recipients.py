@@ -1,0 +1,135 @@
+"""Recipient lists: of all nodes for a local agent, and of this node for a peer, limited to what the peer may see."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+import trio
+
+from sotbus.address import Address
+from sotbus.comm.mailbox import reader
+from sotbus.errors import BadRequest, SotbusError
+from sotbus.node.peers.listing import OK, list_nodes
+from sotbus.node.values import in_thread
+from sotbus.resolve.local import HANDLE, claims_on, rank
+from sotbus.wire.listing import EVERYBODY, Filter, live_first
+from sotbus.wire.message import counts, parse
+from sotbus.wire.results import Listed, NodeAnswer, Recipients
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from sotbus.address import Instance, Name
+    from sotbus.comm.session.client import Client
+    from sotbus.config.peers import Peer
+    from sotbus.node.handlers.overview_rows import LocalSessions
+    from sotbus.node.send.routing import Router
+    from sotbus.node.sessions.registry_view import Snapshot
+
+THREADS = 4
+
+PAGE = 1000
+"""Maximum number of recipients in one response, because a frame is limited to 1 MiB."""
+
+
+class Roster:
+    """The handler of requests that list recipients. Deadlines use trio's clock.
+
+    :param clients: the folder client for each kind of mailbox.
+    """
+
+    def __init__(self, router: Router, clients: Mapping[str, Client], sessions: LocalSessions) -> None:
+        self._router = router
+        self._recipients = router.recipients
+        self._clients = clients
+        self._sessions = sessions
+        self._threads = trio.CapacityLimiter(THREADS)
+
+    async def for_agent(self, selector: str, skip: int, deadline: float, wanted: Filter = EVERYBODY) -> Recipients:
+        """Return a page of the recipients of all nodes, or of the nodes that match ``selector``.
+
+        *Errors*: UnknownNode.
+        """
+        here, links = self._recipients.node, self._router.links
+        nodes = self._router.nodes.select(selector) if selector else [here, *sorted(links.federated)]
+        if not nodes:
+            raise self._router.nodes.unknown(selector)
+        snapshot = await self._router.snapshot(deadline, since=trio.current_time())  # the caller may have just joined
+        rows, omitted = await self._own(snapshot, deadline, wanted) if here in nodes else ([], 0)
+        found = await list_nodes(links, [node for node in nodes if node != here], deadline, wanted=wanted)
+        if snapshot.guest and links.hub in found and found[links.hub].answer.status == OK:
+            rows = [listed for listed in rows if listed.kind != HANDLE]  # the folder's hub lists them
+        rows += (row for node in nodes if node != here for row in found[node].rows)
+        page = _page(live_first(rows), skip, omitted + sum(listed.omitted for listed in found.values()))
+        if parked := [
+            listed for listed in page.recipients if listed.parked and listed.address.partition("@")[2] == here
+        ]:
+            await in_thread(partial(self._add_unread, parked), deadline - trio.current_time(), self._threads)
+        if links.federated:
+            page["nodes"] = [found[node].answer if node != here else NodeAnswer(node=here, status=OK) for node in nodes]
+        return page
+
+    async def for_peer(
+        self, peer: Peer, skip: int, deadline: float, wanted: Filter = EVERYBODY, *, states: bool = False
+    ) -> Recipients:
+        """Return a page of this node's recipients that a peer may see.
+
+        :param states: include each recipient's harness and work state.
+        """
+        snapshot = await self._router.snapshot(deadline, since=trio.current_time())
+        is_limited = peer.targets is not None  # it must not learn even how many others there are
+        rows, omitted = await self._own(snapshot, deadline, EVERYBODY if is_limited else wanted)
+        rows, more_omitted = wanted.apply(self._visible(peer, rows, snapshot))
+        page = _page(rows, skip, omitted + more_omitted)
+        if states:
+            work = partial(self._sessions.with_states, page.recipients, snapshot.agents)
+            await in_thread(work, deadline - trio.current_time(), self._threads)
+        return page
+
+    async def matches(self, peer: Peer, wanted: Instance | Name, deadline: float) -> Recipients:
+        """Return this node's best matches for a name or an ID, including a service that is down."""
+        snapshot = await self._router.snapshot(deadline)
+        claims = claims_on(wanted, self._recipients.directory(snapshot.agents, self._router.is_live))
+        rows = [
+            Listed(
+                kind=claim.kind,
+                address=str(Address(claim.recipient, claim.node)),
+                label=claim.label,
+                live=claim.live,
+                parked=claim.parked,
+            )
+            for claim in rank(wanted, (claim for claim in claims if claim.kind != HANDLE or not snapshot.guest))[1]
+        ]
+        return Recipients(recipients=self._visible(peer, rows, snapshot))
+
+    def _visible(self, peer: Peer, rows: list[Listed], snapshot: Snapshot) -> list[Listed]:
+        """Keep the rows that a peer may send to. Handles are listed only if this node is the comm folder's hub."""
+        listed = (row for row in rows if row.kind != HANDLE or not snapshot.guest)
+        return [
+            row for row in listed if self._router.is_target(peer, row.kind, row.address.partition("@")[0], snapshot)
+        ]
+
+    async def _own(self, snapshot: Snapshot, deadline: float, wanted: Filter) -> tuple[list[Listed], int]:
+        work = partial(self._recipients.selected, snapshot.agents, self._router.is_live, wanted)
+        return await in_thread(work, deadline - trio.current_time(), self._threads)
+
+    def _add_unread(self, parked: list[Listed]) -> None:
+        """Add how much mail waits for each recipient and since when, if its mailbox can be read now."""
+        for row in parked:
+            key = row.address.partition("@")[0]
+            with suppress(SotbusError):
+                seen = reader.look_at(self._clients[row.kind], key, lambda _warning: None)
+                if count := reader.unread(seen, key):
+                    first = parse(next((line for line in seen.each_line() if counts(line, key)), b"")) or {}
+                    row.update(unread=count, unread_since=str(first.get("ts", "")))
+
+
+def _page(rows: list[Listed], skip: int, omitted: int) -> Recipients:
+    if skip < 0:
+        raise BadRequest("recipients: 'skip' must not be negative")
+    page = Recipients(recipients=rows[skip : skip + PAGE], more=len(rows) > skip + PAGE)
+    if omitted:
+        page["omitted"] = omitted
+    return page

@@ -1,0 +1,331 @@
+"""The operations of a node, in one table: the same for its socket and for links.
+
+A new operation is one entry in ``OPERATIONS`` and one method of :class:`Service`.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import trio
+
+from sotbus.comm.registry.handles import is_handle
+from sotbus.comm.settings import GUEST, HUB, LINKED, PEER
+from sotbus.config.peers import RELAYED
+from sotbus.errors import Busy, FilingFailed, FolderError, MountHung, Refused, SotbusError
+from sotbus.node.handlers.agents import AgentService
+from sotbus.node.handlers.overview import NOTICE_TEXTS
+from sotbus.node.handlers.peers import PeerService
+from sotbus.node.messages.mutes import Muted
+from sotbus.node.peers.status import contact_peers
+from sotbus.node.values import (
+    AGENT,
+    ANSWER_S,
+    CLIENTS,
+    FEDERATED_S,
+    FILE_S,
+    HTTP,
+    SESSION,
+    Operation,
+    Outgoing,
+    in_thread,
+)
+from sotbus.package import __version__
+from sotbus.text import bounded, seconds
+from sotbus.wire import operations as ops
+from sotbus.wire import peer_operations as peer_ops
+from sotbus.wire import results
+from sotbus.wire.fields import Request
+from sotbus.wire.response import refusal_payload
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from sotbus.node.log.log import EventLog
+    from sotbus.node.sessions.rows import Rows
+    from sotbus.node.values import Caller, Handler
+
+R = TypeVar("R", bound="Request[Any]")
+
+AGENTS = frozenset([AGENT])
+
+BOXES = frozenset([HUB, LINKED, GUEST])
+"""The nodes over links that exchange mail with this one."""
+
+NODES = BOXES | {PEER}
+
+ADDRESSEE = frozenset({"to", "handle"})
+"""Keys of a notice for an addressee: any value under them makes it mail."""
+
+NAMING = frozenset({"recipient", "mailbox"})
+"""Keys of a notice whose value is an addressee only if it has the form of a handle; it may also name a window."""
+
+
+class Service:
+    """Carries out the requests to this node.
+
+    ``under_way`` counts the requests whose response is not written yet, and while ``draining`` new ones are refused.
+    ``outcomes`` counts them by operation, and by ``ok`` or the code of the refusal.
+
+    :param status: returns what ``sotbus node`` shows.
+    :param agents: carries out the requests of ``agent.sock``.
+    """
+
+    def __init__(
+        self, agents: AgentService, rows: Rows, log: EventLog, status: Callable[[], results.NodeStatus]
+    ) -> None:
+        self.agents = agents
+        self.pipeline = pipeline = agents.pipeline
+        self.for_peers = PeerService(pipeline, agents.messages, agents.roster)
+        self.links = pipeline.router.links
+        self.name = pipeline.router.recipients.node
+        self.draining = False
+        self.under_way = 0
+        self.notices = 0
+        self.outcomes: Counter[tuple[str, str]] = Counter()
+        self._rows = rows
+        self._log = log
+        self.status_now = status
+        self._saving = trio.CapacityLimiter(1)
+
+    async def respond(
+        self, name: str, payload: Mapping[str, Any], caller: Caller, age_s: float = 0.0
+    ) -> dict[str, Any]:
+        """The payload of the response to a request; errors become refusals."""
+        try:
+            return {"ok": True, **await self.perform(name, payload, caller, age_s)}
+        except SotbusError as error:
+            return refusal_payload(error)
+
+    async def perform(self, name: str, payload: Mapping[str, Any], caller: Caller, age_s: float) -> dict[str, Any]:
+        """The result of a request. *Errors*: SotbusError.
+
+        :param name: the operation's.
+        :param age_s: how long ago the request may have been sent, in seconds.
+
+        *Cancellation*: the request may be carried out.
+        """
+        known = name if name in OPERATIONS else "unknown"
+        try:
+            operation = operation_for(name, caller.kind)
+            if self.draining:
+                raise Busy("the node is stopping; nothing was done")
+            if age_s >= caller.waits_s and operation.bound_s < math.inf and name != ops.StatusRequest.op:
+                raise FilingFailed(
+                    f"request expired: it may be {age_s:.0f}s old and the sender's timeout is "
+                    f"{seconds(caller.waits_s)} (the node was suspended or overloaded); nothing was filed"
+                )
+            bound_s = max(0.0, min(operation.bound_s, caller.bound_s) - age_s)
+            request = operation.read(payload)
+            if self.links.federated and isinstance(request, Request) and request.may_cross():
+                bound_s += FEDERATED_S - ANSWER_S
+            result = await operation.handler(self, request, caller, bound_s)
+        except SotbusError as error:
+            self.outcomes[known, error.code] += 1
+            raise
+        self.outcomes[known, "ok"] += 1
+        return result or {}
+
+    async def file(self, request: ops.FileRequest, caller: Caller, bound_s: float) -> None:
+        """Send sot-comm mail: :meth:`Pipeline.send`."""
+        peer = "" if caller.kind == SESSION else caller.name
+        new = Outgoing.of_file(request, self.name, peer, trio.current_time() + bound_s, partial(self._relays, peer))
+        try:
+            await self.pipeline.send(new)
+        except Muted as error:
+            if request.offer:  # to a hub, op_denied does not say that this box lists the handle
+                raise FilingFailed(str(error)) from error
+            raise
+
+    def _relays(self, peer: str, node: str) -> bool:
+        return self.links.may(peer, RELAYED) and node.lower() != self.name.lower()
+
+    async def hello(self, request: ops.HelloRequest, caller: Caller, _: float) -> results.Hello:
+        """The two ends of a link exchange which role and which rights each gives the other."""
+        peer = self.links.peers[caller.name]
+        self.links.called[caller.name] = request.role
+        await trio.lowlevel.checkpoint()
+        if peer.allow is None:
+            return results.Hello(role=peer.role, version=__version__)
+        return results.Hello(role=peer.role, version=__version__, node=self.name, caller=peer.name, allow=[*peer.allow])
+
+    async def peers(self, request: ops.PeersRequest, _: Caller, __: float) -> results.Peers:
+        """What ``sotbus peers`` shows."""
+        return results.Peers(peers=await contact_peers(self.links, self.name, request.node))
+
+    async def join(self, request: ops.JoinRequest, _: Caller, bound_s: float) -> None:
+        """A row's session declares its handle; or, with an empty ``workspace_id``, asks whether a handle is free.
+
+        *Durability*: a declaration is synced before the response.
+        *Errors*: BadHandle; Refused: ``unknown_workspace``, ``held_by_row``, ``persist_failed``;
+        FolderError; MountHung after ``bound_s``.
+        *Cancellation*: the handle may be declared.
+        """
+        begun = trio.current_time()
+        try:
+            with trio.fail_after(bound_s):
+                seen = await self.pipeline.router.view.look(since=begun)
+        except OSError as error:
+            raise FolderError(f"cannot read the comm folder: {error.strerror or error}") from error
+        except trio.TooSlowError:
+            raise MountHung(
+                f"the comm folder did not respond within {seconds(bound_s)}; nothing was declared",
+                hint="check the folder's mount; agent.join is safe to retry",
+            ) from None
+        if not request.workspace_id:
+            self._rows.ask(request.handle, seen.agents, request.own_row)
+        else:
+            declare = partial(self._rows.declare, request.workspace_id, request.handle, seen.agents)
+            await in_thread(declare, begun + bound_s - trio.current_time(), self._saving)
+
+    async def notice(self, payload: Mapping[str, Any], caller: Caller, _: float) -> dict[str, Any]:
+        """A notification for people's pages, never mail.
+
+        It is logged without its text, counted in ``notices``, and shown by a running ``sotbus top``.
+        For clients of 0.6 a response without a list of
+        ``receivers`` is a failure.
+
+        *Errors*: Refused: ``mail_requires_comm_file`` for one that names a handle.
+        """
+        await trio.lowlevel.checkpoint()
+        if names_handle(payload):
+            raise Refused("agent.send cannot send mail; use comm.file", "mail_requires_comm_file")
+        self.notices += 1
+        self.agents.overview.events.notice(caller.name, payload)
+        self._log.info("notice", client=caller.name)
+        return {"receivers": []}
+
+    async def row(self, request: ops.RowRequest, _: Caller, bound_s: float) -> results.Row:
+        """The workspace id for a session of this box that joins. The node watches its process from then on.
+
+        *Durability*: the row is synced before the response.
+        *Errors*: BadRequest; Refused where no such process runs here, and under ``persist_failed``; MountHung after
+        ``bound_s``.
+        *Cancellation*: the process may have its row; the same request returns it.
+        """
+        give = partial(self._rows.give, request.pid, request.start)
+        return results.Row(workspace_id=await in_thread(give, bound_s, self._saving))
+
+    async def status(self, _: ops.StatusRequest, __: Caller, ___: float) -> results.Status:
+        """What ``sotbus node`` shows."""
+        await trio.lowlevel.checkpoint()
+        return results.Status(version=__version__, status=self.status_now())
+
+    async def overview(self, request: ops.OverviewRequest, _: Caller, bound_s: float) -> results.Overview:
+        """What ``sotbus top`` shows."""
+        return await self.agents.overview.overview(self.status_now(), request.skip, trio.current_time() + bound_s)
+
+    async def wait(self, _: ops.WaitRequest, caller: Caller, __: float) -> results.Woken:
+        """A session's own watcher waits until mail comes: :meth:`Watchers.wait`. It does not hold up the node's end."""
+        self.under_way -= 1
+        try:
+            return await self.agents.wait(caller, ANSWER_S)
+        finally:
+            self.under_way += 1
+
+    async def node(self, _: ops.NodeRequest, __: Caller, ___: float) -> results.Node:
+        """Which node this is, for an agent that looks for what is wrong."""
+        await trio.lowlevel.checkpoint()
+        status = self.status_now()
+        links = [results.Link(node=one.node, role=one.role, up=one.up, why=one.why) for one in status.links]
+        troubles = [status.folder_trouble] if status.folder_trouble else []
+        return results.Node(node=self.name, up_s=status.up_s, version=__version__, links=links, troubles=troubles)
+
+
+def _own(
+    request: type[R], callers: frozenset[str], method: Handler[Service, R], bound_s: float = ANSWER_S
+) -> Operation[Service, R]:
+    return Operation(request.op, callers, request.read, method, bound_s)
+
+
+def _of_agents(request: type[R], callers: frozenset[str], method: Handler[AgentService, R]) -> Operation[Service, R]:
+    return _own(request, callers, lambda service, *arguments: method(service.agents, *arguments))
+
+
+def _of_peers(request: type[R], method: Handler[PeerService, R]) -> Operation[Service, R]:
+    return _own(request, NODES, lambda service, *arguments: method(service.for_peers, *arguments))
+
+
+OPERATIONS: dict[str, Operation[Service, Any]] = {
+    operation.name: operation
+    for operation in (
+        _own(ops.HelloRequest, NODES, Service.hello, math.inf),
+        Operation(ops.NOTICE, CLIENTS, dict, Service.notice, math.inf),
+        _own(ops.FileRequest, CLIENTS | BOXES, Service.file, FILE_S),
+        _own(ops.JoinRequest, CLIENTS, Service.join),
+        _own(ops.RowRequest, CLIENTS, Service.row),
+        _own(ops.StatusRequest, CLIENTS, Service.status),
+        _own(ops.PeersRequest, CLIENTS, Service.peers),
+        _own(ops.OverviewRequest, CLIENTS, Service.overview),
+        _own(ops.WaitRequest, AGENTS, Service.wait, math.inf),
+        _own(ops.NodeRequest, AGENTS | {HTTP}, Service.node),
+        _of_agents(ops.WakesRequest, CLIENTS, AgentService.check_wakes),
+        _of_agents(ops.RegisterRequest, AGENTS, AgentService.register),
+        _of_agents(ops.SyncRequest, AGENTS, AgentService.sync),
+        _of_agents(ops.ReleaseRequest, AGENTS, AgentService.release),
+        _of_agents(ops.EndProbeRequest, AGENTS, AgentService.end_probe),
+        _of_agents(ops.ServiceRequest, AGENTS, AgentService.service),
+        _of_agents(ops.BindRequest, AGENTS, AgentService.bind),
+        _of_agents(ops.TurnRequest, AGENTS, AgentService.turn),
+        _of_agents(ops.ToolRequest, AGENTS, AgentService.tool),
+        _of_agents(ops.ThreadRequest, AGENTS, AgentService.thread),
+        _of_agents(ops.HistoryRequest, AGENTS, AgentService.history),
+        _of_agents(ops.PruneRequest, AGENTS, AgentService.prune),
+        _of_agents(ops.MuteRequest, AGENTS, AgentService.mute),
+        _of_agents(ops.SendRequest, AGENTS | {HTTP}, AgentService.send),
+        _of_agents(ops.RecipientsRequest, AGENTS | {HTTP}, AgentService.recipients),
+        _of_agents(ops.ResolveRequest, AGENTS | {HTTP}, AgentService.resolve),
+        _of_agents(ops.MessageRequest, AGENTS | {HTTP}, AgentService.message),
+        _of_agents(ops.AckRequest, AGENTS | {HTTP}, AgentService.ack),
+        _of_agents(ops.RepliesRequest, AGENTS | {HTTP}, AgentService.replies),
+        _of_agents(ops.FirstReplyRequest, AGENTS, AgentService.first_reply),
+        _of_agents(ops.MailRequest, AGENTS | {HTTP}, AgentService.mail),
+    )
+}
+"""Every operation, by its name on the wire."""
+
+PEER_OPERATIONS: dict[str, Operation[Service, Any]] = {
+    operation.name: operation
+    for operation in (
+        _of_peers(peer_ops.PeerSend, PeerService.send),
+        _of_peers(peer_ops.PeerRecipients, PeerService.recipients),
+        _of_peers(peer_ops.PeerAck, PeerService.ack),
+        _of_peers(peer_ops.PeerMessage, PeerService.message),
+    )
+}
+"""The operations that take another request from a node than from an agent."""
+
+
+def operation_for(name: str, kind: str) -> Operation[Service, Any]:
+    """The operation that a caller of this kind asks for. *Errors*: Refused under ``unknown_op`` and ``op_denied``."""
+    operation = (kind in NODES and PEER_OPERATIONS.get(name)) or OPERATIONS.get(name)
+    if operation is not None and kind in operation.callers:
+        return operation
+    if operation is not None and kind == PEER and operation.callers >= BOXES:
+        raise Refused(f"{name} is allowed only between a hub and its boxes, not for peers", "op_denied")
+    raise Refused(f"unknown op: {bounded(name)}", "unknown_op")
+
+
+def names_handle(payload: Mapping[str, Any]) -> bool:
+    """Whether a notice names a handle, which makes it mail (sot-comm v1, The wire).
+
+    The specification does not name a key for that. So any value under ``ADDRESSEE`` counts, a handle under ``NAMING``,
+    and ``@`` with a handle under any other key except ``NOTICE_TEXTS``, however deep.
+    """
+    if any(payload.get(key) for key in ADDRESSEE):
+        return True
+    found: list[tuple[str, Any]] = list(payload.items())
+    while found:
+        key, value = found.pop()
+        if key in NOTICE_TEXTS:
+            continue
+        if isinstance(value, dict):
+            found.extend(value.items())
+        elif isinstance(value, list):
+            found.extend((key, one) for one in value)
+        elif isinstance(value, str) and (key in NAMING or value.startswith("@")) and is_handle(value.removeprefix("@")):
+            return True
+    return False

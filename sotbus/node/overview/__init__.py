@@ -1,1 +1,0 @@
-"""The data for ``sotbus top``: sessions and their mail, links, traffic and recent failures."""

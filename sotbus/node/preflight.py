@@ -1,0 +1,441 @@
+"""The conditions for starting a node: one list, used by ``sotbus serve`` and ``sotbus serve --check``.
+
+A check creates and locks nothing. It returns a description for the user, or raises the error with which ``serve``
+refuses to start. Things may change after the check, so each startup step still handles its own errors.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import shlex
+import socket
+import sqlite3
+import stat
+from contextlib import closing
+from typing import TYPE_CHECKING, NamedTuple
+from urllib.parse import quote
+
+from sotbus.client.node import NodeClient
+from sotbus.comm.folder import MADE_FOLDERS
+from sotbus.comm.lock import gate
+from sotbus.comm.lock.managers import inbox_lock_manager
+from sotbus.comm.session.former_hosts import former_hosts
+from sotbus.comm.settings import GUEST, HUB, LINKED
+from sotbus.config.loader import config_folder
+from sotbus.config.peers import BOTH_LINKED
+from sotbus.errors import FolderError, RegistryUnreadable, SotbusError
+from sotbus.files import is_there, open_regular
+from sotbus.machine.runtime_folder import check_private_folder, check_socket_path, lock_path, sockets_of
+from sotbus.node.config import own_lock, read
+from sotbus.node.http.settings import check_http
+from sotbus.node.sockets.listener import LOOK_S, check_listener, is_left_over, is_listening
+from sotbus.node.sockets.node_lock import NodeRunsError, check_unlocked, folder_lock_paths, is_locked, read_running
+from sotbus.node.store import database as schema
+from sotbus.node.store.database import StoreError, check_folder, check_unheld
+from sotbus.wire.operations import StatusRequest
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Mapping, Sequence
+
+    from sotbus.comm.session.client import Client
+    from sotbus.node.config import Setup
+    from sotbus.node.sockets.node_lock import RunningNode
+
+
+WILL_BE_MADE = "(will be created)"
+
+
+def comm_folder(setup: Setup) -> str:
+    """Check that the comm folder and its subfolders belong to this user or can be created. *Errors*: FolderError."""
+    folder = setup.make_client().folder
+    folder.check_owner()
+    hint = "choose another folder with SOT_COMM_HOME, or comm.home in the config"
+    if not _is_folder(folder.root, "the comm folder", hint):
+        return f"{folder.root} {WILL_BE_MADE}"
+    for name in MADE_FOLDERS:
+        path = f"{folder.root}/{name}"
+        _is_folder(path, f"the {name} folder", hint)
+    if not os.path.lexists(folder.registry) and not _may_write(folder.root):
+        raise FolderError(f"cannot create the registry {folder.registry}: its folder is not writable", hint=hint)
+    return folder.root
+
+
+def socket_folders(setup: Setup) -> str:
+    """Check that the node's socket can be created in a private folder. *Errors*: FolderError."""
+    check_socket_path(setup.socket)
+    hint = "set node.socket in the config, or set XDG_RUNTIME_DIR to a folder that you own"
+    for folder in dict.fromkeys((os.path.dirname(setup.socket), setup.runtime)):
+        if os.path.lexists(folder):
+            check_private_folder(folder)
+            if not _may_write(folder):
+                raise FolderError(f"the socket folder {folder} is not writable", hint=hint)
+        elif not _may_write(os.path.dirname(folder)):  # the node does not create missing parents
+            above = os.path.dirname(folder)
+            why = "is not writable" if is_there(above) else "does not exist"
+            raise FolderError(f"cannot create the socket folder {folder}: {above} {why}", hint=hint)
+    is_left_over(setup.socket)
+    return setup.socket
+
+
+def state(setup: Setup) -> str:
+    """Check that the state folder is private and writable (or can be created), and that an existing store is usable.
+
+    *Errors*: StoreError, FolderError.
+    """
+    folder = os.path.dirname(setup.store)
+    hint = "choose another folder with node.state in the config"
+    if not _is_folder(folder, "the state folder", hint):
+        return f"{folder} {WILL_BE_MADE}"
+    check_folder(folder)
+    if not _may_write(folder):
+        raise StoreError(f"the state folder {folder} is not writable", hint=hint)
+    check_store(setup.store)
+    return folder
+
+
+CONDITIONS: Sequence[tuple[str, Callable[[Setup], str]]] = (
+    ("folder", comm_folder),
+    ("socket", socket_folders),
+    ("state", state),
+    ("http", lambda setup: check_http(setup.config)),
+)
+"""The startup checks as (name, function) pairs, in the order in which the node needs them."""
+
+
+def require(setup: Setup) -> None:
+    """Run all startup checks; call this in a worker thread. *Errors*: SotbusError from the first check that fails."""
+    for _, condition in CONDITIONS:
+        condition(setup)
+
+
+def socket_unclaimed(setup: Setup) -> None:
+    """Check that no other process is serving the socket or the comm folder.
+
+    *Errors*: NodeRunsError, naming the node; FolderError for a lock file that cannot be used.
+    """
+    client = setup.make_client()
+    root = client.folder.root
+    check_unlocked(lock_path(setup.socket), f"the socket {setup.socket}")
+    if os.path.isdir(root):
+        own = own_lock(client.folder, client.box)
+        for path in (*folder_lock_paths(setup.runtime, root), *([own] if own is not None else [])):
+            check_unlocked(path, f"the comm folder {root}")
+    check_listener(setup.socket)
+    if agents := setup.config.node_agent_socket:
+        check_socket_path(agents)
+        # the node creates those two folders itself
+        if (folder := os.path.dirname(agents)) not in (os.path.dirname(setup.socket), setup.runtime):
+            check_private_folder(folder)
+        is_left_over(agents)
+        check_listener(agents)
+
+
+def store_unclaimed(setup: Setup) -> None:
+    """Check that no other process has the store open. *Errors*: StoreHeld, StoreError."""
+    check_unheld(setup.store)
+
+
+CLAIMS: Mapping[str, Callable[[Setup], None]] = {"socket": socket_unclaimed, "state": store_unclaimed}
+"""Checks that no other process holds the node's locks, keyed by condition name.
+
+Only ``--check`` needs them: a real start takes the locks, and gets the same errors that way.
+"""
+
+
+def _is_folder(path: str, what: str, hint: str) -> bool:
+    """Return True if the folder exists, or False if it is missing but can be created.
+
+    *Errors*: FolderError if the path is not a folder, or can be neither read nor created.
+    """
+    try:
+        if stat.S_ISDIR(os.stat(path).st_mode):
+            return True
+        raise FolderError(f"{what} {path} is not a folder", hint=hint)
+    except (FileNotFoundError, NotADirectoryError):
+        pass
+    except OSError as error:
+        raise FolderError(f"cannot read {what} {path}: {error.strerror}", hint=hint) from error
+    why = why_not_makeable(path)
+    if why:
+        raise FolderError(f"cannot create {what} {path}: {why}", hint=hint)
+    return False
+
+
+def why_not_makeable(path: str) -> str:
+    """Return the reason why a folder and its missing parents cannot be created, or ``""`` if they can.
+
+    That depends on the nearest parent that exists (mkdir(2): ENOTDIR, EACCES, EROFS).
+    """
+    if os.path.islink(path):
+        return f"{path} is a broken symbolic link"
+    above = os.path.dirname(path)
+    while not os.path.lexists(above) and above != os.path.dirname(above):
+        above = os.path.dirname(above)
+    try:
+        found = os.stat(above)
+    except OSError as error:
+        return f"{above}: {error.strerror}"
+    if not stat.S_ISDIR(found.st_mode):
+        return f"{above} is not a folder"
+    if _may_write(above):
+        return ""
+    if os.statvfs(above).f_flag & os.ST_RDONLY:
+        return f"{above}: {os.strerror(errno.EROFS)}"
+    return f"{above} is not writable by uid {os.geteuid()}"
+
+
+def _may_write(folder: str) -> bool:
+    """Return whether the folder's permissions and mount allow creating files in it (access(2): W_OK and X_OK)."""
+    return os.access(folder, os.W_OK | os.X_OK, effective_ids=os.access in os.supports_effective_ids)
+
+
+def check_store(path: str) -> None:
+    """Check an existing store's schema and integrity, without changing it.
+
+    If there is no write-ahead log, no process has the store open. It is then opened as immutable, because SQLite would
+    otherwise create the log just to read it (SQLite, WAL, Read-Only Databases).
+
+    *Errors*: StoreError.
+    """
+    try:
+        # Do this before SQLite opens the file: closing any descriptor drops the process's fcntl(2) locks.
+        os.close(open_regular(path, os.O_RDWR))
+    except FileNotFoundError:
+        return
+    except OSError as error:
+        raise StoreError(f"cannot open the node's store {path}: {error.strerror or error}") from error
+    still = "" if os.path.exists(path + "-wal") else "&immutable=1"
+    with schema.sqlite_errors(path):
+        database = sqlite3.connect(f"file:{quote(os.fsencode(path))}?mode=ro{still}", uri=True, timeout=1)
+        with closing(database):
+            schema.check(database, path, len(schema.MIGRATIONS), whole=True)
+
+
+FAULT, WARNING = "FAULT", "WARNING"
+"""Severity levels. FAULT: the node would not start. WARNING: it would start, but fail to deliver some mail."""
+
+TCP = "tcp://"
+
+ASK_S = 2.0
+"""Timeout for asking a running node about its links, in seconds."""
+
+
+class Line(NamedTuple):
+    """One line of the report: the check's name, its result, its severity (``""`` if it passed) and a suggested fix."""
+
+    name: str
+    text: str
+    level: str = ""
+    hint: str = ""
+
+
+def check(environ: Mapping[str, str], option: str | None) -> Iterator[Line]:
+    """Run the checks in startup order, and yield the report's lines. Stop early if the setup cannot be read.
+
+    :param option: the config file of the command line, or None.
+    """
+    step = ["box"]
+    try:
+        setup = read(environ, option, [], step.append)
+    except SotbusError as error:
+        yield Line(step[-1], str(error), FAULT, error.hint)
+    else:
+        yield from _checks(setup)
+
+
+def _checks(setup: Setup) -> Iterator[Line]:
+    client = setup.make_client()
+    yield Line("node", setup.name)
+    yield from _former_hosts(setup, client)
+    yield Line("config", setup.config.path or "none (using defaults)")
+    yield from _plugins(setup)
+    running = _own_node(setup, client)
+    yield from _conditions(setup, client, running)
+    yield from _peers(setup, client)
+    if running is not None:
+        yield from _clashes(setup, running.socket)
+
+
+def _former_hosts(setup: Setup, client: Client) -> Iterator[Line]:
+    """Warn about files, such as the key and the peers file, stored under a former host name of this machine."""
+    try:
+        agents = client.registry.agents()
+    except RegistryUnreadable:
+        agents = {}
+    for host in former_hosts(client.folder, setup.box, config_folder(setup.environ), agents):
+        text = f"files under this machine's former name {host} are not used by this node"
+        yield Line("host", text, WARNING, f"run 'sotbus init --rename {shlex.quote(host)}'")
+
+
+def _plugins(setup: Setup) -> Iterator[Line]:
+    before = len(setup.troubles)  # errors recorded so far do not prevent a start
+    names = [name for name, _ in setup.plugins.deliveries(setup.facts())]
+    loaded = ", ".join(plugin.name for plugin in setup.plugins.loaded) or "none"
+    yield Line("plugins", f"{loaded}; delivery by {', '.join(names)}" if names else loaded)
+    for number, trouble in enumerate(setup.troubles):
+        yield Line("plugins", str(trouble), WARNING if number < before else FAULT, trouble.hint)
+
+
+def _record(client: Client) -> Line:
+    folder, box = client.folder, client.box
+    manager = inbox_lock_manager(folder.inboxes, box)
+    if manager is None:
+        return Line("record", "will be created with the comm folder")
+    try:
+        record = gate.read(folder)
+    except OSError as error:
+        text = f"cannot read {folder.manager_record}, so every send will fail: {error.strerror or error}"
+        return Line("record", text, WARNING, f"check its permissions with 'ls -l {shlex.quote(folder.manager_record)}'")
+    if gate.allows(record, manager.identity):
+        return Line("record", f"names this box's lock manager, {manager.identity}")
+    if client.topology.role(manager.identity, box.declared_host) == GUEST:
+        return Line(
+            "record", f"names another box's lock manager; this box ({manager.identity}) forwards mail to the hub"
+        )
+    if record is None or record.writer == box.machine_id:
+        return Line("record", f"will be written: {manager.identity}")
+    hint = "" if client.topology.configured else gate.MOUNT_ALIKE
+    return Line("record", gate.refusal(folder, box, manager.identity, record), WARNING, hint)
+
+
+def _conditions(setup: Setup, client: Client, running: RunningNode | None) -> Iterator[Line]:
+    """Check each startup condition, and that no other process holds the node's locks."""
+    named = False  # report a competing node once, not for each lock that it holds
+    for name, condition in CONDITIONS:
+        try:
+            text = condition(setup)
+            if name in CLAIMS and running is None and not named:
+                CLAIMS[name](setup)
+            elif name == "socket":
+                text = f"{running.socket if running else text}: in use by the running node ({running})"
+            yield Line(name, text)
+            if name == "folder":
+                yield _record(client)
+        except NodeRunsError as error:
+            named = True
+            yield Line(name, str(error) + _unnamed(error.node), FAULT, error.hint)
+        except SotbusError as error:
+            yield Line(name, str(error).removeprefix("FAILED: "), FAULT, error.hint)
+        except OSError as error:
+            yield Line(name, f"cannot be checked: {error}", FAULT)
+        if name == "socket" and running is None:
+            yield from _listeners(setup)
+
+
+def _unnamed(node: RunningNode | None) -> str:
+    """Return a note to append to the error if the running node's socket file is missing, else ``""``."""
+    if node is None or os.path.lexists(node.socket):
+        return ""
+    return f"; its socket {node.socket} is missing and will be recreated within {LOOK_S:g}s"
+
+
+def _own_node(setup: Setup, client: Client) -> RunningNode | None:
+    """Return the node that is already serving this user's comm folder, if any. Its locks are not reported as faults."""
+    root = os.path.realpath(client.folder.root)
+    for path in (setup.socket, *sockets_of(setup.environ, root)):
+        running = running_node(path)
+        if running is not None and running.comm_home == root:
+            return running
+    return None
+
+
+def running_node(path: str) -> RunningNode | None:
+    """Return the node that is serving a socket, or None if there is none (a killed node may leave its files)."""
+    lock = lock_path(path)
+    try:
+        return read_running(lock) if is_listening(path) and is_locked(lock) else None
+    except OSError:
+        return None
+
+
+def _listeners(setup: Setup) -> Iterator[Line]:
+    """Check that the HTTP address, and each plugin's TCP address (its ``listen`` setting), can be bound."""
+    if http := setup.config.http_listen:
+        host, port = http
+        if trouble := _unbindable(f"{TCP}{host}:{port}"):
+            text = f"cannot listen on {host} port {port}: {trouble}"
+            yield Line("http", text, FAULT, "change [http] listen in the config")
+    for name, settings in setup.plugins.settings.items():
+        listen = getattr(settings, "listen", None)
+        if not isinstance(listen, str) or not listen.startswith(TCP):
+            continue
+        trouble = _unbindable(listen)
+        if trouble:
+            hint = f"run 'ss -ltnp' to see what uses the port, or change listen in [plugin.{name}]"
+            text = f"cannot listen on {listen}: {trouble}; the node will keep retrying"
+            yield Line("listen", text, WARNING, hint)
+        else:
+            yield Line("listen", listen)
+
+
+def _unbindable(listen: str) -> str:
+    """Try to bind ``tcp://ADDRESS:PORT`` and close it again. Return the error message, or ``""`` on success."""
+    host, _, port = listen.removeprefix(TCP).rpartition(":")
+    host = "0.0.0.0" if host == "*" else host.strip("[]")
+    try:
+        family, kind, protocol, _, where = socket.getaddrinfo(
+            host, int(port), type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST | socket.AI_PASSIVE
+        )[0]
+        with socket.socket(family, kind, protocol) as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # ignore connections in TIME_WAIT
+            probe.bind(where)
+    except ValueError as error:
+        return str(error)
+    except OSError as error:
+        return error.strerror or str(error)
+    return ""
+
+
+def _peers(setup: Setup, client: Client) -> Iterator[Line]:
+    links = ", ".join(f"{peer.name} ({peer.role})" for peer in setup.peers)
+    yield Line("peers", f"{links or 'none'} (in {setup.peers_path})")
+    yield from _misplaced(setup, client)
+    why = "" if any(peer.role == HUB for peer in setup.peers) else _needs_hub(client)
+    if why:
+        hub = client.topology.hub or "HUB"
+        hint = (
+            f"run 'sotbus keys trust USER.{hub} KEY --role hub --address tcp://{hub}:PORT' with the KEY from 'sotbus "
+            "keys show' on the hub"
+        )
+        yield Line("peers", f"no peer has the role hub, so {why}", WARNING, hint)
+
+
+def _misplaced(setup: Setup, client: Client) -> Iterator[Line]:
+    """Warn if this node has linked boxes but is not the topology's hub, because it would offer them no mail."""
+    topology, host = client.topology, setup.box.declared_host
+    linked = [peer.name for peer in setup.peers if peer.role == LINKED]
+    if linked and topology.configured and not topology.names(host):
+        text = f"this box has linked boxes ({', '.join(linked)}), but the hub is {topology.hub_name}: {BOTH_LINKED}"
+        yield Line(
+            "peers", text, WARNING, "run 'sotbus keys trust NAME KEY --role peer', or use --role hub for the hub itself"
+        )
+
+
+def _clashes(setup: Setup, socket_path: str) -> Iterator[Line]:
+    """Warn about each link whose two ends have incompatible roles, as reported by the running node."""
+    try:
+        status = NodeClient({}, setup.box.declared_host, socket=socket_path).call(StatusRequest(), ASK_S).status
+    except SotbusError:
+        return
+    hint = "on one of the two boxes, run 'sotbus keys trust NAME KEY --role ROLE' and reload the node (SIGHUP)"
+    for link in status.links if status else ():
+        if link.clash:
+            yield Line("links", f"{link.node}: {link.clash}", WARNING, hint)
+
+
+def _needs_hub(client: Client) -> str:
+    """Describe what would fail without a link to a hub. Return ``""`` if this node needs no hub."""
+    folder, box, topology = client.folder, client.box, client.topology
+    manager = inbox_lock_manager(folder.inboxes, box)
+    if manager is None:
+        return ""  # its role depends on the folder's mount
+    if topology.is_linked(manager.identity, box.declared_host):
+        return "mail for sessions on other boxes cannot be forwarded"
+    try:
+        own = gate.allows(gate.read(folder), manager.identity)
+    except OSError:
+        own = False
+    if own or topology.role(manager.identity, box.declared_host) != GUEST:
+        return ""
+    return "every send through this guest's node will fail"

@@ -1,0 +1,289 @@
+"""Sending to other nodes: mail for handles, attested mail, acknowledgements and receipts (docs/federation.md)."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import trio
+
+from sotbus.address import Address, parse
+from sotbus.config.peers import REPLY
+from sotbus.errors import BadRequest, Busy, FilingFailed, NotHere, Refused, SotbusError
+from sotbus.node.messages.crossings import Crossing
+from sotbus.node.messages.lines import id_on_links
+from sotbus.node.messages.receipts import ACKED, FILED, MAX_NOTE, REPLIED, STATES, UNKNOWN, state_of
+from sotbus.node.peers.links import WRITE_WAIT_S
+from sotbus.node.peers.listing import is_kind
+from sotbus.node.values import ANONYMOUS
+from sotbus.plugin.protocols import OutcomeUnknownError
+from sotbus.resolve.errors import Unavailable
+from sotbus.resolve.local import ANY_BOX, HANDLE
+from sotbus.resolve.nodes import may_select
+from sotbus.runtime.threads import run_in_thread
+from sotbus.wire import message
+from sotbus.wire.operations import FileRequest
+from sotbus.wire.peer_operations import NOT_LIVE, PeerAck, PeerMessage, PeerSend
+from sotbus.wire.response import NOT_HERE
+from sotbus.wire.results import Fact, Receipt
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Mapping, Sequence
+
+    from sotbus.node.messages.receipts import Receipts
+    from sotbus.node.peers.links import Links
+    from sotbus.node.values import Dispatch, Indexed, Outgoing
+    from sotbus.wire.response import Response
+
+
+REFUSED, NOT_LISTED, NO_ANSWER, NOT_SENT = "refused", "not listed", "no answer", "not sent"
+"""The outcomes of offering a message to a box.
+
+FILED: it filed the message. REFUSED: it has the handle, but refused. NOT_LISTED: it does not have the handle.
+NO_ANSWER: it gave no response, or an inconclusive one. NOT_SENT: the offer was never sent.
+"""
+
+LISTED = frozenset({"no_live_session", "file_failed", "too_large"})
+"""Error codes which, like the ``bad_*`` codes, mean that the box has the handle but refused the message."""
+
+
+class Offered:
+    """The outcome of offering a message to one box, with the text and code of its response or error.
+
+    An unexpected error code counts as no answer, because the box received the message and its fate is uncertain.
+    ``unsure`` is true if the box may have filed the message.
+    """
+
+    __slots__ = ("code", "hint", "node", "result", "unsure", "words")
+
+    def __init__(self, node: str, response: Response | SotbusError) -> None:
+        self.node = node
+        self.words, self.code, self.hint = str(response), response.code, response.hint
+        self.unsure = response.outcome_unknown
+        if isinstance(response, SotbusError):
+            self.result = NO_ANSWER if response.outcome_unknown else NOT_SENT
+            return
+        self.words = response.error or ""
+        if response.ok:
+            self.result = FILED
+        elif response.code in LISTED or response.code.startswith("bad_"):
+            self.result = REFUSED
+        elif response.code == NOT_HERE and not response.outcome_unknown:
+            self.result = NOT_LISTED
+        else:
+            self.result, self.unsure = NO_ANSWER, True
+
+
+async def forward(links: Links, hub: str, request: FileRequest, deadline: float) -> None:
+    """Send a message to the hub. *Errors*: the hub's own refusal; FilingFailed if it does not answer."""
+    try:
+        response = await links.ask(hub, request, deadline - trio.current_time())
+    except (Busy, BadRequest):
+        raise
+    except SotbusError as error:
+        text = f"the hub did not answer at {hub}: {error}"
+        raise FilingFailed(text, hint=error.hint, outcome_unknown=error.outcome_unknown) from error
+    response.check()
+
+
+async def offer(links: Links, boxes: Sequence[str], request: FileRequest, deadline: float) -> str:
+    """Offer a message to all boxes at once, and return the first that files it. *Errors*: see :func:`_refusal`."""
+    write_s = WRITE_WAIT_S if links.clients else 0.0
+    bound_s = min(links.offer_s, deadline - write_s - trio.current_time())
+    results: dict[str, Offered] = {}
+
+    async def ask(box: str) -> None:
+        try:
+            results[box] = Offered(box, await links.ask(box, request, bound_s))
+        except SotbusError as error:
+            results[box] = Offered(box, error)
+        if results[box].result == FILED:
+            nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        for box in boxes:
+            nursery.start_soon(ask, box)
+    for box, outcome in results.items():
+        if outcome.result == FILED:
+            return box
+    raise _refusal(request.to, [results[box] for box in boxes])
+
+
+def _refusal(to: str, results: Sequence[Offered]) -> SotbusError:
+    """Choose the error to report when no box filed an offered message.
+
+    In order of preference: the refusal of a box that has the handle, a box that did not answer, or "unknown handle"
+    (sot-comm v1, The wire). The outcome is marked unknown if any box may have filed the message.
+    """
+    unsure = next((outcome for outcome in results if outcome.unsure), None)
+    silent = next((outcome for outcome in results if outcome.result == NO_ANSWER), None)
+    refused = [outcome for outcome in results if outcome.result == REFUSED]
+    if refused:
+        first = max(refused, key=lambda outcome: outcome.unsure)
+        words = first.words
+        if unsure is not None and not first.unsure:
+            words += f"; {unsure.node} did not answer, so the outcome is unknown"
+        return Refused(words, first.code, hint=first.hint, outcome_unknown=unsure is not None)
+    if silent is not None:
+        return FilingFailed(f"{silent.node} did not answer: {silent.words}", hint=silent.hint, outcome_unknown=True)
+    not_sent = [outcome for outcome in results if outcome.result == NOT_SENT]
+    for outcome in not_sent:
+        if outcome.code == Busy.code:
+            return Busy(f"{outcome.node} was not asked: {outcome.words}")
+    unknown = f"no box knows that handle: {to}"
+    if not_sent:
+        unknown += f" (no link is up to {', '.join(sorted(outcome.node for outcome in not_sent))})"
+    return NotHere(unknown)
+
+
+THREADS = 32
+"""Maximum number of threads that record outgoing messages. Concurrent threads share one commit."""
+
+MAX_FACTS = 8
+"""Maximum number of facts accepted from another node's receipt."""
+
+MAX_WAITS = 200
+"""Maximum length of another node's reason for queueing a message, in characters."""
+
+
+class Remote:
+    """The sender of messages and follow-up requests to other nodes. Deadlines use trio's clock.
+
+    *Durability*: a message's record is synced before the message is sent, since a reply may overtake the response.
+    *Errors*: SotbusError: nothing was filed, unless ``outcome_unknown``.
+    """
+
+    def __init__(self, links: Links, receipts: Receipts) -> None:
+        self._links = links
+        self._receipts = receipts
+        self._crossings = receipts.crossings
+        self._threads = trio.CapacityLimiter(THREADS)
+
+    async def send(self, new: Outgoing, sent: Dispatch, *, live_only: bool = False) -> Dispatch:
+        """Send a message for another node to resolve and file. Return its destination, with an empty ``mailbox``."""
+        recipient, _, node = sent.address.rpartition("@")
+        link_id = id_on_links(sent.message_id, new.sender.node)
+        fields = {key: value for key, value in new.fields.items() if key != "thread"} | {"id": link_id}
+        to = "" if new.replied_to else recipient if node == sent.node else sent.address
+        got = new.replied_to.mailbox if new.replied_to else ""
+        request = PeerSend(to, new.text, fields, got, new.is_repeatable, live_only)
+
+        async def ask(crossing: Crossing) -> Crossing:
+            try:
+                result = await self._links.call(sent.node, request, new.deadline - trio.current_time())
+            except SotbusError as error:
+                if error.code == NOT_LIVE and not live_only:
+                    error.code = Unavailable.code
+                raise
+            kind, address = result.to.kind, _address_on(node, result.to.address)
+            if address is None or not (kind == ANONYMOUS or is_kind(kind, address.recipient)):
+                raise OutcomeUnknownError(f"{sent.node} sent an invalid response; the outcome is unknown")
+            waits = "" if result.to.live else result.waits[:MAX_WAITS] or "it will be read later"
+            filed_on = node if node == sent.node else address.node
+            return crossing._replace(kind=kind, recipient=str(address.recipient), node=filed_on, waits=waits)
+
+        done = await self._recorded(new, sent, link_id, node, ask)
+        return sent._replace(kind=done.kind, mailbox="", address=f"{done.recipient}@{done.node}", waits=done.waits)
+
+    async def file(self, new: Outgoing, sent: Dispatch) -> None:
+        """Forward handle mail to the hub, or offer it to the linked boxes."""
+        links, is_offer = self._links, sent.node == ANY_BOX
+        boxes = links.linked(new.hop.peer) if is_offer else [sent.node]
+        request = FileRequest(
+            sent.name, sent.mailbox, new.text, new.broadcast, sent.message_id or None, True, is_offer, new.fields
+        )
+
+        async def deliver() -> str:
+            if is_offer:
+                return await offer(links, boxes, request, new.deadline)
+            await forward(links, sent.node, request, new.deadline)
+            return sent.node
+
+        async def ask(crossing: Crossing) -> Crossing:
+            return crossing._replace(node=await deliver())
+
+        if sent.message_id and "origin" in new.fields and not links.federated.keys().isdisjoint(boxes):
+            await self._recorded(new, sent._replace(mailbox=f"@{sent.mailbox}"), sent.message_id, sent.node, ask)
+        else:  # no reply is possible, so no record is needed
+            await deliver()
+
+    async def _recorded(
+        self, new: Outgoing, sent: Dispatch, link_id: str, node: str, ask: Callable[[Crossing], Awaitable[Crossing]]
+    ) -> Crossing:
+        """Record a message, send it with ``ask``, and record the result.
+
+        A message that was already confirmed is not sent again, unless it is for a handle.
+        """
+        origin: Any = new.fields["origin"]
+        thread, re = str(new.fields.get("thread", sent.message_id)), str(new.fields.get("re", ""))
+        route = (new.hop.peer, sent.node, sent.kind, sent.mailbox, node)
+        crossing = Crossing(
+            link_id, sent.message_id, thread, re, origin["id"], origin["node"], *route, "", False, time.time()
+        )
+        line = b""
+        if not new.hop.peer:
+            head = (sent.name, sent.address, new.sender.repo, new.text, message.stamp(crossing.at), sent.message_id)
+            line = message.encode(*head, more=new.fields)[:-1]
+
+        def record() -> Crossing | None:
+            earlier = self._crossings.on_link(link_id) if new.is_repeatable else None
+            if earlier is None or not earlier.filed:
+                self._crossings.record(crossing, line)
+            return earlier
+
+        earlier = await run_in_thread(record, self._threads)
+        if earlier is not None and earlier.filed and sent.kind != HANDLE:
+            return earlier
+        try:
+            crossing = await ask(crossing)
+        except SotbusError as error:
+            if earlier is None and not error.outcome_unknown:
+                self._crossings.forget(crossing)
+            raise
+        self._crossings.confirm(crossing)
+        return crossing
+
+    async def ack(self, entry: Indexed, origin: Mapping[str, object], note: str, deadline: float) -> None:
+        """Notify the sender's node that ``origin`` has acknowledged a message."""
+        if (peer := self._links.way_back(entry.via, entry.node)) is None:
+            raise Unavailable(f"no link to {entry.node}")
+        request = PeerAck({"origin": origin, "re": entry.message_id}, entry.mailbox, note)
+        await self._links.call(peer, request, deadline - trio.current_time())
+
+    async def receipt(self, crossing: Crossing, deadline: float) -> Receipt:
+        """Build a remote message's receipt from the other node's report and the responses that have arrived here."""
+        address = crossing.recipient if crossing.recipient.startswith("@") else f"{crossing.recipient}@{crossing.node}"
+        peer = crossing.node if crossing.peer == ANY_BOX else crossing.peer
+        origin = {"kind": "", "id": crossing.sender, "node": crossing.origin}
+        try:
+            if peer == ANY_BOX:
+                raise Unavailable("no box confirmed delivery")
+            request = PeerMessage({"origin": origin, "id": crossing.link_id})
+            far = await self._links.call(peer, request, deadline - trio.current_time())
+            facts = [_checked(fact) for fact in far.facts[:MAX_FACTS] if fact.state in STATES]
+            with suppress(BadRequest):
+                address = str(parse(far.address))
+        except SotbusError as error:
+            facts = (
+                [Fact(state=FILED, at=message.stamp(crossing.at), by=f"confirmed by {peer}")] if crossing.filed else []
+            )
+            facts.append(Fact(state=UNKNOWN, at="", by=str(error).removesuffix("; nothing was sent")))
+        here = await run_in_thread(partial(self._receipts.responses, crossing.indexed(), fresh=True), self._threads)
+        takes_ack = self._links.may(peer, REPLY) and all(fact.state != ACKED for fact in here)
+        facts = [fact for fact in facts if fact.state != REPLIED and (takes_ack or fact.state != ACKED)] + here
+        return Receipt(id=crossing.message_id, state=state_of(facts), address=address, facts=facts)
+
+
+def _address_on(selector: str, text: str) -> Address | None:
+    """Parse an address from a peer's response. Return None if it is invalid or its node does not match ``selector``."""
+    try:
+        address = parse(text)
+    except BadRequest:
+        return None
+    return address if may_select(selector, address.node) and len(text) <= message.MAX_SENDER * 2 else None
+
+
+def _checked(fact: Fact) -> Fact:
+    return Fact(state=fact.state, at=fact.at if message.is_stamp(fact.at) else "", by=fact.by[:MAX_NOTE])

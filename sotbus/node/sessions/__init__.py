@@ -1,0 +1,1 @@
+"""The sessions, subagents and services that this node knows."""

@@ -1,0 +1,246 @@
+"""The node's current recipients, as a directory for the resolver and as the list for ``sotbus recipients``."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Any
+
+from sotbus.address import Address, Instance, Name, Subagent, parse
+from sotbus.comm.registry.entry import Entry
+from sotbus.errors import BadRequest
+from sotbus.label import clean
+from sotbus.machine import harnesses
+from sotbus.resolve.directory import Claim, Directory
+from sotbus.resolve.local import HANDLE, INSTANCE, SERVICE, SUBAGENT, ResolvedTarget, resolve
+from sotbus.resolve.nodes import KnownNode
+from sotbus.wire.listing import PARKED, Filter
+from sotbus.wire.results import Listed
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from sotbus.address import Recipient
+    from sotbus.node.sessions.instances import Instances
+    from sotbus.node.sessions.services import ServiceTable
+    from sotbus.node.sessions.subagents import Children
+    from sotbus.plugin.protocols import HarnessSession
+    from sotbus.resolve.directory import Child, RegisteredSession
+    from sotbus.resolve.local import ResolveResult
+
+
+def own_entry(session: RegisteredSession, agents: Mapping[str, Any]) -> Entry | None:
+    """Return the registry entry of a session's handle, or None if the session has left or lost the handle.
+
+    :param agents: the registry's entries.
+    """
+    entry = Entry.find(agents, session.handle)
+    return entry if entry is not None and entry.belongs_to(instance=str(session.instance)) else None
+
+
+def label_of(session: RegisteredSession, agents: Mapping[str, Any]) -> str:
+    """Return the name to show beside a session's ID: its label, else its handle, else ``""``."""
+    return session.label or (session.handle if own_entry(session, agents) is not None else "")
+
+
+class Handles(Mapping[str, Claim]):
+    """A view of the registry that maps each handle to a :class:`Claim`, for the resolver.
+
+    :param agents: the registry's entries.
+    :param is_live: whether the session of an entry is live.
+    :param is_known: whether this node knows an instance ID, so that its conversation can be resumed here.
+    :param dead: returns an entry's instance ID if its agent has exited, otherwise None.
+    """
+
+    def __init__(
+        self,
+        node: str,
+        agents: Mapping[str, Any],
+        is_live: Callable[[str, Entry], bool],
+        is_known: Callable[[str], bool],
+        dead: Callable[[Entry], Instance | None],
+    ) -> None:
+        self._node = node
+        self._dead = dead
+        self._agents = agents
+        self._is_live = is_live
+        self._is_known = is_known
+        self._found: dict[str, Claim] = {}  # one search asks several times, and each answer may read /proc
+
+    def __getitem__(self, name: str) -> Claim:
+        if name not in self._found:
+            self._found[name] = self._handle(name)
+        return self._found[name]
+
+    def _handle(self, name: str) -> Claim:
+        entry = Entry.find(self._agents, name)
+        if entry is None or not entry.host:
+            raise KeyError(name)
+        if (dead := self._dead(entry)) is not None:
+            return Claim(HANDLE, Name(name), self._node, live=False, dead=dead)
+        if self._is_live(name, entry):
+            return Claim(HANDLE, Name(name), self._node, live=True)
+        parkable = entry.harness in harnesses.parkable() and self._is_known(entry.instance)
+        return Claim(HANDLE, Name(name), self._node, live=False, parked=parkable)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._agents)
+
+    def __len__(self) -> int:
+        return len(self._agents)
+
+
+def _listed(
+    kind: str, address: object, label: str, waits: bool, since: float = 0.0, busy: bool | None = None
+) -> Listed:
+    """Build a row of ``sotbus recipients``. A subagent is live during its turn, and never parked.
+
+    :param since: when it was first seen, in seconds since the epoch; 0 for handles and subagents.
+    :param busy: whether a live session is working; None if its harness does not show that.
+    """
+    parked = waits and kind != SUBAGENT
+    return Listed(kind=kind, address=str(address), label=label, live=not waits, parked=parked, since=since, busy=busy)
+
+
+class LocalRecipients:
+    """All recipients that can be addressed at this node, whose canonical name is ``<user>.<host>``.
+
+    :param shown: returns the live sessions found in the harnesses' own files, and may block. Unregistered sessions
+        have no address and are not listed.
+    """
+
+    def __init__(
+        self,
+        user: str,
+        host: str,
+        instances: Instances,
+        services: ServiceTable,
+        children: Children,
+        shown: Callable[[], Iterable[HarnessSession]] = tuple,
+    ) -> None:
+        self.node = f"{user}.{host}"
+        self.own = KnownNode(user, host)
+        self.instances = instances
+        self.services = services
+        self.children = children
+        self.shown = shown
+        self._parkable = harnesses.parkable()
+
+    def __repr__(self) -> str:
+        return f"<LocalRecipients of {self.node}: {self.instances!r}, {self.services!r}>"
+
+    def directory(self, agents: Mapping[str, Any], is_live: Callable[[str, Entry], bool]) -> Directory:
+        """Return the snapshot that addresses are resolved against. Its only I/O is checking processes on demand."""
+        instances = self.instances
+        return Directory(
+            self.node,
+            instances.is_live,
+            instances.sessions,
+            instances.labels,
+            self.services,
+            Handles(self.node, agents, is_live, instances.knows, self._ended_agent),
+            self.children,
+            self._parkable,
+        )
+
+    def _ended_agent(self, entry: Entry) -> Instance | None:
+        """Return the ID in an entry if its agent has certainly ended, however recent its ``last_seen`` is.
+
+        Scripts and programs are exempt: their mail belongs to the handle, and waits there for the next run.
+        """
+        is_alive = entry.is_alive(self.instances.processes) if entry.harness else None
+        if is_alive is False:
+            return instance_of(entry.instance)
+        if is_alive and entry.is_conversation:  # a conversation can end before the process that it shares
+            instance = instance_of(entry.instance)
+            if instance is not None and self.instances.is_parked(instance):
+                return instance
+        return None
+
+    def selected(
+        self, agents: Mapping[str, Any], is_live: Callable[[str, Entry], bool], wanted: Filter
+    ) -> tuple[list[Listed], int]:
+        """Return the recipients that match a filter and the number omitted; see :meth:`Filter.apply`.
+
+        Parked conversations that the filter would omit are counted without building their rows.
+        """
+        if wanted.name or wanted.status in ("", PARKED):
+            return wanted.apply(self.listed(agents, is_live))
+        rows = self.listed(agents, is_live, parked=False)
+        running = (row.address.partition("@")[0] if row.kind == INSTANCE else row.instance for row in rows)
+        parked = self.instances.count_resumable(self._parkable, {row.partition("~")[0] for row in running})
+        rows, omitted = wanted.apply(rows)
+        return rows, omitted + parked
+
+    def listed(
+        self, agents: Mapping[str, Any], is_live: Callable[[str, Entry], bool], *, parked: bool = True
+    ) -> list[Listed]:
+        """List each reachable recipient once: services, handles, then instances, live ones with their subagents.
+
+        This blocks. ``agents`` holds the registry's entries, and ``is_live`` checks one of them.
+
+        :param parked: include parked conversations and their handles.
+        """
+        directory = self.directory(agents, is_live)
+        busy: dict[tuple[object, str], bool | None]
+        busy = {(recipient.pid, recipient.conversation.lower()): recipient.busy for recipient in self.shown()}
+        found = []
+        for key in self.services:
+            registered, outcome = self.services.registered(key), outcome_of(Name(key), directory)
+            if registered is not None and outcome is not None:
+                found.append(_listed(SERVICE, outcome.address, "", False, registered.since))
+        names = (name for name in agents if parked or is_live(name, Entry.find_or_empty(agents, name)))
+        for name in filter(_is_name, names):
+            outcome = outcome_of(Name(name), directory)
+            if outcome is not None and outcome.kind != SERVICE and name in directory.handles:
+                entry, waits = Entry.find_or_empty(agents, name), bool(outcome.waits)
+                process = None if entry.is_conversation else entry.process
+                works = busy.get((process and process.pid, entry.instance.partition("~")[0]))
+                found.append(_listed(HANDLE, f"{name}@{self.node}", "", waits, 0.0, works))
+                if holder := entry.instance:
+                    found[-1]["instance"] = holder
+        sessions: dict[Instance, RegisteredSession] = {}
+        for recipient in self.instances if parked else self.instances.running():  # one ID may be known in two harnesses
+            before = sessions.get(recipient.instance)
+            if before is None or not self.instances.is_live(before):
+                sessions[recipient.instance] = recipient
+        for recipient in sessions.values():
+            outcome = outcome_of(recipient.instance, directory)
+            if outcome is not None:
+                waits, label = bool(outcome.waits), label_of(recipient, agents)
+                works = (
+                    busy.get((recipient.process.pid, recipient.instance.uuid))
+                    if recipient.process is not None
+                    else None
+                )
+                found.append(_listed(INSTANCE, outcome.address, label, waits, recipient.since, works))
+                if waits and (project := clean(os.path.basename(recipient.cwd))):
+                    found[-1]["project"] = project
+                found += map(self._listed_child, self.children.get(recipient.instance, ()) if not waits else ())
+        return [recipient for recipient in found if parked or not recipient.parked]
+
+    def _listed_child(self, child: Child) -> Listed:
+        address = Address(Subagent(child.parent, child.agent_id), self.node)
+        return _listed(SUBAGENT, address, clean(child.name) or "", not child.active)
+
+
+def instance_of(text: str) -> Instance | None:
+    """Parse an instance ID read from a file. Return None if the text is not a valid ID."""
+    try:
+        recipient = parse(text).recipient
+    except BadRequest:
+        return None
+    return recipient if isinstance(recipient, Instance) else None
+
+
+def _is_name(text: str) -> bool:
+    """Check that a registry key parses as a name. It may instead look like an ID, or be arbitrary text."""
+    try:
+        return parse(text) == Address(Name(text))
+    except BadRequest:
+        return False
+
+
+def outcome_of(recipient: Recipient, directory: Directory) -> ResolvedTarget | None:
+    found: ResolveResult = resolve(recipient, directory)
+    return found.outcome if isinstance(found.outcome, ResolvedTarget) else None

@@ -1,0 +1,169 @@
+"""The hand-over of a subagent's unread mail to its parent session when the turn ends, each message exactly once.
+
+The messages are filed in the parent's mailbox under IDs derived from their lines, and then the subagent's cursor is
+moved past them. If the node is killed in between, it starts again and finds that those IDs are already filed.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from contextlib import ExitStack, suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from sotbus.address import Subagent, parse
+from sotbus.comm.mailbox import reader
+from sotbus.errors import Conflict, SotbusError
+from sotbus.node.filing import removal
+from sotbus.node.filing.batch import FilingQueue, GroupCommit, WaitingFiling
+from sotbus.node.messages.lines import moved_id
+from sotbus.node.standstill import elapsed_s
+from sotbus.plugin.protocols import Filing
+from sotbus.resolve.directory import Child
+from sotbus.resolve.local import INSTANCE, SUBAGENT, for_parent, header_of
+from sotbus.wire import message
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from sotbus.comm.folder import Folder
+    from sotbus.comm.session.client import Client
+    from sotbus.node.filing.batch import Target
+    from sotbus.node.sessions.subagents import Children
+
+MUTEXES = 64
+"""Number of mutexes, which limits concurrent hand-overs. A mailbox always maps to the same mutex."""
+
+BOUND_S = 3600.0
+"""Timeout for filing, in seconds. It is effectively unlimited, because no sender waits for a hand-over."""
+
+
+class HandOver:
+    """The mover of unread mail from subagents to their parents. For worker threads.
+
+    ``waiting`` holds the mailboxes that the next :meth:`retry` will hand over.
+
+    :param client: a client of any folder.
+    :param targets: where this node files mail, by kind of recipient.
+    """
+
+    def __init__(self, client: Client, targets: Mapping[str, Target], children: Children) -> None:
+        self.waiting: set[str] = set()
+        self._folder = targets[SUBAGENT].folder
+        self._client = client.with_folder(self._folder)
+        # This mail has already been accepted, so it must not be refused because the parent's mailbox is full.
+        self._target = replace(targets[INSTANCE], unread_limit=None)
+        self._children = children
+        self._mutexes = tuple(threading.Lock() for _ in range(MUTEXES))
+
+    def __repr__(self) -> str:
+        return f"<HandOver, {len(self.waiting)} waiting>"
+
+    def is_due(self, mailbox: str) -> bool:
+        """Check whether a mailbox's subagent is outside a turn, so that its mail must be handed over."""
+        return not _child_of(mailbox, self._children).active
+
+    def run(self, mailbox: str) -> None:
+        """Hand over a mailbox's unread mail, unless its subagent has started another turn.
+
+        *Durability*: the mail is on disk in the parent's mailbox when this returns.
+        *Errors*: SotbusError; the next :meth:`retry` hands over the rest.
+        """
+        with self._mutexes[hash(mailbox) % MUTEXES]:
+            child = _child_of(mailbox, self._children)
+            if child.active:
+                return
+            self.waiting.add(mailbox)
+            seen = reader.look_at(self._client, mailbox, _ignore)
+            if seen.has_lines:
+                for block in seen.new_blocks():
+                    self._file(child, mailbox, block)
+                reader.advance(self._client, mailbox, seen)
+            self.waiting.discard(mailbox)
+
+    def retry(self) -> None:
+        """End the turns of ended sessions, then hand over their mail and that of all ``waiting`` mailboxes.
+
+        *Errors*: SotbusError, the first one, after all were tried.
+        """
+        ended = {f"{child.parent}/{child.agent_id}" for child in self._children.end_lost()}
+        errors = []
+        for mailbox in sorted(ended | self.waiting):
+            try:
+                self.run(mailbox)
+            except SotbusError as error:
+                errors.append(error)
+        if errors:
+            raise errors[0]
+
+    def find(self) -> None:
+        """Queue the mailboxes that have unread mail for the next :meth:`retry`. Call at start-up. *Errors*: OSError."""
+        for stem in _stems(self._folder):
+            try:
+                seen = reader.look_at(self._client, stem, _ignore)
+            except SotbusError:
+                continue  # the error is reported when the mailbox is read
+            value = message.parse(seen.last) if seen.has_lines else None
+            if value is not None and "/" in str(value["to"]):
+                self.waiting.add(value["to"])
+
+    def remove_old(self, before: float) -> None:
+        """Remove the subagent mailboxes that have no unread mail and were last written before ``before``.
+
+        :param before: in seconds since the epoch. A mailbox is needed while the store keeps its message IDs.
+
+        *Errors*: OSError.
+        """
+        folder = self._folder
+        for stem in _stems(folder):
+            with suppress(OSError), ExitStack() as held:  # it stays until the next time
+                if os.stat(folder.inbox(stem)).st_mtime < before:
+                    found = removal.examine(folder, stem, folder.own_manager, held)
+                    if found.written_at < before and not (found.unread or found.problem):
+                        removal.remove(folder, [found])
+
+    def _file(self, child: Child, mailbox: str, lines: bytes) -> None:
+        """File whole lines for the subagent's parent. *Errors*: SotbusError; some of them may be filed."""
+        target, parent = self._target, str(child.parent)
+        queue = FilingQueue()
+        several = []
+        for line in lines[:-1].split(b"\n"):
+            value = message.parse(line)
+            if value is not None:
+                filing = _filing(child, value, moved_id(mailbox, line))
+                key = (target.folder.root, parent)
+                several.append(WaitingFiling(filing, key, str(value["ts"]), elapsed_s() + BOUND_S))
+                queue.put(several[-1])
+        while len(queue):
+            GroupCommit(target, parent, queue, waits=True).run()
+            for queued in several:
+                if queued.error is not None and not isinstance(
+                    queued.error, Conflict
+                ):  # its ID was made up by a sender
+                    queued.check()
+
+
+def _stems(folder: Folder) -> list[str]:
+    """Return the base names of the mailbox files, which also work as keys. *Errors*: OSError."""
+    return [name.removesuffix(".jsonl") for name in os.listdir(folder.root) if name.endswith(".jsonl")]
+
+
+def _child_of(mailbox: str, children: Children) -> Child:
+    """Return a mailbox's subagent, or an unnamed idle placeholder if it is no longer bound."""
+    recipient = parse(mailbox).recipient
+    assert isinstance(recipient, Subagent)
+    return children.find(recipient.parent, recipient.child) or Child(recipient.parent, "", recipient.child)
+
+
+def _filing(child: Child, value: Mapping[str, Any], message_id: str) -> Filing:
+    """Readdress a subagent's message to its parent."""
+    more = dict(value.get("sotbus", {}))
+    via = more.pop("via", "")
+    more.setdefault("thread", more.pop("id", message_id))
+    text = for_parent(str(message.text_of(dict(value))), header_of(child))
+    return Filing(value["from"], str(child.parent), value["repo"], text, message_id=message_id, via=via, more=more)
+
+
+def _ignore(_: str) -> None:
+    """Discard a reader's warning, since there is no user to show it to."""

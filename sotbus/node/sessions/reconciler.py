@@ -1,0 +1,198 @@
+"""Synchronization of the node's sessions and subagents with the session records, which covers missed requests."""
+
+from __future__ import annotations
+
+import os
+import threading
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from sotbus.address import UUID
+from sotbus.comm.registry.entry import Entry
+from sotbus.comm.session import record as records
+from sotbus.comm.session.record import Record, Records
+from sotbus.errors import BadRequest, Busy, SotbusError
+from sotbus.label import clean
+from sotbus.machine.process_id import ProcessId
+from sotbus.node.sessions import legacy
+from sotbus.node.sessions.directory import instance_of
+from sotbus.resolve.directory import RegisteredSession
+from sotbus.resolve.errors import NotFound
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from sotbus.comm.session.client import Client
+    from sotbus.node.sessions.hand_over import HandOver
+    from sotbus.node.sessions.instances import Instances
+    from sotbus.node.sessions.subagents import Children
+
+QUIET_S = 5.0
+"""Seconds after a change during which the records folder is listed again on every pass.
+
+A second change within the same timestamp tick would otherwise go unnoticed.
+"""
+
+
+class Reconciler:
+    """Reads session records and applies them. For worker threads, except :meth:`cached`.
+
+    :param client: the client of the comm folder.
+    """
+
+    def __init__(self, client: Client, instances: Instances, children: Children, hand_over: HandOver) -> None:
+        self.records = Records(client.folder, client.box)
+        self.version = 0  # rises after each change of what cached() returns
+        self._client = client
+        self._processes = instances.processes
+        self._instances = instances
+        self._children = children
+        self._hand_over = hand_over
+        self._mutex = threading.Lock()
+        self._applied: dict[str, tuple[int, int, int]] = {}
+        self._latest: dict[tuple[str, ProcessId | None], tuple[str, Record]] = {}
+        self._joined: dict[tuple[str, ProcessId | None], tuple[str, ...]] = {}
+        self._listed_at = 0.0
+
+    def joined_handles(self, session: RegisteredSession) -> tuple[str, ...]:
+        """Return the handles in all records of a session, lost ones too: a terminal has a record for each project."""
+        return self._joined.get((str(session.instance), session.process), ())
+
+    def cached(self, session: RegisteredSession) -> Record | None:
+        """Return a session's record from the last pass. No I/O."""
+        found = self._latest.get((str(session.instance), session.process))
+        return found[1] if found else None
+
+    def current(self, session: RegisteredSession) -> Record | None:
+        """Read a session's current record from disk."""
+        if self.cached(session) is None:
+            with suppress(SotbusError):  # the next pass tries again
+                self.run()
+        found = self._latest.get((str(session.instance), session.process))
+        return records.read(found[0]) if found else None
+
+    def sync(self, key: str) -> None:
+        """Apply one record. *Errors*: BadRequest; StoreError."""
+        if not key or "/" in key or "\0" in key:
+            raise BadRequest("sync: 'key' must be the key of a session record")
+        self._listed_at = 0.0  # if this fails, the next pass retries
+        self._apply_file(self.records.path(key))
+        self._hand_over.retry()
+
+    def run(self) -> None:
+        """Apply the records that have changed. *Errors*: StoreError; the next pass retries."""
+        try:
+            changed_at = os.stat(self.records.current).st_mtime
+        except OSError:
+            return
+        if changed_at == self._listed_at:
+            return
+        paths = records.paths_in(self.records.current)
+        for path in paths:
+            if _version(path) != self._applied.get(path):
+                self._apply_file(path)
+        with self._mutex:
+            self._applied = {path: self._applied[path] for path in paths if path in self._applied}
+            before = self._latest
+            # A file that now describes another conversation is no longer the parked conversation's record.
+            wanted = {(str(known.instance), known.process) for known in self._instances.running()}
+            by_age = sorted(before.items(), key=lambda item: item[1][1].since)
+            wanted |= set({path: key for key, (path, _) in by_age}.values())
+            self._latest = {key: known for key, known in before.items() if known[0] in self._applied and key in wanted}
+            self._joined = {key: handles for key, handles in self._joined.items() if key in self._latest}
+            self.version += len(before) - len(self._latest)
+        self._hand_over.retry()
+        self._listed_at = changed_at if self._client.clock() - changed_at > QUIET_S else 0.0
+
+    def recover(self, mailboxes: str, forget_before_s: float) -> None:
+        """At start-up, add what the store lacks: it may be new, and sessions come and go while no node runs.
+
+        :param mailboxes: the folder of the ID mailboxes, whose names show which fork numbers have been used.
+
+        *Errors*: StoreError, OSError.
+        """
+        if not self._instances.sessions:  # the store is new; otherwise it has the numbers
+            used = (instance_of(name.removesuffix(".jsonl")) for name in os.listdir(mailboxes) if "~" in name)
+            self._instances.reserve(filter(None, used))
+        with suppress(SotbusError):  # the next pass tries again
+            self.run()
+        with suppress(SotbusError, OSError):  # the folder's view reports an unreadable registry
+            self._recover_unrecorded(self._client.entries())
+        known = {self.records.path_of_id(str(session.instance)) for session in self._instances}
+        for path in set(records.paths_in(self.records.by_id)) - known:
+            record = records.read(path)
+            if record is not None and record.since >= forget_before_s:
+                record.ended = True
+                self._apply(record)
+
+    def _recover_unrecorded(self, agents: Mapping[str, Any]) -> None:
+        """Use the registry for sessions without a record: terminals that joined without a node, and older releases."""
+        recorded = {instance for instance, _ in self._latest}
+        for handle, entry in Entry.items(agents):
+            if entry.instance not in recorded and (process := entry.process) and entry.is_alive(self._processes):
+                here = self._processes.named(process.pid, process.start)
+                self._apply(legacy.build_record(handle, entry, here, self._client.clock()))
+        legacy.park_departed_conversations(self._instances, agents, recorded)
+
+    def _apply_file(self, path: str) -> None:
+        with self._mutex:
+            version, record = _version(path), records.read(path)
+            if record is not None:
+                key = record.instance, _process(record)
+                self._latest[key] = path, record
+                self._joined[key] = tuple(dict.fromkeys((*self._joined.get(key, ()), *record.handles.values())))
+                self.version += 1
+                self._apply(record)
+            self._applied[path] = version
+
+    def _apply(self, record: Record) -> None:
+        instance, process = instance_of(record.instance), _process(record)
+        if instance is None or not record.pid or record.pidns != self._processes.pidns:
+            return
+        is_other_name = record.shared or not UUID.fullmatch(record.conversation)
+        native = record.native or record.conversation
+        described = RegisteredSession(
+            instance,
+            record.harness,
+            clean(record.label),
+            native=native if is_other_name and record.conversation != instance.uuid else "",
+            handle=record.handle,
+            cwd=record.root_for(""),
+            process=process,
+            shared=record.shared,
+            since=record.since,
+            seen=record.since,
+        )
+        self._instances.restore(described, is_open=not record.ended)
+        for session in self._instances.run_by(process):
+            if session.instance == instance and self._instances.is_live(session):
+                self._apply_subagents(session, record)
+
+    def _apply_subagents(self, session: RegisteredSession, record: Record) -> None:
+        children, parent = self._children, session.instance
+        for agent_id, name in record.running.items():
+            with suppress(BadRequest, Busy):  # one subagent without an address must not hold up the others
+                children.begin(session, agent_id, name)
+        for agent_id, name in record.finished.items():
+            child = children.find(parent, agent_id)
+            if child is None and name:
+                with suppress(BadRequest, Busy):
+                    children.bind(parent, agent_id, name)
+            elif child is not None and child.active:
+                children.end(parent, agent_id)
+                self._hand_over.waiting.add(f"{parent}/{agent_id}")
+        for tool, agent_id in record.tools.items():
+            with suppress(BadRequest, NotFound):
+                children.begin_tool(parent, tool, agent_id)
+
+
+def _process(record: Record) -> ProcessId:
+    return ProcessId(record.pid, record.start, record.pidns, record.boot)
+
+
+def _version(path: str) -> tuple[int, int, int]:
+    try:
+        found = os.stat(path)
+    except OSError:
+        return 0, 0, 0
+    return found.st_ino, found.st_mtime_ns, found.st_size

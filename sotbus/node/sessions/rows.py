@@ -1,0 +1,347 @@
+"""The rows, which are the sessions whose processes this node watches, and the heartbeat that keeps them live.
+
+A handle is held while its process lives. This host's registry entries name the process (``pid``, ``start``,
+``pidns``), so a node finds sessions that joined before it started without rewriting their entries. A row that declared
+its handle with ``agent.join`` is also kept in the store, because entries of sot-comm 0.6.6 name no process.
+
+It writes every minute, and at once when the set of sessions changes or the wall clock jumps (it was set, or the machine
+slept), because readers compare the stamps with that clock.
+
+One registry write stamps all of them. If it fails, that is logged once, and the next pass tries again.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import threading
+import time
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+import trio
+
+from sotbus.comm.registry import handles
+from sotbus.comm.registry.entry import Entry
+from sotbus.comm.registry.registry import RegistryFile
+from sotbus.comm.session.join import has_moved, moved_rows, superseded
+from sotbus.errors import BadHandle, FolderError, Refused, SotbusError
+from sotbus.files import is_there
+from sotbus.machine.process_id import Processes
+from sotbus.machine.processes import is_alive
+from sotbus.node.store.database import StoreError
+from sotbus.node.store.store import Store, WatchedRow
+from sotbus.runtime.threads import run_in_thread
+from sotbus.runtime.ticks import tick
+from sotbus.text import bounded, quoted
+from sotbus.wire import message
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+
+    from sotbus.comm.session.client import Client
+    from sotbus.machine.box import Box
+
+
+ROW_PREFIX = "ws-"
+"""Prefix of the workspace ID of a session that a node watches."""
+
+
+def _check(handle: str) -> None:
+    if not handles.is_handle(handle):
+        raise BadHandle(f"not a handle: {quoted(handle)}")
+
+
+def _without(row: WatchedRow, handle: str) -> WatchedRow:
+    return replace(row, handle="") if row.handle == handle else row
+
+
+class Rows:
+    """The sessions that the node watches on this box. Thread-safe; changes are serialized and block on the disk.
+
+    :param store: keeps the rows across restarts.
+    :param processes: shared with the other parts of the node, so that each process is watched once.
+
+    *Durability*: a row and its handle are synced before :meth:`give` and :meth:`declare` return.
+    """
+
+    def __init__(self, box: Box, store: Store, processes: Processes | None = None) -> None:
+        self._box = box
+        self._processes = processes or Processes(box)
+        self._store = store
+        self._changing = threading.Lock()
+        self._rows: dict[str, WatchedRow] = {}  # replaced whole, never changed
+        self._kept: tuple[WatchedRow, ...] = ()
+        self._listed: set[tuple[str, str]] = set()  # rows that were seen in the registry, with their handle
+
+    def __len__(self) -> int:
+        return len(self._rows)
+
+    def load(self) -> None:
+        """Load the stored rows whose process is still alive.
+
+        A row of another boot is dead; one of another pid namespace cannot be watched from here.
+
+        *Errors*: StoreError.
+        """
+        with self._changing:
+            self._kept = self._store.rows()
+            here = self._kept if self._processes.boot else ()  # without a boot ID, a reboot cannot be ruled out
+            self._rows = {row.workspace_id: row for row in here if self._runs(row)}
+
+    def give(self, pid: int, start: int) -> str:
+        """Return the workspace ID of a process's row, creating the row if necessary.
+
+        *Errors*: :class:`Refused` if the process is not running here, or with the code ``persist_failed``.
+        """
+        if not is_alive(pid, start, self._box.proc):
+            raise Refused(f"no process with pid {pid} and start time {start} is running on this box", "bad_request")
+        process = self._processes.named(pid, start)
+        with self._changing:
+            rows = [row for row in self._rows.values() if self._runs(row)]
+            for row in rows:
+                if row.process == process:
+                    self._keep(rows)  # saving it may have failed before
+                    return row.workspace_id
+            row = WatchedRow(f"{ROW_PREFIX}{os.urandom(6).hex()}", process)
+            self._keep([*rows, row])
+            return row.workspace_id
+
+    def declare(self, workspace_id: str, handle: str, agents: Mapping[str, Any]) -> None:
+        """Assign a handle to a row, taking it from any other row (``agent.join``).
+
+        :param agents: the registry's entries.
+
+        *Errors*: BadHandle; :class:`Refused` with the code ``unknown_workspace`` or ``persist_failed``. After the
+        latter, the handle is assigned in memory, and the next change saves it.
+        """
+        _check(handle)
+        with self._changing:
+            row = self._rows.get(workspace_id) or self._adopted(workspace_id, agents)
+            if row is None or not self._runs(row):
+                raise Refused(f"no such workspace: {bounded(workspace_id)}", "unknown_workspace")
+            left = {other.workspace_id: _without(other, handle) for other in self._rows.values()}
+            self._listed.discard((workspace_id, handle))
+            if handle in agents:
+                self._listed.add((workspace_id, handle))
+            self._keep((left | {workspace_id: replace(row, handle=handle)}).values())
+
+    def ask(self, handle: str, agents: Mapping[str, Any], own_row: str = "") -> None:
+        """Check that a handle is free (``agent.join`` without a row). This never waits for a change or the store.
+
+        :param own_row: the row of the session that asks; the handle may be its own.
+
+        *Errors*: BadHandle; :class:`Refused` with the code ``held_by_row``.
+        """
+        _check(handle)
+        holder = self.holder(handle, agents)
+        if holder and holder != own_row:
+            raise Refused(f"@{handle} is held by a row of this box ({holder})", "held_by_row")
+
+    def holder(self, handle: str, agents: Mapping[str, Any]) -> str:
+        """Return the workspace ID of the live row that still holds a handle, or ``""`` if there is none."""
+        for row in self._rows.values():
+            if row.handle == handle and self._runs(row) and self._has_handle(row, agents):
+                return row.workspace_id
+        entry = Entry.find_or_empty(agents, handle)
+        if not entry.workspace_id or not entry.is_alive(self._processes) or superseded(agents, handle):
+            return ""
+        return entry.workspace_id
+
+    def _has_handle(self, row: WatchedRow, agents: Mapping[str, Any]) -> bool:
+        """Check whether a row still has the handle that it declared.
+
+        A session declares its handle before it writes the entry, so a handle that was never listed counts. So does an
+        entry that names no process, which is how sot-comm 0.6.6 writes them.
+        """
+        declared, entry = (row.workspace_id, row.handle), Entry.find(agents, row.handle)
+        if entry is None:
+            return declared not in self._listed
+        self._listed.add(declared)
+        return entry.belongs_to(process=row.process) is not False
+
+    def _adopted(self, workspace_id: str, agents: Mapping[str, Any]) -> WatchedRow | None:
+        """Return a row that another program created, if a registry entry with a live process names it."""
+        for _, entry in Entry.items(agents):
+            if entry.workspace_id == workspace_id and (process := entry.process) and entry.is_alive(self._processes):
+                return WatchedRow(workspace_id, self._processes.named(process.pid, process.start))
+        return None
+
+    def _keep(self, rows: Iterable[WatchedRow]) -> None:
+        """Replace the rows, without dead ones, and save them. The caller holds ``_changing``.
+
+        *Errors*: Refused with the code ``persist_failed``; the rows stay in memory, and the next change saves them.
+        """
+        alive = tuple(row for row in rows if self._runs(row))
+        self._rows = {row.workspace_id: row for row in alive}
+        self._listed &= {(row.workspace_id, row.handle) for row in alive}
+        if alive != self._kept:
+            try:
+                self._store.keep_rows(alive)
+            except StoreError as error:
+                raise Refused(
+                    f"cannot save the row, so it will be lost when the node stops: {error}", "persist_failed"
+                ) from error
+            self._kept = alive
+
+    def version(self) -> object:
+        """Return a value that changes whenever :meth:`held` may have another result for the same registry."""
+        return self._processes.version(), self._rows
+
+    def held(self, agents: Mapping[str, Any]) -> frozenset[str]:
+        """Return the handles of this box's live sessions, from both the rows and the registry entries."""
+        rows = list(self._rows.values())
+        found = {
+            row.handle for row in rows if row.handle in agents and self._has_handle(row, agents) and self._runs(row)
+        }
+        moved = moved_rows(agents)
+        for handle, entry in Entry.items(agents):
+            if handle not in found and entry.is_alive(self._processes) and not has_moved(entry, moved):
+                found.add(handle)
+        return frozenset(found)
+
+    def _runs(self, row: WatchedRow) -> bool:
+        return self._processes.runs(row.process)
+
+
+LOOK_S, LOOK_MAX_S = 2.0, 10.0
+"""Minimum and maximum seconds between two liveness checks. The interval grows when checks are slow."""
+
+LOOK_SHARE = 1 / 300
+"""Maximum share of one CPU core that the checks may use."""
+
+STAMP_S = 60.0
+"""Seconds between two updates of ``last_seen``."""
+
+HANG_S = 5.0
+"""Seconds after which an unfinished check counts as a hung folder. A check normally takes milliseconds."""
+
+LOCK_S = 1.0
+"""Seconds to wait for the registry lock."""
+
+
+class Heartbeat:
+    """The task that keeps ``last_seen`` current for this box's live sessions in one comm folder.
+
+    :param client: a client that nothing else uses.
+    :param limiter: limits the threads that access the folder's mount.
+    :param log: called with an event name and its fields.
+    """
+
+    def __init__(self, client: Client, rows: Rows, limiter: trio.CapacityLimiter, log: Callable[..., object]) -> None:
+        self._client = client
+        self._rows = rows
+        self._limiter = limiter
+        self._log = log
+        self._registry = RegistryFile(client)
+        self._agents: dict[str, Any] = {}
+        self._found: tuple[object, frozenset[str]] | None = None
+        self._stamped: frozenset[str] = frozenset()
+        self._stamped_at = -STAMP_S
+        self._stamped_clock_s = 0.0
+        self._alive: frozenset[str] = frozenset()
+        self._looks_since = math.inf
+        self._trouble = ""
+        self._look_took_s = 0.0
+        self.passes = 0
+
+    @property
+    def held(self) -> frozenset[str]:
+        """The handles that were stamped last."""
+        return self._stamped
+
+    def sees_alive(self, handle: str) -> bool:
+        """Check whether the handle's process was alive at the last check, regardless of ``last_seen``. No I/O."""
+        return handle in self._alive
+
+    def trouble(self) -> str:
+        """Return the comm folder's current error, or ``""`` if it works. No I/O."""
+        waited_s = trio.current_time() - self._looks_since
+        return f"no response for {waited_s:.0f}s" if waited_s >= HANG_S else self._trouble
+
+    async def watch(self) -> None:
+        """Log when the folder hangs, and when it answers again, until cancelled."""
+        root, since = self._client.folder.root, math.inf
+        while True:
+            await tick(LOOK_S)
+            now = trio.current_time()
+            if since == math.inf and now - self._looks_since >= HANG_S:
+                since = self._looks_since
+                self._log("folder hangs", folder=root, wait_s=round(now - since, 1))
+            elif self._looks_since > since:
+                self._log("folder answers again", folder=root, took_s=round(now - since, 1))
+                since = math.inf
+
+    async def run(self) -> None:
+        """Check and stamp until cancelled. A mount that hangs holds up nothing but this task."""
+        while True:
+            await self.look()
+            for _ in range(math.ceil(min(LOOK_MAX_S, self._look_took_s / LOOK_SHARE) / LOOK_S) or 1):
+                await tick(LOOK_S)
+
+    async def look(self) -> None:
+        """Check once which sessions are alive, and update their ``last_seen`` if that is due."""
+        began = self._looks_since = trio.current_time()
+        try:
+            await self._look_and_stamp(began)
+        except (SotbusError, OSError) as error:
+            if not self._trouble:
+                self._log("heartbeat failed", error=str(error))
+            self._trouble = str(error)
+        else:
+            self._trouble = ""
+        finally:
+            self._looks_since = math.inf
+
+    async def _look_and_stamp(self, began: float) -> None:
+        """Find the live handles, and stamp them if they changed or a stamp is due. *Errors*: SotbusError, OSError."""
+        self._alive, held = frozenset(), await run_in_thread(self._held, self._limiter)
+        self._alive = held
+        clock_s = self._client.clock()
+        due = began >= self._stamped_at + STAMP_S or abs(clock_s - self._stamped_clock_s) >= STAMP_S
+        if not due and (held is self._stamped or held == self._stamped):
+            return
+        if held:
+            await run_in_thread(lambda: self._stamp(held), self._limiter)
+        self._stamped, self._stamped_at, self._stamped_clock_s = held, began, clock_s
+        self.passes += 1
+
+    def _held(self) -> frozenset[str]:
+        began = time.thread_time()
+        try:
+            return self._look()
+        finally:
+            self._look_took_s = time.thread_time() - began
+
+    def _look(self) -> frozenset[str]:
+        root = self._client.folder.root
+        if not is_there(root):
+            raise FolderError(f"the comm folder {root} was moved, removed or unmounted")
+        self._client.registry.lock.free_dead()
+        if self._registry.changed():
+            try:
+                agents = self._client.registry.agents()
+            except SotbusError:
+                self._registry.forget()
+                raise
+            if agents != self._agents:
+                self._agents, self._found = agents, None
+        version = self._rows.version()
+        if self._found is None or self._found[0] != version:
+            self._found = version, self._rows.held(self._agents)
+        return self._found[1]
+
+    def _stamp(self, held: frozenset[str]) -> None:
+        now = message.stamp(self._client.clock())
+
+        def change(agents: dict[str, Any]) -> bool:
+            changed = False
+            for handle in held:
+                entry = Entry.find(agents, handle)
+                if entry is not None and entry.last_seen != now:
+                    entry.last_seen = now
+                    changed = True
+            return changed
+
+        self._client.registry.update(lambda document: change(document["agents"]), LOCK_S)
+        change(self._agents)  # so that the next check finds nothing new in this write

@@ -1,0 +1,177 @@
+"""The two built-in wakers: a session's own watcher (``sotbus hook wait``), and the user's wake command.
+
+The agent runs it in the background and starts a turn at that status, so no keystroke is needed.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+from typing import TYPE_CHECKING
+
+import trio
+
+from sotbus.node.send.admission import RateLimited, Rates
+from sotbus.plugin.protocols import WakeOutcome
+from sotbus.wire.results import Woken
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from sotbus.resolve.directory import RegisteredSession
+
+
+WOKEN, REPLACED, ENDED = "woken", "replaced", "ended"
+"""Reasons for ending a watcher's wait: mail arrived, a newer watcher replaced it, or the session or node ended."""
+
+
+class _Watcher:
+    def __init__(self, session: RegisteredSession, runs: Callable[[], bool]) -> None:
+        self.session = session
+        self.runs = runs
+        self.over = trio.Event()
+        self.why = ENDED
+
+
+class Watchers:
+    """The built-in :class:`~sotbus.plugin.protocols.Waker`, which holds at most one waiting watcher per session."""
+
+    def __init__(self) -> None:
+        self._waiting: dict[str, _Watcher] = {}
+
+    def __repr__(self) -> str:
+        return f"<Watchers, {len(self._waiting)}>"
+
+    def __len__(self) -> int:
+        return len(self._waiting)
+
+    async def wait(self, session: RegisteredSession, runs: Callable[[], bool]) -> Woken:
+        """Wait until the session should wake. An older watcher of the same session is ended at once.
+
+        :param runs: whether the watcher's process still runs. A wake given to a killed one would be lost.
+
+        *Cancellation*: the watcher is unregistered.
+        """
+        key = watcher_key(session)
+        self._end(key, REPLACED)
+        own = self._waiting[key] = _Watcher(session, runs)
+        try:
+            await own.over.wait()
+        finally:
+            if self._waiting.get(key) is own:
+                del self._waiting[key]
+        return Woken(why=own.why)
+
+    def facts(self, _: Mapping[str, str]) -> dict[str, str]:
+        return {}
+
+    async def wake(self, recipient: Mapping[str, str], _: int) -> WakeOutcome:
+        """End the wait of the session's watcher and return WOKEN, or return REFUSED if it has no running watcher."""
+        if not await self.check(recipient):
+            return WakeOutcome.REFUSED
+        self._end(recipient["watcher"], WOKEN)
+        return WakeOutcome.WOKEN
+
+    async def check(self, recipient: Mapping[str, str]) -> bool:
+        await trio.lowlevel.checkpoint()
+        watcher = self._waiting.get(recipient["watcher"])
+        return watcher is not None and watcher.runs()
+
+    def end_without(self, is_live: Callable[[RegisteredSession], bool]) -> None:
+        """Drop the watchers that have ended, or whose sessions have."""
+        for key, watcher in tuple(self._waiting.items()):
+            if not (watcher.runs() and is_live(watcher.session)):
+                self._end(key, ENDED)
+
+    def close(self) -> None:
+        """End all waits because the node is stopping. The watchers then reconnect to the next node."""
+        for key in tuple(self._waiting):
+            self._end(key, ENDED)
+
+    def _end(self, key: str, why: str) -> bool:
+        watcher = self._waiting.pop(key, None)
+        if watcher is not None:
+            watcher.why = why
+            watcher.over.set()
+        return watcher is not None
+
+
+def watcher_key(session: RegisteredSession) -> str:
+    """Return the key of a session's watcher.
+
+    A watcher belongs to a process and serves whichever conversation it has open. A shared process has one per session.
+    """
+    process = f"{session.process.pid}-{session.process.start}" if session.process else ""
+    return f"{process}-{session.instance}" if session.shared else process
+
+
+def key_of(session: RegisteredSession) -> str:
+    """Return a string that uniquely identifies a session: its ID and its harness."""
+    return f"{session.instance} {session.harness}"
+
+
+BOUND_S = 10.0
+"""Seconds that the program may run before it is killed, together with its process group."""
+
+PER_MINUTE = 30
+
+MAX_OUTPUT = 500
+
+
+class CommandWaker:
+    """A waker that runs a program. The program's environment names the recipient, but never contains a message.
+
+    :param path: the program's path.
+    :param report: called with an error message, including the program's output, if the program fails.
+    """
+
+    def __init__(self, path: str, report: Callable[[str], object]) -> None:
+        self._path = path
+        self._report = report
+        self._rates = Rates(PER_MINUTE, trio.current_time)
+
+    def __repr__(self) -> str:
+        return f"<CommandWaker {self._path}>"
+
+    def facts(self, _: Mapping[str, str]) -> dict[str, str]:
+        return {}
+
+    async def wake(self, recipient: Mapping[str, str], unread: int) -> WakeOutcome:
+        """Run the program. Return WOKEN if it exits with 0, HELD if it is rate-limited, and otherwise REFUSED."""
+        try:
+            self._rates.take("")
+        except RateLimited:
+            return WakeOutcome.HELD
+        named = {f"SOTBUS_WAKE_{name.upper()}": value for name, value in recipient.items()}
+        environ = {**os.environ, **named, "SOTBUS_WAKE_UNREAD": str(unread)}
+        with open(os.devnull, "rb") as nothing:
+            try:
+                process = await trio.lowlevel.open_process(
+                    [self._path],
+                    stdin=nothing,
+                    stdout=subprocess.PIPE,
+                    stderr=subprocess.STDOUT,
+                    env=environ,
+                    start_new_session=True,
+                )
+            except (OSError, ValueError) as error:  # ValueError: a NUL in a variable, such as the conversation's name
+                self._report(f"cannot run {self._path}: {getattr(error, 'strerror', None) or error}")
+                return WakeOutcome.REFUSED
+        output = bytearray()
+        try:
+            with trio.move_on_after(BOUND_S) as bound:
+                assert process.stdout is not None
+                async for piece in process.stdout:
+                    output += piece[: MAX_OUTPUT - len(output)]
+                await process.wait()
+        finally:
+            if process.returncode is None:
+                os.killpg(process.pid, signal.SIGKILL)
+                with trio.CancelScope(shield=True):
+                    await process.wait()
+        if process.returncode == 0:
+            return WakeOutcome.WOKEN
+        why = f"timed out after {BOUND_S:g}s" if bound.cancelled_caught else f"exited with status {process.returncode}"
+        self._report(f"{self._path} {why}: {output.decode('utf-8', 'replace').strip()}")
+        return WakeOutcome.REFUSED

@@ -1,0 +1,265 @@
+"""Puts together what a node needs for its addresses."""
+
+from __future__ import annotations
+
+import os
+import time
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import trio
+
+from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail, announce_state, state_of
+from sotbus.comm.settings import Settings
+from sotbus.errors import SotbusError
+from sotbus.machine.harnesses import kind_of, register
+from sotbus.machine.process_id import Processes
+from sotbus.node.filing.batch import Target
+from sotbus.node.filing.settling import settle_open
+from sotbus.node.filing.unread_limit import UnreadLimit
+from sotbus.node.filing.writer import FolderWriter
+from sotbus.node.handlers.agents import AgentService
+from sotbus.node.handlers.authentication import Authenticator, Callers
+from sotbus.node.handlers.overview import OverviewService
+from sotbus.node.handlers.overview_rows import LocalSessions
+from sotbus.node.handlers.recipients import Roster
+from sotbus.node.messages.index import MessageIndex, Writes
+from sotbus.node.messages.mutes import MuteLists
+from sotbus.node.messages.receipts import Receipts
+from sotbus.node.pruning.probes import Probes
+from sotbus.node.pruning.pruner import Pruner
+from sotbus.node.send.admission import Admission, Rates
+from sotbus.node.send.deliveries import Deliveries
+from sotbus.node.send.pipeline import Counters, Pipeline, Waiters
+from sotbus.node.send.repeats import Repeats
+from sotbus.node.sessions.directory import LocalRecipients
+from sotbus.node.sessions.hand_over import HandOver
+from sotbus.node.sessions.instances import Instances
+from sotbus.node.sessions.reconciler import Reconciler
+from sotbus.node.sessions.services import ServiceTable
+from sotbus.node.sessions.subagents import Children
+from sotbus.node.store.database import LOST
+from sotbus.node.store.store import KEPT_S
+from sotbus.node.wake.activity import Activity
+from sotbus.node.wake.loop import LOOK_S, WakeHistory, WakeLoop
+from sotbus.node.wake.mail import Changes, SessionMail
+from sotbus.node.wake.wakers import CommandWaker, Watchers
+from sotbus.plugin.harnesses import sessions_in_all_profiles
+from sotbus.resolve.local import HANDLE, INSTANCE, SUBAGENT
+from sotbus.runtime.threads import run_in_thread
+from sotbus.runtime.ticks import tick
+from sotbus.wire.operations import PROBE
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from sotbus.comm.session.client import Client
+    from sotbus.comm.settings import Settings
+    from sotbus.node.config import Setup
+    from sotbus.node.filing.writer import Workers
+    from sotbus.node.log.log import EventLog
+    from sotbus.node.send.routing import Router
+    from sotbus.node.store.store import Store
+    from sotbus.node.values import Outgoing
+    from sotbus.plugin.protocols import Waker
+
+DAY_S = 86_400.0
+
+LOOK_AT_FOLDER_S = 5.0
+
+LOOK_WAIT_S = 0.25
+"""How long a search for messages waits for a mailbox that is being written; the next one reads it."""
+
+SAVED_EVERY_S = 60.0
+"""How old the time may be that the store has of a session's last call."""
+
+
+class Addresses:
+    """The instances, the services and their mailboxes of one node."""
+
+    def __init__(self, setup: Setup, store: Store) -> None:
+        config = setup.config
+        self._setup = setup
+        self._store = store
+        processes = Processes(setup.box)
+        self._remember_s = config.remember_days * DAY_S
+        self.instances = Instances(processes, store, time.time, self._remember_s)
+        self.services = ServiceTable(processes, store, time.time, os.path.dirname(setup.store))
+        self.children = Children(self.instances, store, time.time)
+        harnesses = [harness for _, harness in setup.plugins.harnesses()]
+        register(map(kind_of, harnesses))
+        self._activity = Activity(harnesses, setup.environ, setup.box.proc)
+        self.recipients = LocalRecipients(
+            setup.own.user,
+            setup.own.host,
+            self.instances,
+            self.services,
+            self.children,
+            lambda: [session for harness in harnesses for session in sessions_in_all_profiles(harness, setup.environ)],
+        )
+        self._callers = Callers(processes, self.instances, self.services, self.children)
+        self._limit = UnreadLimit(config.max_unread, config.max_unread_bytes)
+        self._receipts_s = config.receipts_days * DAY_S
+        self._mutes = MuteLists(store, time.time)
+        self._wakes = WakeHistory(store)
+        rates, anonymous = (Rates(most, time.monotonic) for most in (config.sender_per_min, config.anonymous_per_min))
+        self._admission = Admission(self._mutes, rates, anonymous)
+
+    def load(self, client: Client, log: EventLog) -> None:
+        """In a thread: take up what the node before this one knew, and the sessions that joined while none ran.
+
+        *Errors*: StoreError, FolderError, FilingFailed.
+        """
+        self.instances.load()
+        self.services.load()
+        self.children.load()
+        self._mutes.load()
+        self._wakes.load()
+        state = os.path.dirname(self._setup.store)
+        self._targets = open_mailboxes(state, self._store, client.settings, self._limit)
+        self._hand_over = HandOver(client, self._targets, self.children)
+        self._hand_over.find()
+        folders = {**{kind: target.folder for kind, target in self._targets.items()}, HANDLE: client.folder}
+        clients = {kind: client.with_folder(folder) for kind, folder in folders.items()}
+        for one in clients.values():
+            one.settings = Settings(inbox_read_wait_s=LOOK_WAIT_S)  # nothing else is asked of them
+        writes = {kind: manager for kind, one in self._targets.items() if isinstance(manager := one.manager(), Writes)}
+        active = None if self._store.is_new else lambda: [str(one.instance) for one in self.instances]
+        self.index = index = MessageIndex(state, clients, self._receipts_s, time.time, writes, active)
+        self._receipts = Receipts(index, self._store, self._mutes, time.time, self.recipients.node)
+        tables = (self.instances, self.children, self._mutes, self._wakes)
+        self._pruner = Pruner(self._setup.make_client(), self._store, *tables, index)
+        self._probes = Probes(self._store, self.instances, index)
+        self._reconciler = Reconciler(client, self.instances, self.children, self._hand_over)
+        try:
+            self._recover(client, state, log)
+        except OSError as error:  # a node can still deliver on a full or read-only comm folder
+            log.warning("sessions not recovered", error=str(error))
+
+    def _recover(self, client: Client, state: str, log: EventLog) -> None:
+        """*Errors*: StoreError, OSError."""
+        before, has_run = state_of(client)
+        self._reconciler.recover(self._targets[INSTANCE].folder.root, time.time() - self._remember_s)
+        self.services.recover(is_new_store=self._store.is_new)
+        if has_run and os.path.realpath(before) != os.path.realpath(state) and os.path.isdir(before):
+            reason = "mail in the previous folder is no longer read; set node.state to that folder to restore it"
+            log.warning("state folder changed", path=before, folder=state, reason=reason)
+        elif has_run and self._store.is_new:
+            log.warning("store rebuilt", count=len(self.instances.sessions), reason=LOST)
+        announce_state(client, state)
+
+    def open(
+        self, router: Router, folder: FolderWriter, make_workers: Callable[[], Workers], log: EventLog
+    ) -> AgentService:
+        """Assemble the pipeline and the operations of ``agent.sock``. The caller runs the ``writers``.
+
+        :param folder: the writer of the comm folder.
+        """
+        receipts = self._receipts
+        self.writers = {kind: FolderWriter(target, make_workers()) for kind, target in self._targets.items()}
+        self.writers[HANDLE] = folder
+        self.counters, self.waiters = Counters(log.warning), Waiters()
+        mail = SessionMail(receipts.index.clients, self.services, self._reconciler)
+        self.wakes = self._wake_loop(router, mail, log)
+        sessions = LocalSessions(self.recipients, mail, self._activity)
+        overview = OverviewService(router, sessions, self.wakes, receipts)
+        self._repeats = Repeats(self._store, folder, receipts.is_taken)
+
+        def show_failure(new: Outgoing, error: SotbusError) -> None:
+            if new.sender.label != PROBE:  # doctor reports it
+                overview.events.failed(new, error)
+
+        pipeline = Pipeline(
+            self._repeats,
+            router,
+            self._admission,
+            Deliveries(self.recipients.node, router.links, self.writers, receipts, self._hand_over),
+            on_filed=(self.counters.filed, receipts.filed, self.waiters.filed, self.wakes.filed, overview.filed),
+            on_failed=(self.counters.failed, self.waiters.failed, show_failure),
+        )
+        auth = Authenticator(self._callers, router, mail)
+        return AgentService(
+            auth,
+            pipeline,
+            receipts,
+            self.waiters,
+            self.wakes,
+            self._reconciler,
+            self._hand_over,
+            self._pruner,
+            self._probes,
+            Roster(router, receipts.index.clients, sessions),
+            overview,
+        )
+
+    def _wake_loop(self, router: Router, mail: SessionMail, log: EventLog) -> WakeLoop:
+        """What wakes idle sessions: by their own watchers, else by plugins in the config's order, else by a program."""
+        setup, watchers = self._setup, Watchers()
+        wakers: list[tuple[str, Waker]] = [("hook", watchers)] if setup.config.wake_hook else []
+        wakers += setup.plugins.wakers(setup.facts())
+        if setup.config.wake_command is not None:
+            wakers.append(
+                ("command", CommandWaker(setup.config.wake_command, lambda why: log.warning("wake failed", error=why)))
+            )
+
+        async def agents() -> Mapping[str, Any]:
+            return (await router.snapshot(trio.current_time() + LOOK_AT_FOLDER_S)).agents
+
+        changes = Changes(self.instances, mail)
+        return WakeLoop(
+            self.instances, mail, changes, self._wakes, watchers, wakers, agents, self._activity, log, setup.box.proc
+        )
+
+    async def reconcile(self) -> None:
+        """Apply changed session records until cancelled."""
+        thread = trio.CapacityLimiter(1)  # its own, since the comm folder may hang
+        while True:
+            await tick(LOOK_S)
+            with suppress(SotbusError):  # a full disk, say: hooks report it, and the next pass retries
+                await run_in_thread(self._reconciler.run, thread)
+
+    async def run(self) -> None:
+        """Until cancelled, keep now and then when the sessions called last, and hand over what is left of turns that
+        nobody has ended. *Errors*: SotbusError.
+        """
+        thread = trio.CapacityLimiter(1)
+        while True:
+            await run_in_thread(self._hand_over.retry, thread)
+            await run_in_thread(self.instances.park_dead, thread)
+            with suppress(SotbusError):  # the next pass retries
+                await run_in_thread(self._probes.remove, thread)
+            await trio.sleep(SAVED_EVERY_S)
+            await run_in_thread(self.instances.save_calls, thread)
+
+    async def take_up_messages(self) -> None:
+        """Until cancelled, take up new messages now and then, before a prune can remove them. *Errors*: StoreError."""
+        thread = trio.CapacityLimiter(1)  # its own, since the comm folder may hang
+        while True:
+            await trio.sleep(SAVED_EVERY_S)
+            await run_in_thread(self._receipts.index.update, thread)
+
+    def expire(self) -> None:
+        """In a thread: forget what is too old. *Errors*: StoreError, OSError."""
+        self._repeats.expire()
+        self._mutes.expire()
+        self._receipts.expire(time.time() - self._receipts_s)
+        self._hand_over.remove_old(time.time() - 2 * KEPT_S)
+        self._receipts.index.drop_missing(SUBAGENT)
+        self._pruner.expire(self._remember_s)
+
+
+def open_mailboxes(state: str, store: Store, settings: Settings, limit: UnreadLimit) -> dict[str, Target]:
+    """Create the state folder's mail folders and settle open intents; returns the target for each kind.
+
+    *Errors*: FolderError, FilingFailed, StoreError.
+    """
+    targets = {}
+    for kind in FOLDERS:
+        folder = StateMail(state, kind)
+        folder.ensure()
+        folder.manager = Writes(folder.manager)
+        manager = partial(getattr, folder, "manager")
+        settle_open(store, folder, manager, settings.inbox_lock_wait_s)
+        targets[kind] = Target(folder, manager, store, settings, unread_limit=limit)
+    return targets
