@@ -35,7 +35,7 @@ HOLD = """\
 import os, sys, time
 from sotbus.machine.box import Box
 from sotbus.comm.folder import Folder
-from sotbus.comm.registry.lock import RegistryLock
+from sotbus.comm.registry_lock import RegistryLock
 with RegistryLock(Folder.of(os.environ), Box.here(os.environ)).hold(5):
     print("held", flush=True)
     time.sleep(600)

@@ -32,7 +32,7 @@ OFFERED = [
     "comm.folder.Folder", "comm.identity.fresh_read_doubt", "comm.inbox.Inbox", "comm.membership.join",
     "comm.membership.leave", "comm.reading.advance", "comm.reading.look_at", "comm.registry_lock.RegistryLock",
     "comm.sending.Outbox", "comm.settings.Settings", "comm.lock.identity.fresh_read_doubt",
-    "comm.lock.registry_lock.RegistryLock", "machine.box.Box",
+    "comm.lock.registry_lock.RegistryLock", "comm.topology.Topology", "machine.box.Box",
 ]  # fmt: skip
 """What a release's docs or demo offered without an ``__all__``."""
 
@@ -161,11 +161,11 @@ from sotbus.api import BoxFacts, Filing, FlockManager, FolderDelivery
 from sotbus.bus import Receipt, open_bus
 from sotbus.comm import membership
 from sotbus.comm.box import Box
-from sotbus.comm.session.client import Client
+from sotbus.comm.client import Client
 from sotbus.comm.folder import Folder
-from sotbus.comm.session.outbox import Outbox
+from sotbus.comm.sending import Outbox
 from sotbus.comm.settings import Settings
-from sotbus.comm.settings import Topology
+from sotbus.comm.topology import Topology
 
 async def main():
     client = Client(Folder.of(os.environ), Box.here(os.environ), os.environ, Settings.of(os.environ, 99), notify=print)
