@@ -53,6 +53,29 @@ def test_imports_follow_the_documented_order(imports):
     assert upward == []
 
 
+COMPATIBILITY_PATHS = {name for name, path in SOURCES.items() if "kept for compatibility" in path.read_text()[:100]}
+
+
+def test_no_module_imports_a_compatibility_path(imports):
+    assert "sotbus.comm.client" in COMPATIBILITY_PATHS
+    assert {name for names in imports.values() for name in names} & COMPATIBILITY_PATHS == set()
+
+
+@pytest.mark.parametrize("package", ["comm", "node"])
+def test_imports_inside_a_package_follow_the_documented_order(imports, package):
+    def part_of(module):
+        is_inside = module.startswith(f"sotbus.{package}.") and module not in COMPATIBILITY_PATHS
+        return module.split(".")[2] if is_inside else None
+
+    rows = re.findall(rf"^\| (`{package}/.*?) \|", (ROOT / "docs/architecture.md").read_text(), re.MULTILINE)
+    depth = {name: at for at, row in enumerate(rows) for name in re.findall(rf"{package}/(\w+)", row)}
+    assert set(depth) == set(map(part_of, SOURCES)) - {None}
+    edges = {(module, name) for module in filter(part_of, imports) for name in filter(part_of, imports[module])}
+    assert {(module, name) for module, name in edges if depth[part_of(name)] < depth[part_of(module)]} == set()
+    pairs = {(part_of(module), part_of(name)) for module, name in edges}
+    assert {(a, b) for a, b in pairs if a != b and (b, a) in pairs} == set()
+
+
 def test_the_packages_of_a_cold_send_need_only_the_standard_library(imports):
     cold = [
         name
