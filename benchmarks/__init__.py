@@ -1,1 +1,1 @@
-"""Speed, as ratios in one run (``make bench``). Each module prints its figures beside their targets."""
+"""Speed, as ratios in one run (``make bench``). Each module prints its figures beside their limits."""

@@ -1,7 +1,7 @@
 """Run the benchmarks, each in a temporary folder on disk.
 
 A benchmark is a function in its module's ``BENCHMARKS``. It prints its figures, returns whether they meet their
-targets, and raises if the product gives a wrong result.
+limits (targets and regression limits), and raises if the product gives a wrong result.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ def discover() -> dict[str, Benchmark]:
 
 
 def main(words: list[str]) -> int:
-    """Return 1 if a benchmark fails or, at full size, misses a target."""
+    """Return 1 if a benchmark fails or, at full size, misses a limit."""
     parser = argparse.ArgumentParser("python -m benchmarks")
     parser.add_argument("names", nargs="*", help="benchmarks (node.link) or modules (node); default: all")
     parser.add_argument("--tiny", action="store_true", help="check that the benchmarks run; do not judge times")
@@ -61,11 +61,11 @@ def main(words: list[str]) -> int:
             failed.append(name)
         print(f"  ({time.monotonic() - begun:.0f} s)", flush=True)
     print()
-    for label, names in (("missed a target", missed), ("failed", failed)):
+    for label, names in (("missed a limit", missed), ("failed", failed)):
         if names:
             print(f"{label}: {', '.join(names)}")
     if not missed and not failed:
-        print("all benchmarks ran" if options.tiny else "all targets met")
+        print("all benchmarks ran" if options.tiny else "all limits met")
     return 1 if missed or failed else 0
 
 

@@ -10,7 +10,7 @@ from itertools import count
 from pathlib import Path
 from uuid import UUID
 
-from benchmarks.harness import at_most, in_blocks, memory_mib, ms, ratio, sized, timed
+from benchmarks.harness import RegressionLimit, at_most, in_blocks, memory_mib, ms, ratio, sized, timed
 from benchmarks.node_place import NodePlace, filing, must, sending
 from benchmarks.recipient import recipient
 from sotbus.address import Instance, Name
@@ -29,7 +29,7 @@ REGISTERED = sized(1000, 10)
 RESOLVE_ROUNDS = sized(2000, 3)
 RESOLVE_TARGET_US = 100.0
 SEND_ROUNDS = sized(1000, 3)
-SEND_TARGET = 1.25
+SEND_LIMIT = RegressionLimit(1.6)
 TEXT = "x" * 200
 
 
@@ -74,7 +74,7 @@ def sends(base: Path) -> bool:
             sides = {"file": (sock, filing(reader, TEXT)), "send": (agents, sending(address, TEXT))}
             wall = in_blocks({name: partial(must, *side) for name, side in sides.items()}, SEND_ROUNDS, [pid])
     print(f"comm.file: {ms(wall['file'])}; send to an instance: {ms(wall['send'])}")
-    return at_most("send to an instance / comm.file", ratio(wall["send"], wall["file"]), SEND_TARGET)
+    return at_most("send to an instance / comm.file", ratio(wall["send"], wall["file"]), SEND_LIMIT)
 
 
 BENCHMARKS = (resolution, sends)

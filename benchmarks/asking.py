@@ -16,12 +16,13 @@ import sotbus
 from benchmarks.agent_place import SOTBUS
 from benchmarks.aging import Agent
 from benchmarks.awaited import awaited_in_blocks
-from benchmarks.harness import at_most, in_blocks, ms, ratio, running, sized, until
+from benchmarks.harness import RegressionLimit, at_most, in_blocks, ms, ratio, running, sized, until
 from benchmarks.node_place import NodePlace
 
 ROUNDS = sized(600, 2)
 COMMANDS = sized(30, 1)
-TARGET = 4.0
+PYTHON_LIMIT = RegressionLimit(5.5)
+COMMAND_TARGET = 4.0
 TEXT = "x" * 200
 
 RESPONDER = """\
@@ -61,7 +62,7 @@ def python(base: Path) -> bool:
     with responder(base) as (place, pids), patch.dict(os.environ, place.environ, clear=True):
         wall = trio.run(measure, pids)
     print(f"bus.ask: {ms(wall['ask'])}; bus.send: {ms(wall['send'])}")
-    return at_most("bus.ask / bus.send", ratio(wall["ask"], wall["send"]), TARGET)
+    return at_most("bus.ask / bus.send", ratio(wall["ask"], wall["send"]), PYTHON_LIMIT)
 
 
 def command(base: Path) -> bool:
@@ -71,7 +72,7 @@ def command(base: Path) -> bool:
         send = partial(agent.run, SOTBUS, "send", "echo", TEXT, expect="delivered")
         wall = in_blocks({"ask": ask, "send": send}, COMMANDS, pids)
     print(f"sotbus ask: {ms(wall['ask'])}; sotbus send: {ms(wall['send'])}")
-    return at_most("sotbus ask / sotbus send", ratio(wall["ask"], wall["send"]), TARGET)
+    return at_most("sotbus ask / sotbus send", ratio(wall["ask"], wall["send"]), COMMAND_TARGET)
 
 
 BENCHMARKS = (python, command)

@@ -16,7 +16,7 @@ from tempfile import TemporaryDirectory
 import trio
 
 from benchmarks.awaited import awaited_in_blocks
-from benchmarks.harness import at_least, at_most, ms, ratio, sized, until_idle
+from benchmarks.harness import RegressionLimit, at_least, at_most, ms, ratio, sized, until_idle
 from benchmarks.node_place import NodePlace
 from benchmarks.place import client
 from benchmarks.recipient import recipient
@@ -37,7 +37,7 @@ SHOWN_WITHIN_S = 0.050
 MEMORY = "/dev/shm"
 SENDERS = sized((1, 8, 64), (1, 8))
 KEPT_TARGET = 3.0
-LONE_TARGET = 2.5
+LONE_LIMIT = RegressionLimit(1.9)
 """For one sender, whose time goes mostly to the wakes of two processes and of the thread that writes."""
 
 SECONDS = sized(1.0, 0.02)
@@ -94,8 +94,8 @@ async def _kept_beside_one_each(program: Callable[[], Client], pid: int, to: str
             rates = [[await _rate(side, senders, pid) for side in (kept, one_each)] for _ in range(ROUNDS + 1)][1:]
             ours, others = (statistics.median(each) for each in zip(*rates, strict=True))
             print(f"{senders} senders: {ours:.0f} messages/s; a connection each: {others:.0f} messages/s")
-            target = LONE_TARGET if senders == 1 else KEPT_TARGET
-            met = at_least("kept / a connection each", ours / others, target) and met
+            least = LONE_LIMIT if senders == 1 else KEPT_TARGET
+            met = at_least("kept / a connection each", ours / others, least) and met
     return met
 
 

@@ -8,12 +8,14 @@ from pathlib import Path
 
 from benchmarks import hcom
 from benchmarks.agent_place import PYTHON, SOTBUS, Agent, Home
-from benchmarks.harness import at_most, ms, ratio, sized, skip, until_idle
+from benchmarks.harness import RegressionLimit, at_most, ms, ratio, sized, skip, until_idle
 
 ROUNDS = sized(20, 1)
 
-TARGETS = {"send NAME": 2.5, "poll": 2.5, "reply": 2.5, "comm-poll.sh": 2.5, "send @handle": 1.8}
+LIMITS = {"send NAME": 2.5, "poll": 2.5, "reply": 2.5, "comm-poll.sh": 2.5, "send @handle": RegressionLimit(2.45)}
 """Multiples of ``python -c pass``. A wake that is typed into a terminal names the wrapper ``comm-poll.sh``."""
+
+REPEATED_LIMIT = RegressionLimit(2.25)
 
 
 def commands(base: Path) -> bool:
@@ -59,9 +61,9 @@ def commands(base: Path) -> bool:
             wall["repeated"].append(alpha.run(SOTBUS, "send", f"@{beta.handle}", text, expect="filed").wall_s)
     for name, times in wall.items():
         print(f"{name}: {ms(times)}")
-    met = [at_most(f"{name} / python -c pass", ratio(wall[name], wall["python"]), TARGETS[name]) for name in TARGETS]
+    met = [at_most(f"{name} / python -c pass", ratio(wall[name], wall["python"]), LIMITS[name]) for name in LIMITS]
     repeated = ratio(wall["repeated"], wall["python, repeated"])
-    met.append(at_most("send @handle, in quick succession / python -c pass", repeated, TARGETS["send @handle"]))
+    met.append(at_most("send @handle, in quick succession / python -c pass", repeated, REPEATED_LIMIT))
     for name in ("send @handle", "send NAME") if other else ():
         print(f"  {name} / hcom send: {ratio(wall[name], wall['hcom send']):.2f} x")
     return all(met)

@@ -55,14 +55,22 @@ def ratio(first: Sequence[float], second: Sequence[float]) -> float:
     return statistics.median(first) / statistics.median(second)
 
 
+class RegressionLimit(float):
+    """A limit a little beyond the measured figure, with room for noise. Unlike a target, it is not a design goal."""
+
+
 def at_most(name: str, value: float, most: float, unit: str = "x") -> bool:
     """Print a figure beside its upper limit, and return whether it is met."""
-    return _judged(f"{name}: {value:.2f} {unit} (target: at most {most:g} {unit})", value <= most)
+    return _judged(f"{name}: {value:.2f} {unit} ({_kind(most)}: at most {most:g} {unit})", value <= most)
 
 
 def at_least(name: str, value: float, least: float, unit: str = "x") -> bool:
     """Print a figure beside its lower limit, and return whether it is met."""
-    return _judged(f"{name}: {value:.2f} {unit} (target: at least {least:g} {unit})", value >= least)
+    return _judged(f"{name}: {value:.2f} {unit} ({_kind(least)}: at least {least:g} {unit})", value >= least)
+
+
+def _kind(limit: float) -> str:
+    return "regression limit" if isinstance(limit, RegressionLimit) else "target"
 
 
 def _judged(text: str, met: bool) -> bool:

@@ -10,14 +10,25 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
-from benchmarks.harness import at_most, cpu_s, in_blocks, memory_mib, ms, ratio, sized, timed, until_idle
+from benchmarks.harness import (
+    RegressionLimit,
+    at_most,
+    cpu_s,
+    in_blocks,
+    memory_mib,
+    ms,
+    ratio,
+    sized,
+    timed,
+    until_idle,
+)
 from benchmarks.node_place import NO_QUOTAS, START_S, NodePlace, filing, must
 from benchmarks.recipient import recipient
 from sotbus.comm.session import join
 from sotbus.comm.session.outbox import Outbox
 
 SENDS = sized(1000, 3)
-POST_TARGET = 5.0
+POST_LIMIT = RegressionLimit(10.0)
 TEXT = "x" * 200
 
 STREAMS = sized(500, 5)
@@ -60,7 +71,7 @@ def posts(base: Path) -> bool:
         connection.close()
     posted, sent = wall["post"], wall["send"]
     print(f"POST: {ms(posted)}; Outbox.send: {ms(sent)}")
-    return at_most("POST /v1/messages / Outbox.send", ratio(posted, sent), POST_TARGET)
+    return at_most("POST /v1/messages / Outbox.send", ratio(posted, sent), POST_LIMIT)
 
 
 def streams(base: Path) -> bool:

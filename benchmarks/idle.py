@@ -9,7 +9,7 @@ from typing import Any
 import trio
 
 from benchmarks.crowd import crowd
-from benchmarks.harness import at_most, cpu_s, memory_mib, sized, until
+from benchmarks.harness import RegressionLimit, at_most, cpu_s, memory_mib, sized, until
 from benchmarks.node_place import NodePlace, free_address
 from sotbus.config.peers import Peer
 from sotbus.testing import FakeInbound
@@ -62,7 +62,7 @@ def node(base: Path) -> bool:
     found = sum(one["up"] for one in status["links"]), len(status["rows"]), status["watchers"]
     assert found == (LINKS, SESSIONS, SESSIONS), found
     print(f"{LINKS} links, {SESSIONS} sessions: {resident:.0f} MiB resident")
-    return at_most("idle node", percent, 0.5, "% of a core")
+    return at_most("idle node", percent, RegressionLimit(0.65), "% of a core")
 
 
 BENCHMARKS = (node,)

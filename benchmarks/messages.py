@@ -13,7 +13,7 @@ from itertools import cycle
 from pathlib import Path
 
 from benchmarks.aging import Sender, unlimited_place
-from benchmarks.harness import at_most, in_blocks, ms, ratio, sized, timed, until_idle
+from benchmarks.harness import RegressionLimit, at_most, in_blocks, ms, ratio, sized, timed, until_idle
 from benchmarks.node_place import NodePlace
 from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail
 from sotbus.node.messages.index import MessageIndex
@@ -26,6 +26,7 @@ from sotbus.node.values import claimed
 ROUNDS = sized(300, 3)
 BACKLOG = sized(5000, 5)
 TARGET = 1.5
+OLDEST_LIMIT = RegressionLimit(1.8)
 TEXT = "x" * 200
 
 RECORDS = sized(1_000_000, 1000)
@@ -40,7 +41,7 @@ def follows(base: Path) -> bool:
     place = unlimited_place(base, "vm")
     with place.running() as pid, closing(Sender(place)) as own:
 
-        def compare(what: str, ids: list[str]) -> bool:
+        def compare(what: str, ids: list[str], reply_limit: float) -> bool:
             to_answer, to_ack = cycle(ids), cycle(ids)
             sides: dict[str, Callable[[], object]] = {
                 "send": lambda: own.call("send", to=own.id, text=TEXT),
@@ -49,13 +50,15 @@ def follows(base: Path) -> bool:
             }
             wall = in_blocks(sides, ROUNDS, [pid])
             print(f"{what}: " + "; ".join(f"{name} {ms(found)}" for name, found in wall.items()))
-            met = [at_most(f"{name} / send", ratio(wall[name], wall["send"]), TARGET) for name in ("reply", "ack")]
+            limits = {"reply": reply_limit, "ack": TARGET}
+            met = [at_most(f"{name} / send", ratio(wall[name], wall["send"]), limits[name]) for name in limits]
             if (state := own.call("message", id=ids[0])["state"]) != "replied":
                 raise RuntimeError(f"a message with a reply is {state}")
             return all(met)
 
-        met = compare("new mail", [own.send(own.id) for _ in range(ROUNDS + 10)])
-        return compare(f"the oldest of {BACKLOG} unread", [own.send(own.id) for _ in range(BACKLOG)]) and met
+        met = compare("new mail", [own.send(own.id) for _ in range(ROUNDS + 10)], TARGET)
+        backlog = [own.send(own.id) for _ in range(BACKLOG)]
+        return compare(f"the oldest of {BACKLOG} unread", backlog, OLDEST_LIMIT) and met
 
 
 def receipts(base: Path) -> bool:

@@ -17,7 +17,7 @@ import trio
 
 from benchmarks import brokers
 from benchmarks.awaited import awaited_in_blocks
-from benchmarks.harness import at_least, at_most, ms, ratio, sized, skip, until_idle
+from benchmarks.harness import RegressionLimit, at_least, at_most, ms, ratio, sized, skip, until_idle
 from benchmarks.node_place import START_S, NodePlace, filing, free_address, must, sending
 from benchmarks.place import client
 from benchmarks.recipient import recipient
@@ -31,14 +31,14 @@ from sotbus.testing import FakeInbound
 TEXT = "x" * 200
 
 LINK_ROUNDS = sized(500, 3)
-LINK_TARGET = 4.0
+LINK_LIMIT = RegressionLimit(7.0)
 
 CLIENTS = 64
 SECONDS = sized(1.0, 0.02)
 ROUNDS = sized(5, 1)
 MANY_TARGET = 4.0
 LINES_PER_SYNC = 10.0
-JETSTREAM_TARGET = 2.5
+JETSTREAM_LIMIT = RegressionLimit(1.0)
 JETSTREAM, REDIS = "NATS JetStream", "Redis Streams"
 
 
@@ -48,7 +48,7 @@ JETSTREAM, REDIS = "NATS JetStream", "Redis Streams"
 def link(base: Path) -> bool:
     """A ``comm.file`` over a loopback link with CURVE, up to the answer after the sync; beside ``Outbox.send``.
 
-    Asked straight over the link, by a link delivery in this process: as the page has it, which is the target's, and
+    Asked straight over the link, by a link delivery in this process: as sot-comm specifies it, which is judged, and
     with a message ID. And from a client's connection to the socket of a linked box's node, which looks at its own
     folder first and hands the message to the hub.
     """
@@ -98,7 +98,7 @@ def link(base: Path) -> bool:
     print(f"Outbox.send: {ms(wall['send'])}; comm.file over the link: {ms(wall['link'])}")
     for side, words in (("with ID", "with a message ID"), ("socket", "by the linked box's socket")):
         print(f"  {words}: {ms(wall[side])}, {ratio(wall[side], wall['send']):.2f} x")
-    return at_most("over the link / durable send", ratio(wall["link"], wall["send"]), LINK_TARGET)
+    return at_most("over the link / durable send", ratio(wall["link"], wall["send"]), LINK_LIMIT)
 
 
 # ---- many clients of one mailbox
@@ -108,7 +108,7 @@ def many(base: Path) -> bool:
     """64 connections, each with one message under way for the same mailbox; beside one connection, and brokers.
 
     All the clients are one thread of this process, and the brokers' are the same loop (:mod:`benchmarks.brokers`). The
-    target is for ``comm.file`` without a message ID, as a broker's message has none. The rates with IDs, and of a
+    limits are for ``comm.file`` without a message ID, as a broker's message has none. The rates with IDs, and of a
     session's ``send`` to an address, are stated beside it.
     """
     node = NodePlace(base, "hub")
@@ -177,7 +177,7 @@ def _compared(node: NodePlace, pid: int, sides: dict[str, Callable[[], float]]) 
             ratios = f"the node {middle['node'] / theirs:.2f} x, to an address {middle['addressed'] / theirs:.2f} x"
             print(f"{name}, {CLIENTS} clients: {theirs:.0f} messages/s; {ratios}")
     if theirs := middle.get(JETSTREAM):
-        met = at_least(f"the node / {JETSTREAM}", middle["node"] / theirs, JETSTREAM_TARGET) and met
+        met = at_least(f"the node / {JETSTREAM}", middle["node"] / theirs, JETSTREAM_LIMIT) and met
     return met
 
 

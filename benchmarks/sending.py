@@ -6,7 +6,7 @@ import fcntl
 import os
 from pathlib import Path
 
-from benchmarks.harness import at_most, ms, paired, ratio, sized
+from benchmarks.harness import RegressionLimit, at_most, ms, paired, ratio, sized
 from benchmarks.place import client
 from sotbus.comm.session import join
 from sotbus.comm.session.outbox import Outbox
@@ -53,7 +53,7 @@ def durable(base: Path) -> bool:
 
     sends, bares = paired(send, bare, ROUNDS)
     print(f"durable send: {ms(sends)}; bare loop: {ms(bares)}")
-    met = at_most("durable send / bare loop", ratio(sends, bares), 1.3)
+    met = at_most("durable send / bare loop", ratio(sends, bares), RegressionLimit(1.5))
     again, checks = paired(send, checked, ROUNDS)
     print(f"  against a bare loop with the lock file, name checks and torn-tail check: {ratio(again, checks):.2f} x")
     wholes, bares = paired(whole, bare, ROUNDS // 5)

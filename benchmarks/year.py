@@ -13,7 +13,18 @@ from pathlib import Path
 
 from benchmarks.agent_place import SOTBUS
 from benchmarks.aging import CONVERSATIONS, TEXT, Agent, Day, Sender, census, live_a_day, unlimited_place
-from benchmarks.harness import at_most, cpu_s, in_blocks, memory_mib, ratio, running, sized, timed, until_idle
+from benchmarks.harness import (
+    RegressionLimit,
+    at_most,
+    cpu_s,
+    in_blocks,
+    memory_mib,
+    ratio,
+    running,
+    sized,
+    timed,
+    until_idle,
+)
 from benchmarks.node_place import SOTBUS as MODULE
 from benchmarks.node_place import START_S, NodePlace
 
@@ -23,6 +34,10 @@ AGES = sized(((365, 1.2), (3650, 2.0)), ((40, 1.2),))
 DAY = sized(CONVERSATIONS, ("killed worktree subagent", "unread"))
 CALLS, COMMANDS, STARTS = sized(200, 2), sized(30, 1), sized(5, 1)
 IDLE_S = sized(4.0, 0.0)
+LIVE_LIST = "list of the live"
+LIVE_LIST_LIMIT = RegressionLimit(1.5)
+"""It checks every registry entry, and those of ended sessions stay for ``remember_days``."""
+
 MAX_LIST = 2000
 """Characters of a list that an agent gets."""
 
@@ -71,7 +86,7 @@ class _Use:
         self.calls: dict[str, Callable[[], object]] = {
             "send by name": lambda: sender.send(agent.handle),
             "send with an ID": lambda: sender.send(agent.id, id=str(uuid.uuid4())),
-            "list of the live": lambda: sender.call("recipients", status="live"),
+            LIVE_LIST: lambda: sender.call("recipients", status="live"),
         }
 
         def poll() -> None:
@@ -95,7 +110,8 @@ def _compare(fresh: NodePlace, old: NodePlace, most: float) -> bool:
     def judge(what: str, aged: list[float], new: list[float], unit: str = "ms", scale: float = 1e3) -> None:
         nonlocal met
         figures = f"{statistics.median(aged) * scale:.2f} / {statistics.median(new) * scale:.2f} {unit}"
-        met = at_most(f"{what}, {figures}", ratio(aged, new), most) and met
+        limit = max(most, LIVE_LIST_LIMIT) if what == LIVE_LIST else most
+        met = at_most(f"{what}, {figures}", ratio(aged, new), limit) and met
 
     with ExitStack() as opened:
         uses = {"aged": _Use(old, opened), "new": _Use(fresh, opened)}

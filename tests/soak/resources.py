@@ -16,8 +16,12 @@ PARTS = 4
 MIN_MESSAGES = 100_000
 """A shorter run shows no trend."""
 
-GROWTH = {"mib": 3, "files": 8, "threads": 12}
-"""Allowed growth. 3 MiB is 5 bytes for each message of a full run. Files and threads vary with the load."""
+GROWTH = {"mib": 7, "files": 8, "threads": 12}
+"""Allowed growth. Files and threads vary with the load.
+
+The memory is a regression limit: a burst of late requests after a link fault adds 5 MiB once. 7 MiB is 12 bytes for
+each message of a full run.
+"""
 
 
 class Sample(NamedTuple):

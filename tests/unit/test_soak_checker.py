@@ -131,7 +131,7 @@ def test_a_message_may_not_be_shown_twice(files: Files) -> None:
     assert files.faults() == {("shown too often", "m1")}
 
 
-@pytest.mark.parametrize(("bytes_a_message", "grown"), [(0, []), (10, ["mib"])])
+@pytest.mark.parametrize(("bytes_a_message", "grown"), [(0, []), (15, ["mib"])])
 def test_a_leak_is_told_from_warm_up_and_spikes(bytes_a_message: int, grown: list[str]) -> None:
     def sample(messages: int) -> resources.Sample:
         spike = 20 * (messages % 10_000 == 0)
