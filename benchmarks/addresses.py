@@ -15,7 +15,7 @@ from benchmarks.node_place import NodePlace, filing, must, sending
 from benchmarks.recipient import recipient
 from sotbus.address import Instance, Name
 from sotbus.machine.box import Box
-from sotbus.machine.process_id import Processes
+from sotbus.machine.process_watch import Processes
 from sotbus.machine.processes import start_ticks
 from sotbus.node.sessions.directory import LocalRecipients
 from sotbus.node.sessions.instances import Instances

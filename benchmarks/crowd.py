@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.comm.session import join
 from sotbus.comm.session import record as records
-from sotbus.machine.process_id import Processes
+from sotbus.machine.process_watch import Processes
 from sotbus.machine.processes import start_ticks
 from sotbus.wire.frame_lines import PROTOCOLS
 

@@ -20,7 +20,7 @@ from pathlib import Path
 
 from sotbus.errors import SotbusError
 from sotbus.machine import IS_MACOS, launcher
-from sotbus.machine.process_id import send_signal
+from sotbus.machine.process_watch import send_signal
 from sotbus.machine.processes import is_alive, start_ticks
 
 END_S = 3.0

@@ -36,8 +36,7 @@ from sotbus.node.send.first_prompts import FirstPrompts
 from sotbus.node.send.routing import Router
 from sotbus.node.sessions.registry_view import FolderView
 from sotbus.node.sessions.rows import Heartbeat, Rows
-from sotbus.node.sockets.connection import Wire
-from sotbus.node.sockets.connections import Clients
+from sotbus.node.sockets.connection import Clients, Wire
 from sotbus.node.sockets.listener import AgentListening, Listening
 from sotbus.node.sockets.node_lock import NodeLock
 from sotbus.node.standstill import Standstill

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from sotbus.address import Recipient
-    from sotbus.machine.process_id import CallingProcess
+    from sotbus.machine.process_watch import CallingProcess
     from sotbus.resolve.directory import Child
     from sotbus.resolve.local import ResolvedTarget
     from sotbus.wire.operations import FileRequest, SendRequest

@@ -14,7 +14,7 @@ from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail, announce_state,
 from sotbus.comm.settings import Settings
 from sotbus.errors import SotbusError
 from sotbus.machine.harnesses import kind_of, register
-from sotbus.machine.process_id import Processes
+from sotbus.machine.process_watch import Processes
 from sotbus.node.filing.batch import Target
 from sotbus.node.filing.settling import settle_open
 from sotbus.node.filing.unread_limit import UnreadLimit

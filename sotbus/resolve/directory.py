@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from sotbus.address import Instance, Name
 
 if TYPE_CHECKING:
-    from sotbus.machine.process_id import ProcessId
+    from sotbus.machine.processes import ProcessId
 
 INSTANCE, SERVICE, HANDLE, SUBAGENT = "instance", "service", "handle", "subagent"
 """The kinds of recipient."""

@@ -17,7 +17,7 @@ from sotbus.comm.session.client import Client
 from sotbus.comm.settings import Settings
 from sotbus.errors import SotbusError
 from sotbus.machine.box import Box
-from sotbus.machine.process_id import Processes
+from sotbus.machine.process_watch import Processes
 from sotbus.machine.processes import start_ticks
 from sotbus.node.filing.unread_limit import UnreadLimit
 from sotbus.node.filing.writer import FolderWriter, Workers

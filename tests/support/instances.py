@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from sotbus.machine.box import Box
-from sotbus.machine.process_id import Processes, ProcessId
-from sotbus.machine.processes import start_ticks
+from sotbus.machine.process_watch import Processes
+from sotbus.machine.processes import ProcessId, start_ticks
 from sotbus.node.sessions.instances import Instances
 from sotbus.node.store.store import Store
 from sotbus.resolve.directory import RegisteredSession

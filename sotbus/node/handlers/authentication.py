@@ -30,7 +30,8 @@ from sotbus.text import quoted
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
-    from sotbus.machine.process_id import Processes, ProcessId
+    from sotbus.machine.process_watch import Processes
+    from sotbus.machine.processes import ProcessId
     from sotbus.node.send.routing import Router
     from sotbus.node.sessions.instances import Instances
     from sotbus.node.sessions.services import ServiceTable

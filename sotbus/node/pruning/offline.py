@@ -9,7 +9,7 @@ from contextlib import ExitStack, closing
 from typing import TYPE_CHECKING
 
 from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail, state_of
-from sotbus.machine.process_id import Processes
+from sotbus.machine.process_watch import Processes
 from sotbus.node.messages.index import MessageIndex
 from sotbus.node.messages.mutes import MuteLists
 from sotbus.node.pruning.pruner import Pruner

@@ -16,7 +16,7 @@ from sotbus.resolve.local import INSTANCE
 from sotbus.wire.operations import PROBE
 
 if TYPE_CHECKING:
-    from sotbus.machine.process_id import ProcessId
+    from sotbus.machine.processes import ProcessId
     from sotbus.node.messages.index import MessageIndex
     from sotbus.node.sessions.instances import Instances
     from sotbus.node.store.store import Store

@@ -15,15 +15,14 @@ from typing import TYPE_CHECKING, Any
 from sotbus.address import UUID, Instance
 from sotbus.comm.session.conversation import uuid_of
 from sotbus.label import clean
-from sotbus.machine.process_id import ProcessId
-from sotbus.machine.processes import start_ticks
+from sotbus.machine.processes import ProcessId, start_ticks
 from sotbus.resolve.directory import RegisteredSession
 
 if TYPE_CHECKING:
     import sqlite3
     from collections.abc import Callable, Collection, Iterable, Iterator
 
-    from sotbus.machine.process_id import Processes
+    from sotbus.machine.process_watch import Processes
     from sotbus.node.store.store import Store
 
 REMEMBER_S = 90 * 86_400.0

@@ -11,7 +11,7 @@ from sotbus.node.sessions.directory import own_entry
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
-    from sotbus.machine.process_id import ProcessId
+    from sotbus.machine.processes import ProcessId
     from sotbus.node.sessions.instances import Instances
 
 

@@ -13,7 +13,7 @@ from sotbus.comm.session import record as records
 from sotbus.comm.session.record import Record, Records
 from sotbus.errors import BadRequest, Busy, SotbusError
 from sotbus.label import clean
-from sotbus.machine.process_id import ProcessId
+from sotbus.machine.processes import ProcessId
 from sotbus.node.sessions import legacy
 from sotbus.node.sessions.directory import instance_of
 from sotbus.resolve.directory import RegisteredSession

@@ -27,7 +27,7 @@ from sotbus.comm.registry.registry import RegistryFile
 from sotbus.comm.session.join import has_moved, moved_rows, superseded
 from sotbus.errors import BadHandle, FolderError, Refused, SotbusError
 from sotbus.files import is_there
-from sotbus.machine.process_id import Processes
+from sotbus.machine.process_watch import Processes
 from sotbus.machine.processes import is_alive
 from sotbus.node.store.database import StoreError
 from sotbus.node.store.store import Store, WatchedRow

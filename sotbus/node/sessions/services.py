@@ -21,7 +21,7 @@ from sotbus.comm.folder import replace_file
 from sotbus.comm.session import mail
 from sotbus.errors import BadRequest, Conflict
 from sotbus.files import read_whole
-from sotbus.machine.process_id import ProcessId
+from sotbus.machine.processes import ProcessId
 from sotbus.node.store.database import StoreError
 from sotbus.resolve.directory import ServiceStatus
 from sotbus.resolve.errors import NotFound
@@ -30,7 +30,7 @@ from sotbus.text import quoted
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-    from sotbus.machine.process_id import Processes
+    from sotbus.machine.process_watch import Processes
     from sotbus.node.store.store import Store
 
 _COLUMNS = "name, pid, start, pidns, boot, since, token"

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.address import MAX_CHILD_BYTES, Instance, is_child
 from sotbus.errors import BadRequest, Busy
-from sotbus.machine.process_id import ProcessId
+from sotbus.machine.processes import ProcessId
 from sotbus.resolve.directory import Child, children_named
 from sotbus.resolve.errors import NotFound
 from sotbus.text import quoted

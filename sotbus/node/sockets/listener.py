@@ -22,7 +22,7 @@ import trio
 from sotbus.client.node import agent_socket_beside
 from sotbus.comm.folder import remove_quietly
 from sotbus.errors import FolderError, NoThread, SotbusError
-from sotbus.machine.process_id import CallingProcess
+from sotbus.machine.process_watch import CallingProcess
 from sotbus.machine.runtime_folder import PeerProcess, check_private_folder, check_socket_path, peer_of, runtime_folder
 from sotbus.node.config import listening_path
 from sotbus.node.sockets.node_lock import PRIVATE_FILE, NodeRunsError, inode_of

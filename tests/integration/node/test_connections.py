@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 from support.node_world import NodeWorld, Wire
 
-from sotbus.node.sockets import connections
+from sotbus.node.sockets import connection
 
 
 def test_a_thousand_idle_connections_shut_nobody_out(nodes: NodeWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     nodes.join("a", "far")
     node = nodes.serve()
-    idle = [Wire(str(nodes.socket)) for _ in range(connections.MOST + 50)]
+    idle = [Wire(str(nodes.socket)) for _ in range(connection.MOST + 50)]
     try:
         with nodes.wire() as wire:
             wire.greet()

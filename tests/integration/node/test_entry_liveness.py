@@ -13,7 +13,7 @@ from sotbus.comm.folder import Folder
 from sotbus.comm.session.client import Client
 from sotbus.comm.settings import Settings
 from sotbus.machine.box import Box
-from sotbus.machine.process_id import ProcessId
+from sotbus.machine.processes import ProcessId
 from sotbus.node.filing.unread_limit import UnreadLimit
 from sotbus.node.pruning.leftovers import old_entries
 from sotbus.node.sessions.directory import LocalRecipients

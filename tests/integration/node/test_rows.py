@@ -12,8 +12,7 @@ import pytest
 from support.world import World
 
 from sotbus.errors import BadHandle, Refused
-from sotbus.machine.process_id import ProcessId
-from sotbus.machine.processes import pid_namespace, start_ticks
+from sotbus.machine.processes import ProcessId, pid_namespace, start_ticks
 from sotbus.node.sessions.rows import Rows, WatchedRow
 from sotbus.node.store.database import StoreError
 from sotbus.node.store.store import Store

@@ -22,7 +22,7 @@ from sotbus.comm.mailbox.reader import snapshot_of
 from sotbus.comm.protocols import LockManager
 from sotbus.errors import BadRequest, Busy, FilingFailed
 from sotbus.machine.box import Box
-from sotbus.machine.process_id import ProcessId
+from sotbus.machine.processes import ProcessId
 from sotbus.node.filing.writer import FolderWriter
 from sotbus.node.sessions import subagents as limits
 from sotbus.node.sessions.subagents import Children

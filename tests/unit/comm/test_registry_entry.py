@@ -9,7 +9,7 @@ import pytest
 
 from sotbus.comm.registry.entry import Entry
 from sotbus.machine.box import Box
-from sotbus.machine.process_id import Processes
+from sotbus.machine.process_watch import Processes
 from sotbus.machine.processes import ProcessId, start_ticks
 from sotbus.wire.message import stamp
 

@@ -16,9 +16,8 @@ from support.told_view import fake_pipeline, service_of
 
 from sotbus.client.connection import RESPONSE_WAIT_S
 from sotbus.machine.runtime_folder import peer_of
-from sotbus.node.sockets.connection import FRAME_S, MAX_IN_FLIGHT, WRITE_WAIT_S, Connection
+from sotbus.node.sockets.connection import FRAME_S, LOOK_S, MAX_IN_FLIGHT, WRITE_WAIT_S, Connection, Connections
 from sotbus.node.sockets.connection import Wire as NodeWire
-from sotbus.node.sockets.connections import LOOK_S, Connections
 from sotbus.node.sockets.listener import UnixStream
 from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
 from sotbus.wire.frames import MAX_FRAME_BYTES, encode

@@ -18,7 +18,7 @@ from support.world import EXT4, MACHINE, Clock, World, until
 from sotbus.comm.lock.managers import FlockManager
 from sotbus.comm.mailbox.search import message_id_of
 from sotbus.errors import ConfigError, FilingFailed
-from sotbus.machine.process_id import ProcessId
+from sotbus.machine.processes import ProcessId
 from sotbus.node.filing.settling import settle_open
 from sotbus.node.store.database import MIGRATIONS, StoreError, network_mount, state_folder
 from sotbus.node.store.store import FILED, KEPT_S, NOT_FILED, OPEN, Intent, Store, WatchedRow

@@ -14,7 +14,7 @@ import trio.testing
 
 from sotbus.address import Instance
 from sotbus.errors import PluginError, SotbusError
-from sotbus.machine.process_id import ProcessId
+from sotbus.machine.processes import ProcessId
 from sotbus.node.store.store import Store
 from sotbus.node.wake import loop as wake_loop
 from sotbus.node.wake.activity import Activity

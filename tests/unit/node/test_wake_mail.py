@@ -11,7 +11,7 @@ from sotbus.comm.mailbox import blocks, reader, shown_replies
 from sotbus.comm.mailbox.state_folder import StateMail
 from sotbus.comm.session.mail import Mailbox, needs_attention
 from sotbus.machine import mounts
-from sotbus.machine.process_id import ProcessId
+from sotbus.machine.processes import ProcessId
 from sotbus.node.wake import mail as changes_module
 from sotbus.node.wake.mail import Changes, backlog_of
 from sotbus.node.wake.wakers import key_of

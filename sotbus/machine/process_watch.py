@@ -1,4 +1,4 @@
-"""A process that stays the same one: its pid alone is given to another process some time after it has ended."""
+"""Watching and signalling a process safely, through a pidfd where possible, since a PID can be reused."""
 
 from __future__ import annotations
 
@@ -9,8 +9,7 @@ import signal
 import threading
 from contextlib import suppress
 
-from sotbus.machine.processes import ProcessId as ProcessId
-from sotbus.machine.processes import is_alive, pid_namespace, start_ticks
+from sotbus.machine.processes import ProcessId, is_alive, pid_namespace, start_ticks
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
