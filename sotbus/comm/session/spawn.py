@@ -22,7 +22,6 @@ from sotbus.comm.session.outbox import Outbox
 from sotbus.comm.session.register import register_session
 from sotbus.comm.session.self_file import SelfFile
 from sotbus.errors import GateRefused, NeedsNode, NotHere, NotJoined, SlotTaken, SotbusError
-from sotbus.machine.processes import is_alive
 from sotbus.wire import message
 from sotbus.wire.message import stamp
 from sotbus.wire.operations import SendRequest
@@ -157,7 +156,8 @@ class Spawn:
 
     def record(self, pid: int, start: str) -> None:
         """Write the spawn record, which :class:`Spawned` reads, with a PID and start tick. *Errors*: OSError."""
-        found = {"pid": pid, "start": start, "host": self._client.box.declared_host, "task": self._task}
+        session = self._client.session
+        found = {"pid": pid, "start": start, "pidns": session.pidns, "host": session.host, "task": self._task}
         path = _record_path(self._client, self.handle)
         make_folder(os.path.dirname(path))
         replace_file(path, json.dumps({**found, "slot": self._slot, "self_file": self.self_file}).encode())
@@ -220,7 +220,9 @@ def _exited_before_joining(client: Client, handle: str, entry: Entry) -> bool:
     record = _read_record(client, handle)
     if record.get("slot") != entry.slot or not record.get("pid"):
         return False
-    return not is_alive(record["pid"], record.get("start"), client.box.proc)
+    if not record.get("start"):  # it exited before its start tick could be read
+        return True
+    return Entry(record).is_alive(client.session) is False  # the record names its process as an entry does
 
 
 def _read_record(client: Client, handle: str) -> dict[str, Any]:

@@ -222,6 +222,19 @@ def test_a_program_that_exits_later_without_joining_leaves_no_task_for_the_next_
     assert unread(boss.world, "helper") == []
 
 
+def test_a_spawn_in_another_pid_namespace_keeps_its_handle(world):
+    client, project = world.client("boss"), project_of(str(world.project("api")))
+    first = Spawn(client, project)
+    first.announce("helper")
+    first.record(os.getpid(), "1")  # no process here has this PID and start tick
+    client.session.pidns = "pid:[1]"
+    with pytest.raises(SlotTaken):
+        Spawn(client, project).announce("helper")
+    second = Spawn(world.client("boss"), project)
+    second.announce("helper")
+    assert second.handle == "helper"
+
+
 @pytest.mark.parametrize("earlier", [[], ["first", "second"]])
 def test_withdrawing_a_task_keeps_other_mail_unread(world, earlier):
     client = world.client("boss")

@@ -23,7 +23,7 @@ def test_a_program_that_ignores_sighup_is_watched_and_killed(home, platform):
         from sotbus.machine import box, process_watch, terminals
         pid, start = map(int, sys.argv[1:])
         processes, terminals.END_S = process_watch.Processes(box.Box.here({})), 0.05
-        process_id.send_signal(pid, str(start + 1), 15)  # a former owner of the pid
+        process_watch.send_signal(pid, str(start + 1), 15)  # a former owner of the pid
         print(processes.runs(processes.named(pid, start)))
         terminals.end(pid, str(start))
         print(processes.runs(processes.named(pid, start)))

@@ -90,7 +90,7 @@ def near(tmp_path, world, monkeypatch):
     async def inline(work, _limiter):  # a mock clock would jump while a thread works
         return work()
 
-    for module in ("peers.remote", "send.repeats"):
+    for module in ("send.remote", "send.repeats"):
         monkeypatch.setattr(f"sotbus.node.{module}.run_in_thread", inline)
     node = AddressNode(str(tmp_path / "state"), world.box())
     yield Near(node)
