@@ -1,7 +1,7 @@
-"""The process of the ``sotbus`` command: from its first import to its exit status.
+"""The entry point of the ``sotbus`` command, from its first import to its exit status.
 
-Ctrl-C before the command has begun ends the process without a traceback: nothing was done. Ctrl-C after it has ended
-changes nothing: the exit status is decided. In between, the command handles it.
+During the imports, Ctrl-C kills the process without a traceback. While the command runs, the command handles it.
+Afterwards it is ignored, since the exit status is already decided.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import sys
 gc.disable()  # imports leave nothing to collect; main enables it for the longer commands
 
 _HANDLED = signal.getsignal(signal.SIGINT) is not signal.SIG_IGN
-"""False where the process was started with SIGINT ignored (``nohup``): it stays ignored."""
+"""Whether to handle SIGINT. If the process started with it ignored, as under ``nohup``, it stays ignored."""
 
 if _HANDLED:
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # an interrupted import would print a traceback
@@ -33,7 +33,7 @@ from sotbus.cli.watchdog import interrupts  # noqa: E402
 
 
 def run() -> int:
-    """Run the command of this process's arguments; its exit status. Not for use by other code."""
+    """Run the command in ``sys.argv``, and exit with its status or return it. Only for the console script."""
     if _HANDLED:
         interrupts.after = signal.SIG_IGN
         signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -41,7 +41,7 @@ def run() -> int:
         status = main()
     except KeyboardInterrupt:  # before the command could handle it
         return 130
-    if "atexit" not in sys.modules:  # nobody has asked for anything at exit, so the interpreter's clean-up is skipped
+    if "atexit" not in sys.modules:  # no exit handler is registered, so skip the interpreter's slow clean-up
         try:
             sys.stdout.flush()
             sys.stderr.flush()

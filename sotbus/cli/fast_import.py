@@ -1,8 +1,8 @@
-"""Find and load this package's modules with fewer system calls, in the process of a command.
+"""A faster importer for this package's modules, which saves system calls when a command starts.
 
-A command imports some 70 of them, and the general machinery takes longer for each than the module's own code
+A command imports about 70 modules, and the standard importer takes longer for each than the module's own code
 (docs/adr/0002-cold-start.md). This reads the interpreter's own bytecode files and keeps no cache. Whatever is unusual,
-such as a missing or outdated file, is left to that machinery.
+such as a missing or outdated file, is left to the standard importer.
 
 Without it, ``send``, ``reply`` and ``poll`` take 6 to 12 % longer, and ``poll`` exceeds its target of 2.5 times a bare
 Python (``benchmarks.cold``: 2.54 instead of 2.29).
@@ -29,14 +29,14 @@ else:  # the same objects, without importing importlib
 SUFFIX = f".{sys.implementation.cache_tag}.pyc"
 
 HEADER_BYTES = 16
-"""Of a bytecode file: the magic number, flags, and the source's modification time and size (PEP 552)."""
+"""Size of a bytecode file's header: the magic number, flags, and the source's mtime and size (PEP 552)."""
 
 MAX_BYTES = 120 << 10
-"""More than any of our bytecode files has, and less than malloc(3) would ask the kernel for."""
+"""Read size for a bytecode file: larger than any of ours, but below malloc(3)'s threshold for mmap(2)."""
 
 
 class Loader(SourceFileLoader):
-    """Loads the bytecode file at ``cached`` if it begins with ``header``."""
+    """A loader that reads the bytecode file at ``cached`` directly if it begins with ``header``."""
 
     cached: str
     header: bytes
@@ -86,7 +86,7 @@ def _spec(name: str, folder: str, leaf: str, locations: list[str] | None) -> Mod
 
 
 def install() -> None:
-    """Use the finder from now on, unless the interpreter keeps its bytecode files under other names."""
+    """Install the finder, unless the interpreter keeps its bytecode files under other names."""
     if not (sys.pycache_prefix or sys.flags.optimize):
         finder: Any = Finder
         sys.meta_path.insert(sys.meta_path.index(BuiltinImporter), finder)  # the hooks of a debugger stay first

@@ -1,9 +1,8 @@
-"""The node: one daemon of one user on one box. It starts the parts, keeps them running, and ends them.
+"""The node, one daemon for each user and box: its startup, the supervision of its tasks, and its shutdown.
 
-No client, link or plugin can end it: an error of a connection ends that connection, and a delivery's ``serve`` that
-ends is restarted. After SIGTERM or SIGINT the node refuses new requests and finishes those under way, within
-``DRAIN_S``. SIGHUP reads the peers file again. Whatever may hang in a file system runs in a thread, so that signals
-always work.
+No client, link or plugin can stop it: an error on a connection closes that connection, and a delivery's ``serve`` is
+restarted if it ends. After SIGTERM or SIGINT, the node refuses new requests and gives those in progress ``DRAIN_S`` to
+finish. SIGHUP reloads the peers file. File system calls that may hang run in threads, so signals always work.
 """
 
 from __future__ import annotations
@@ -56,22 +55,22 @@ if TYPE_CHECKING:
     from sotbus.plugin.protocols import Delivery
 
 DRAIN_S = 5.0
-"""How long a node that ends waits for the requests under way."""
+"""Seconds that a stopping node waits for the requests in progress."""
 
 START_END_S = 1.0
-"""How long a node that ends during its start waits for the current step."""
+"""Seconds that a node stopped during startup waits for the current step."""
 
 CLOSE_S = 2.0
-"""How long a node that ends waits for its store to close. The next start settles what was not written."""
+"""Seconds that a stopping node waits for its store to close. The next start settles any unrecorded results."""
 
 EXPIRE_S = 3600.0
-"""How often old message IDs are removed."""
+"""Seconds between removals of expired message IDs."""
 
 SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
 
 class Node:
-    """One run of the node."""
+    """The node daemon, from startup to shutdown."""
 
     def __init__(self, setup: Setup, log: EventLog, notifier: Notifier) -> None:
         self.setup = setup
@@ -118,7 +117,7 @@ class Node:
             raise refusal
 
     async def _start(self, task_status: trio.TaskStatus[str]) -> None:
-        """Each step runs in a thread, and a cancelled start undoes the steps before it."""
+        """Run the startup steps, each in a thread, and then serve. Cancellation undoes the completed steps."""
         setup = self.setup
         steps = Worker(trio.CapacityLimiter(1), START_END_S)
         await steps.run(lambda: preflight.require(setup))
@@ -152,7 +151,10 @@ class Node:
     async def _serve(
         self, clients: tuple[Client, Client], limiter: trio.CapacityLimiter, task_status: trio.TaskStatus[str]
     ) -> None:
-        """:param clients: of the comm folder, for the folder's view and for the heartbeat."""
+        """Start the writers, sockets and background tasks, serve until told to stop, and drain.
+
+        :param clients: two clients of the comm folder, one for the registry view and one for the heartbeat.
+        """
         setup = self.setup
         client, stamping = clients
         self.links.offer_s = client.settings.inbox_lock_wait_s + OFFER_MORE_S
@@ -227,7 +229,7 @@ class Node:
         self.log.info("stopped", node=setup.name, up_s=round(trio.current_time() - self.started_at, 1))
 
     def status(self) -> NodeStatus:
-        """Everything that ``sotbus node`` shows. No I/O; it contains no message text and no key.
+        """Collect the data for ``sotbus node``, without I/O. It contains no message text and no key.
 
         A filing is counted just after its sender has the response.
         """
@@ -269,7 +271,7 @@ class Node:
         return NodeStatus.read(status)
 
     def _workers(self, limiter: trio.CapacityLimiter) -> Workers:
-        """:param limiter: of the mount that the mailboxes are on."""
+        """Build the shared state of a folder's writers. ``limiter`` bounds the threads on the folder's mount."""
         return Workers(
             limiter,
             on_cut=lambda handle, cut: self.log.warning(
@@ -279,7 +281,7 @@ class Node:
         )
 
     def _begin(self, client: Client) -> None:
-        """In a thread: load the rows, write the lock-manager record, settle the intents of the node before this one."""
+        """Load the rows, write the lock-manager record and settle the last run's intents. Runs in a thread."""
         self.rows.load()
         known_as = os.path.realpath(client.folder.root)  # the same whatever path leads to the folder
         try:
@@ -328,7 +330,7 @@ class Node:
             self.log.error("store not closed", error=f"{self.setup.store} did not respond within {CLOSE_S:g}s")
 
     def _links_changed(self) -> None:
-        """After a reload: exchange roles again with the peers whose links are up."""
+        """Exchange roles again with the connected peers, after a reload."""
         for peer in self.links.up:
             self.inbound.greet(peer)
 
@@ -370,7 +372,7 @@ class Node:
 
 
 async def _bounded(work: Callable[[], object]) -> bool:
-    """Run a step of the end in a thread, also in a cancelled task; false where it takes longer than ``CLOSE_S``."""
+    """Run a shutdown step in a thread, even if cancelled. Return False if it takes longer than ``CLOSE_S``."""
     with trio.move_on_after(CLOSE_S, shield=True) as bound:
         try:
             await run_in_thread(work, trio.CapacityLimiter(1))
@@ -380,10 +382,10 @@ async def _bounded(work: Callable[[], object]) -> bool:
 
 
 RESTART_MIN_S, RESTART_MAX_S = 1.0, 30.0
-"""Waits before a task that ended is started again: doubled each time."""
+"""Shortest and longest delay before a task is restarted, in seconds. The delay doubles at each restart."""
 
 STEADY_S = 60.0
-"""A task that ran for this long is restarted after the shortest wait."""
+"""Run time, in seconds, after which a task's restart delay is reset to the minimum."""
 
 
 async def keep_running(

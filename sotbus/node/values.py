@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 
 
 SAID, TOOL = "session", "tool"
+"""How a subagent was identified: by its session's claim, or by the ID of a tool call."""
 
 ANONYMOUS = "anonymous"
 """The kind of a sender that nobody attests: a script that sends over HTTP without a token."""
@@ -44,17 +45,19 @@ SENDERS_KEPT = 256
 
 @dataclass(frozen=True)
 class Indexed:
-    """A message that is in a mailbox.
+    """The index record of a message in a mailbox.
 
-    :param kind: of the mailbox, as :mod:`sotbus.resolve.local` names them; ``mailbox`` is its key.
-    :param number: of its line, from 1 on, which never changes.
-    :param offset: where the line was last seen, in bytes.
+    :param kind: the mailbox's kind; see :mod:`sotbus.resolve.local`.
+    :param mailbox: the mailbox's key.
+    :param number: the line number, starting at 1. It never changes.
+    :param offset: the line's last known byte offset.
     :param thread: the ID of the thread's first message.
     :param re: the ID of the message that it replies to, or ``""``.
     :param sender: the sender's ID at ``node``.
-    :param exp: when it expires, or ``""``; ``ts`` when it was filed.
-    :param moved: the ID under which its session gets it where a subagent has not read it; ``""`` for any other.
-    :param via: the peer that brought it, or ``""``.
+    :param exp: its expiry time, or ``""``.
+    :param ts: the time when it was filed.
+    :param moved: for a subagent's mail, the ID that it gets if it is handed to the parent session; otherwise ``""``.
+    :param via: the peer that delivered it, or ``""``.
     """
 
     message_id: str
@@ -73,13 +76,14 @@ class Indexed:
 
 
 class Sender(NamedTuple):
-    """Who sends, as far as the node has found out.
+    """The sender of a message or request, as identified by the node.
 
     :param kind: ``instance``, ``service``, ``subagent``, ``anonymous`` or ``claimed``.
     :param node: the node that vouches for it: this one, or the peer that sent the request.
-    :param handle: its handle in the comm folder, and ``repo`` its project there; ``""`` without one.
-    :param proof: how the node knows which subagent it is: by ``SAID``, its session's word, or by a ``TOOL`` use.
-    :param is_remote: it is an attested sender of another node.
+    :param handle: its handle in the comm folder, or ``""``.
+    :param repo: its project in the registry.
+    :param proof: how a subagent was identified: ``SAID`` or ``TOOL``.
+    :param is_remote: whether it is an attested sender on another node.
     :param mailboxes: the kind and key of each mailbox that it owns. Looking them up may need I/O, so they are only
         filled in for requests about received messages.
     """
@@ -95,7 +99,7 @@ class Sender(NamedTuple):
     mailboxes: frozenset[tuple[str, str]] = frozenset()
 
     def origin(self) -> dict[str, Any]:
-        """What the line says of the sender, so that a reader can show it in the one canonical form."""
+        """Build the line's ``origin`` field, from which readers format the sender."""
         parts: dict[str, Any] = {"kind": self.kind, "id": str(self.recipient), "node": self.node}
         if self.label:
             parts["label"] = self.label
@@ -105,13 +109,15 @@ class Sender(NamedTuple):
 
     @property
     def identity(self) -> str:
-        """Its ID or its service's name, with the node unless that is this one."""
+        """The sender's ID or service name, with ``@node`` appended if it is remote."""
         return f"{self.recipient}@{self.node}" if self.is_remote else str(self.recipient)
 
     @property
     def principal(self) -> str:
-        """Whose messages are counted together, and whose keys are its own: a session's, a service's, or those of all
-        anonymous senders that call themselves the same.
+        """The name that rate limits are charged to.
+
+        A subagent shares its session's. Anonymous senders with the same label share one, and their idempotency keys
+        too.
         """
         if self.kind == ANONYMOUS:
             name = f"http:{self.label}"
@@ -121,7 +127,7 @@ class Sender(NamedTuple):
 
     @property
     def name(self) -> str:
-        """What the line says for programs that know no origins: a handle, or the address, with an anonymous name."""
+        """The line's ``from`` field, for programs that ignore ``origin``: the handle, or else the address."""
         if self.handle or self.kind == CLAIMED:
             return self.handle
         return shown(self.label if self.kind == ANONYMOUS else None, str(Address(self.recipient, self.node)))
@@ -140,26 +146,26 @@ class Sender(NamedTuple):
         return self.has_sent(message) or self.has_received(message) or is_for_subagent
 
     def child(self, child: Child, proof: str) -> Sender:
-        """The sender that its subagent is. It is answered to by its ID, which no other one takes."""
+        """Return the sender for one of this session's subagents. Replies go to its unique ID, not to its name."""
         recipient = Subagent(child.parent, child.agent_id)
         return Sender(SUBAGENT, recipient, self.node, clean(child.name) or "", repo=self.repo, proof=proof)
 
 
 @lru_cache(SENDERS_KEPT)
 def claimed(handle: str, node: str) -> Sender:
-    """The sender that a ``comm.file`` names."""
+    """Return the unverified sender that a ``comm.file`` request names."""
     return Sender(CLAIMED, Name(handle), node, handle=handle)
 
 
 def anonymous(label: str, node: str) -> Sender:
-    """A sender that nobody attests. :param label: as :func:`sotbus.label.clean_from` returned it, or ``""``."""
+    """Return an anonymous sender. ``label`` is the result of :func:`sotbus.label.clean_from`, or ``""``."""
     return Sender(ANONYMOUS, Name(ANON), node, label)
 
 
 class Hop(NamedTuple):
-    """How a message reached this node: from which ``peer``, if any, and with which of the marks that prevent loops.
+    """The way that a message reached this node: the ``peer`` that sent it, if any, and the flags that prevent loops.
 
-    :param live_only: the peer sends by its cache, and wants a refusal if the recipient is not live.
+    :param live_only: the peer chose this node from its cache, and wants a refusal if the recipient is not live.
     """
 
     peer: str = ""
@@ -172,7 +178,7 @@ FIRST_HOP = Hop()
 
 
 class Dispatch(NamedTuple):
-    """Where a message goes, in the form that is stored for repeats. Most fields are those of a ``ResolvedTarget``.
+    """A message's destination, as stored for repeats. Most fields come from a ``ResolvedTarget``.
 
     :param message_id: ``""`` for plain sot-comm mail.
     :param name: the line's ``from``. A repeat keeps it, even if the sender has changed its handle.
@@ -194,7 +200,7 @@ class Dispatch(NamedTuple):
         return cls(message_id, found.kind, found.mailbox, str(found.address), found.waits, name, header, found.node)
 
     def result(self, unreachable: Sequence[str] = ()) -> SendResult:
-        """The response to the sender."""
+        """Build the response to the sender."""
         to = Addressed(kind=self.kind, address=self.address, live=not self.waits)
         more: dict[str, Any] = {"waits": self.waits} if self.waits else {}
         if unreachable:
@@ -234,7 +240,7 @@ class Outgoing:
 
     @staticmethod
     def fields_of(sender: Sender, replied_to: Indexed | None) -> dict[str, object]:
-        """The fields of a line that the node itself vouches for."""
+        """Build the line's fields that the node vouches for: the origin and, for a reply, the thread."""
         thread = {"thread": replied_to.thread, "re": replied_to.message_id} if replied_to else {}
         return {**thread, "origin": sender.origin()}
 
@@ -242,7 +248,7 @@ class Outgoing:
     def of_send(
         cls, request: SendRequest, sender: Sender, deadline: float, replied_to: Indexed | None = None
     ) -> Outgoing:
-        """A message from ``agent.sock`` or HTTP, whose origin this node attests."""
+        """Build a message from a request on ``agent.sock`` or HTTP. This node attests its origin."""
         fields = cls.fields_of(sender, replied_to)
         if request.expires_s:
             fields["exp"] = stamp(time.time() + request.expires_s)
@@ -260,9 +266,9 @@ class Outgoing:
         deadline: float,
         relays: Callable[[str], bool] = lambda _: False,
     ) -> Outgoing:
-        """A message from ``sotbus.sock`` of this ``node``, or from a ``peer``, which may attest its own senders.
+        """Build a message from a ``comm.file`` request of a local client or a ``peer``.
 
-        :param relays: whether the peer may also attest those of another node.
+        :param relays: checks whether the peer may attest the senders of a given node, besides its own.
         """
         fields = request.more and request.attested_by(peer or None, relays).more
         sender = claimed(request.sender, peer or node)
@@ -273,7 +279,7 @@ class Outgoing:
         return new
 
     def filing(self, sent: Dispatch, node: str = "") -> Filing:
-        """What a delivery into a mailbox of this ``node`` gets."""
+        """Build the :class:`Filing` that a writer or a delivery plugin appends to a mailbox of ``node``."""
         message_id, more = sent.message_id or None, self.fields
         if message_id and not self.is_repeatable:
             message_id, more = None, {"id": message_id, **more}  # it cannot be repeated, which saves a store commit
@@ -286,15 +292,15 @@ R = TypeVar("R")
 S = TypeVar("S")
 
 SESSION, DAEMON = "session", "daemon"
-"""A client of the socket; another box's daemon that is connected there for offers."""
+"""Caller kinds on the main socket: an ordinary client, and another box's daemon connected to receive offers."""
 
 CLIENTS = frozenset([SESSION, DAEMON])
 
 AGENT = "agent"
-"""A client of the socket for addresses."""
+"""The caller kind of a client of ``agent.sock``."""
 
 HTTP = "http"
-"""A client that speaks HTTP, whose sender the node already knows."""
+"""The caller kind of an HTTP client, whose sender is already identified."""
 
 ANSWER_S = 4.5
 """How long the response to a client of a socket may take: the client waits for 5 s (sot-comm v1, The wire)."""
@@ -317,12 +323,11 @@ The daemon forwards a request of its own client, which waits 5 s in all and woul
 
 @dataclass(slots=True)
 class Caller:
-    """Who sent a request: ``kind`` is ``AGENT``, ``HTTP``, one of ``CLIENTS``, or the role of a node over a link.
+    """The source of a request. ``kind`` is ``AGENT``, ``HTTP``, one of ``CLIENTS``, or a linked node's role.
 
-    It gives up ``waits_s`` seconds after the request, and the response must be ready within ``bound_s`` seconds. An
-    agent's ``process`` is the one that connected; over HTTP, ``sender`` is who calls.
-
-    ``disconnected`` returns once the caller has gone.
+    The caller gives up after ``waits_s`` seconds, and the response must be ready within ``bound_s`` seconds.
+    ``process`` is the connected process on ``agent.sock``, and ``sender`` is the identified caller over HTTP.
+    ``disconnected`` returns once the caller has closed its connection.
     """
 
     kind: str
@@ -339,9 +344,12 @@ Handler = Callable[[S, R, Caller, float], Awaitable[dict[str, Any] | None]]
 
 @dataclass(frozen=True)
 class Operation(Generic[S, R]):
-    """``callers`` may ask for it, ``read`` makes the typed request from the payload, and ``handler`` returns what the
-    response has beside ``ok``, within ``bound_s`` seconds. With an infinite bound it is carried out however old the
-    request is.
+    """One entry of the node's operation table.
+
+    :param callers: the kinds of caller that may use it.
+    :param read: parses the payload into a typed request.
+    :param handler: returns the response's fields other than ``ok``.
+    :param bound_s: the handler's timeout. If it is infinite, the request is performed however old it is.
     """
 
     name: str

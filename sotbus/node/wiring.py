@@ -1,4 +1,4 @@
-"""Puts together what a node needs for its addresses."""
+"""Construction of the node's session tables, mailboxes, send pipeline and wake loop, and their periodic upkeep."""
 
 from __future__ import annotations
 
@@ -69,14 +69,14 @@ DAY_S = 86_400.0
 LOOK_AT_FOLDER_S = 5.0
 
 LOOK_WAIT_S = 0.25
-"""How long a search for messages waits for a mailbox that is being written; the next one reads it."""
+"""Seconds that a message search waits for a locked mailbox. The next search reads what it skipped."""
 
 SAVED_EVERY_S = 60.0
-"""How old the time may be that the store has of a session's last call."""
+"""Seconds between saves of the sessions' last-call times, and between updates of the message index."""
 
 
 class Addresses:
-    """The instances, the services and their mailboxes of one node."""
+    """The parts of a node that serve addresses: sessions, services, their mailboxes and the send pipeline."""
 
     def __init__(self, setup: Setup, store: Store) -> None:
         config = setup.config
@@ -107,7 +107,7 @@ class Addresses:
         self._admission = Admission(self._mutes, rates, anonymous)
 
     def load(self, client: Client, log: EventLog) -> None:
-        """In a thread: take up what the node before this one knew, and the sessions that joined while none ran.
+        """Load the previous run's state, and the sessions that joined while no node ran. Call this in a thread.
 
         *Errors*: StoreError, FolderError, FilingFailed.
         """
@@ -123,7 +123,7 @@ class Addresses:
         folders = {**{kind: target.folder for kind, target in self._targets.items()}, HANDLE: client.folder}
         clients = {kind: client.with_folder(folder) for kind, folder in folders.items()}
         for one in clients.values():
-            one.settings = Settings(inbox_read_wait_s=LOOK_WAIT_S)  # nothing else is asked of them
+            one.settings = Settings(inbox_read_wait_s=LOOK_WAIT_S)  # these clients only read mailboxes
         writes = {kind: manager for kind, one in self._targets.items() if isinstance(manager := one.manager(), Writes)}
         active = None if self._store.is_new else lambda: [str(one.instance) for one in self.instances]
         self.index = index = MessageIndex(state, clients, self._receipts_s, time.time, writes, active)
@@ -138,7 +138,7 @@ class Addresses:
             log.warning("sessions not recovered", error=str(error))
 
     def _recover(self, client: Client, state: str, log: EventLog) -> None:
-        """*Errors*: StoreError, OSError."""
+        """Recover sessions and services from disk, and warn of lost state. *Errors*: StoreError, OSError."""
         before, has_run = state_of(client)
         self._reconciler.recover(self._targets[INSTANCE].folder.root, time.time() - self._remember_s)
         self.services.recover(is_new_store=self._store.is_new)
@@ -194,7 +194,7 @@ class Addresses:
         )
 
     def _wake_loop(self, router: Router, mail: SessionMail, log: EventLog) -> WakeLoop:
-        """What wakes idle sessions: by their own watchers, else by plugins in the config's order, else by a program."""
+        """Build the wake loop. It tries a session's watcher, then plugins in config order, then the wake command."""
         setup, watchers = self._setup, Watchers()
         wakers: list[tuple[str, Waker]] = [("hook", watchers)] if setup.config.wake_hook else []
         wakers += setup.plugins.wakers(setup.facts())
@@ -220,8 +220,10 @@ class Addresses:
                 await run_in_thread(self._reconciler.run, thread)
 
     async def run(self) -> None:
-        """Until cancelled, keep now and then when the sessions called last, and hand over what is left of turns that
-        nobody has ended. *Errors*: SotbusError.
+        """Do the sessions' periodic upkeep until cancelled. *Errors*: SotbusError.
+
+        Each pass hands over the mail of unfinished subagent turns, parks dead sessions, removes leftover probes, and
+        saves the time of each session's last call.
         """
         thread = trio.CapacityLimiter(1)
         while True:
@@ -233,14 +235,14 @@ class Addresses:
             await run_in_thread(self.instances.save_calls, thread)
 
     async def take_up_messages(self) -> None:
-        """Until cancelled, take up new messages now and then, before a prune can remove them. *Errors*: StoreError."""
+        """Index new messages periodically until cancelled, before a prune can remove them. *Errors*: StoreError."""
         thread = trio.CapacityLimiter(1)  # its own, since the comm folder may hang
         while True:
             await trio.sleep(SAVED_EVERY_S)
             await run_in_thread(self._receipts.index.update, thread)
 
     def expire(self) -> None:
-        """In a thread: forget what is too old. *Errors*: StoreError, OSError."""
+        """Delete expired records and mailboxes. Call this in a thread. *Errors*: StoreError, OSError."""
         self._repeats.expire()
         self._mutes.expire()
         self._receipts.expire(time.time() - self._receipts_s)
@@ -250,7 +252,7 @@ class Addresses:
 
 
 def open_mailboxes(state: str, store: Store, settings: Settings, limit: UnreadLimit) -> dict[str, Target]:
-    """Create the state folder's mail folders and settle open intents; returns the target for each kind.
+    """Create the state folder's mail folders, settle their open intents, and return a target for each kind.
 
     *Errors*: FolderError, FilingFailed, StoreError.
     """

@@ -1,1 +1,1 @@
-"""The node's own mailboxes: messages that wait, and the batches that write them."""
+"""Writing to mailboxes: the queues of waiting messages, their batches, and recovery after a crash."""

@@ -1,10 +1,6 @@
-"""The queue of messages for one mailbox, and the commit of one batch of them in a worker thread.
+"""The queue of messages for one mailbox, their timeouts, and the commit of one batch in a worker thread.
 
-The plain alternative, ``trio.move_on_after`` around an ``Event`` for each message, lowers the rate of 64 clients by
-20 % (``benchmarks.node.many``: from 4,000 to 3,200 messages a second).
-
-Nearly every wait ends long before its deadline. So a deadline costs a set's ``add`` and ``discard``, and they are
-checked only when the earliest one has passed.
+A commit locks the inbox, takes the queued messages, stores their intents, writes the lines and syncs them.
 """
 
 from __future__ import annotations
@@ -39,11 +35,11 @@ if TYPE_CHECKING:
 
 
 COARSE_S = 0.01
-"""How much later than its deadline a wait may end, so that deadlines close together need one pass."""
+"""Seconds by which a wait may overrun its deadline, so that one pass handles deadlines that are close together."""
 
 
 class Wait:
-    """One task's wait, which :meth:`passed` ends: when the result has come, or at ``at`` by trio's clock."""
+    """One task's wait for a result, with a deadline ``at`` on trio's clock."""
 
     __slots__ = ("_task", "at")
 
@@ -52,11 +48,11 @@ class Wait:
         self._task: trio.lowlevel.Task | None = trio.lowlevel.current_task()
 
     def over(self) -> Awaitable[object]:
-        """Wait. The task that created this object must await it before anything can call :meth:`passed`."""
+        """Wait until :meth:`passed` is called. The creating task must await this before any other task runs."""
         return trio.lowlevel.wait_task_rescheduled(self._abort)
 
     def passed(self) -> None:
-        """Wake the task, unless it was woken or cancelled before."""
+        """Wake the task, unless it was already woken or cancelled."""
         task, self._task = self._task, None
         if task is not None:
             trio.lowlevel.reschedule(task)
@@ -67,7 +63,12 @@ class Wait:
 
 
 class Deadlines:
-    """The deadlines that are watched now. ``await nursery.start(deadlines.run)`` first."""
+    """The timeouts of all waiting messages, watched by one task. Start it with ``await nursery.start(deadlines.run)``.
+
+    Nearly every wait ends long before its deadline, so deadlines are kept in a set and checked only when the earliest
+    has passed. A ``trio.move_on_after`` for each message would lower the throughput of 64 clients by 20 %
+    (``benchmarks.node.many``: from 4,000 to 3,200 messages a second).
+    """
 
     def __init__(self) -> None:
         self._watched: set[Wait] = set()
@@ -75,7 +76,7 @@ class Deadlines:
         self._asleep: trio.CancelScope | None = None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Watch until cancelled."""
+        """Wake each waiting task when its deadline passes, until cancelled."""
         try:
             task_status.started()
             while True:
@@ -103,12 +104,12 @@ class Deadlines:
 
 
 QUEUED, TAKEN, DECIDED = "queued", "taken", "decided"
-"""A filing can still be removed; it is in a batch, so that its line may be written; it has its result."""
+"""The states of a filing: queued and still removable; taken into a batch and possibly written; finished."""
 
 
 @dataclass(frozen=True)
 class Limits:
-    """Bounds of one mailbox's queue, past which a filing is refused as busy, and of one batch."""
+    """Size limits for a mailbox's queue and for one batch. A full queue refuses new messages as busy."""
 
     queue_filings: int = 1024
     queue_bytes: int = 32 << 20
@@ -117,17 +118,17 @@ class Limits:
 
 
 def body_hash(filing: Filing) -> bytes:
-    """A hash of what must be the same in a repeat under one message ID: sender, text, and whether it is a broadcast."""
+    """Hash the fields that a retry with the same message ID must not change: sender, text and broadcast flag."""
     text = f"{len(filing.sender)} {filing.sender} {filing.broadcast} {filing.text}"
     return hashlib.sha256(text.encode("utf-8", "surrogatepass")).digest()
 
 
 class WaitingFiling:
-    """A filing from its call to its result. Callers that gave the same message ID wait for the same one.
+    """A message that is waiting to be written, and later its result. Callers with the same message ID share one.
 
-    ``key`` is its folder and mailbox, ``deadline`` the latest one of its callers, by :func:`elapsed_s`. Once it is
-    ``done``, ``error`` is None where it was filed. ``state`` changes under the queue's lock only, ``waits`` and
-    ``done`` in the trio thread.
+    ``key`` is the folder and the mailbox. ``deadline`` is the latest of the callers' deadlines, on the
+    :func:`elapsed_s` clock. Once ``done`` is true, ``error`` is None if the message was filed. ``state`` changes only
+    under the queue's lock; ``waits`` and ``done`` change only in the trio thread.
     """
 
     __slots__ = ("asked_at", "body_hash", "deadline", "done", "error", "key", "line", "message_id", "state", "waits")
@@ -145,19 +146,19 @@ class WaitingFiling:
         self.done = False
 
     def finish(self) -> None:
-        """Wake its callers: it has its result."""
+        """Mark the filing as done and wake its callers."""
         self.done = True
         for wait in self.waits:
             wait.passed()
 
     def check(self) -> None:
-        """Return where it was filed. *Errors*: the SotbusError that it ended with, another object for each caller."""
+        """Raise the filing's error, if it failed. Each caller gets its own copy of the exception."""
         if self.error is not None:
             raise copy_of(self.error)
 
 
 def copy_of(error: SotbusError) -> SotbusError:
-    """An equal error, made without the constructor of its class, whose arguments are not known here."""
+    """Copy an error without calling its constructor, whose arguments differ between subclasses."""
     kind = type(error)
     made = kind.__new__(kind)
     made.args = error.args
@@ -166,7 +167,7 @@ def copy_of(error: SotbusError) -> SotbusError:
 
 
 class FilingQueue:
-    """What waits for one mailbox, in order of arrival. Thread-safe; ``lock`` is never held for long."""
+    """The messages waiting for one mailbox, in order of arrival. Thread-safe; ``lock`` is held only briefly."""
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
@@ -177,12 +178,12 @@ class FilingQueue:
         return len(self._waiting)
 
     def all(self) -> list[WaitingFiling]:
-        """What waits now."""
+        """Return a copy of the queue's contents."""
         with self.lock:
             return list(self._waiting)
 
     def put(self, waiting: WaitingFiling, limits: Limits | None = None) -> bool:
-        """Add one at the end; false if the queue is at its ``limits``."""
+        """Append a filing. Return False, without adding it, if the queue has reached ``limits``."""
         with self.lock:
             if limits and (len(self._waiting) >= limits.queue_filings or self.bytes >= limits.queue_bytes):
                 return False
@@ -191,7 +192,7 @@ class FilingQueue:
             return True
 
     def put_back(self, several: Iterable[WaitingFiling]) -> None:
-        """Put filings that were taken back at the front."""
+        """Return filings that a batch had taken to the front of the queue."""
         with self.lock:
             for waiting in reversed(list(several)):
                 waiting.state = QUEUED
@@ -199,7 +200,7 @@ class FilingQueue:
                 self.bytes += len(waiting.line)
 
     def remove(self, waiting: WaitingFiling) -> bool:
-        """Remove one for good; false where it was taken already, so that its line may be written."""
+        """Remove a queued filing. Return False if it has already left the queue, so its line may be written."""
         with self.lock:
             if waiting.state != QUEUED:
                 return False
@@ -209,7 +210,10 @@ class FilingQueue:
             return True
 
     def take(self, limits: Limits, now: float) -> tuple[list[WaitingFiling], list[WaitingFiling]]:
-        """Take the next batch, at least one filing if any waits; and apart from it those whose deadline has passed."""
+        """Take the next batch from the queue. Return it and, separately, the filings whose deadline has passed.
+
+        A batch has at least one filing if any is still due, even if that one exceeds ``limits.batch_bytes``.
+        """
         batch: list[WaitingFiling] = []
         late: list[WaitingFiling] = []
         size = 0
@@ -234,14 +238,14 @@ STILL_OPEN = "cannot check whether a message with this ID was already filed, so 
 
 @dataclass
 class Target:
-    """The comm folder that a node writes to, and what it needs for that.
+    """A folder of mailboxes that the node writes to, with the store and settings that writing needs.
 
-    :param manager: returns the lock manager to append under; called before each batch. It raises where this process may
-        not append.
-    :param store: asked only about filings that have a message ID.
-    :param known_as: the folder's path in the store; by default its own.
-    :param clock: seconds since the epoch, for the stamps in the lines.
-    :param unread_limit: how much unread mail a mailbox may have; None: any amount.
+    :param manager: returns the lock manager to append under. It is called before each batch, and raises if this process
+        may not append.
+    :param store: records the filings that have a message ID.
+    :param known_as: the path that identifies the folder in the store; by default ``folder.root``.
+    :param clock: returns seconds since the epoch, for the lines' timestamps.
+    :param unread_limit: the limit on a mailbox's unread mail, or None for no limit.
     """
 
     folder: Folder
@@ -255,14 +259,13 @@ class Target:
 
 
 class GroupCommit:
-    """One batch. :meth:`run` is for a worker thread; the trio thread reads the results after that.
+    """The write of one batch. A worker thread calls :meth:`run`, and the trio thread then reads the results.
 
-    ``decided`` are the filings that have their result, in order. ``lines`` counts what was written, ``syncs`` the
-    inbox's own syncs, ``cut_bytes`` what a dead writer had left; ``fault`` is an unexpected error, and ``lock_is_held``
-    says that another process had the inbox lock at the last try.
+    ``decided`` lists the finished filings in order. ``lines`` counts the lines written, ``syncs`` the syncs of the
+    inbox, and ``cut_bytes`` the bytes removed of a crashed writer's incomplete line. ``fault`` is an unexpected
+    exception, if any. ``lock_is_held`` is true if another process held the inbox lock at the last attempt.
 
-    :param waits: whether to wait for the inbox lock. Without it a lock that another process has leaves all filings in
-        the queue.
+    :param waits: whether to wait for the inbox lock. If false and another process holds it, all filings stay queued.
     """
 
     def __init__(self, target: Target, handle: str, queue: FilingQueue, *, waits: bool) -> None:
@@ -281,7 +284,7 @@ class GroupCommit:
         self.fault: Exception | None = None
 
     def run(self) -> None:
-        """File what waits. Raises nothing: each filing that was taken has its result after this, or waits again."""
+        """Write the next batch. Never raises: each filing taken ends up with a result or back in the queue."""
         first = self._queue.all()
         if not first:
             return
@@ -295,7 +298,7 @@ class GroupCommit:
             self._decide(self._taken, FilingFailed(f"{why}; the outcome is unknown", outcome_unknown=True))
 
     def end(self) -> list[WaitingFiling]:
-        """For the trio thread: the filings that have their result; where the run still hangs, all that it took."""
+        """Return the finished filings, in the trio thread. If the write still hangs, its filings fail as unknown."""
         why = "the node stopped while writing the message; the outcome is unknown"
         if hung := [waiting for waiting in self._taken if waiting.state == TAKEN]:
             self._decide(hung, FilingFailed(why, outcome_unknown=True))
@@ -330,7 +333,7 @@ class GroupCommit:
         self.cut_bytes += count
 
     def _without_repeats(self, first: Sequence[WaitingFiling]) -> list[WaitingFiling]:
-        """What is left when the filings that were filed before have their result, for which no lock is needed."""
+        """Finish the filings that repeat an already filed message, which needs no lock, and return the others."""
         try:
             self._look_up(first)
         except StoreError:  # it fails again under the lock, where each filing gets its error
@@ -356,7 +359,9 @@ class GroupCommit:
         return left + [one for one in repeats if one.message_id not in on_disk]
 
     def _look_up(self, several: Sequence[WaitingFiling]) -> None:
-        """Ask the store about each one's message ID, once: while it waits here, nobody else files under it.
+        """Look up the filings' message IDs in the store and cache the results.
+
+        One lookup is enough: nobody else can use an ID while its filing waits here.
 
         *Errors*: StoreError.
         """
@@ -366,11 +371,11 @@ class GroupCommit:
             self._known.update((one, known.get(message_id)) for one, message_id in named.items())
 
     def _is_same(self, one: WaitingFiling, before: Intent) -> bool:
-        """Whether an intent is of the same message for the same mailbox, wherever the folder lay at that time."""
+        """Check whether a stored intent has this filing's mailbox and content. The folder may have moved since."""
         return (before.mailbox, before.body_hash) == (self._handle, one.body_hash)
 
     def _choose(self, offset: int) -> list[bytes]:
-        """Under the inbox lock: the lines of this batch, their intents committed."""
+        """Take a batch from the queue, commit its intents and return its lines. Called under the inbox lock."""
         self.lock_is_held = False
         now = elapsed_s()
         self._taken, late = self._queue.take(self._target.limits, now)
@@ -397,14 +402,17 @@ class GroupCommit:
         return [waiting.line for waiting in written]
 
     def _room(self, offset: int) -> tuple[float, float]:
-        """How many lines and bytes the mailbox takes yet. *Errors*: OSError."""
+        """Return how many more lines and bytes the mailbox accepts. *Errors*: OSError."""
         limit = self._target.unread_limit
         return (math.inf, math.inf) if limit is None else limit.room(self._target.folder, self._handle, offset)
 
     def _sort(self, offset: int, lines: float, room: float) -> tuple[list[WaitingFiling], list[Intent]]:
-        """What is to be written, with the intents of those that have message IDs; the others are decided or open.
+        """Return the filings to write, and the intents of those that have message IDs.
 
-        :param lines: how many lines the mailbox takes yet, and ``room`` how many bytes.
+        Conflicts and filings over the unread limit fail. Possible repeats are set aside for :meth:`_settle`.
+
+        :param lines: how many more lines the mailbox accepts.
+        :param room: how many more bytes it accepts.
         """
         written: list[WaitingFiling] = []
         intents: list[Intent] = []
@@ -428,7 +436,7 @@ class GroupCommit:
         return written, intents
 
     def _fail(self, error: SotbusError, first: Sequence[WaitingFiling]) -> None:
-        """The append raised: nothing is filed, unless its outcome is unknown, which leaves the intents open."""
+        """Fail the batch after an append error. If the outcome is unknown, its intents stay open."""
         if not self._taken:
             self._decide_queued(first, error)
             return
@@ -438,7 +446,7 @@ class GroupCommit:
         self._decide(self._written, error)
 
     def _settle(self, inbox: Inbox) -> None:
-        """Look in the inbox for the lines of filings that are open. The next batch files those that are missing."""
+        """Search the inbox for the lines of possible repeats, and requeue those that are missing."""
         intents = [intent for _, intent in self._open]
         try:
             found = settle(self._target.store, inbox, intents, self._target.settings.inbox_lock_wait_s)
@@ -449,14 +457,14 @@ class GroupCommit:
         self._queue.put_back(one for one, intent in self._open if intent.message_id not in found)
 
     def _decide_queued(self, several: Iterable[WaitingFiling], error: SotbusError | None) -> None:
-        """Give those a result that were not taken, unless they have left the queue meanwhile."""
+        """Finish filings that no batch has taken, skipping any that have left the queue meanwhile."""
         for waiting in several:
             if self._queue.remove(waiting):
                 with self._queue.lock:
                     self._record(waiting, error)
 
     def _decide(self, several: Iterable[WaitingFiling], error: SotbusError | None) -> None:
-        """Give those that were taken their result, unless they have one. None: they are filed."""
+        """Finish filings of this batch that have no result yet. An ``error`` of None means that they were filed."""
         with self._queue.lock:
             for waiting in several:
                 if waiting.state == TAKEN:

@@ -1,4 +1,4 @@
-"""Removes whole mailboxes while others may send to them or read them.
+"""Removal of whole mailboxes while other processes may be sending to them or reading them.
 
 A cursor must never outlive its mailbox: it would hide the first lines of the next one. So it is renamed first, and that
 is synced. If the process is killed then, a reader sees the old messages again, and the next removal finishes the job.

@@ -1,8 +1,8 @@
-"""Finds out by its inbox whether a message was filed whose result is not known.
+"""Crash recovery: searching an inbox to learn whether a message with an unknown outcome was filed.
 
-An intent is open where the process died between its commit and its result, and where a filing failed although its line
-may be written. The line is looked for first at its intended offset, then by its message ID in the whole file, since a
-prune moves lines to lower offsets.
+An intent is the store's record that a line is about to be written. It stays open if the process dies before it records
+the result, or if a write fails in a way that may have left the line. The line is searched for at its intended offset
+first, then by message ID in the whole file, since pruning moves lines to lower offsets.
 """
 
 from __future__ import annotations
@@ -25,8 +25,9 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Settled:
-    """How many open intents were filed, and how many not. ``left`` has the error of each mailbox that could not
-    be read.
+    """The numbers of open intents that turned out to be filed and not filed.
+
+    ``left`` maps each unreadable mailbox to its error.
     """
 
     filed: int
@@ -35,14 +36,14 @@ class Settled:
 
 
 def line_hash(line: bytes) -> bytes:
-    """The hash of a line, with its newline, that its intent keeps."""
+    """Hash a line, including its newline, for the line's intent."""
     return hashlib.sha256(line).digest()
 
 
 def ids_on_disk(path: str, intents: Sequence[Intent]) -> set[str]:
-    """The message IDs whose line is in the inbox, as far as that can be seen without its lock.
+    """Return the message IDs whose lines are in the inbox, reading it without its lock.
 
-    A line that was filed is gone where its mailbox or the whole folder was removed and made again.
+    A filed line may be missing if its mailbox or the whole folder was removed and recreated.
 
     *Errors*: :class:`FilingFailed` where the inbox cannot be read.
     """
@@ -51,11 +52,11 @@ def ids_on_disk(path: str, intents: Sequence[Intent]) -> set[str]:
 
 
 def settle(store: Store, inbox: Inbox, intents: Sequence[Intent], bound_s: float) -> set[str]:
-    """Settle open intents of one inbox, and note it in the store; returns the message IDs whose line is on disk.
+    """Search an inbox for its open intents, record the results, and return the message IDs that were found.
 
     :param bound_s: seconds to wait for the inbox lock.
 
-    *Errors*: :class:`FilingFailed`: they stay open.
+    *Errors*: :class:`FilingFailed`; the intents then stay open.
     """
     with IdSearch(inbox.path, {intent.message_id: intent.offset for intent in intents}) as search:
         inbox.append(search, bound_s)
@@ -66,13 +67,13 @@ def settle(store: Store, inbox: Inbox, intents: Sequence[Intent], bound_s: float
 def settle_open(
     store: Store, folder: Folder, manager: Callable[[], LockManager], bound_s: float, known_as: str | None = None
 ) -> Settled:
-    """Settle every open intent of a comm folder: at a node's start, before it takes requests.
+    """Settle every open intent of a folder. The node calls this at startup, before it accepts requests.
 
     :param manager: returns the lock manager to append under, as :meth:`WriterGate.manager`.
     :param bound_s: seconds to wait for each inbox's lock.
     :param known_as: the folder's path in the store; by default its own.
 
-    The intents of a mailbox that cannot be read now stay open. Each is settled when its message ID comes again; where
+    The intents of an unreadable mailbox stay open. Each is settled when a sender retries its message ID; if
     that fails too, the sender gets FAILED, outcome unknown.
 
     *Durability*: the results are synced.

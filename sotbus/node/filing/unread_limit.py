@@ -1,4 +1,4 @@
-"""How much unread mail a mailbox of the state folder may have, so that a parked session cannot fill the disk."""
+"""The limit on unread mail in the state folder's mailboxes, so that a parked session cannot fill the disk."""
 
 from __future__ import annotations
 
@@ -19,18 +19,19 @@ if TYPE_CHECKING:
     Signature = tuple[int, int] | None
 
 COUNTS_KEPT = 1024
-"""Mailboxes whose count is kept; any other one is counted again."""
+"""Maximum number of mailboxes whose unread count is cached."""
 
 
 class MailboxFull(SotbusError):
-    """The recipient has not read for so long that its mailbox takes no more; nothing was filed."""
+    """The recipient's mailbox has reached its limit of unread mail; nothing was filed."""
 
     code = "mailbox_full"
 
 
 class _Count(NamedTuple):
-    """What was unread up to ``end``, for a reader at byte ``start``; ``files`` are the cursor that says so, and the
-    mailbox, which a prune replaces.
+    """The number of unread ``lines`` between the byte offsets ``start`` and ``end`` of a mailbox.
+
+    ``files`` identifies the cursor file and the inbox file. The count is stale once a read or a prune replaces either.
     """
 
     files: tuple[Signature, int]
@@ -40,7 +41,7 @@ class _Count(NamedTuple):
 
 
 class UnreadLimit:
-    """Tells how much room a mailbox has. Counts only what was added since the last time, unless its reader has read."""
+    """A limit on each mailbox's unread mail. Counts are cached, and start afresh when the recipient reads."""
 
     def __init__(self, max_lines: int, max_bytes: int) -> None:
         self.max_lines = max_lines
@@ -48,7 +49,7 @@ class UnreadLimit:
         self._counts: dict[str, _Count] = {}
 
     def room(self, folder: Folder, key: str, end: int) -> tuple[int, int]:
-        """How many lines and bytes the mailbox takes yet. Under its lock.
+        """Return how many more lines and bytes a mailbox accepts. The caller must hold its lock.
 
         :param end: the length of its file, in bytes.
 
@@ -68,7 +69,7 @@ class UnreadLimit:
         return self.max_lines - count.lines, self.max_bytes - (end - count.start)
 
     def note_filed(self, folder: Folder, key: str, lines: Sequence[bytes]) -> None:
-        """Count what was filed after :meth:`room`, at the end that it was given, so that nobody has to read it."""
+        """Add the lines appended since :meth:`room` to the cached count, so that they need not be read back."""
         path = folder.inbox(key)
         before = self._counts.get(path)
         if before is not None:
@@ -76,7 +77,7 @@ class UnreadLimit:
             self._counts[path] = _Count(before.files, before.start, end, before.lines + len(lines))
 
     def refusal(self, key: str) -> MailboxFull:
-        """Why a message for a full mailbox is not filed."""
+        """Build the error for a message to a full mailbox."""
         return MailboxFull(
             f"the mailbox of {key} is full (limit: {self.max_lines} unread messages or {self.max_bytes} bytes); "
             "nothing was filed",
@@ -85,7 +86,7 @@ class UnreadLimit:
 
 
 def _counted(folder: Folder, key: str, files: tuple[Signature, int], before: _Count | None, end: int) -> _Count:
-    """Count what is unread up to ``end``. :param before: what is known already. *Errors*: OSError."""
+    """Count the unread lines up to byte ``end``, continuing from ``before`` if given. *Errors*: OSError."""
     fd = open_regular(folder.inbox(key))
     try:
         if before is not None:
@@ -99,7 +100,7 @@ def _counted(folder: Folder, key: str, files: tuple[Signature, int], before: _Co
 
 
 def _signature(path: str) -> Signature:
-    """What changes when a cursor moves, since it is replaced by a rename; None where there is none."""
+    """Return a cursor file's inode and mtime, which change whenever the cursor moves, or None if it is missing."""
     try:
         found = os.stat(path)
     except FileNotFoundError:

@@ -1,6 +1,7 @@
-"""The writers of a folder's mailboxes. Messages that wait for one mailbox share a lock hold and a sync.
+"""The batching writers of a folder's mailboxes.
 
-A mailbox has one thread at a time. A batch is what waits at the moment when that thread has the inbox lock.
+Messages that wait for the same mailbox share one lock hold, one store commit and one sync, and each gets its own result
+after the sync. One thread at a time writes a mailbox; its batch is whatever is queued when it gets the lock.
 """
 
 from __future__ import annotations
@@ -33,25 +34,25 @@ if TYPE_CHECKING:
 
 
 GRACE_S = 1.0
-"""How long a writer that is stopped waits for its thread, in seconds, before it leaves the thread alone."""
+"""Seconds that a stopping writer waits for its thread before abandoning it."""
 
 CROWD = 4
-"""After a batch of so many lines, the next one first gathers the requests that have arrived."""
+"""Batch size, in lines, from which the next batch first collects the requests that have already arrived."""
 
 GATHER_PASSES = 4
-"""The most passes of the scheduler that this takes. It never waits for a request."""
+"""Maximum number of scheduler passes spent collecting requests for a batch."""
 
 LOCK_WAITERS = 32
-"""Threads that may wait at a time for inbox locks of other processes; each may have a descriptor open."""
+"""Maximum number of threads waiting for inbox locks that other processes hold. Each may keep a descriptor open."""
 
 
 @dataclass
 class WriterStatistics:
-    """Of one mailbox, or of all, since the start. ``depth`` filings and ``queued_bytes`` wait now.
+    """Write statistics since startup, for one mailbox or for all.
 
-    ``batches`` had ``lines``, the ``largest_batch`` so many, and took ``syncs`` of the inbox (the store counts its own
-    commits). ``failed`` counts the filings that ended with an error in a batch, ``busy`` those that found the queue
-    full. ``longest_wait_s`` is the longest wait for the inbox lock, in seconds.
+    ``depth`` and ``queued_bytes`` describe the current queue. ``batches``, ``lines`` and ``syncs`` count inbox writes
+    (the store counts its own commits), and ``largest_batch`` is in lines. ``failed`` counts filings that failed in a
+    batch, and ``busy`` those refused by a full queue. ``longest_wait_s`` is the longest wait for the inbox lock.
     """
 
     depth: int = 0
@@ -65,7 +66,7 @@ class WriterStatistics:
     longest_wait_s: float = 0.0
 
     def add(self, other: WriterStatistics) -> None:
-        """Add another mailbox's to these."""
+        """Merge another mailbox's statistics into these."""
         for one in fields(self):
             mine, more = getattr(self, one.name), getattr(other, one.name)
             longest = one.name in ("largest_batch", "longest_wait_s")
@@ -74,11 +75,11 @@ class WriterStatistics:
 
 @dataclass
 class Workers:
-    """What the writers of one folder's mailboxes share.
+    """The thread limits, nursery and callbacks shared by the writers of one folder.
 
     :param threads: bounds the threads on the folder's mount, so that a mount that hangs holds up nothing else.
     :param nursery: where a writer waits for a thread while all of them are taken.
-    :param on_cut: called with the handle and how many bytes of a dead writer's torn tail were cut.
+    :param on_cut: called with the handle and the number of bytes removed of a crashed writer's incomplete line.
     :param on_fault: called with the handle and an unexpected error. The filings that met it are FAILED.
 
     The callbacks must not raise. Threads that wait for an inbox lock of another process count against ``lock_waiters``
@@ -94,9 +95,9 @@ class Workers:
 
 
 class MailboxWriter:
-    """Writes the mailbox of one handle.
+    """The batching writer of one mailbox.
 
-    :param on_idle: called with this writer when nothing waits any more.
+    :param on_idle: called with this writer when its queue becomes empty.
     """
 
     def __init__(
@@ -119,29 +120,28 @@ class MailboxWriter:
 
     @property
     def idle(self) -> bool:
-        """Whether no thread works, and none is waited for."""
+        """Whether no batch is being written or waiting for a thread."""
         return self._commit is None and self._awaits_thread is None
 
     def statistics(self) -> WriterStatistics:
-        """Counts for the person who looks at the node."""
+        """Return this mailbox's statistics, including the current queue length."""
         now = WriterStatistics(depth=len(self._queue), queued_bytes=self._queue.bytes)
         now.add(self._counts)
         return now
 
     async def write(self, filing: Filing, deadline_s: float) -> Receipt:
-        """File one message; messages are in the inbox in the order of the calls.
+        """File one message. Messages appear in the inbox in the order of the calls.
 
-        One with the message ID of a message that was filed before is not filed again. One whose ID is under way waits
-        for the same result.
+        A message whose ID was already filed is not written again. If its ID is in flight, both calls share one result.
 
         :param deadline_s: seconds from now.
 
-        *Durability*: when this returns the line is on disk.
-        *Errors*: BadRequest; :class:`Busy` where too much waits already; :class:`Conflict` for a message ID of another
-        message; FilingFailed: this call has not filed it, unless ``outcome_unknown``. Past the deadline that is set
-        where the line may be written already, or still be for another caller with the same ID. An earlier call may have
-        filed it all the same, if its own outcome was unknown.
-        *Cancellation*: a filing that waits is removed; one whose batch has begun may be filed.
+        *Durability*: the line is on disk when this returns.
+        *Errors*: BadRequest; :class:`Busy` if the queue is full; :class:`Conflict` if the ID belongs to another
+        message; FilingFailed if this call did not file it. After a timeout, ``outcome_unknown`` is set if the line may
+        be written already, or later for another caller with the same ID. Even without that flag, an earlier call with
+        an unknown outcome may have filed it.
+        *Cancellation*: a queued filing is removed; one whose batch has begun may be filed.
         """
         target, deadlines = self._target, self._workers.deadlines
         waiting = WaitingFiling(filing, self._key, message.stamp(target.clock()), elapsed_s() + deadline_s)
@@ -179,7 +179,7 @@ class MailboxWriter:
         raise FilingFailed(f"timed out after {within} waiting to write to @{self.handle} — nothing was appended")
 
     def _join(self, asked: WaitingFiling) -> WaitingFiling:
-        """The filing with the same message ID that is under way. *Errors*: Conflict."""
+        """Return the in-flight filing with the same message ID, extending its deadline. *Errors*: Conflict."""
         assert asked.message_id is not None
         there: WaitingFiling = self._target.store.flights[asked.message_id]
         if (there.key, there.body_hash) != (asked.key, asked.body_hash):
@@ -188,7 +188,7 @@ class MailboxWriter:
         return there
 
     def _enter(self, waiting: WaitingFiling) -> None:
-        """Put a new filing into the queue, and start a thread if none works. *Errors*: Busy."""
+        """Queue a new filing, and start a batch if none is running. *Errors*: Busy."""
         if not self._queue.put(waiting, self._target.limits):
             self._counts.busy += 1
             raise Busy(
@@ -204,9 +204,11 @@ class MailboxWriter:
             self._target.store.flights.pop(waiting.message_id, None)
 
     def _begin(self, *, waits: bool = False) -> None:
-        """Have a thread write the next batch. No task for a lone filing: that would cost a tenth of its sync.
+        """Start a thread for the next batch.
 
-        :param waits: whether it waits for the inbox lock, which another process had a moment ago.
+        Under light load it starts directly, since a trio task would add a tenth of the cost of a sync.
+
+        :param waits: whether to wait for the inbox lock, because another process held it at the last attempt.
         """
         commit, nursery = GroupCommit(self._target, self.handle, self._queue, waits=waits), self._workers.nursery
         if nursery is None:
@@ -223,7 +225,7 @@ class MailboxWriter:
         return self._workers.lock_waiters if commit.waits else self._workers.threads
 
     async def _begin_later(self, commit: GroupCommit) -> None:
-        """The same, once a thread is free and the requests that have arrived are in the queue.
+        """Start a batch once a thread is free and the requests that have already arrived are queued.
 
         A thread that starts while the trio thread is busy gains nothing. It waits for the GIL, and is woken in vain at
         each system call of the trio thread.
@@ -255,7 +257,7 @@ class MailboxWriter:
             self._refuse_waiting(f"{error} — nothing was appended")
 
     def _end(self, commit: GroupCommit) -> None:
-        """In the trio thread, after a batch: publish its results, and begin the next one where anything waits."""
+        """Publish a batch's results, and start the next batch if messages are waiting. Runs in the trio thread."""
         self._limiter_of(commit).release_on_behalf_of(commit)
         if commit is not self._commit:
             return  # it hung when the writer was stopped, which published its results
@@ -269,7 +271,7 @@ class MailboxWriter:
             self._on_idle(self)
 
     async def stop(self) -> None:
-        """Refuse what waits, and wait for the batch that is being written. The last call.
+        """Fail the queued filings and wait for the current batch. The writer cannot be used afterwards.
 
         *Cancellation*: none. It takes ``GRACE_S`` at most; filings whose batch goes on are FAILED, outcome unknown.
         """
@@ -291,7 +293,7 @@ class MailboxWriter:
                 waiting.finish()
 
     def _publish(self, commit: GroupCommit) -> None:
-        """Wake the callers, in order, and count."""
+        """Wake a batch's callers in order, and update the statistics."""
         counts = self._counts
         for waiting in commit.end():
             self._forget(waiting)
@@ -310,14 +312,17 @@ class MailboxWriter:
 
 
 IDLE_KEPT = 64
-"""Idle writers that are kept, the last ones used; each is a few kilobytes."""
+"""Number of recently used idle writers to keep. Each takes a few kilobytes."""
 
 STORE_THREADS = 4
-"""Threads that may ask the store at a time: it may be on another disk than the folder."""
+"""Maximum number of threads querying the store. It has its own limit, since it may be on another disk."""
 
 
 class FolderWriter:
-    """Files for many senders at once. ``await nursery.start(writer.run)`` first."""
+    """The writer of a folder, with a :class:`MailboxWriter` for each mailbox in use.
+
+    Start it with ``await nursery.start(writer.run)``.
+    """
 
     def __init__(self, target: Target, workers: Workers) -> None:
         self.target = target
@@ -327,10 +332,10 @@ class FolderWriter:
         self._store_threads = trio.CapacityLimiter(STORE_THREADS)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Write until cancelled.
+        """Accept writes until cancelled.
 
-        *Cancellation*: what waits is FAILED; a batch that has begun is waited for a second, and where it does not end
-        its filings are FAILED, outcome unknown.
+        *Cancellation*: queued filings fail. A running batch gets ``GRACE_S`` to finish; after that, its filings fail
+        with an unknown outcome.
         """
         async with trio.open_nursery() as nursery:
             await nursery.start(self._workers.deadlines.run)
@@ -367,9 +372,9 @@ class FolderWriter:
         return writer.write(filing, deadline_s)
 
     async def was_filed(self, filing: Filing) -> bool:
-        """Whether a filing repeats one that is on disk: it is filed then, although its recipient may have gone since.
+        """Check whether a filing repeats a message that is on disk, even if its recipient has since left.
 
-        *Errors*: FilingFailed, outcome unknown, where that cannot be told now.
+        *Errors*: FilingFailed, outcome unknown, if that cannot be determined now.
         """
         message_id = filing.message_id
         if message_id is None:
@@ -391,7 +396,7 @@ class FolderWriter:
             raise FilingFailed(f"{STILL_OPEN}: {error}", outcome_unknown=True) from error
 
     def mailboxes(self) -> tuple[WriterStatistics, dict[str, WriterStatistics]]:
-        """All mailboxes together since the start, and each that has a writer now, by handle."""
+        """Return the total statistics since startup, and those of each current writer by handle."""
         each = {handle: writer.statistics() for handle, writer in self._writers.items()}
         total = WriterStatistics()
         for one in (self._dropped, *each.values()):
@@ -403,7 +408,7 @@ class FolderWriter:
         self._drop_idle(IDLE_KEPT)
 
     def _drop_idle(self, kept: int) -> None:
-        """Keep only the idle writers that were used last."""
+        """Discard all idle writers except the ``kept`` most recently used."""
         if len(self._writers) <= kept:
             return
         idle = [one for one in self._writers.values() if one.idle]

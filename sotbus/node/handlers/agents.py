@@ -43,20 +43,20 @@ if TYPE_CHECKING:
     from sotbus.wire import operations as ops
 
 THREADS = 8
-"""Threads that may change the store for agents at a time."""
+"""Maximum number of threads that change the store for agents."""
 
 PRUNE_S = 60.0
-"""How long a page of a prune may take on a busy disk. Its client waits longer than for other requests."""
+"""Timeout for one page of a prune, which is slow on a busy disk. The client also waits longer than usual."""
 
 SEARCHES = 4
-"""Threads that may look for messages at a time, which can take long where much is new."""
+"""Maximum number of threads that search for messages. A search is slow if much mail is not yet indexed."""
 
 
 class AgentService:
-    """Does what the clients of ``agent.sock`` ask for.
+    """The handlers of the requests on ``agent.sock``.
 
-    *Errors* of every operation: SotbusError, which becomes a refusal; :class:`Unattested` where the node has to know
-    whose call it is, and cannot tell.
+    *Errors* of every operation: SotbusError, which becomes a refusal; :class:`Unattested` if the operation needs the
+    caller's session and the node cannot identify it.
     """
 
     def __init__(
@@ -93,7 +93,7 @@ class AgentService:
         self._searching = trio.CapacityLimiter(SEARCHES)
 
     async def register(self, request: ops.RegisterRequest, caller: Caller, bound_s: float) -> results.Registered:
-        """A session says who it is; the response has its ``id`` and its ``address``.
+        """Register a session, and return its ``id`` and ``address``.
 
         *Durability*: synced before the response.
         """
@@ -123,13 +123,13 @@ class AgentService:
         self._wakes.look_now()
 
     async def check_wakes(self, _: ops.WakesRequest, __: Caller, bound_s: float) -> results.Wakes:
-        """For each live agent, what keeps it from being woken or from reading its mail."""
+        """Report, for each live agent, anything that prevents it from being woken or reading its mail."""
         with trio.move_on_after(bound_s):
             return results.Wakes(sessions=await self._wakes.check())
         raise MountHung(f"timed out after {seconds(bound_s)} checking the sessions")
 
     async def release(self, request: ops.ReleaseRequest, caller: Caller, bound_s: float) -> None:
-        """The caller's session ends for good."""
+        """End the caller's session permanently."""
         if request.ended not in ("closed", "released"):
             raise BadRequest("release: 'ended' must be closed or released")
 
@@ -148,7 +148,7 @@ class AgentService:
         await in_thread(lambda: self._probes.remove(self._auth.family(caller).caller), bound_s, self._threads)
 
     async def bind(self, request: ops.BindRequest, caller: Caller, bound_s: float) -> results.Bound:
-        """The caller's session has a subagent; the response has its ``address``.
+        """Register a subagent of the caller's session, and return its ``address``.
 
         *Durability*: synced before the response.
         """
@@ -159,8 +159,9 @@ class AgentService:
         return self._bound(await in_thread(work, bound_s, self._threads))
 
     async def turn(self, request: ops.TurnRequest, caller: Caller, bound_s: float) -> results.Bound:
-        """A subagent's turn begins or ends; the same request again changes nothing. What it has not read by the end its
-        session gets, at the latest within a minute.
+        """Begin or end a subagent's turn. The request is idempotent.
+
+        Mail that is unread when the turn ends is handed to the parent session within a minute.
 
         *Durability*: synced before the response.
         """
@@ -181,14 +182,14 @@ class AgentService:
         return self._bound(child) if child is not None else results.Bound()
 
     async def wait(self, caller: Caller, bound_s: float) -> results.Woken:
-        """Wait until the caller's session is to wake. :param bound_s: for finding out which one it is."""
+        """Wait until the caller's session should wake. ``bound_s`` limits only the lookup of that session."""
         session = await in_thread(lambda: self._auth.session(caller), bound_s, self._threads)
         assert caller.process is not None
         self._wakes.look_now()  # mail may be waiting for this watcher
         return await self._wakes.watchers.wait(session, caller.process.runs)
 
     async def tool(self, request: ops.ToolRequest, caller: Caller, bound_s: float) -> None:
-        """A subagent uses a tool, or has done so."""
+        """Record that a subagent's tool call has begun or ended."""
 
         def work() -> None:
             parent = self._auth.session(caller).instance
@@ -202,7 +203,7 @@ class AgentService:
         await in_thread(work, bound_s, self._threads)
 
     async def service(self, request: ops.ServiceRequest, caller: Caller, bound_s: float) -> results.Services:
-        """Register a service's name, or release it; without an action, list them."""
+        """Register or release a service's name, or list the services."""
         services, node = self._recipients.services, self._recipients.node
 
         def work() -> results.Services:
@@ -223,7 +224,7 @@ class AgentService:
         return await in_thread(work, bound_s, self._threads)
 
     async def send(self, request: ops.SendRequest, caller: Caller, bound_s: float) -> results.SendResult:
-        """Send a message or a reply: :meth:`Pipeline.send`."""
+        """Send a message or a reply through :meth:`Pipeline.send`."""
         deadline = trio.current_time() + bound_s
         with trio.move_on_at(deadline + GRACE_S):
             try:
@@ -252,7 +253,7 @@ class AgentService:
         return Outgoing.of_send(request, sender, deadline, replied_to)
 
     async def resolve(self, request: ops.ResolveRequest, _: Caller, bound_s: float) -> results.Resolved:
-        """Which recipient an address names, step by step; nothing is sent."""
+        """Resolve an address and report each step, without sending anything."""
         deadline, nodes = trio.current_time() + bound_s, self._router.nodes
         found = await self._router.resolve(request.to, deadline)
         if isinstance(found.outcome, ResolvedTarget) and found.outcome.kind == REMOTE and found.claim is None:
@@ -262,12 +263,12 @@ class AgentService:
         return results.Resolved(resolution=_resolution(found))
 
     async def recipients(self, request: ops.RecipientsRequest, _: Caller, bound_s: float) -> results.Recipients:
-        """Whom a text can be sent to, in pages: ``more`` says that there are others after the last one."""
+        """Return one page of the recipient list. ``more`` is true if another page follows."""
         wanted = Filter(request.status, request.name)
         return await self.roster.for_agent(request.node, request.skip, trio.current_time() + bound_s, wanted)
 
     async def message(self, request: ops.MessageRequest, caller: Caller, bound_s: float) -> results.Receipt:
-        """What became of a message: its state, and each fact that shows it."""
+        """Return a message's receipt: its state and the evidence for it."""
         sender = await self._auth.with_mailboxes(await self._auth.sender(caller, bound_s), caller, bound_s)
         request, deadline = (
             request.replace(id=await self._canonical(request.id, bound_s)),
@@ -288,7 +289,7 @@ class AgentService:
         return found
 
     async def replies(self, request: ops.RepliesRequest, caller: Caller, bound_s: float) -> results.Replies:
-        """The replies to a message that the caller has sent, oldest first. With ``wait_s``, wait for one."""
+        """Return the replies to one of the caller's messages, oldest first. With ``wait_s``, wait for one."""
         if request.wait_s < 0:
             raise BadRequest("replies: 'wait_s' must not be negative")
         sender = await self._auth.sender(caller, bound_s)
@@ -298,7 +299,7 @@ class AgentService:
         return results.Replies(replies=found)
 
     async def first_reply(self, request: ops.FirstReplyRequest, caller: Caller, bound_s: float) -> results.FirstReply:
-        """The stored line of the first reply to a message that the caller has sent. With ``wait_s``, wait for it."""
+        """Return the stored line of the first reply to one of the caller's messages, waiting up to ``wait_s``."""
         sender = await self._auth.sender(caller, bound_s)
         message_id = await self._canonical(request.id, bound_s)
 
@@ -310,7 +311,7 @@ class AgentService:
         return results.FirstReply(line=line or "")
 
     async def mail(self, request: ops.MailRequest, caller: Caller, bound_s: float) -> results.Messages:
-        """The next messages in the mailbox of a service, after the one that it names, up to which it has read all.
+        """Return a service's messages after ``request.after``, and mark the mail up to that message as read.
 
         *Durability*: the cursor is replaced before the response.
         """
@@ -322,7 +323,7 @@ class AgentService:
         return await in_thread(work, bound_s, self._searching)
 
     async def ack(self, request: ops.AckRequest, caller: Caller, bound_s: float) -> results.Acknowledged:
-        """The caller has seen to some messages. *Durability*: synced before the response."""
+        """Acknowledge messages that the caller has received. *Durability*: synced before the response."""
         deadline = trio.current_time() + bound_s
         sender = await self._auth.sender(caller, bound_s, request.child)
         ids = [await self._canonical(one, bound_s) for one in request.ids]
@@ -338,25 +339,25 @@ class AgentService:
         return results.Acknowledged(ids=ids)
 
     async def thread(self, request: ops.ThreadRequest, caller: Caller, bound_s: float) -> results.Thread:
-        """The lines of a thread, in pages."""
+        """Return one page of a thread's lines."""
         sender = await self._auth.with_mailboxes(await self._auth.sender(caller, bound_s), caller, bound_s)
         work = partial(self.messages.thread, sender, await self._canonical(request.id, bound_s), request.skip)
         return await in_thread(work, bound_s, self._searching)
 
     async def history(self, request: ops.HistoryRequest, caller: Caller, bound_s: float) -> results.History:
-        """Any session's latest mail, for a process that the node can see: it could read the same files itself."""
+        """Return any session's latest mail. Any visible process may ask, since it could read the files itself."""
         deadline = trio.current_time() + bound_s
         await in_thread(partial(self._auth.family, caller), bound_s, self._threads)
         return await self.overview.history(request.address, deadline)
 
     async def _canonical(self, typed: str, bound_s: float) -> str:
-        """The message ID that the caller means. The usual spellings need no search."""
+        """Return the stored spelling of a typed message ID. Only a ULID with lower-case letters needs a search."""
         if typed == typed.upper() or not ULID.fullmatch(typed):
             return typed
         return await in_thread(partial(self.messages.canonical, typed), bound_s, self._searching)
 
     async def mute(self, request: ops.MuteRequest, caller: Caller, bound_s: float) -> results.Mutes:
-        """From whom the caller takes no mail. *Durability*: a change is synced before the response."""
+        """Add, remove or list the caller's mutes. *Durability*: a change is synced before the response."""
         mutes, deadline = self.pipeline.admission.mutes, trio.current_time() + bound_s
         recipient = str((await self._auth.sender(caller, bound_s)).recipient).lower()
         if request.action == "list":
@@ -374,7 +375,7 @@ class AgentService:
         return results.Mutes(address=sender)
 
     async def prune(self, request: ops.PruneRequest, _: Caller, __: float) -> results.Pruned:
-        """One page of :meth:`Pruner.run`. Anybody of this user may ask, since they could remove the files anyway."""
+        """Run one page of :meth:`Pruner.run`. Any process of this user may ask, since it could delete the files."""
         try:
             return await in_thread(partial(self._pruner.run, request), PRUNE_S, self._pruning)
         finally:
@@ -385,7 +386,7 @@ class AgentService:
 
 
 def _resolution(found: ResolveResult) -> results.Resolution:
-    """Each step, then the destination or the error. Optional fields are left out when empty."""
+    """Convert a result for the wire: its steps, then the destination or error. Empty optional fields are omitted."""
     steps, one = [results.Step(step=step, found=what) for step, what in found.steps], found.outcome
     if not isinstance(one, ResolvedTarget):
         more = _given(hint=one.hint, **{name: list(getattr(one, name, ())) for name in ("candidates", "nodes")})

@@ -203,11 +203,11 @@ class Callers:
 T = TypeVar("T")
 
 THREADS = 8
-"""Threads that may inspect processes at a time."""
+"""Maximum number of threads that inspect processes."""
 
 
 class Authenticator:
-    """Identifies callers by their processes. HTTP does so by a token, and a link by its transport."""
+    """The identification of callers by their processes. HTTP uses tokens instead, and links their transport."""
 
     def __init__(self, callers: Callers, router: Router, mail: SessionMail) -> None:
         self._mail = mail
@@ -220,9 +220,10 @@ class Authenticator:
     async def as_recipient(
         self, sender: Sender, caller: Caller, bound_s: float, work: Callable[[Sender], Awaitable[T]]
     ) -> T:
-        """Run work that needs the caller to be a message's recipient, and that changes nothing if it is refused.
+        """Run ``work``, which requires the caller to be a message's recipient and has no effect if refused.
 
-        It gets the mailboxes that the node already knows. Only after a refusal are the session's files read.
+        The first attempt uses the mailboxes that the node already knows. If it is refused, the session's files are read
+        for the current mailboxes, and it runs again.
         """
         keys = self._own(sender)
         if caller.sender is None and sender.kind != SUBAGENT and (session := self.callers.session(self.family(caller))):
@@ -264,12 +265,12 @@ class Authenticator:
         return [name for process in family.ids for name in held_by(process) if process in near or name == running]
 
     async def sender(self, caller: Caller, bound_s: float, child: str = "", tool: str = "") -> Sender:
-        """The session that calls, or its subagent.
+        """Identify the sender of a call: its session or service, or a subagent of that session.
 
-        :param child: which one, by the session's own word; ``""`` for none.
-        :param tool: the ID of the tool use that the call is part of.
+        :param child: the subagent that the session claims is calling, or ``""``.
+        :param tool: the ID of the tool call that the request is part of.
 
-        *Errors*: Unattested; Refused where the session has no such subagent.
+        *Errors*: Unattested; Refused if the session has no such subagent.
         """
         if caller.sender is not None:
             return caller.sender
@@ -293,7 +294,7 @@ class Authenticator:
         return sender.child(user, TOOL) if user is not None else sender
 
     def session(self, caller: Caller) -> RegisteredSession:
-        """The session that a call is of, which alone speaks for its subagents. *Errors*: Unattested; BadRequest."""
+        """Return the caller's session, for a request about its subagents. *Errors*: Unattested; BadRequest."""
         owner = self._owner(caller)
         if isinstance(owner, str):
             raise BadRequest(f"{owner} is a service, which has no subagents")
@@ -306,9 +307,9 @@ class Authenticator:
         return owner
 
     def family(self, caller: Caller) -> Family:
-        """The process that connected, with its ancestors as they were at its first request.
+        """Return the connected process and its ancestors, as they were at its first request.
 
-        *Errors*: Unattested, also where it has ended, so that another process uses its connection.
+        *Errors*: Unattested, also if the process has exited and another has inherited its connection.
         """
         process = caller.process
         if process is None or not process.runs():
@@ -318,9 +319,9 @@ class Authenticator:
         return family
 
     def subject(self, family: Family, pid: int, start: int) -> tuple[ProcessId, str]:
-        """The process that a registration is about, and which harness it is, or ``""``.
+        """Return the process to register and the name of its harness, or ``""`` if it is not a harness.
 
-        *Errors*: Refused for a process that is not of the caller's session, and not below it either.
+        *Errors*: Refused if the process is neither in the caller's session nor a descendant of the caller.
         """
         processes = self.callers.processes
         if not pid:

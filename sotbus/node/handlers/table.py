@@ -1,4 +1,4 @@
-"""The operations of a node, in one table: the same for its socket and for links.
+"""The table of the node's operations, shared by its sockets and its links.
 
 A new operation is one entry in ``OPERATIONS`` and one method of :class:`Service`.
 """
@@ -53,25 +53,25 @@ R = TypeVar("R", bound="Request[Any]")
 AGENTS = frozenset([AGENT])
 
 BOXES = frozenset([HUB, LINKED, GUEST])
-"""The nodes over links that exchange mail with this one."""
+"""The roles of the linked nodes that exchange handle mail with this one."""
 
 NODES = BOXES | {PEER}
 
 ADDRESSEE = frozenset({"to", "handle"})
-"""Keys of a notice for an addressee: any value under them makes it mail."""
+"""Keys that name a notice's addressee. Any value under them makes the notice count as mail."""
 
 NAMING = frozenset({"recipient", "mailbox"})
-"""Keys of a notice whose value is an addressee only if it has the form of a handle; it may also name a window."""
+"""Keys that name a notice's addressee only if the value looks like a handle; it may also name a window."""
 
 
 class Service:
-    """Carries out the requests to this node.
+    """The dispatcher of all requests to this node, and the handlers of the node's own operations.
 
-    ``under_way`` counts the requests whose response is not written yet, and while ``draining`` new ones are refused.
-    ``outcomes`` counts them by operation, and by ``ok`` or the code of the refusal.
+    ``under_way`` counts the requests whose response is not yet written. New requests are refused while ``draining``.
+    ``outcomes`` counts requests by operation and by result: ``ok`` or the error code.
 
-    :param status: returns what ``sotbus node`` shows.
-    :param agents: carries out the requests of ``agent.sock``.
+    :param agents: handles the requests of ``agent.sock``.
+    :param status: returns the data for ``sotbus node``.
     """
 
     def __init__(
@@ -94,16 +94,16 @@ class Service:
     async def respond(
         self, name: str, payload: Mapping[str, Any], caller: Caller, age_s: float = 0.0
     ) -> dict[str, Any]:
-        """The payload of the response to a request; errors become refusals."""
+        """Perform a request and return the response payload, turning an error into a refusal."""
         try:
             return {"ok": True, **await self.perform(name, payload, caller, age_s)}
         except SotbusError as error:
             return refusal_payload(error)
 
     async def perform(self, name: str, payload: Mapping[str, Any], caller: Caller, age_s: float) -> dict[str, Any]:
-        """The result of a request. *Errors*: SotbusError.
+        """Perform a request and return its result. *Errors*: SotbusError.
 
-        :param name: the operation's.
+        :param name: the operation's name.
         :param age_s: how long ago the request may have been sent, in seconds.
 
         *Cancellation*: the request may be carried out.
@@ -130,7 +130,7 @@ class Service:
         return result or {}
 
     async def file(self, request: ops.FileRequest, caller: Caller, bound_s: float) -> None:
-        """Send sot-comm mail: :meth:`Pipeline.send`."""
+        """Send sot-comm mail through :meth:`Pipeline.send`."""
         peer = "" if caller.kind == SESSION else caller.name
         new = Outgoing.of_file(request, self.name, peer, trio.current_time() + bound_s, partial(self._relays, peer))
         try:
@@ -144,7 +144,7 @@ class Service:
         return self.links.may(peer, RELAYED) and node.lower() != self.name.lower()
 
     async def hello(self, request: ops.HelloRequest, caller: Caller, _: float) -> results.Hello:
-        """The two ends of a link exchange which role and which rights each gives the other."""
+        """Answer a peer's hello with the role and rights that this node gives it."""
         peer = self.links.peers[caller.name]
         self.links.called[caller.name] = request.role
         await trio.lowlevel.checkpoint()
@@ -153,11 +153,11 @@ class Service:
         return results.Hello(role=peer.role, version=__version__, node=self.name, caller=peer.name, allow=[*peer.allow])
 
     async def peers(self, request: ops.PeersRequest, _: Caller, __: float) -> results.Peers:
-        """What ``sotbus peers`` shows."""
+        """Contact the peers and return their status, for ``sotbus peers``."""
         return results.Peers(peers=await contact_peers(self.links, self.name, request.node))
 
     async def join(self, request: ops.JoinRequest, _: Caller, bound_s: float) -> None:
-        """A row's session declares its handle; or, with an empty ``workspace_id``, asks whether a handle is free.
+        """Declare the handle of a row's session or, if ``workspace_id`` is empty, check that the handle is free.
 
         *Durability*: a declaration is synced before the response.
         *Errors*: BadHandle; Refused: ``unknown_workspace``, ``held_by_row``, ``persist_failed``;
@@ -182,13 +182,12 @@ class Service:
             await in_thread(declare, begun + bound_s - trio.current_time(), self._saving)
 
     async def notice(self, payload: Mapping[str, Any], caller: Caller, _: float) -> dict[str, Any]:
-        """A notification for people's pages, never mail.
+        """Accept a notice, which is a notification for the user and never mail.
 
-        It is logged without its text, counted in ``notices``, and shown by a running ``sotbus top``.
-        For clients of 0.6 a response without a list of
-        ``receivers`` is a failure.
+        It is logged without its text, counted in ``notices``, and shown by a running ``sotbus top``. The response has
+        an empty ``receivers`` list, because sot-comm 0.6 clients treat a missing list as a failure.
 
-        *Errors*: Refused: ``mail_requires_comm_file`` for one that names a handle.
+        *Errors*: Refused with the code ``mail_requires_comm_file`` if the notice names a handle.
         """
         await trio.lowlevel.checkpoint()
         if names_handle(payload):
@@ -199,7 +198,7 @@ class Service:
         return {"receivers": []}
 
     async def row(self, request: ops.RowRequest, _: Caller, bound_s: float) -> results.Row:
-        """The workspace id for a session of this box that joins. The node watches its process from then on.
+        """Assign a workspace ID to a joining session of this box, and start watching its process.
 
         *Durability*: the row is synced before the response.
         *Errors*: BadRequest; Refused where no such process runs here, and under ``persist_failed``; MountHung after
@@ -210,16 +209,16 @@ class Service:
         return results.Row(workspace_id=await in_thread(give, bound_s, self._saving))
 
     async def status(self, _: ops.StatusRequest, __: Caller, ___: float) -> results.Status:
-        """What ``sotbus node`` shows."""
+        """Return the node's status, for ``sotbus node``."""
         await trio.lowlevel.checkpoint()
         return results.Status(version=__version__, status=self.status_now())
 
     async def overview(self, request: ops.OverviewRequest, _: Caller, bound_s: float) -> results.Overview:
-        """What ``sotbus top`` shows."""
+        """Return one page of the overview, for ``sotbus top``."""
         return await self.agents.overview.overview(self.status_now(), request.skip, trio.current_time() + bound_s)
 
     async def wait(self, _: ops.WaitRequest, caller: Caller, __: float) -> results.Woken:
-        """A session's own watcher waits until mail comes: :meth:`Watchers.wait`. It does not hold up the node's end."""
+        """Block a session's watcher until mail arrives (:meth:`Watchers.wait`). This does not delay shutdown."""
         self.under_way -= 1
         try:
             return await self.agents.wait(caller, ANSWER_S)
@@ -227,7 +226,7 @@ class Service:
             self.under_way += 1
 
     async def node(self, _: ops.NodeRequest, __: Caller, ___: float) -> results.Node:
-        """Which node this is, for an agent that looks for what is wrong."""
+        """Return this node's name, version, links and problems, for an agent's diagnostics."""
         await trio.lowlevel.checkpoint()
         status = self.status_now()
         links = [results.Link(node=one.node, role=one.role, up=one.up, why=one.why) for one in status.links]
@@ -296,11 +295,11 @@ PEER_OPERATIONS: dict[str, Operation[Service, Any]] = {
         _of_peers(peer_ops.PeerMessage, PeerService.message),
     )
 }
-"""The operations that take another request from a node than from an agent."""
+"""The operations whose request from a peer differs from an agent's request of the same name."""
 
 
 def operation_for(name: str, kind: str) -> Operation[Service, Any]:
-    """The operation that a caller of this kind asks for. *Errors*: Refused under ``unknown_op`` and ``op_denied``."""
+    """Look up an operation for a kind of caller. *Errors*: Refused with ``unknown_op`` or ``op_denied``."""
     operation = (kind in NODES and PEER_OPERATIONS.get(name)) or OPERATIONS.get(name)
     if operation is not None and kind in operation.callers:
         return operation
@@ -310,7 +309,7 @@ def operation_for(name: str, kind: str) -> Operation[Service, Any]:
 
 
 def names_handle(payload: Mapping[str, Any]) -> bool:
-    """Whether a notice names a handle, which makes it mail (sot-comm v1, The wire).
+    """Check whether a notice names a handle, which makes it mail (sot-comm v1, The wire).
 
     The specification does not name a key for that. So any value under ``ADDRESSEE`` counts, a handle under ``NAMING``,
     and ``@`` with a handle under any other key except ``NOTICE_TEXTS``, however deep.

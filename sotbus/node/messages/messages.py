@@ -1,4 +1,4 @@
-"""What the sender and the recipient of a message may ask about it, and do with it."""
+"""Requests about existing messages (receipts, replies, threads, acknowledgements), with their access checks."""
 
 from __future__ import annotations
 
@@ -28,16 +28,16 @@ if TYPE_CHECKING:
     from sotbus.node.values import Indexed, Sender
 
 PAGE_BYTES = 1 << 19
-"""Lines of a thread in one response, which has 1 MiB; a longer one is alone in its response."""
+"""Maximum size of one page of a thread; a response may have 1 MiB. A longer line gets a page of its own."""
 
 MAX_LINE_BYTES = 1_000_000
-"""A line that does not fit into a response comes without its text."""
+"""Size above which a line is returned without its text, because it would not fit in a response."""
 
 
 class Messages:
-    """For worker threads.
+    """The lookup of messages on behalf of their senders and recipients. Call its methods in a worker thread.
 
-    *Errors* of all methods: NotFound; StoreError; Refused under ``not_recipient`` for somebody else's message.
+    *Errors* of all methods: NotFound; StoreError; Refused with ``not_recipient`` for somebody else's message.
     """
 
     def __init__(self, receipts: Receipts) -> None:
@@ -46,28 +46,28 @@ class Messages:
         self._crossings = receipts.crossings
 
     def canonical(self, typed: str) -> str:
-        """The ID of the message that was meant: :func:`canonical_id`."""
+        """Return the stored spelling of a typed message ID; see :func:`canonical_id`."""
         lookups = (self.receipts.recent.get, self.receipts.kept_reply, self._crossings.own, self._index.find)
         return canonical_id(typed, lambda message_id: any(find(message_id) for find in lookups))
 
     def find(self, message_id: str) -> Indexed | None:
-        """A message in a mailbox of this node."""
+        """Find a message in this node's mailboxes by its ID."""
         return self.receipts.recent.get(message_id) or self._index.find(message_id)
 
     def find_for_handle(self, handle: str, message_id: str) -> Indexed | None:
-        """A message in a handle's inbox, whichever box has filed it."""
+        """Find a message in a handle's inbox, whichever box filed it."""
         if message_id not in self.receipts.recent and is_handle(handle):
             self._index.update_mailbox(HANDLE, handle)
         one = self.receipts.recent.get(message_id) or self._index.known(message_id)
         return one if one is not None and (one.kind, one.mailbox) == (HANDLE, handle) else None
 
     def sent_away(self, sender: Sender, message_id: str) -> Crossing | None:
-        """The record of a message that this sender has sent to another node."""
+        """Return the record of a message that this sender sent to another node, or None."""
         one = self._crossings.own(message_id)
         return one if one is not None and sender.has_sent(one.indexed()) else None
 
     def got(self, sender: Sender, message_id: str) -> Indexed:
-        """A message that this sender has got, as it was sent: what it replies to, or has seen to."""
+        """Return a message that ``sender`` received and may reply to or acknowledge; the original if it was moved."""
         recent = self.receipts.recent.get(message_id)
         one = recent or self._index.find(message_id, sender.mailboxes)
         if one is None and (sent := self._crossings.own(message_id)) is not None:
@@ -85,13 +85,13 @@ class Messages:
         return recent or self._index.first_of(one)
 
     def ack(self, sender: Sender, message_ids: Iterable[str], note: str) -> list[Indexed]:
-        """Acknowledge all of some messages, or none; returns them. *Durability*: synced when this returns."""
+        """Acknowledge messages, all or none, and return them. *Durability*: synced when this returns."""
         found = [self.got(sender, message_id) for message_id in message_ids]
         self.receipts.ack([one.message_id for one in found], note)
         return found
 
     def facts(self, sender: Sender, message_id: str) -> Receipt | None:
-        """What became of a message; None where no mailbox has it."""
+        """Build a message's receipt, or return None if this node does not have the message."""
         recent = self.receipts.recent.get(message_id)
         one = self._index.find(message_id, [(recent.kind, recent.mailbox)] if recent else sender.mailboxes)
         if one is None and recent is not None and sender.may_see(recent):  # its mailbox is locked, or on another box
@@ -109,7 +109,7 @@ class Messages:
         return Receipt(id=message_id, state=state_of(facts), address=f"{one.mailbox}@{self.receipts.node}", facts=facts)
 
     def _kept(self, sender: Sender, message_id: str) -> Receipt | None:
-        """The same of a reply that is in no mailbox."""
+        """Build the receipt of a reply that is kept in the store instead of a mailbox, or return None."""
         kept = self.receipts.kept_reply(message_id)
         value = message.parse(kept[1]) if kept is not None else None
         if kept is None or value is None:
@@ -121,9 +121,9 @@ class Messages:
         return Receipt(id=message_id, state=FILED, address=f"{value['to']}@{self.receipts.node}", facts=[fact])
 
     def replies(self, sender: Sender, message_id: str, after: str) -> list[Message]:
-        """The replies to a message of this sender as data, oldest first.
+        """Return the replies to one of this sender's messages, oldest first.
 
-        :param after: the ID of the last one that it has, or ``""``.
+        :param after: the ID of the last reply that the caller has seen, or ``""``.
         """
         found = [reply for reply, _ in _parsed(self._reply_lines(sender, message_id))]
         ids = [reply.id for reply in found]
@@ -134,12 +134,12 @@ class Messages:
         return [Message(**as_data(reply, now)) for reply in found[ids.index(after) + 1 if after else 0 :]]
 
     def first_reply(self, sender: Sender, message_id: str) -> str | None:
-        """The line of the first reply to a message of this sender: None without one, ``""`` if all were pruned."""
+        """Return the first reply's line: None if there is no reply, ``""`` if all replies were pruned."""
         lines = self._reply_lines(sender, message_id)
         return next((_text_of(line) for _, line in _parsed(lines)), "" if lines else None)
 
     def _reply_lines(self, sender: Sender, message_id: str) -> list[bytes]:
-        """The line of each reply; empty for one that was pruned."""
+        """Return the line of each reply to a message. A pruned reply's line is empty."""
         sent = self._crossings.own(message_id)
         one = sent.indexed() if sent else self.find(message_id)
         if one is None:
@@ -152,7 +152,7 @@ class Messages:
         return lines + self.receipts.kept_for(one.thread, names)
 
     def thread(self, sender: Sender, message_id: str, skip: int) -> Thread:
-        """The lines of a message's thread from the ``skip``-th on, oldest first; ``""`` for one that was pruned.
+        """Return a page of a message's thread, oldest first, omitting ``skip`` lines. Pruned lines are ``""``.
 
         ``copies`` has the location of each readable copy of the message itself, by the copy's ID.
         """
@@ -196,13 +196,16 @@ class Messages:
 
 
 def _parsed(lines: list[bytes]) -> list[tuple[Reply, bytes]]:
-    """The messages in these lines, oldest first, each with its line."""
+    """Parse lines into pairs of message and line, oldest first. Invalid lines are skipped."""
     found = [(reply, line) for line in lines if (reply := message_of(line, "")) is not None]
     return sorted(found, key=lambda one: filed_at(one[0].raw))
 
 
 def _in_order(here: list[Indexed], away: Iterable[Crossing]) -> list[Indexed]:
-    """A thread by this node's clock. Within a second, IDs follow other clocks, so a reply is put after its message."""
+    """Merge a thread's local and remote messages by this node's timestamps.
+
+    Within one second, a reply is placed after its message, since IDs from other nodes follow other clocks.
+    """
     messages = {one.message_id: one for one in (*here, *(one.indexed() for one in away))}
 
     def depth(one: Indexed) -> int:
@@ -215,7 +218,7 @@ def _in_order(here: list[Indexed], away: Iterable[Crossing]) -> list[Indexed]:
 
 
 def unknown(message_id: str) -> NotFound:
-    """The error for an ID that is no message's."""
+    """Build the error for an unknown message ID."""
     return NotFound(
         f"message {bounded(message_id)} not found on this node",
         hint="'sotbus poll' shows the ID of each message sent to an address",
@@ -223,7 +226,7 @@ def unknown(message_id: str) -> NotFound:
 
 
 def _text_of(stored: bytes) -> str:
-    """A line for a response. Its text is left out where it is too long to be sent."""
+    """Decode a stored line for a response, replacing its text if it is too long to send."""
     line = stored.replace(b"\0", b"").decode("utf-8", "replace")
     if len(json.dumps(line)) <= MAX_LINE_BYTES:
         return line

@@ -1,4 +1,4 @@
-"""What became of a message, from what is on disk. No state is guessed."""
+"""Receipts: a message's delivery state, derived only from evidence on disk."""
 
 from __future__ import annotations
 
@@ -32,24 +32,26 @@ HANDED_OVER, EXPIRED, MUTED, UNKNOWN = "handed over", "expired unread", "muted",
 STATES = frozenset({FILED, SHOWN, ACKED, REPLIED, HANDED_OVER, EXPIRED, MUTED, UNKNOWN})
 
 MAX_KEPT = 100
-"""Replies to senders that have gone, in one thread."""
+"""Maximum number of stored replies in one thread, for senders that have no mailbox."""
 
 MAX_RECENT = 2000
-"""Messages that are indexed in memory, so that a quick reply need not search the mailboxes."""
+"""Number of recent messages indexed in memory, so that a quick reply need not search the mailboxes."""
 
 MAX_NOTE = 1000
-"""Longest note of an ack, in characters."""
+"""Maximum length of an acknowledgement's note, in characters."""
 
 
 def _fact(state: str, at: str, by: str) -> Fact:
-    """A state of a message, when it began (UTC, ``""`` if unknown), and the evidence."""
+    """Build a fact from a state, the time when it began (UTC, ``""`` if unknown), and the evidence."""
     return Fact(state=state, at=at, by=by)
 
 
 class Receipts:
-    """For worker threads. :param node: this one.
+    """The acknowledgements, kept replies and delivery states of messages. Its I/O belongs in worker threads.
 
-    *Errors*: StoreError where the state folder cannot be used.
+    :param node: this node's name.
+
+    *Errors*: StoreError if the state folder cannot be used.
     """
 
     def __init__(
@@ -64,7 +66,7 @@ class Receipts:
         self._clock = clock
 
     def filed(self, new: Outgoing, sent: Dispatch) -> None:
-        """Add an attested message to ``recent``, without its position. No I/O. A subagent's may still be moved."""
+        """Add an attested message to ``recent``, without I/O. A subagent's mail is skipped, since it may be moved."""
         if new.sender.kind == CLAIMED or not sent.mailbox or sent.kind not in (HANDLE, INSTANCE, SERVICE):
             return
         thread, re = (new.replied_to.thread, new.replied_to.message_id) if new.replied_to else (sent.message_id, "")
@@ -74,14 +76,14 @@ class Receipts:
             self.recent.popitem(last=False)
 
     def is_taken(self, message_id: str) -> bool:
-        """Whether a message has this ID."""
+        """Check whether a message already has this ID."""
         if message_id in self.recent or self.crossings.own(message_id) is not None:
             return True
         self.index.update(*FOLDERS)
         return self.index.known(message_id) is not None
 
     def ack(self, message_ids: Iterable[str], note: str) -> None:
-        """Note that the recipient has seen to some messages. The first time stays; a later note replaces the first.
+        """Record acknowledgements. A repeat keeps the first timestamp, but its note, if any, replaces the old one.
 
         *Durability*: synced when this returns.
         *Errors*: BadRequest for a note that is too long.
@@ -100,7 +102,7 @@ class Receipts:
         self._store.change(work)
 
     def keep(self, reply_id: str, re: str, thread: str, line: bytes) -> bool:
-        """Keep a reply that reaches nobody with the message that it is for; false where the thread has too many.
+        """Store a reply whose recipient has no mailbox. Return False if its thread already has ``MAX_KEPT``.
 
         *Durability*: synced when this returns.
         """
@@ -117,23 +119,23 @@ class Receipts:
         return self._store.change(work)
 
     def kept(self, thread: str) -> list[bytes]:
-        """The lines of a thread that are in no mailbox, since their recipients have gone."""
+        """Return the lines of a thread's kept replies, oldest first."""
         found = self._store.read("SELECT line FROM kept_replies WHERE thread = ? ORDER BY at", (thread,))
         return [line for (line,) in found]
 
     def kept_for(self, thread: str, message_ids: Sequence[str]) -> list[bytes]:
-        """The same of the replies to one message, which may have two IDs."""
+        """Return the lines of the kept replies to one message, which has two IDs if it was handed over."""
         marks = ", ".join("?" * len(message_ids))
         sql = f"SELECT line FROM kept_replies WHERE thread = ? AND re IN ({marks}) ORDER BY at"
         return [line for (line,) in self._store.read(sql, [thread, *message_ids])]
 
     def kept_reply(self, message_id: str) -> tuple[str, bytes] | None:
-        """Such a reply by its ID: the ID of the message that it is for, and its line."""
+        """Find a kept reply by its ID, and return the ID of the message that it answers and its line."""
         found = self._store.read("SELECT re, line FROM kept_replies WHERE message_id = ?", (message_id,))
         return next(((re, line) for re, line in found), None)
 
     def expire(self, before_s: float) -> None:
-        """Forget older acknowledgements, kept replies and crossings. :param before_s: seconds since the epoch."""
+        """Delete the acknowledgements, kept replies and crossings from before a time, in seconds since the epoch."""
 
         def work(database: sqlite3.Connection) -> None:
             for table in ("acks", "kept_replies", "crossings"):
@@ -142,7 +144,7 @@ class Receipts:
         self._store.change(work)
 
     def of(self, one: Indexed) -> list[Fact]:
-        """Everything that is known of a message, in the order in which it happens."""
+        """List all known facts about a message, from filing to replies."""
         facts = [_fact(FILED, one.ts, self._place(one))]
         moved = self.index.moved_to(one)
         is_moving = moved is None and bool(one.moved) and self._store.intent_of(one.moved) is not None
@@ -160,7 +162,7 @@ class Receipts:
         return facts
 
     def responses(self, one: Indexed, *, fresh: bool = False) -> list[Fact]:
-        """The acknowledgement of a message and its replies. :param fresh: look for new replies first."""
+        """List the facts for a message's acknowledgement and replies. With ``fresh``, update the index first."""
         if fresh:
             self.index.update(*FOLDERS)
         names = [name for name in (one.message_id, one.moved) if name]
@@ -183,12 +185,12 @@ class Receipts:
         return f"line {one.number} of {self._folder(one).inbox(one.mailbox)}"
 
     def _seen(self, one: Indexed, later: list[str]) -> Fact | None:
-        """Whether the recipient's cursor has passed the line; None where it has not.
+        """Return a ``SHOWN`` fact if the recipient has read a message, ``UNKNOWN`` if unclear, or None if not.
 
-        The cursor moves only after a message was shown, by whatever program, with a node or without. It may have moved
-        further since, so the time is the latest that it can have been.
+        Any program moves the cursor only after showing a message, with or without a node. The cursor may have moved
+        further since, so the fact's time is an upper bound.
 
-        :param later: the times of what the recipient did after that.
+        :param later: the times of the recipient's acknowledgement and replies, which tighten that bound.
         """
         folder = self._folder(one)
         if one.re and shown_replies.mark_for(one.message_id, one.ts) in shown_replies.read(folder, one.mailbox):
@@ -214,12 +216,12 @@ class Receipts:
 
 
 def _why_kept(one: Indexed) -> str:
-    """Why replies to a message are in no mailbox."""
+    """Explain why the replies to a message are in the store instead of a mailbox."""
     return "the anonymous sender must fetch it" if one.sender == ANONYMOUS else "the sender is gone"
 
 
 def state_of(facts: list[Fact]) -> str:
-    """The state that says most: what the recipient did, else what happened to the message last."""
+    """Choose the state that summarizes a receipt. The recipient's actions rank above what happened to the message."""
     states = [fact.state for fact in facts]
     for state in (REPLIED, ACKED, SHOWN, EXPIRED, UNKNOWN):
         if state in states:

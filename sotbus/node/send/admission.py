@@ -1,4 +1,4 @@
-"""Admits a new message by its sender's rate, since two agents may answer each other for ever, and by mutes."""
+"""Admission of new messages: mutes, and rate limits, which stop two agents from replying to each other for ever."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from sotbus.resolve.local import ResolvedTarget
 
 SENDERS_KEPT = 10_000
-"""Senders whose last messages are remembered; any other one may send a minute's number at once."""
+"""Maximum number of senders whose rate is tracked. A forgotten sender starts again with a full allowance."""
 
 
 class RateLimited(SotbusError):
@@ -35,9 +35,9 @@ class RateLimited(SotbusError):
 
 
 class Rates:
-    """A token bucket for each sender, which holds a minute's number and is full at first. For the trio thread.
+    """A token bucket for each sender, which holds one minute's allowance and starts full. Trio thread only.
 
-    :param clock: in seconds, never set back.
+    :param clock: a monotonic clock, in seconds.
     """
 
     def __init__(self, per_minute: int, clock: Callable[[], float]) -> None:
@@ -46,7 +46,7 @@ class Rates:
         self._left: OrderedDict[str, tuple[float, float]] = OrderedDict()
 
     def take(self, sender: str) -> None:
-        """Count a message. *Errors*: :class:`RateLimited`, which says how long to wait."""
+        """Charge one message to a sender. *Errors*: :class:`RateLimited`, with the time to wait."""
         now = self._clock()
         left, at = self._left.pop(sender, (float(self._per_minute), now))
         left = min(self._per_minute, left + (now - at) * self._per_minute / 60)
@@ -59,9 +59,10 @@ class Rates:
 
 
 class Admission:
-    """For new messages; a repeat of one that was filed is responded to before.
+    """The rate and mute checks for new messages. Repeats of filed messages skip them.
 
-    :param rates: of attested senders, and ``anonymous`` of the others.
+    :param rates: the limits for attested senders.
+    :param anonymous: the limits for anonymous senders.
     """
 
     def __init__(self, mutes: MuteLists, rates: Rates, anonymous: Rates) -> None:
@@ -70,13 +71,15 @@ class Admission:
         self._anonymous = anonymous
 
     def count(self, sender: Sender) -> None:
-        """Count a message of a sender, one of a subagent as its session's. *Errors*: :class:`RateLimited`."""
+        """Charge a message to its sender, or to a subagent's session. *Errors*: :class:`RateLimited`."""
         (self._anonymous if sender.kind == ANONYMOUS else self._rates).take(sender.principal)
 
     def check(self, new: Outgoing, to: ResolvedTarget, agents: Mapping[str, Any]) -> None:
-        """*Errors*: Refused under ``op_denied`` where the recipient takes nothing from the sender.
+        """Check that the recipient has not muted the sender.
 
-        :param agents: the registry's entries, which say whose a handle is.
+        :param agents: the registry's entries, which map a handle to its session.
+
+        *Errors*: Refused with the code ``op_denied``.
         """
         recipient = to.mailbox.partition("/")[0]
         if to.kind == HANDLE:

@@ -1,4 +1,4 @@
-"""Takes a message to its destination: a mailbox of this node, another node, or the store for a kept reply."""
+"""Delivery of a resolved message: to a local mailbox, to another node, or to the store for a kept reply."""
 
 from __future__ import annotations
 
@@ -33,14 +33,14 @@ if TYPE_CHECKING:
     from sotbus.plugin.protocols import Delivery, Filing
 
 THREADS = 4
-"""Threads that may keep replies or hand mail over at a time."""
+"""Maximum number of threads that store replies or hand over a subagent's mail."""
 
 
 class Deliveries:
-    """The ways out of one node's pipeline.
+    """The pipeline's delivery stage, which passes a message to the right writer, plugin or link.
 
-    :param writers: of the node's mailboxes, by kind of recipient. The comm folder's is used through a plugin's
-        delivery; the state folder is the node's own.
+    :param writers: the node's folder writers, by kind of recipient. The comm folder's writer is used through a delivery
+        plugin; those of the state folder are used directly.
     """
 
     def __init__(
@@ -56,7 +56,7 @@ class Deliveries:
         self._plugins = list(_for_folder(links.deliveries.values(), self._root, node))
 
     def deliver(self, new: Outgoing, sent: Dispatch) -> Awaitable[object]:
-        """Ends once the message is on disk.
+        """Deliver a message. The returned awaitable completes once it is on disk.
 
         *Errors*: SotbusError: not filed, unless ``outcome_unknown``.
         """
@@ -102,7 +102,7 @@ class Deliveries:
             NODE_WRITER.reset(lent)
 
     async def keep(self, reply: Outgoing, message_id: str = "") -> bool:
-        """Store a reply whose recipient has no mailbox with its thread; false if the thread has too many.
+        """Store a reply with its thread, for a recipient without a mailbox. Return False if the thread is full.
 
         :param message_id: by default derived from the reply, so that a repeat is kept once.
         """
@@ -119,10 +119,10 @@ class Deliveries:
 def _for_folder(
     deliveries: Iterable[Delivery], root: str, node: str
 ) -> Iterable[tuple[Delivery, FolderDelivery | None]]:
-    """The deliveries that may file into a comm folder: all but links, and those that name another folder.
+    """Yield the deliveries that may write to this comm folder, skipping links and those for other folders.
 
-    The ready-made one comes with its :class:`FolderDelivery`, which would only call the node's writer. Any other may
-    act after the sync, so the sender gets no response before it returns.
+    An unmodified :class:`FolderDelivery` is paired with itself, so that the node can call its own writer directly. Any
+    other is paired with None: it may have work to do after the sync, so the response must wait for it.
     """
     for delivery in deliveries:
         inner = getattr(delivery, "inner", delivery)

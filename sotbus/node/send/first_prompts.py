@@ -1,4 +1,4 @@
-"""Tells the sender to an unknown name that an open agent will take it at its first prompt."""
+"""The hint for a send to an unknown name that belongs to an agent still waiting for its first prompt."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SCAN_S = 1.0
 
 
 class FirstPrompts:
-    """The unprompted agents of this box, scanned for at most once a second."""
+    """A cache of this box's agents that have had no prompt yet, refreshed at most once a second."""
 
     def __init__(self, client: Client) -> None:
         self._client = client

@@ -42,16 +42,19 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 REPLY = "reply"
-"""With a message ID, the topic of its replies. A mailbox's topic is its kind and key."""
+"""The topic kind for replies to a message ID. A mailbox's topic is its own kind and key."""
 
 LONGEST_WAIT_S = 60.0
 
 LOOK_EVERY_S = 5.0
-"""How often a waiter looks without an event. A line that is written after its send timed out has none."""
+"""Seconds between a long poll's checks when no event arrives. A line written after its send timed out raises none."""
 
 
 class Counters:
-    """Counts sends by outcome. :param warn: logs a failure that is not the sender's fault."""
+    """Counts of sends by outcome. Trio thread only.
+
+    :param warn: logs a failure that is not the sender's fault.
+    """
 
     def __init__(self, warn: Callable[..., object]) -> None:
         self.outcomes: Counter[str] = Counter()
@@ -70,7 +73,7 @@ class Counters:
 
 
 class Waiters:
-    """Wakes requests by topic. Case is ignored, since a message ID may be typed in any.
+    """The requests that wait for mail, by topic. Topics ignore case, as typed message IDs do. Trio thread only.
 
     ``may_miss`` is true once a send has had an unknown outcome: its line may be written later, without an event.
     """
@@ -80,7 +83,7 @@ class Waiters:
         self._closed = self.may_miss = False
 
     def next(self, kind: str, name: str) -> trio.Event:
-        """An event that the topic's next message sets. Get it before looking, so that no message is missed."""
+        """Return an event that the topic's next message sets. Get it before checking for mail, to avoid a race."""
         return self._events.setdefault((kind, name.lower()), trio.Event())
 
     def filed(self, new: Outgoing, sent: Dispatch) -> None:
@@ -107,7 +110,7 @@ class Waiters:
         wait_s: float,
         disconnected: Callable[[], Awaitable[object]],
     ) -> T:
-        """The result of ``look`` once it has mail, the time is up, the caller has gone or the node stops."""
+        """Call ``look`` until it finds mail, time runs out, the caller leaves or the node stops; return its result."""
         end = trio.current_time() + min(wait_s, LONGEST_WAIT_S)
 
         async def watch_caller() -> None:
@@ -133,7 +136,7 @@ CANCELLED = "the send was cancelled; the outcome is unknown"
 
 @dataclass
 class Pipeline:
-    """The stages of one node.
+    """The stages that every sent message passes through.
 
     :param on_filed: the subscribers of the "filed" event, which follows every successful send. They and ``on_failed``
         run on the trio thread, and must neither block nor raise.
@@ -147,7 +150,7 @@ class Pipeline:
     on_failed: Sequence[Callable[[Outgoing, SotbusError], object]]
 
     async def send(self, new: Outgoing) -> Dispatch:
-        """File a message here, or have another node file it. A repeat gets the first result, whoever has left since.
+        """File a message here or through another node. A repeat gets the first result, even if the recipient left.
 
         *Durability*: the line is synced when this returns.
         *Errors*: SotbusError: nothing was filed, unless ``outcome_unknown``.
@@ -233,7 +236,7 @@ class Pipeline:
         return sent
 
     async def _repeat(self, new: Outgoing, sent: Dispatch) -> Dispatch:
-        """Deliver to the first destination again, which knows the ID. Any other could file a second copy."""
+        """Resend a repeat to its first destination, which knows the ID. Any other could file a second copy."""
         try:
             return await self._deliver(new, sent)
         except SotbusError as error:

@@ -1,4 +1,4 @@
-"""Recognises a repeated message by its ID or idempotency key, so that it is filed once and gets the first response.
+"""Deduplication by message ID or idempotency key: a repeated message is filed once and gets the first response.
 
 A name may resolve differently the next time, so the dispatch is stored before the message is delivered. Whether the
 line was then written is known from the intent that the mailbox's writer commits under the inbox lock. ``comm.file``
@@ -42,7 +42,10 @@ _SENT = ", ".join(Dispatch._fields)
 
 @dataclass(frozen=True)
 class Once:
-    """What makes two requests one: a key belongs to a sender and an address as it was written, an ID to one message."""
+    """The fields that identify a repeated request.
+
+    A ``key`` is scoped to a sender and the address as written; a ``message_id`` names one message.
+    """
 
     sender: str
     target: str
@@ -52,7 +55,7 @@ class Once:
 
     @classmethod
     def of(cls, new: Outgoing) -> Once | None:
-        """None if the message's dispatch need not be stored. *Errors*: BadRequest."""
+        """Build a message's key, or return None if its dispatch need not be stored. *Errors*: BadRequest."""
         sender = new.sender
         if sender.kind == CLAIMED or not new.is_repeatable:
             return None
@@ -65,10 +68,10 @@ class Once:
 
 
 class Repeats:
-    """The messages of the last 24 h that have a key, or an ID that their sender chose.
+    """The record of the last 24 hours' messages that have an idempotency key or a sender-chosen ID.
 
     :param folder: the writer of the comm folder.
-    :param is_taken: whether an older message has an ID, and can still be replied to by it. It may block.
+    :param is_taken: checks whether an older message that can still be replied to has an ID. It may block.
 
     *Errors*: StoreError; :class:`Conflict` if the key or the ID is another message's.
     """
@@ -82,7 +85,7 @@ class Repeats:
 
     @asynccontextmanager
     async def claim(self, once: Once, deadline: float) -> AsyncIterator[Dispatch | None]:
-        """Yield the earlier dispatch of a message, if any, and exclude requests that may be the same message.
+        """Yield a message's earlier dispatch, if any, while locking out concurrent requests for the same message.
 
         *Errors*: FilingFailed, outcome unknown, if such a request has not ended by the deadline.
         """
@@ -106,20 +109,20 @@ class Repeats:
         return by_key or by_id
 
     async def by_id(self, message_id: str) -> Dispatch | None:
-        """The stored dispatch of a message."""
+        """Return the stored dispatch of a message, or None."""
         read = partial(self._store.read, f"SELECT {_SENT} FROM sends WHERE message_id = ?", (message_id,))
         rows = await run_in_thread(read, self._threads)
         return Dispatch(*rows[0]) if rows else None
 
     async def state(self, sent: Dispatch) -> int:
-        """``FILED`` or ``NOT_FILED``; ``OPEN`` while the line is being written, and if only another node knows."""
+        """Return ``FILED`` or ``NOT_FILED``, or ``OPEN`` if the write is in progress or went to another node."""
         if sent.node != HERE or sent.message_id in self._store.flights:
             return OPEN
         intent = await run_in_thread(partial(self._store.intent_of, sent.message_id), self._threads)
         return NOT_FILED if intent is None else intent.state
 
     async def in_mailbox(self, new: Outgoing) -> Dispatch | None:
-        """The dispatch of a ``comm.file`` that this node has filed before. *Errors*: FilingFailed, outcome unknown."""
+        """Return the dispatch of a ``comm.file`` already filed here. *Errors*: FilingFailed, outcome unknown."""
         if new.sender.kind != CLAIMED or new.id is None:
             return None
         sent = Dispatch(new.id, HANDLE, new.to[1:], new.to, "", new.sender.name)
@@ -153,7 +156,7 @@ class Repeats:
         await run_in_thread(partial(self._store.change, work), self._threads)
 
     def expire(self) -> None:
-        """In a thread: forget those of more than 24 h ago."""
+        """Delete the records older than 24 hours. Call this in a worker thread."""
         before = self._store.clock() - KEPT_S
 
         def work(database: sqlite3.Connection) -> None:
@@ -169,9 +172,11 @@ def _note_key(once: Once, message_id: str, database: sqlite3.Connection) -> None
 
 
 def _find(read: Callable[[str, Sequence[object]], list[Any]], once: Once) -> tuple[Dispatch | None, Dispatch | None]:
-    """The message that the key names, and the one that the ID names.
+    """Return the dispatches stored under the idempotency key and under the message ID, each None if absent.
 
-    :param read: returns the rows that a query finds. *Errors*: Conflict where one of them is another message.
+    :param read: runs a query and returns its rows.
+
+    *Errors*: Conflict if either belongs to a different message.
     """
 
     def named(what: str, name: str | None, where: str, *values: str) -> Dispatch | None:

@@ -1,4 +1,4 @@
-"""Resolves a target to a destination: ``@name`` by :func:`route`, an address by :func:`sotbus.resolve.local.resolve`.
+"""Routing of a target: ``@name`` through :func:`route`, an address through :func:`sotbus.resolve.local.resolve`.
 
 Both are pure. :class:`Router` gives them a snapshot, and a fresh one before a message is refused or forwarded. An
 address that may be on another node goes to :class:`sotbus.node.peers.view.View`.
@@ -54,11 +54,12 @@ STEPS = {HERE: "live", ANY_BOX: "not registered here; a send would be offered to
 def route(
     handle: str, hop: Hop, snapshot: Snapshot, links: Links, host: str, is_live: Callable[[str, Entry], bool]
 ) -> str | SotbusError:
-    """The node for a handle's mail (``HERE``, the hub or ``ANY_BOX``), or the refusal, in sot-comm's order of checks.
+    """Choose the node for a handle's mail (``HERE``, the hub or ``ANY_BOX``), or return the error.
 
-    A linked box sends its hub what its registry does not list, a guest also what it may not append, and the hub offers
-    what it does not list to every linked box. A forwarded message is not forwarded again and an offer is not offered
-    again, whatever the nodes' roles: otherwise a mesh would multiply one mistyped handle without end.
+    The checks are in sot-comm's order. A linked box forwards mail for unlisted handles to its hub, and a guest also
+    forwards mail that it may not append. The hub offers mail for unlisted handles to every linked box. A message is
+    never forwarded or offered twice, whatever the nodes' roles: a mesh would otherwise multiply one mistyped handle
+    without end.
 
     :param host: this box's declared host.
     :param is_live: see :meth:`Router.is_live`.
@@ -91,7 +92,7 @@ def route(
 
 
 class Router:
-    """Resolves targets for one node. Deadlines are by trio's clock.
+    """The pipeline's resolving stage, which finds a target's destination. Deadlines use trio's clock.
 
     :param sees_alive: checks whether the node sees the process of a handle's session on this box.
     :param first_prompts: adds a hint to the refusal of an unknown name.
@@ -115,7 +116,7 @@ class Router:
         self._first_prompts = first_prompts
 
     async def snapshot(self, deadline: float, since: float | None = None) -> Snapshot:
-        """A recent snapshot, or one that is not older than ``since``."""
+        """Return a recent registry snapshot, or one taken no earlier than ``since``."""
         return (self.view.recent() if since is None else None) or await self._look(since, deadline)
 
     @property
@@ -143,7 +144,7 @@ class Router:
             raise FilingFailed(str(error), hint=error.hint) from error
 
     async def resolve(self, to: str, deadline: float, hop: Hop = FIRST_HOP) -> ResolveResult:
-        """Where a message for a target would go."""
+        """Find the destination of a message addressed to ``to``."""
         target = parse_target(to)
         if isinstance(target, AtHandle):
             if not is_handle(target.name):
@@ -161,7 +162,7 @@ class Router:
         return await self._with_hint(found, target, deadline)
 
     async def _with_hint(self, found: ResolveResult, target: Target, deadline: float) -> ResolveResult:
-        """Say so if an unknown name is that of an agent which has had no prompt yet."""
+        """Add a hint to a "not found" error if the name belongs to an agent that has had no prompt yet."""
         if self._first_prompts and isinstance(found.outcome, NotFound | NotHere):
             name = target.name if isinstance(target, AtHandle) else str(target.recipient)
             found.outcome.hint = await self._first_prompts.hint(name, deadline) or found.outcome.hint
@@ -179,7 +180,10 @@ class Router:
     async def _over_view(
         self, target: Address, found: ResolveResult, snapshot: Snapshot, deadline: float
     ) -> ResolveResult:
-        """:param found: the result on this node alone, which also knows the IDs that have ended here."""
+        """Resolve an address without a node across all nodes in the view.
+
+        :param found: the local result, which also knows the IDs of sessions that have ended here.
+        """
         wanted = target.recipient
         if self.links.in_view:
             claims = claims_on(looked_up(wanted), self.recipients.directory(snapshot.agents, self.is_live))
@@ -195,7 +199,7 @@ class Router:
         return found
 
     async def resolve_for_peer(self, to: str, deadline: float, hop: Hop) -> ResolveResult:
-        """Where another node's message goes: to a recipient here, or one hop further. *Errors*: also Refused."""
+        """Resolve another node's message to a local recipient, or to one further hop. *Errors*: also Refused."""
         address, peer = parse(to), self.links.peers.get(hop.peer)
         if peer is None:
             raise Refused(f"{hop.peer} is no longer a peer of this node", "peer_rejected")
@@ -224,7 +228,7 @@ class Router:
         return found
 
     def is_target(self, peer: Peer, kind: str, key: str, snapshot: Snapshot) -> bool:
-        """Whether a peer may reach and see a recipient. A session counts under its ID and under its handle."""
+        """Check whether a peer may see and reach a recipient. A session matches by its ID or its handle."""
         if peer.targets is None:
             return True
         agents = snapshot.agents
@@ -260,7 +264,7 @@ class Router:
         return resolve(address.recipient, directory, exact=exact)
 
     async def resolve_reply(self, replied_to: Indexed, deadline: float) -> ResolveResult:
-        """Where a reply goes: to the message's sender, and to nobody in its place."""
+        """Resolve a reply to exactly the original sender, with no fallback to another recipient."""
         if replied_to.node != self.recipients.node:
             if (peer := self.links.way_back(replied_to.via, replied_to.node)) is not None:
                 return ResolveResult(remote(Address(parse(replied_to.sender).recipient, replied_to.node), peer))
@@ -273,7 +277,7 @@ class Router:
         return self._local(parse(replied_to.sender), await self.snapshot(deadline), exact=True)
 
     async def identity(self, named: str, deadline: float) -> str:
-        """The sender that a target names, for a mute: an ID, ``anon``, or a service's name in lower case.
+        """Resolve a target to the identity that a mute stores: an ID, ``anon``, or a lower-case service name.
 
         An address on another node is not resolved, and keeps its node.
         """
@@ -313,10 +317,10 @@ class Router:
 
 
 def _polled_handle(address: Address, snapshot: Snapshot) -> str:
-    """The handle in ``handle:repo``, which is how ``poll`` shows the sender of plain mail; ``""`` for other text.
+    """Extract the handle from ``handle:repo``, the form in which ``poll`` shows plain mail's sender, or return ``""``.
 
-    The repo must match, so that the label of a session that has ended does not reach a handle. In mail that a node
-    filed it is ``daemon``.
+    The repo must match the registry, so that an ended session's label does not reach a handle. In mail filed by a node,
+    the repo is ``daemon``.
     """
     handle, colon, repo = str(address).removeprefix("[").removesuffix("]").partition(":")
     entry = Entry.find(snapshot.agents, handle)

@@ -1,4 +1,4 @@
-"""What a node knows about its comm folder: who may append, and who is listed. It is read in a worker thread."""
+"""Cached snapshots of the comm folder: its registry, and whether this node may append to its inboxes."""
 
 from __future__ import annotations
 
@@ -21,15 +21,17 @@ if TYPE_CHECKING:
     from sotbus.comm.session.client import Client
 
 RECENT_S = 0.05
-"""How long a snapshot is used, in seconds: less than the wait for the inbox lock that follows. Before a message is
-refused there is a new one all the same. While one request renews it, others may use it for twice as long."""
+"""Seconds for which a snapshot is reused, or twice as long while another request renews it.
+
+This is shorter than the wait for the inbox lock that follows. A refusal is always based on a fresh snapshot.
+"""
 
 MISSING, UNREADABLE = "missing", "unreadable"
 """Why a snapshot has no registry entries."""
 
 
 class Snapshot:
-    """A snapshot of the folder.
+    """The comm folder's registry and this node's right to append, at one moment.
 
     :param manager: the lock manager to append under; or None, for the reason in ``refused``.
     :param guest: whether this box is a guest of the folder.
@@ -51,10 +53,10 @@ class Snapshot:
 
 
 class FolderView:
-    """Reads a folder once for all requests at one time.
+    """A cache of the comm folder's snapshot. Concurrent requests share one read, in a worker thread.
 
-    :param client: for this object alone.
-    :param limiter: of the folder's mount.
+    :param client: a client that nothing else uses.
+    :param limiter: bounds the threads on the folder's mount.
     """
 
     def __init__(self, client: Client, limiter: trio.CapacityLimiter) -> None:
@@ -68,7 +70,7 @@ class FolderView:
         self._changed_at = -math.inf
 
     def changed(self) -> None:
-        """A session reports a change, so no earlier snapshot may serve its next request."""
+        """Invalidate the cached snapshot, because a session has reported a change."""
         self._changed_at = trio.current_time()
 
     def _oldest(self) -> float:
@@ -76,14 +78,14 @@ class FolderView:
         return max(trio.current_time() - age_s, self._changed_at)
 
     def recent(self) -> Snapshot | None:
-        """The last snapshot, if it may still be used (see ``RECENT_S`` and :meth:`changed`). No I/O."""
+        """Return the cached snapshot if it is still valid (see ``RECENT_S`` and :meth:`changed`), without I/O."""
         seen = self._seen
         return seen if seen is not None and seen.at >= self._oldest() else None
 
     async def look(self, *, since: float | None = None) -> Snapshot:
-        """A snapshot that is not older than ``RECENT_S``.
+        """Return a snapshot no older than ``RECENT_S``, reading the folder if necessary.
 
-        :param since: the snapshot must not be older than this time by trio's clock instead.
+        :param since: the earliest acceptable snapshot time on trio's clock, in place of ``RECENT_S``.
 
         *Errors*: OSError where the folder cannot be read; NoThread.
         *Cancellation*: a thread that has begun to read goes on; the next call waits for it.
@@ -102,7 +104,7 @@ class FolderView:
         return self._seen
 
     def _look(self, at: float) -> Snapshot:
-        """In a thread."""
+        """Read the folder and cache the new snapshot. Runs in a worker thread."""
         client = self.client
         folder, box, topology = client.folder, client.box, client.topology
         manager = inbox_lock_manager(folder.inboxes, box)

@@ -38,7 +38,10 @@ if TYPE_CHECKING:
 
 
 class UnixStream(trio.abc.Stream):
-    """One task may read at a time, and one may write. The socket belongs to this object."""
+    """A Unix socket connection as a stream, which needs fewer scheduler passes than trio's own.
+
+    It owns the socket. One task at a time may read, and one may write.
+    """
 
     def __init__(self, sock: socket.socket, peer: PeerProcess) -> None:
         sock.setblocking(False)
@@ -67,7 +70,7 @@ class UnixStream(trio.abc.Stream):
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         """Write everything. Other tasks run meanwhile only where the socket's buffer is full.
 
-        *Errors*: as of :meth:`receive_some`; part of it may have been sent.
+        *Errors*: see :meth:`receive_some`; part of the data may have been sent.
         *Cancellation*: part of it may have been sent.
         """
         rest = memoryview(data)
@@ -93,15 +96,15 @@ class UnixStream(trio.abc.Stream):
         await trio.lowlevel.wait_writable(self._fd())
 
     def detach(self) -> socket.socket:
-        """The socket, which is the caller's from now on."""
+        """Detach the socket and return it. The caller must close it."""
         return socket.socket(fileno=self._sock.detach())
 
     def calling_process(self) -> CallingProcess:
-        """The process that made the connection; whoever asks closes it. To be asked for once it was accepted."""
+        """Open a reference to the connecting process. Call this right after accepting, and close the result."""
         return CallingProcess.of(self._sock, self.peer.pid)
 
     def has_gone(self) -> bool:
-        """Whether either end is closed. A peer that has only shut down its writing (shutdown(2)) still reads.
+        """Check whether either end is closed. A peer that only shut down writing (shutdown(2)) is still there.
 
         poll(2) reports POLLHUP for a Unix socket once its peer is closed, also while data of the peer is unread.
         """
@@ -110,7 +113,7 @@ class UnixStream(trio.abc.Stream):
         return bool(self._hang_up.poll(0))  # with an empty mask, only errors and hang-ups are reported
 
     async def aclose(self) -> None:
-        """Close it; a task that reads or writes gets ``trio.ClosedResourceError``."""
+        """Close the socket. A task that is reading or writing gets ``trio.ClosedResourceError``."""
         if self._sock.fileno() >= 0:
             trio.lowlevel.notify_closing(self._sock)
             self._sock.close()
