@@ -39,13 +39,13 @@ UPKEEP = """\
 import os, sys
 from sotbus.node import config as setup
 from sotbus.node.log.log import EventLog
-from sotbus.node.wiring import Addresses
+from sotbus.node.wiring import AddressParts
 from sotbus.node.send.repeats import Repeats
 from sotbus.node.store.store import Store
 
 found = setup.read(os.environ, None, [])
 store = Store(found.store)
-addresses = Addresses(found, store)
+addresses = AddressParts(found, store)
 addresses.load(found.make_client(), EventLog(None))
 addresses.instances.park_dead()
 addresses.index.update()

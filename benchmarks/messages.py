@@ -17,7 +17,7 @@ from benchmarks.harness import RegressionLimit, at_most, in_blocks, ms, ratio, s
 from benchmarks.node_place import NodePlace
 from sotbus.comm.mailbox.state_folder import FOLDERS, StateMail
 from sotbus.node.messages.index import MessageIndex
-from sotbus.node.messages.messages import Messages
+from sotbus.node.messages.messages import MessageQueries
 from sotbus.node.messages.mutes import MuteLists
 from sotbus.node.messages.receipts import Receipts
 from sotbus.node.store.store import Store
@@ -75,7 +75,7 @@ def receipts(base: Path) -> bool:
     rows = ((own, "instance", "u", number, 0, own, re, "v", "n", "", "2026", "", "") for number, own, re in named)
     with index._transaction() as database:
         database.executemany(f"INSERT INTO messages VALUES ({', '.join('?' * 13)})", rows)
-    messages = Messages(Receipts(index, store, MuteLists(store, time.time), time.time, "n"))
+    messages = MessageQueries(Receipts(index, store, MuteLists(store, time.time), time.time, "n"))
     sender = claimed("v", "n")
     times = [timed(partial(messages.facts, sender, _id(1 + number * 997 % RECORDS))) for number in range(ROUNDS)]
     receipt = messages.facts(sender, _id(1))

@@ -19,13 +19,12 @@ import trio
 
 from sotbus.comm.lock.gate import WriterGate
 from sotbus.errors import FilingFailed, NoThread, SotbusError
-from sotbus.node import config as setups
-from sotbus.node import preflight
-from sotbus.node.filing.batch import Target
+from sotbus.node import config, preflight
+from sotbus.node.filing.batch import WriteTarget
 from sotbus.node.filing.settling import settle_open
 from sotbus.node.filing.writer import FolderWriter, Workers, WriterStatistics
 from sotbus.node.handlers.inbound import NodeInbound
-from sotbus.node.handlers.table import Service
+from sotbus.node.handlers.table import NodeService
 from sotbus.node.peers.links import OFFER_MORE_S, Links
 from sotbus.node.peers.reloading import Reloading
 from sotbus.node.peers.status import links_of, statistics_of
@@ -35,12 +34,12 @@ from sotbus.node.send.first_prompts import FirstPrompts
 from sotbus.node.send.routing import Router
 from sotbus.node.sessions.registry_view import FolderView
 from sotbus.node.sessions.rows import Heartbeat, Rows
-from sotbus.node.sockets.connection import Clients, Wire
+from sotbus.node.sockets.connection import Clients, SocketServer
 from sotbus.node.sockets.listener import AgentListening, Listening
 from sotbus.node.sockets.node_lock import NodeLock
 from sotbus.node.standstill import Standstill
 from sotbus.node.store.store import Store
-from sotbus.node.wiring import Addresses
+from sotbus.node.wiring import AddressParts
 from sotbus.package import __version__
 from sotbus.runtime.threads import Worker, limiter_of, run_in_thread
 from sotbus.wire.results import NodeStatus
@@ -68,6 +67,12 @@ EXPIRE_S = 3600.0
 
 SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
+RESTART_MIN_S, RESTART_MAX_S = 1.0, 30.0
+"""Shortest and longest delay before a task is restarted, in seconds. The delay doubles at each restart."""
+
+STEADY_S = 60.0
+"""Run time, in seconds, after which a task's restart delay is reset to the minimum."""
+
 
 class Node:
     """The node daemon, from startup to shutdown."""
@@ -84,8 +89,8 @@ class Node:
         self.links = Links({}, setup.peers)
         self.reloading = Reloading(setup, self.links, log, notifier, self._links_changed)
         self.record = ""
-        self.service: Service
-        self.wire: Wire
+        self.service: NodeService
+        self.wire: SocketServer
         self.inbound: NodeInbound
         self.heartbeat: Heartbeat
         self.listening: Listening
@@ -124,7 +129,7 @@ class Node:
         client = await steps.run(setup.make_client)
         await steps.run(client.ensure)
         root, host = client.folder.root, setup.box.declared_host
-        own = await steps.run(lambda: setups.own_lock(client.folder, client.box))
+        own = await steps.run(lambda: config.own_lock(client.folder, client.box))
         lock = await steps.run(lambda: NodeLock.take(setup.socket, root, setup.runtime, host, own))
         self.lock = lock
         try:
@@ -132,7 +137,7 @@ class Node:
             self.agent_listening = AgentListening(setup, lock, self.log, self.listening)
             self.store = await steps.run(lambda: Store(setup.store))
             try:
-                self.addresses = Addresses(setup, self.store)
+                self.addresses = AddressParts(setup, self.store)
                 self.rows = Rows(setup.box, self.store, self.addresses.instances.processes)
                 limiter = await limiter_of(root)
                 await Worker(limiter, START_END_S).run(lambda: self._begin(client))
@@ -173,7 +178,7 @@ class Node:
             for writer in self.addresses.writers.values():
                 await background.start(writer.run)
             standstill = Standstill(noticed=self._stood_still)
-            self.service = Service(agents, self.rows, self.log, self.status)
+            self.service = NodeService(agents, self.rows, self.log, self.status)
             self.inbound = NodeInbound(
                 self.service,
                 self.log.info,
@@ -182,7 +187,7 @@ class Node:
                 self.log.warning,
                 Rates(setup.config.peer_per_min, time.monotonic),
             )
-            self.wire = Wire(self.service, setup.box.declared_host, standstill)
+            self.wire = SocketServer(self.service, setup.box.declared_host, standstill)
             async with trio.open_nursery() as front:
                 sockets = Clients(self.wire, self.log, front)
                 if setup.config.http_socket or setup.config.http_listen is not None:
@@ -260,7 +265,7 @@ class Node:
             "filings": dict(self.addresses.counters.outcomes),
             "filings_per_s": round(self.addresses.counters.rate.per_s(), 3),
             "mailboxes": asdict(total),
-            "mailbox": {handle: asdict(one) for handle, one in each.items() if one.depth},
+            "mailbox": {handle: asdict(counts) for handle, counts in each.items() if counts.depth},
             "store": asdict(self.store.statistics()),
             "links": links_of(self.links),
             "inbound": dict(self.inbound.counts),
@@ -285,12 +290,12 @@ class Node:
         self.rows.load()
         known_as = os.path.realpath(client.folder.root)  # the same whatever path leads to the folder
         try:
-            self.record = setups.claim_record(client)
+            self.record = config.claim_record(client)
         except FilingFailed as error:
             self.record = f"refused: {error}"
             self.log.warning("record refused", error=str(error), path=client.folder.manager_record)
         gate = WriterGate(client.folder, client.box, topology=client.topology)
-        self._folder = Target(client.folder, gate.manager, self.store, client.settings, known_as=known_as)
+        self._folder = WriteTarget(client.folder, gate.manager, self.store, client.settings, known_as=known_as)
         bound_s = client.settings.inbox_lock_wait_s
         settled = settle_open(self.store, client.folder, gate.manager, bound_s, known_as)
         if settled.filed or settled.not_filed or settled.left:
@@ -379,13 +384,6 @@ async def _bounded(work: Callable[[], object]) -> bool:
         except NoThread:
             work()
     return not bound.cancelled_caught
-
-
-RESTART_MIN_S, RESTART_MAX_S = 1.0, 30.0
-"""Shortest and longest delay before a task is restarted, in seconds. The delay doubles at each restart."""
-
-STEADY_S = 60.0
-"""Run time, in seconds, after which a task's restart delay is reset to the minimum."""
 
 
 async def keep_running(

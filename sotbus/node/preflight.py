@@ -31,7 +31,7 @@ from sotbus.node.config import own_lock, read
 from sotbus.node.http.settings import check_http
 from sotbus.node.sockets.listener import LOOK_S, check_listener, is_left_over, is_listening
 from sotbus.node.sockets.node_lock import NodeRunsError, check_unlocked, folder_lock_paths, is_locked, read_running
-from sotbus.node.store import database as schema
+from sotbus.node.store import database
 from sotbus.node.store.database import StoreError, check_folder, check_unheld
 from sotbus.wire.operations import StatusRequest
 
@@ -44,6 +44,14 @@ if TYPE_CHECKING:
 
 
 WILL_BE_MADE = "(will be created)"
+
+FAULT, WARNING = "FAULT", "WARNING"
+"""Severity levels. FAULT: the node would not start. WARNING: it would start, but fail to deliver some mail."""
+
+TCP = "tcp://"
+
+ASK_S = 2.0
+"""Timeout for asking a running node about its links, in seconds."""
 
 
 def comm_folder(setup: Setup) -> str:
@@ -206,19 +214,10 @@ def check_store(path: str) -> None:
     except OSError as error:
         raise StoreError(f"cannot open the node's store {path}: {error.strerror or error}") from error
     still = "" if os.path.exists(path + "-wal") else "&immutable=1"
-    with schema.sqlite_errors(path):
-        database = sqlite3.connect(f"file:{quote(os.fsencode(path))}?mode=ro{still}", uri=True, timeout=1)
-        with closing(database):
-            schema.check(database, path, len(schema.MIGRATIONS), whole=True)
-
-
-FAULT, WARNING = "FAULT", "WARNING"
-"""Severity levels. FAULT: the node would not start. WARNING: it would start, but fail to deliver some mail."""
-
-TCP = "tcp://"
-
-ASK_S = 2.0
-"""Timeout for asking a running node about its links, in seconds."""
+    with database.sqlite_errors(path):
+        connection = sqlite3.connect(f"file:{quote(os.fsencode(path))}?mode=ro{still}", uri=True, timeout=1)
+        with closing(connection):
+            database.check(connection, path, len(database.MIGRATIONS), whole=True)
 
 
 class Line(NamedTuple):

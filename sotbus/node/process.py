@@ -1,7 +1,9 @@
 """The node as a process: notifications for the service manager (sd_notify(3)), and returning freed memory.
 
-Each is one datagram to the socket that ``$NOTIFY_SOCKET`` names; without that variable nothing is sent. Nothing here
-raises, since mail does not depend on the manager.
+A notification (READY, STATUS, RELOADING, STOPPING or WATCHDOG) is one datagram to the socket that ``$NOTIFY_SOCKET``
+names; without that variable nothing is sent. Notifying never raises, since mail does not depend on the manager.
+
+The memory functions tune glibc's allocator, and do nothing with other C libraries.
 """
 
 from __future__ import annotations
@@ -34,6 +36,12 @@ OPTIONS = {
 
 TRIM_EVERY_S = 20.0
 
+SEND_WAIT_S = 1.0
+"""Timeout for sending READY, RELOADING or STOPPING when the manager's socket is full, in seconds."""
+
+MAX_STATUS = 500
+"""Maximum length of a status line, in characters."""
+
 
 def limit_arenas() -> None:
     """Make all threads share one heap, and map large blocks separately (mallopt(3)). Call it before any thread starts.
@@ -56,13 +64,6 @@ async def release_free_pages() -> None:
 
 def _c_function(name: str) -> Callable[..., int] | None:
     return getattr(ctypes.CDLL(None), name, None) if sys.platform == "linux" else None
-
-
-SEND_WAIT_S = 1.0
-"""Timeout for sending READY, RELOADING or STOPPING when the manager's socket is full, in seconds."""
-
-MAX_STATUS = 500
-"""Maximum length of a status line, in characters."""
 
 
 class Notifier:

@@ -42,6 +42,38 @@ CLAIMED = "claimed"
 
 SENDERS_KEPT = 256
 
+R = TypeVar("R")
+S = TypeVar("S")
+
+SESSION, DAEMON = "session", "daemon"
+"""Caller kinds on the main socket: an ordinary client, and another box's daemon connected to receive offers."""
+
+CLIENTS = frozenset([SESSION, DAEMON])
+
+AGENT = "agent"
+"""The caller kind of a client of ``agent.sock``."""
+
+HTTP = "http"
+"""The caller kind of an HTTP client, whose sender is already identified."""
+
+ANSWER_S = 4.5
+"""How long the response to a client of a socket may take: the client waits for 5 s (sot-comm v1, The wire)."""
+
+FEDERATED_S = 15.0
+"""How long a request may take that involves other nodes: a cached send, the lookup and the send have 5 s each."""
+
+GRACE_S = 0.2
+"""How long a delivery may exceed its deadline, so that it can report the outcome itself."""
+
+FILE_S = 10.0
+"""How long one filing may take, even if its sender waits longer."""
+
+LINK_S = 4.0
+"""How long one filing may take for another box's daemon that does not give its deadline.
+
+The daemon forwards a request of its own client, which waits 5 s in all and would get a later response too late.
+"""
+
 
 @dataclass(frozen=True)
 class Indexed:
@@ -286,39 +318,6 @@ class Outgoing:
         text = for_parent(self.text, sent.header) if sent.kind == INSTANCE else self.text
         via = self.hop.peer and bounded(self.hop.peer)
         return Filing(sent.name, sent.mailbox, self.sender.repo, text, self.broadcast, message_id, node, via, more)
-
-
-R = TypeVar("R")
-S = TypeVar("S")
-
-SESSION, DAEMON = "session", "daemon"
-"""Caller kinds on the main socket: an ordinary client, and another box's daemon connected to receive offers."""
-
-CLIENTS = frozenset([SESSION, DAEMON])
-
-AGENT = "agent"
-"""The caller kind of a client of ``agent.sock``."""
-
-HTTP = "http"
-"""The caller kind of an HTTP client, whose sender is already identified."""
-
-ANSWER_S = 4.5
-"""How long the response to a client of a socket may take: the client waits for 5 s (sot-comm v1, The wire)."""
-
-FEDERATED_S = 15.0
-"""How long a request may take that involves other nodes: a cached send, the lookup and the send have 5 s each."""
-
-GRACE_S = 0.2
-"""How long a delivery may exceed its deadline, so that it can report the outcome itself."""
-
-FILE_S = 10.0
-"""How long one filing may take, even if its sender waits longer."""
-
-LINK_S = 4.0
-"""How long one filing may take for another box's daemon that does not give its deadline.
-
-The daemon forwards a request of its own client, which waits 5 s in all and would get a later response too late.
-"""
 
 
 @dataclass(slots=True)

@@ -15,7 +15,7 @@ from sotbus.comm.settings import Settings
 from sotbus.errors import SotbusError
 from sotbus.machine.harnesses import kind_of, register
 from sotbus.machine.process_watch import Processes
-from sotbus.node.filing.batch import Target
+from sotbus.node.filing.batch import WriteTarget
 from sotbus.node.filing.settling import settle_open
 from sotbus.node.filing.unread_limit import UnreadLimit
 from sotbus.node.filing.writer import FolderWriter
@@ -75,7 +75,7 @@ SAVED_EVERY_S = 60.0
 """Seconds between saves of the sessions' last-call times, and between updates of the message index."""
 
 
-class Addresses:
+class AddressParts:
     """The parts of a node that serve addresses: sessions, services, their mailboxes and the send pipeline."""
 
     def __init__(self, setup: Setup, store: Store) -> None:
@@ -122,10 +122,12 @@ class Addresses:
         self._hand_over.find()
         folders = {**{kind: target.folder for kind, target in self._targets.items()}, HANDLE: client.folder}
         clients = {kind: client.with_folder(folder) for kind, folder in folders.items()}
-        for one in clients.values():
-            one.settings = Settings(inbox_read_wait_s=LOOK_WAIT_S)  # these clients only read mailboxes
-        writes = {kind: manager for kind, one in self._targets.items() if isinstance(manager := one.manager(), Writes)}
-        active = None if self._store.is_new else lambda: [str(one.instance) for one in self.instances]
+        for reader in clients.values():
+            reader.settings = Settings(inbox_read_wait_s=LOOK_WAIT_S)  # these clients only read mailboxes
+        writes = {
+            kind: manager for kind, target in self._targets.items() if isinstance(manager := target.manager(), Writes)
+        }
+        active = None if self._store.is_new else lambda: [str(session.instance) for session in self.instances]
         self.index = index = MessageIndex(state, clients, self._receipts_s, time.time, writes, active)
         self._receipts = Receipts(index, self._store, self._mutes, time.time, self.recipients.node)
         tables = (self.instances, self.children, self._mutes, self._wakes)
@@ -251,7 +253,7 @@ class Addresses:
         self._pruner.expire(self._remember_s)
 
 
-def open_mailboxes(state: str, store: Store, settings: Settings, limit: UnreadLimit) -> dict[str, Target]:
+def open_mailboxes(state: str, store: Store, settings: Settings, limit: UnreadLimit) -> dict[str, WriteTarget]:
     """Create the state folder's mail folders, settle their open intents, and return a target for each kind.
 
     *Errors*: FolderError, FilingFailed, StoreError.
@@ -263,5 +265,5 @@ def open_mailboxes(state: str, store: Store, settings: Settings, limit: UnreadLi
         folder.manager = Writes(folder.manager)
         manager = partial(getattr, folder, "manager")
         settle_open(store, folder, manager, settings.inbox_lock_wait_s)
-        targets[kind] = Target(folder, manager, store, settings, unread_limit=limit)
+        targets[kind] = WriteTarget(folder, manager, store, settings, unread_limit=limit)
     return targets

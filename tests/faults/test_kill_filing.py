@@ -24,7 +24,7 @@ from support.world import MACHINE, World
 from sotbus.comm.lock.gate import WriterGate
 from sotbus.comm.lock.managers import FlockManager
 from sotbus.comm.settings import NO_TOPOLOGY, Settings
-from sotbus.node.filing.batch import Target, body_hash, line_of
+from sotbus.node.filing.batch import WriteTarget, body_hash, line_of
 from sotbus.node.filing.settling import Settled, line_hash, settle_open
 from sotbus.node.filing.writer import FolderWriter, Workers
 from sotbus.node.store.store import FILED, NOT_FILED, Intent, Store
@@ -70,7 +70,7 @@ class Node:
             told(text)
 
         async with trio.open_nursery() as nursery:
-            target = Target(self.world.folder, self.gate.manager, self.store, Settings(inbox_lock_wait_s=BOUND_S))
+            target = WriteTarget(self.world.folder, self.gate.manager, self.store, Settings(inbox_lock_wait_s=BOUND_S))
             own = FolderWriter(target, Workers(trio.CapacityLimiter(4)))
             await nursery.start(own.run)
             for batch in batches:

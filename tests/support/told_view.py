@@ -10,14 +10,14 @@ import trio
 from sotbus.comm.lock.managers import FlockManager
 from sotbus.errors import SotbusError
 from sotbus.node.handlers.overview import Events
-from sotbus.node.handlers.table import Service
+from sotbus.node.handlers.table import NodeService
 from sotbus.node.messages.mutes import MuteLists
 from sotbus.node.peers.links import Links
 from sotbus.node.send.deliveries import Deliveries
 from sotbus.node.send.pipeline import Counters, Pipeline
 from sotbus.node.send.repeats import Repeats
 from sotbus.node.send.routing import Router
-from sotbus.node.sessions.registry_view import Snapshot
+from sotbus.node.sessions.registry_view import RegistrySnapshot
 from sotbus.node.values import Outgoing
 from sotbus.resolve.nodes import KnownNode
 from sotbus.wire import message
@@ -45,17 +45,17 @@ class View:
         self.fresh = False
         """Whether each look is the asker's own, and not one that was under way."""
 
-    def recent(self) -> Snapshot | None:
+    def recent(self) -> RegistrySnapshot | None:
         return None
 
-    async def look(self, *, since: float | None = None) -> Snapshot:
+    async def look(self, *, since: float | None = None) -> RegistrySnapshot:
         if self.hangs:
             await trio.sleep_forever()
         await trio.lowlevel.checkpoint()
         self.looks += 1
         agents = self.agents if since is None or self.later is None else self.later
         at = trio.current_time() if since is not None or self.fresh else trio.current_time() - 0.01
-        return Snapshot(self.manager, self.refusal, self.guest, agents, self.trouble, at)
+        return RegistrySnapshot(self.manager, self.refusal, self.guest, agents, self.trouble, at)
 
 
 def entry(**more: object) -> dict[str, object]:
@@ -85,7 +85,7 @@ def fake_pipeline(send=None, view=None):
 
 def service_of(pipeline, rows=None, log=None):
     """A service without the operations of ``agent.sock``."""
-    return Service(
+    return NodeService(
         SimpleNamespace(
             pipeline=pipeline,
             messages=SimpleNamespace(receipts=None),

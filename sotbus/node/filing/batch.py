@@ -37,6 +37,11 @@ if TYPE_CHECKING:
 COARSE_S = 0.01
 """Seconds by which a wait may overrun its deadline, so that one pass handles deadlines that are close together."""
 
+QUEUED, TAKEN, DECIDED = "queued", "taken", "decided"
+"""The states of a filing: queued and still removable; taken into a batch and possibly written; finished."""
+
+STILL_OPEN = "cannot check whether a message with this ID was already filed, so the outcome is unknown"
+
 
 class Wait:
     """One task's wait for a result, with a deadline ``at`` on trio's clock."""
@@ -103,10 +108,6 @@ class Deadlines:
         self._watched.discard(deadline)
 
 
-QUEUED, TAKEN, DECIDED = "queued", "taken", "decided"
-"""The states of a filing: queued and still removable; taken into a batch and possibly written; finished."""
-
-
 @dataclass(frozen=True)
 class Limits:
     """Size limits for a mailbox's queue and for one batch. A full queue refuses new messages as busy."""
@@ -154,10 +155,10 @@ class WaitingFiling:
     def check(self) -> None:
         """Raise the filing's error, if it failed. Each caller gets its own copy of the exception."""
         if self.error is not None:
-            raise copy_of(self.error)
+            raise copy_error(self.error)
 
 
-def copy_of(error: SotbusError) -> SotbusError:
+def copy_error(error: SotbusError) -> SotbusError:
     """Copy an error without calling its constructor, whose arguments differ between subclasses."""
     kind = type(error)
     made = kind.__new__(kind)
@@ -191,10 +192,10 @@ class FilingQueue:
             self.bytes += len(waiting.line)
             return True
 
-    def put_back(self, several: Iterable[WaitingFiling]) -> None:
+    def put_back(self, filings: Iterable[WaitingFiling]) -> None:
         """Return filings that a batch had taken to the front of the queue."""
         with self.lock:
-            for waiting in reversed(list(several)):
+            for waiting in reversed(list(filings)):
                 waiting.state = QUEUED
                 self._waiting.appendleft(waiting)
                 self.bytes += len(waiting.line)
@@ -233,11 +234,8 @@ class FilingQueue:
         return batch, late
 
 
-STILL_OPEN = "cannot check whether a message with this ID was already filed, so the outcome is unknown"
-
-
 @dataclass
-class Target:
+class WriteTarget:
     """A folder of mailboxes that the node writes to, with the store and settings that writing needs.
 
     :param manager: returns the lock manager to append under. It is called before each batch, and raises if this process
@@ -268,7 +266,7 @@ class GroupCommit:
     :param waits: whether to wait for the inbox lock. If false and another process holds it, all filings stay queued.
     """
 
-    def __init__(self, target: Target, handle: str, queue: FilingQueue, *, waits: bool) -> None:
+    def __init__(self, target: WriteTarget, handle: str, queue: FilingQueue, *, waits: bool) -> None:
         self.waits = waits
         self.lock_is_held = waits
         self._target = target
@@ -323,7 +321,7 @@ class GroupCommit:
             self.lines = len(batch.lines)
             if target.unread_limit is not None:
                 target.unread_limit.note_filed(target.folder, self._handle, batch.lines)
-            target.store.settle({one.message_id: True for one in self._written if one.message_id is not None})
+            target.store.settle({filing.message_id: True for filing in self._written if filing.message_id is not None})
             self._decide(self._written, None)
         self.syncs += batch.syncs
         if self._open and inbox is not None:
@@ -340,14 +338,14 @@ class GroupCommit:
             return list(first)
         left = []
         repeats: dict[WaitingFiling, Intent] = {}
-        for one in first:
-            before = self._known.get(one)
+        for filing in first:
+            before = self._known.get(filing)
             if before is None or before.state != FILED:
-                left.append(one)
-            elif self._is_same(one, before):
-                repeats[one] = before
+                left.append(filing)
+            elif self._is_same(filing, before):
+                repeats[filing] = before
             else:
-                self._decide_queued([one], Conflict.of(before.message_id))
+                self._decide_queued([filing], Conflict.of(before.message_id))
         if not repeats:
             return left
         try:
@@ -355,31 +353,35 @@ class GroupCommit:
         except SotbusError as error:
             self._decide_queued(repeats, FilingFailed(f"{STILL_OPEN}: {error}", outcome_unknown=True))
             return left
-        self._decide_queued([one for one in repeats if one.message_id in on_disk], None)
-        return left + [one for one in repeats if one.message_id not in on_disk]
+        self._decide_queued([filing for filing in repeats if filing.message_id in on_disk], None)
+        return left + [filing for filing in repeats if filing.message_id not in on_disk]
 
-    def _look_up(self, several: Sequence[WaitingFiling]) -> None:
+    def _look_up(self, filings: Sequence[WaitingFiling]) -> None:
         """Look up the filings' message IDs in the store and cache the results.
 
         One lookup is enough: nobody else can use an ID while its filing waits here.
 
         *Errors*: StoreError.
         """
-        named = {one: one.message_id for one in several if one.message_id is not None and one not in self._known}
+        named = {
+            filing: filing.message_id
+            for filing in filings
+            if filing.message_id is not None and filing not in self._known
+        }
         if named:
             known = self._target.store.known(named.values())
-            self._known.update((one, known.get(message_id)) for one, message_id in named.items())
+            self._known.update((filing, known.get(message_id)) for filing, message_id in named.items())
 
-    def _is_same(self, one: WaitingFiling, before: Intent) -> bool:
+    def _is_same(self, filing: WaitingFiling, before: Intent) -> bool:
         """Check whether a stored intent has this filing's mailbox and content. The folder may have moved since."""
-        return (before.mailbox, before.body_hash) == (self._handle, one.body_hash)
+        return (before.mailbox, before.body_hash) == (self._handle, filing.body_hash)
 
     def _choose(self, offset: int) -> list[bytes]:
         """Take a batch from the queue, commit its intents and return its lines. Called under the inbox lock."""
         self.lock_is_held = False
         now = elapsed_s()
         self._taken, late = self._queue.take(self._target.limits, now)
-        self.longest_wait_s = max((now - one.asked_at for one in (*self._taken, *late)), default=0.0)
+        self.longest_wait_s = max((now - filing.asked_at for filing in (*self._taken, *late)), default=0.0)
         if late:
             why = f"timed out waiting to write to @{self._handle} — nothing was appended"
             self._decide(late, FilingFailed(why))
@@ -393,11 +395,11 @@ class GroupCommit:
                 self._target.store.intend(intents)
         except StoreError as error:
             self._open.clear()
-            for one in self._taken:
-                if one.message_id is not None:  # it may have been filed before, unless the store has said no
+            for filing in self._taken:
+                if filing.message_id is not None:  # it may have been filed before, unless the store has said no
                     why = f"{error} — nothing was appended"
-                    self._decide([one], FilingFailed(why, hint=error.hint, outcome_unknown=one not in sure))
-            written = [one for one in self._taken if one.message_id is None]
+                    self._decide([filing], FilingFailed(why, hint=error.hint, outcome_unknown=filing not in sure))
+            written = [filing for filing in self._taken if filing.message_id is None]
         self._written = written
         return [waiting.line for waiting in written]
 
@@ -416,23 +418,23 @@ class GroupCommit:
         """
         written: list[WaitingFiling] = []
         intents: list[Intent] = []
-        for one in self._taken:
-            before = self._known.get(one)
+        for filing in self._taken:
+            before = self._known.get(filing)
             if before is not None and before.state != NOT_FILED:
-                if self._is_same(one, before):
-                    self._open.append((one, before))
+                if self._is_same(filing, before):
+                    self._open.append((filing, before))
                 else:
-                    self._decide([one], Conflict.of(before.message_id))
+                    self._decide([filing], Conflict.of(before.message_id))
                 continue
-            lines, room = lines - 1, room - len(one.line)
+            lines, room = lines - 1, room - len(filing.line)
             if self._target.unread_limit is not None and min(lines, room) < 0:
-                self._decide([one], self._target.unread_limit.refusal(self._handle))
+                self._decide([filing], self._target.unread_limit.refusal(self._handle))
                 continue
-            if one.message_id is not None:
-                size, hashed = len(one.line), line_hash(one.line)
-                intents.append(Intent(one.message_id, *one.key, one.body_hash, offset, size, hashed))
-            written.append(one)
-            offset += len(one.line)
+            if filing.message_id is not None:
+                size, hashed = len(filing.line), line_hash(filing.line)
+                intents.append(Intent(filing.message_id, *filing.key, filing.body_hash, offset, size, hashed))
+            written.append(filing)
+            offset += len(filing.line)
         return written, intents
 
     def _fail(self, error: SotbusError, first: Sequence[WaitingFiling]) -> None:
@@ -441,7 +443,7 @@ class GroupCommit:
             self._decide_queued(first, error)
             return
         if not error.outcome_unknown:
-            results = {one.message_id: False for one in self._written if one.message_id is not None}
+            results = {filing.message_id: False for filing in self._written if filing.message_id is not None}
             self._target.store.settle(results)
         self._decide(self._written, error)
 
@@ -451,22 +453,24 @@ class GroupCommit:
         try:
             found = settle(self._target.store, inbox, intents, self._target.settings.inbox_lock_wait_s)
         except SotbusError as error:
-            self._decide([one for one, _ in self._open], FilingFailed(f"{STILL_OPEN}: {error}", outcome_unknown=True))
+            self._decide(
+                [filing for filing, _ in self._open], FilingFailed(f"{STILL_OPEN}: {error}", outcome_unknown=True)
+            )
             return
-        self._decide([one for one, intent in self._open if intent.message_id in found], None)
-        self._queue.put_back(one for one, intent in self._open if intent.message_id not in found)
+        self._decide([filing for filing, intent in self._open if intent.message_id in found], None)
+        self._queue.put_back(filing for filing, intent in self._open if intent.message_id not in found)
 
-    def _decide_queued(self, several: Iterable[WaitingFiling], error: SotbusError | None) -> None:
+    def _decide_queued(self, filings: Iterable[WaitingFiling], error: SotbusError | None) -> None:
         """Finish filings that no batch has taken, skipping any that have left the queue meanwhile."""
-        for waiting in several:
+        for waiting in filings:
             if self._queue.remove(waiting):
                 with self._queue.lock:
                     self._record(waiting, error)
 
-    def _decide(self, several: Iterable[WaitingFiling], error: SotbusError | None) -> None:
+    def _decide(self, filings: Iterable[WaitingFiling], error: SotbusError | None) -> None:
         """Finish filings of this batch that have no result yet. An ``error`` of None means that they were filed."""
         with self._queue.lock:
-            for waiting in several:
+            for waiting in filings:
                 if waiting.state == TAKEN:
                     waiting.state = DECIDED
                     self._record(waiting, error)

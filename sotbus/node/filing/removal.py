@@ -95,17 +95,17 @@ def _unread(inbox: str, position: str, files: Sequence[str]) -> int:
     return sum(1 for block in seen.blocks() for line in block.split(b"\n") if line)
 
 
-def remove(folder: Folder, several: Sequence[MailboxFiles]) -> None:
+def remove(folder: Folder, mailboxes: Sequence[MailboxFiles]) -> None:
     """Remove mailboxes whose locks the caller holds. A process that waits for such a lock then creates a new one.
 
     *Errors*: OSError; a later call finishes the removal.
     """
-    with_cursor = [folder.cursor(mailbox.key) for mailbox in several if folder.cursor(mailbox.key) in mailbox.files]
+    with_cursor = [folder.cursor(mailbox.key) for mailbox in mailboxes if folder.cursor(mailbox.key) in mailbox.files]
     for path in with_cursor:
         os.rename(path, path + PRUNED)
     if with_cursor:
         sync_folder(folder.cursors)
-    for mailbox in several:
+    for mailbox in mailboxes:
         for path in mailbox.files:
             with suppress(FileNotFoundError):
                 os.unlink(path + PRUNED if path in with_cursor else path)

@@ -29,14 +29,14 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from sotbus.comm.protocols import LockManager
-    from sotbus.node.filing.batch import Target
+    from sotbus.node.filing.batch import WriteTarget
     from sotbus.plugin.protocols import Filing
 
 
 GRACE_S = 1.0
 """Seconds that a stopping writer waits for its thread before abandoning it."""
 
-CROWD = 4
+LARGE_BATCH_LINES = 4
 """Batch size, in lines, from which the next batch first collects the requests that have already arrived."""
 
 GATHER_PASSES = 4
@@ -44,6 +44,12 @@ GATHER_PASSES = 4
 
 LOCK_WAITERS = 32
 """Maximum number of threads waiting for inbox locks that other processes hold. Each may keep a descriptor open."""
+
+IDLE_KEPT = 64
+"""Number of recently used idle writers to keep. Each takes a few kilobytes."""
+
+STORE_THREADS = 4
+"""Maximum number of threads querying the store. It has its own limit, since it may be on another disk."""
 
 
 @dataclass
@@ -67,10 +73,10 @@ class WriterStatistics:
 
     def add(self, other: WriterStatistics) -> None:
         """Merge another mailbox's statistics into these."""
-        for one in fields(self):
-            mine, more = getattr(self, one.name), getattr(other, one.name)
-            longest = one.name in ("largest_batch", "longest_wait_s")
-            setattr(self, one.name, max(mine, more) if longest else mine + more)
+        for counter in fields(self):
+            mine, more = getattr(self, counter.name), getattr(other, counter.name)
+            longest = counter.name in ("largest_batch", "longest_wait_s")
+            setattr(self, counter.name, max(mine, more) if longest else mine + more)
 
 
 @dataclass
@@ -101,7 +107,7 @@ class MailboxWriter:
     """
 
     def __init__(
-        self, target: Target, handle: str, workers: Workers, on_idle: Callable[[MailboxWriter], object]
+        self, target: WriteTarget, handle: str, workers: Workers, on_idle: Callable[[MailboxWriter], object]
     ) -> None:
         self.handle = handle
         self._key = (target.known_as or target.folder.root, handle)
@@ -215,13 +221,13 @@ class MailboxWriter:
             return  # the node is stopping, and refuses what waits
         if not self._is_crowded:
             with suppress(trio.WouldBlock):
-                self._limiter_of(commit).acquire_on_behalf_of_nowait(commit)
+                self._thread_limiter(commit).acquire_on_behalf_of_nowait(commit)
                 self._start(commit)
                 return
         self._awaits_thread = commit
         nursery.start_soon(self._begin_later, commit, name=f"mailbox writer of @{self.handle}")
 
-    def _limiter_of(self, commit: GroupCommit) -> trio.CapacityLimiter:
+    def _thread_limiter(self, commit: GroupCommit) -> trio.CapacityLimiter:
         return self._workers.lock_waiters if commit.waits else self._workers.threads
 
     async def _begin_later(self, commit: GroupCommit) -> None:
@@ -236,7 +242,7 @@ class MailboxWriter:
                 await trio.lowlevel.checkpoint()
                 if len(self._queue) <= depth:
                     break
-            await self._limiter_of(commit).acquire_on_behalf_of(commit)
+            await self._thread_limiter(commit).acquire_on_behalf_of(commit)
         finally:
             self._awaits_thread = None
         self._start(commit)
@@ -252,13 +258,13 @@ class MailboxWriter:
         try:
             start_thread(commit.run, over)
         except NoThread as error:
-            self._limiter_of(commit).release_on_behalf_of(commit)
+            self._thread_limiter(commit).release_on_behalf_of(commit)
             self._commit = None
             self._refuse_waiting(f"{error} — nothing was appended")
 
     def _end(self, commit: GroupCommit) -> None:
         """Publish a batch's results, and start the next batch if messages are waiting. Runs in the trio thread."""
-        self._limiter_of(commit).release_on_behalf_of(commit)
+        self._thread_limiter(commit).release_on_behalf_of(commit)
         if commit is not self._commit:
             return  # it hung when the writer was stopped, which published its results
         self._commit = None
@@ -299,7 +305,7 @@ class MailboxWriter:
             self._forget(waiting)
             counts.failed += waiting.error is not None
             waiting.finish()
-        self._is_crowded = commit.lines >= CROWD
+        self._is_crowded = commit.lines >= LARGE_BATCH_LINES
         counts.batches += commit.lines > 0
         counts.lines += commit.lines
         counts.largest_batch = max(counts.largest_batch, commit.lines)
@@ -311,20 +317,13 @@ class MailboxWriter:
             self._workers.on_fault(self.handle, commit.fault)
 
 
-IDLE_KEPT = 64
-"""Number of recently used idle writers to keep. Each takes a few kilobytes."""
-
-STORE_THREADS = 4
-"""Maximum number of threads querying the store. It has its own limit, since it may be on another disk."""
-
-
 class FolderWriter:
     """The writer of a folder, with a :class:`MailboxWriter` for each mailbox in use.
 
     Start it with ``await nursery.start(writer.run)``.
     """
 
-    def __init__(self, target: Target, workers: Workers) -> None:
+    def __init__(self, target: WriteTarget, workers: Workers) -> None:
         self.target = target
         self._workers = workers
         self._writers: OrderedDict[str, MailboxWriter] = OrderedDict()
@@ -399,8 +398,8 @@ class FolderWriter:
         """Return the total statistics since startup, and those of each current writer by handle."""
         each = {handle: writer.statistics() for handle, writer in self._writers.items()}
         total = WriterStatistics()
-        for one in (self._dropped, *each.values()):
-            total.add(one)
+        for counts in (self._dropped, *each.values()):
+            total.add(counts)
         return total, each
 
     def _now_idle(self, writer: MailboxWriter) -> None:
@@ -411,7 +410,7 @@ class FolderWriter:
         """Discard all idle writers except the ``kept`` most recently used."""
         if len(self._writers) <= kept:
             return
-        idle = [one for one in self._writers.values() if one.idle]
-        for one in idle[: max(0, len(idle) - kept)]:
-            self._dropped.add(one.statistics())
-            del self._writers[one.handle]
+        idle = [writer for writer in self._writers.values() if writer.idle]
+        for writer in idle[: max(0, len(idle) - kept)]:
+            self._dropped.add(writer.statistics())
+            del self._writers[writer.handle]

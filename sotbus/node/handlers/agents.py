@@ -15,7 +15,7 @@ from sotbus.machine.harnesses import is_shared
 from sotbus.node.handlers.authentication import Unattested
 from sotbus.node.messages.crossings import Crossing
 from sotbus.node.messages.lines import ULID
-from sotbus.node.messages.messages import Messages, unknown
+from sotbus.node.messages.messages import MessageQueries, unknown
 from sotbus.node.messages.service_mailbox import ServiceMailbox
 from sotbus.node.peers.links import FOLLOW_UP_S
 from sotbus.node.pruning.probes import Probes, is_probe
@@ -79,7 +79,7 @@ class AgentService:
         self._recipients = pipeline.router.recipients
         self._children = self._recipients.children
         self._receipts = receipts
-        self.messages = Messages(receipts)
+        self.messages = MessageQueries(receipts)
         self.roster = roster
         self.overview = overview
         self._waiters = waiters
@@ -326,16 +326,16 @@ class AgentService:
         """Acknowledge messages that the caller has received. *Durability*: synced before the response."""
         deadline = trio.current_time() + bound_s
         sender = await self._auth.sender(caller, bound_s, request.child)
-        ids = [await self._canonical(one, bound_s) for one in request.ids]
+        ids = [await self._canonical(typed, bound_s) for typed in request.ids]
 
         async def acknowledge(recipient: Sender) -> list[Indexed]:
             return await in_thread(partial(self.messages.ack, recipient, ids, request.note), bound_s, self._searching)
 
         found = await self._auth.as_recipient(sender, caller, bound_s, acknowledge)
         with trio.move_on_at(min(deadline, trio.current_time() + FOLLOW_UP_S)):
-            for one in (one for one in found if one.node != self._receipts.node):
+            for entry in (entry for entry in found if entry.node != self._receipts.node):
                 with suppress(SotbusError):  # the sender's node also learns of it when it asks for the receipt
-                    await self.pipeline.deliveries.remote.ack(one, sender.origin(), request.note, deadline)
+                    await self.pipeline.deliveries.remote.ack(entry, sender.origin(), request.note, deadline)
         return results.Acknowledged(ids=ids)
 
     async def thread(self, request: ops.ThreadRequest, caller: Caller, bound_s: float) -> results.Thread:
@@ -387,20 +387,24 @@ class AgentService:
 
 def _resolution(found: ResolveResult) -> results.Resolution:
     """Convert a result for the wire: its steps, then the destination or error. Empty optional fields are omitted."""
-    steps, one = [results.Step(step=step, found=what) for step, what in found.steps], found.outcome
-    if not isinstance(one, ResolvedTarget):
-        more = _given(hint=one.hint, **{name: list(getattr(one, name, ())) for name in ("candidates", "nodes")})
-        return results.Resolution(steps=steps, error=one.code, detail=str(one), **more)
-    is_live = not one.waits and (found.is_here or not isinstance(one.address, AtHandle))  # no other box was asked
-    if one.kind == REMOTE:
+    steps, outcome = [results.Step(step=step, found=what) for step, what in found.steps], found.outcome
+    if not isinstance(outcome, ResolvedTarget):
+        more = _given(hint=outcome.hint, **{name: list(getattr(outcome, name, ())) for name in ("candidates", "nodes")})
+        return results.Resolution(steps=steps, error=outcome.code, detail=str(outcome), **more)
+    is_live = not outcome.waits and (
+        found.is_here or not isinstance(outcome.address, AtHandle)
+    )  # no other box was asked
+    if outcome.kind == REMOTE:
         claim = found.claim
         is_live = claim is not None and claim.live
         if claim is not None and not (claim.live or claim.parked):
-            return _resolution(ResolveResult(Unavailable(f"{one.address} is registered but not running"), found.steps))
+            return _resolution(
+                ResolveResult(Unavailable(f"{outcome.address} is registered but not running"), found.steps)
+            )
         if claim is not None:
-            one = replace(one, kind=claim.kind, waits="" if is_live else "the conversation is parked")
-    more = _given(agent_id=one.child and one.child.agent_id, node=one.node)
-    to = results.Destination(kind=one.kind, address=str(one.address), live=is_live, waits=one.waits, **more)
+            outcome = replace(outcome, kind=claim.kind, waits="" if is_live else "the conversation is parked")
+    more = _given(agent_id=outcome.child and outcome.child.agent_id, node=outcome.node)
+    to = results.Destination(kind=outcome.kind, address=str(outcome.address), live=is_live, waits=outcome.waits, **more)
     return results.Resolution(steps=steps, destination=to)
 
 

@@ -40,6 +40,11 @@ if TYPE_CHECKING:
     from sotbus.node.wake.mail import SessionMail
     from sotbus.resolve.directory import Child, RegisteredSession
 
+T = TypeVar("T")
+
+INSPECT_THREADS = 8
+"""Maximum number of threads that inspect processes."""
+
 
 class Unattested(SotbusError):
     """The node cannot identify the caller's session, so the caller may query but not send."""
@@ -52,7 +57,7 @@ class Unattested(SotbusError):
 
 
 @dataclass(frozen=True)
-class Family:
+class ProcessChain:
     """A calling process and its ancestors, nearest first. ``harnesses`` holds those that are agent harnesses.
 
     ``said`` is the conversation that the caller claims to act for, or ``@`` and the name of one of its own buses.
@@ -92,10 +97,10 @@ def _session_of(pid: int) -> int:
         return -1
 
 
-def family_of(pid: int, processes: Processes, said: str = "") -> Family:
+def read_process_chain(pid: int, processes: Processes, said: str = "") -> ProcessChain:
     """Read the chain of a connected process and its ancestors from ``/proc``.
 
-    :param said: see :class:`Family`.
+    :param said: see :class:`ProcessChain`.
 
     *Errors*: :class:`Unattested` if any of the processes cannot be inspected.
     """
@@ -110,7 +115,7 @@ def family_of(pid: int, processes: Processes, said: str = "") -> Family:
         raise Unattested("cannot inspect its process or one of its ancestors")
     chain = (own, *above.chain)
     ids = tuple(processes.named(member.pid, int(member.start)) for member in chain)
-    return Family(chain, ids, tuple(Ancestry(list(chain), readable=True, complete=True).layers()), said)
+    return ProcessChain(chain, ids, tuple(Ancestry(list(chain), readable=True, complete=True).layers()), said)
 
 
 class Callers:
@@ -122,7 +127,7 @@ class Callers:
         self._services = services
         self._children = children
 
-    def owner(self, family: Family) -> RegisteredSession | str:
+    def owner(self, family: ProcessChain) -> RegisteredSession | str:
         """Return the session that owns a call, or the name of the owning service.
 
         The search stops at an unregistered harness: its calls do not belong to the sessions above it.
@@ -142,7 +147,7 @@ class Callers:
                 raise Unattested(f"{process.harness} (process {process.pid}) is not registered")
         raise Unattested("none of its ancestor processes is registered")
 
-    def session(self, family: Family) -> RegisteredSession | None:
+    def session(self, family: ProcessChain) -> RegisteredSession | None:
         """Return the session that a caller runs in, even if a service that the session started owns the call."""
         try:
             owner = self.owner(family)
@@ -153,7 +158,7 @@ class Callers:
             return None
         return owner
 
-    def _pick(self, family: Family, process: ProcessId) -> RegisteredSession:
+    def _pick(self, family: ProcessChain, process: ProcessId) -> RegisteredSession:
         """Choose the caller's session among those that a process runs. *Errors*: Unattested."""
         sessions = self._instances.run_by(process)
         if not sessions:
@@ -162,7 +167,7 @@ class Callers:
             return self._conversation(family, process, sessions)
         return next((session for session in sessions if family.said == f"@{session.handle}"), sessions[-1])
 
-    def conversation(self, family: Family, process: ProcessId, harness: str) -> str:
+    def conversation(self, family: ProcessChain, process: ProcessId, harness: str) -> str:
         """Return the conversation that a call belongs to. For a subagent with its own ID, return its parent's."""
         named = self._named(family, process, harness)
         parents = (
@@ -170,13 +175,13 @@ class Callers:
         )
         return next((session.conversation for session in parents), named)
 
-    def subagent(self, family: Family, owner: RegisteredSession) -> Child | None:
+    def subagent(self, family: ProcessChain, owner: RegisteredSession) -> Child | None:
         """Return the calling subagent, if the harness gave a subagent's ID in place of the conversation's."""
         if not (owner.shared and owner.harness and owner.process and owner.instance in self._children):
             return None
         return self._children.find(owner.instance, self._named(family, owner.process, owner.harness))
 
-    def _named(self, family: Family, process: ProcessId, harness: str) -> str:
+    def _named(self, family: ProcessChain, process: ProcessId, harness: str) -> str:
         """Return the conversation ID that a harness set for a call, as valid Unicode, or ``""`` if it set none.
 
         A direct child of the harness may be a server that all its conversations share. Only the harness tells that
@@ -188,7 +193,7 @@ class Callers:
         return named.encode("utf-8", "surrogateescape").decode("utf-8", "backslashreplace")
 
     def _conversation(
-        self, family: Family, process: ProcessId, sessions: tuple[RegisteredSession, ...]
+        self, family: ProcessChain, process: ProcessId, sessions: tuple[RegisteredSession, ...]
     ) -> RegisteredSession:
         """Choose the calling conversation among those of a shared process. *Errors*: Unattested."""
         harness = sessions[0].harness
@@ -200,12 +205,6 @@ class Callers:
         raise Unattested(f"{what}, and this {harness} process runs several conversations")
 
 
-T = TypeVar("T")
-
-THREADS = 8
-"""Maximum number of threads that inspect processes."""
-
-
 class Authenticator:
     """The identification of callers by their processes. HTTP uses tokens instead, and links their transport."""
 
@@ -215,7 +214,7 @@ class Authenticator:
         self._router = router
         self._recipients = router.recipients
         self._children = router.recipients.children
-        self._threads = trio.CapacityLimiter(THREADS)
+        self._threads = trio.CapacityLimiter(INSPECT_THREADS)
 
     async def as_recipient(
         self, sender: Sender, caller: Caller, bound_s: float, work: Callable[[Sender], Awaitable[T]]
@@ -257,7 +256,7 @@ class Authenticator:
 
         return sender._replace(mailboxes=await in_thread(list_current, bound_s, self._threads))
 
-    def _services_around(self, family: Family, session: RegisteredSession | None) -> list[str]:
+    def _services_around(self, family: ProcessChain, session: RegisteredSession | None) -> list[str]:
         """List the services that a caller runs in, apart from those that its session has registered."""
         held_by = self._recipients.services.all_held_by
         near = [process for process in family.session if not session or process != session.process]
@@ -285,7 +284,7 @@ class Authenticator:
             named = self._children.named(parent, child) if parent is not None else []
             if len(named) != 1:
                 several = f"has {len(named)} subagents named" if named else "has no subagent"
-                hint = f"use one of their IDs: {', '.join(one.agent_id for one in named)}" if named else ""
+                hint = f"use one of their IDs: {', '.join(match.agent_id for match in named)}" if named else ""
                 raise Refused(f"this session {several} {quoted(child)}; nothing was sent", "op_denied", hint=hint)
             return sender.child(named[0], SAID)
         user = self._children.user_of(parent, tool) if parent is not None and tool else None
@@ -306,7 +305,7 @@ class Authenticator:
             self._recipients.instances.note_call(owner)
         return owner
 
-    def family(self, caller: Caller) -> Family:
+    def family(self, caller: Caller) -> ProcessChain:
         """Return the connected process and its ancestors, as they were at its first request.
 
         *Errors*: Unattested, also if the process has exited and another has inherited its connection.
@@ -314,11 +313,13 @@ class Authenticator:
         process = caller.process
         if process is None or not process.runs():
             raise Unattested("the calling process has exited or is not visible to the node")
-        family: Family = process.family or family_of(process.pid, self.callers.processes, process.conversation)
+        family: ProcessChain = process.family or read_process_chain(
+            process.pid, self.callers.processes, process.conversation
+        )
         process.family = family
         return family
 
-    def subject(self, family: Family, pid: int, start: int) -> tuple[ProcessId, str]:
+    def subject(self, family: ProcessChain, pid: int, start: int) -> tuple[ProcessId, str]:
         """Return the process to register and the name of its harness, or ``""`` if it is not a harness.
 
         *Errors*: Refused if the process is neither in the caller's session nor a descendant of the caller.
@@ -330,7 +331,7 @@ class Authenticator:
         if process in family.session:
             return process, family.chain[family.ids.index(process)].harness
         with suppress(Unattested):
-            below = family_of(pid, processes)
+            below = read_process_chain(pid, processes)
             if below.caller == process and family.caller in below.ids:
                 return process, below.chain[0].harness
         raise Refused(

@@ -20,7 +20,7 @@ from sotbus.wire.response import refusal_payload
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from sotbus.node.handlers.table import Service
+    from sotbus.node.handlers.table import NodeService
     from sotbus.node.send.admission import Rates
 
 T = TypeVar("T")
@@ -49,7 +49,7 @@ class NodeInbound:
 
     def __init__(
         self,
-        service: Service,
+        service: NodeService,
         log: Callable[..., object],
         standstill: Standstill | None = None,
         greet: Callable[[str], object] = lambda _peer: None,

@@ -68,6 +68,17 @@ REMEDIES = {
 
 DOCTOR_HINT = "run 'sotbus doctor'"
 
+LATEST = 100
+
+MAX_MESSAGE_TEXT = 10_000
+"""Maximum length of a returned message text, in characters."""
+
+OVERVIEW_PAGE_BYTES = 700_000
+"""Maximum size of the session rows in one response, in bytes. The rest of the 1 MiB is for links and events."""
+
+EXPLAIN_S = 0.5
+"""How long one request may spend asking wakers why they cannot reach sessions. The next request continues."""
+
 
 class Events:
     """The last ``KEPT`` distinct failures and notices. A repeated event increments the count of its entry."""
@@ -103,12 +114,6 @@ class Events:
         self._events[key] = Event(at=time.time(), code=code, subject=subject, detail=detail, hint=hint, count=count)
         if len(self._events) > KEPT:
             del self._events[next(iter(self._events))]
-
-
-LATEST = 100
-
-MAX_MESSAGE_TEXT = 10_000
-"""Maximum length of a returned message text, in characters."""
 
 
 def history_of(boxes: Iterable[Mailbox], sender: str, receipts: Receipts) -> list[PastMessage]:
@@ -155,13 +160,6 @@ def _sent(sender: str, receipts: Receipts) -> Iterator[tuple[bytes, dict[str, An
     for away in crossings.sent_by(sender, LATEST):
         to = away.recipient if away.recipient.startswith("@") else f"{away.recipient}@{away.node}"
         yield crossings.line_of(away), {"to": to}
-
-
-OVERVIEW_PAGE_BYTES = 700_000
-"""Maximum size of the session rows in one response, in bytes. The rest of the 1 MiB is for links and events."""
-
-EXPLAIN_S = 0.5
-"""How long one request may spend asking wakers why they cannot reach sessions. The next request continues."""
 
 
 class OverviewService:

@@ -32,6 +32,16 @@ if TYPE_CHECKING:
 
 Version = tuple[int, int, int] | None
 
+UP, DOWN = "up", "down"
+
+MAX_TEXT = 300
+"""Maximum length of a field that another program supplied, in characters."""
+
+PARKED_S = 30.0
+"""Seconds between checks of all closed conversations for mail from other processes. There may be thousands of them."""
+
+PARKED_HINT = "resume it in its agent, and type a prompt if it stays parked"
+
 
 class UnreadCounts:
     """A cache of each mailbox's unread mail. ``handle_lines`` counts new lines in handle inboxes, from any process."""
@@ -73,17 +83,6 @@ def _version(path: str) -> Version:
     except FileNotFoundError:
         return None
     return found.st_ino, found.st_size, found.st_mtime_ns
-
-
-UP, DOWN = "up", "down"
-
-MAX_TEXT = 300
-"""Maximum length of a field that another program supplied, in characters."""
-
-PARKED_S = 30.0
-"""Seconds between checks of all closed conversations for mail from other processes. There may be thousands of them."""
-
-PARKED_HINT = "resume it in its agent, and type a prompt if it stays parked"
 
 
 class Local(NamedTuple):

@@ -24,7 +24,7 @@ from sotbus.wire.message import check_fields
 if TYPE_CHECKING:
     from sotbus.config.peers import Peer
     from sotbus.node.handlers.recipients import Roster
-    from sotbus.node.messages.messages import Messages
+    from sotbus.node.messages.messages import MessageQueries
     from sotbus.node.send.pipeline import Pipeline
     from sotbus.node.values import Caller, Indexed
     from sotbus.wire.peer_operations import PeerAck, PeerMessage, PeerRecipients, PeerSend
@@ -40,7 +40,7 @@ class PeerService:
     right.
     """
 
-    def __init__(self, pipeline: Pipeline, messages: Messages, roster: Roster) -> None:
+    def __init__(self, pipeline: Pipeline, messages: MessageQueries, roster: Roster) -> None:
         self._pipeline = pipeline
         self._router = pipeline.router
         self._links = pipeline.router.links

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from sotbus.config.peers import Peer
     from sotbus.node.handlers.overview_rows import LocalSessions
     from sotbus.node.send.routing import Router
-    from sotbus.node.sessions.registry_view import Snapshot
+    from sotbus.node.sessions.registry_view import RegistrySnapshot
 
 THREADS = 4
 
@@ -104,14 +104,14 @@ class Roster:
         ]
         return Recipients(recipients=self._visible(peer, rows, snapshot))
 
-    def _visible(self, peer: Peer, rows: list[Listed], snapshot: Snapshot) -> list[Listed]:
+    def _visible(self, peer: Peer, rows: list[Listed], snapshot: RegistrySnapshot) -> list[Listed]:
         """Keep the rows that a peer may send to. Handles are listed only if this node is the comm folder's hub."""
         listed = (row for row in rows if row.kind != HANDLE or not snapshot.guest)
         return [
             row for row in listed if self._router.is_target(peer, row.kind, row.address.partition("@")[0], snapshot)
         ]
 
-    async def _own(self, snapshot: Snapshot, deadline: float, wanted: Filter) -> tuple[list[Listed], int]:
+    async def _own(self, snapshot: RegistrySnapshot, deadline: float, wanted: Filter) -> tuple[list[Listed], int]:
         work = partial(self._recipients.selected, snapshot.agents, self._router.is_live, wanted)
         return await in_thread(work, deadline - trio.current_time(), self._threads)
 

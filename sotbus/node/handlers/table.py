@@ -1,6 +1,6 @@
 """The table of the node's operations, shared by its sockets and its links.
 
-A new operation is one entry in ``OPERATIONS`` and one method of :class:`Service`.
+A new operation is one entry in ``OPERATIONS`` and one method of :class:`NodeService`.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ NAMING = frozenset({"recipient", "mailbox"})
 """Keys that name a notice's addressee only if the value looks like a handle; it may also name a window."""
 
 
-class Service:
+class NodeService:
     """The dispatcher of all requests to this node, and the handlers of the node's own operations.
 
     ``under_way`` counts the requests whose response is not yet written. New requests are refused while ``draining``.
@@ -229,38 +229,40 @@ class Service:
         """Return this node's name, version, links and problems, for an agent's diagnostics."""
         await trio.lowlevel.checkpoint()
         status = self.status_now()
-        links = [results.Link(node=one.node, role=one.role, up=one.up, why=one.why) for one in status.links]
+        links = [results.Link(node=link.node, role=link.role, up=link.up, why=link.why) for link in status.links]
         troubles = [status.folder_trouble] if status.folder_trouble else []
         return results.Node(node=self.name, up_s=status.up_s, version=__version__, links=links, troubles=troubles)
 
 
 def _own(
-    request: type[R], callers: frozenset[str], method: Handler[Service, R], bound_s: float = ANSWER_S
-) -> Operation[Service, R]:
+    request: type[R], callers: frozenset[str], method: Handler[NodeService, R], bound_s: float = ANSWER_S
+) -> Operation[NodeService, R]:
     return Operation(request.op, callers, request.read, method, bound_s)
 
 
-def _of_agents(request: type[R], callers: frozenset[str], method: Handler[AgentService, R]) -> Operation[Service, R]:
+def _of_agents(
+    request: type[R], callers: frozenset[str], method: Handler[AgentService, R]
+) -> Operation[NodeService, R]:
     return _own(request, callers, lambda service, *arguments: method(service.agents, *arguments))
 
 
-def _of_peers(request: type[R], method: Handler[PeerService, R]) -> Operation[Service, R]:
+def _of_peers(request: type[R], method: Handler[PeerService, R]) -> Operation[NodeService, R]:
     return _own(request, NODES, lambda service, *arguments: method(service.for_peers, *arguments))
 
 
-OPERATIONS: dict[str, Operation[Service, Any]] = {
+OPERATIONS: dict[str, Operation[NodeService, Any]] = {
     operation.name: operation
     for operation in (
-        _own(ops.HelloRequest, NODES, Service.hello, math.inf),
-        Operation(ops.NOTICE, CLIENTS, dict, Service.notice, math.inf),
-        _own(ops.FileRequest, CLIENTS | BOXES, Service.file, FILE_S),
-        _own(ops.JoinRequest, CLIENTS, Service.join),
-        _own(ops.RowRequest, CLIENTS, Service.row),
-        _own(ops.StatusRequest, CLIENTS, Service.status),
-        _own(ops.PeersRequest, CLIENTS, Service.peers),
-        _own(ops.OverviewRequest, CLIENTS, Service.overview),
-        _own(ops.WaitRequest, AGENTS, Service.wait, math.inf),
-        _own(ops.NodeRequest, AGENTS | {HTTP}, Service.node),
+        _own(ops.HelloRequest, NODES, NodeService.hello, math.inf),
+        Operation(ops.NOTICE, CLIENTS, dict, NodeService.notice, math.inf),
+        _own(ops.FileRequest, CLIENTS | BOXES, NodeService.file, FILE_S),
+        _own(ops.JoinRequest, CLIENTS, NodeService.join),
+        _own(ops.RowRequest, CLIENTS, NodeService.row),
+        _own(ops.StatusRequest, CLIENTS, NodeService.status),
+        _own(ops.PeersRequest, CLIENTS, NodeService.peers),
+        _own(ops.OverviewRequest, CLIENTS, NodeService.overview),
+        _own(ops.WaitRequest, AGENTS, NodeService.wait, math.inf),
+        _own(ops.NodeRequest, AGENTS | {HTTP}, NodeService.node),
         _of_agents(ops.WakesRequest, CLIENTS, AgentService.check_wakes),
         _of_agents(ops.RegisterRequest, AGENTS, AgentService.register),
         _of_agents(ops.SyncRequest, AGENTS, AgentService.sync),
@@ -286,7 +288,7 @@ OPERATIONS: dict[str, Operation[Service, Any]] = {
 }
 """Every operation, by its name on the wire."""
 
-PEER_OPERATIONS: dict[str, Operation[Service, Any]] = {
+PEER_OPERATIONS: dict[str, Operation[NodeService, Any]] = {
     operation.name: operation
     for operation in (
         _of_peers(peer_ops.PeerSend, PeerService.send),
@@ -298,7 +300,7 @@ PEER_OPERATIONS: dict[str, Operation[Service, Any]] = {
 """The operations whose request from a peer differs from an agent's request of the same name."""
 
 
-def operation_for(name: str, kind: str) -> Operation[Service, Any]:
+def operation_for(name: str, kind: str) -> Operation[NodeService, Any]:
     """Look up an operation for a kind of caller. *Errors*: Refused with ``unknown_op`` or ``op_denied``."""
     operation = (kind in NODES and PEER_OPERATIONS.get(name)) or OPERATIONS.get(name)
     if operation is not None and kind in operation.callers:
@@ -324,7 +326,7 @@ def names_handle(payload: Mapping[str, Any]) -> bool:
         if isinstance(value, dict):
             found.extend(value.items())
         elif isinstance(value, list):
-            found.extend((key, one) for one in value)
+            found.extend((key, item) for item in value)
         elif isinstance(value, str) and (key in NAMING or value.startswith("@")) and is_handle(value.removeprefix("@")):
             return True
     return False

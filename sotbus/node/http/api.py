@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
     from starlette.requests import Request
 
-    from sotbus.node.handlers.table import Service
+    from sotbus.node.handlers.table import NodeService
     from sotbus.node.http.guard import Guard
     from sotbus.node.http.metrics import Metrics
     from sotbus.node.http.routes import Route
@@ -52,7 +52,7 @@ COMMENT_S = 15.0
 class SharedState:
     """The state that all HTTP listeners of a node share. ``waiting`` counts the long-poll requests in progress."""
 
-    service: Service
+    service: NodeService
     waiters: Waiters
     metrics: Metrics
     waiting: int = 0

@@ -31,12 +31,12 @@ if TYPE_CHECKING:
     from starlette.responses import Response
 
     from sotbus.node.config import Setup
-    from sotbus.node.handlers.table import Service
+    from sotbus.node.handlers.table import NodeService
     from sotbus.node.http.routes import Route
     from sotbus.node.log.log import EventLog
     from sotbus.node.sockets.listener import Listening, UnixListener, UnixStream
     from sotbus.node.sockets.node_lock import NodeLock
-    from sotbus.node.wiring import Addresses
+    from sotbus.node.wiring import AddressParts
 
 SOCKET = "http.sock"
 SOCKET_NAMES = ("localhost", "sotbus")
@@ -65,7 +65,7 @@ class HttpListening(AgentListening):
 class HttpServer:
     """The HTTP server, on the Unix socket and the TCP address that the config enables."""
 
-    def __init__(self, setup: Setup, service: Service, addresses: Addresses, log: EventLog) -> None:
+    def __init__(self, setup: Setup, service: NodeService, addresses: AddressParts, log: EventLog) -> None:
         config = setup.config
         self._setup = setup
         self._service_of = addresses.services.held_with

@@ -27,6 +27,21 @@ MAX_TEXT = 500
 MAX_EVENT = 80
 """Maximum length of an event's name, in characters."""
 
+PERIOD_S = 60.0
+"""Length of a rate-limiting period, in seconds. At its end, a summary line reports the suppressed events."""
+
+MOST_OF_ONE = 5
+"""Maximum lines per period for one event about one subject, such as a peer, handle or user."""
+
+MOST_OF_ALL = 60
+"""Maximum lines per period for one event over all subjects, since a client can invent any number of names."""
+
+ONCE = frozenset({"accept failed"})
+"""Events that are logged at most once per period."""
+
+SUBJECTS = ("peer", "handle", "plugin", "task", "logger", "client", "uid", "key_fingerprint")
+"""The fields that can identify an event's subject. The first one present is used."""
+
 
 class Fields(TypedDict, total=False):
     """The fields that a log event may have. Any other field is dropped, and its name is listed in ``not_logged``."""
@@ -151,22 +166,6 @@ def _printable(text: str) -> str:
     if text.isprintable():
         return text
     return "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)
-
-
-PERIOD_S = 60.0
-"""Length of a rate-limiting period, in seconds. At its end, a summary line reports the suppressed events."""
-
-MOST_OF_ONE = 5
-"""Maximum lines per period for one event about one subject, such as a peer, handle or user."""
-
-MOST_OF_ALL = 60
-"""Maximum lines per period for one event over all subjects, since a client can invent any number of names."""
-
-ONCE = frozenset({"accept failed"})
-"""Events that are logged at most once per period."""
-
-SUBJECTS = ("peer", "handle", "plugin", "task", "logger", "client", "uid", "key_fingerprint")
-"""The fields that can identify an event's subject. The first one present is used."""
 
 
 @dataclass

@@ -26,6 +26,19 @@ if TYPE_CHECKING:
 SPAN_S = 60.0
 """The average's time constant, in seconds: an event of this age has weight 1/e, as in proc_loadavg(5)."""
 
+STDERR = 2
+LINE_FEED = 0x0A
+
+LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
+
+MAX_QUEUED = 4096
+"""Maximum number of lines that wait for a slow sink. Further lines are dropped and counted."""
+
+MAX_CAUSES = 10
+"""Maximum number of errors that are logged from one exception group."""
+
+CLOSE_WAIT_S = 1.0
+
 
 class Rate:
     """The average number of events per second over roughly the last minute.
@@ -48,10 +61,6 @@ class Rate:
     def per_s(self) -> float:
         """Return the current rate, in events per second."""
         return self._value * math.exp((self._at - self._clock()) / SPAN_S)
-
-
-STDERR = 2
-LINE_FEED = 0x0A
 
 
 class Sink:
@@ -107,17 +116,6 @@ class Sink:
 def _opened(path: str) -> int:
     """Open the log file for appending; a new one is 0600. A FIFO without a reader is an error. *Errors*: OSError."""
     return os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOCTTY | os.O_NONBLOCK, 0o600)
-
-
-LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
-
-MAX_QUEUED = 4096
-"""Maximum number of lines that wait for a slow sink. Further lines are dropped and counted."""
-
-MAX_CAUSES = 10
-"""Maximum number of errors that are logged from one exception group."""
-
-CLOSE_WAIT_S = 1.0
 
 
 class EventLog(QueueListener):

@@ -32,6 +32,49 @@ if TYPE_CHECKING:
     from sotbus.comm.protocols import LockManager
     from sotbus.comm.session.client import Client
 
+FILE = "messages.db"
+"""The file name of the index database in the state folder."""
+
+SETTLED_S = 600.0
+"""A scan skips files that are this many seconds older than the newest file of the previous scan.
+
+The margin is needed because NFS reports changes late.
+"""
+
+_COLUMNS = "message_id, kind, mailbox, number, offset, thread, re, sender, node, exp, ts, moved, via"
+
+BY_RE, BY_MOVED = "re = ? AND re <> ''", "moved = ? AND moved <> ''"
+"""WHERE clauses. SQLite needs the ``<> ''`` term to use the partial indexes (SQLite, Partial Indexes, 2)."""
+
+_SELECT_PROGRESS = "SELECT inode, end, lines FROM mailboxes WHERE path = ?"
+
+_OWNED = f"(mailbox = ? AND kind = ?) OR (mailbox > ? AND mailbox < ? AND kind = '{SUBAGENT}')"
+
+_SCHEMA = (
+    "CREATE TABLE messages ("
+    " message_id TEXT PRIMARY KEY, kind TEXT NOT NULL, mailbox TEXT NOT NULL, number INTEGER NOT NULL,"
+    " offset INTEGER NOT NULL, thread TEXT NOT NULL, re TEXT NOT NULL, sender TEXT NOT NULL, node TEXT NOT NULL,"
+    " exp TEXT NOT NULL, ts TEXT NOT NULL, moved TEXT NOT NULL) WITHOUT ROWID",
+    "CREATE INDEX messages_thread ON messages (thread)",
+    "CREATE INDEX messages_re ON messages (re) WHERE re <> ''",
+    "CREATE INDEX messages_moved ON messages (moved) WHERE moved <> ''",
+    "CREATE INDEX messages_ts ON messages (ts)",
+    "CREATE TABLE mailboxes ("
+    " path TEXT PRIMARY KEY, inode INTEGER NOT NULL, end INTEGER NOT NULL, lines INTEGER NOT NULL) WITHOUT ROWID",
+)
+
+_MIGRATIONS = (
+    _SCHEMA,
+    ("ALTER TABLE messages ADD COLUMN via TEXT NOT NULL DEFAULT ''",),
+    (
+        "DROP INDEX messages_ts",
+        "CREATE INDEX messages_mailbox ON messages (mailbox)",
+        "CREATE TABLE scanned (folder TEXT PRIMARY KEY) WITHOUT ROWID",
+    ),
+)
+
+VERSION = len(_MIGRATIONS)
+
 
 class Writes:
     """A lock manager wrapper that records each exclusive lock as a write to that mailbox. Thread-safe.
@@ -75,50 +118,6 @@ class Writes:
         with self._mutex:
             if self._pending.get(stem) == serial:
                 del self._pending[stem]
-
-
-FILE = "messages.db"
-"""The file name of the index database in the state folder."""
-
-SETTLED_S = 600.0
-"""A scan skips files that are this many seconds older than the newest file of the previous scan.
-
-The margin is needed because NFS reports changes late.
-"""
-
-_COLUMNS = "message_id, kind, mailbox, number, offset, thread, re, sender, node, exp, ts, moved, via"
-
-BY_RE, BY_MOVED = "re = ? AND re <> ''", "moved = ? AND moved <> ''"
-"""WHERE clauses. SQLite needs the ``<> ''`` term to use the partial indexes (SQLite, Partial Indexes, 2)."""
-
-_SELECT_PROGRESS = "SELECT inode, end, lines FROM mailboxes WHERE path = ?"
-
-_OWNED = f"(mailbox = ? AND kind = ?) OR (mailbox > ? AND mailbox < ? AND kind = '{SUBAGENT}')"
-
-_SCHEMA = (
-    "CREATE TABLE messages ("
-    " message_id TEXT PRIMARY KEY, kind TEXT NOT NULL, mailbox TEXT NOT NULL, number INTEGER NOT NULL,"
-    " offset INTEGER NOT NULL, thread TEXT NOT NULL, re TEXT NOT NULL, sender TEXT NOT NULL, node TEXT NOT NULL,"
-    " exp TEXT NOT NULL, ts TEXT NOT NULL, moved TEXT NOT NULL) WITHOUT ROWID",
-    "CREATE INDEX messages_thread ON messages (thread)",
-    "CREATE INDEX messages_re ON messages (re) WHERE re <> ''",
-    "CREATE INDEX messages_moved ON messages (moved) WHERE moved <> ''",
-    "CREATE INDEX messages_ts ON messages (ts)",
-    "CREATE TABLE mailboxes ("
-    " path TEXT PRIMARY KEY, inode INTEGER NOT NULL, end INTEGER NOT NULL, lines INTEGER NOT NULL) WITHOUT ROWID",
-)
-
-_MIGRATIONS = (
-    _SCHEMA,
-    ("ALTER TABLE messages ADD COLUMN via TEXT NOT NULL DEFAULT ''",),
-    (
-        "DROP INDEX messages_ts",
-        "CREATE INDEX messages_mailbox ON messages (mailbox)",
-        "CREATE TABLE scanned (folder TEXT PRIMARY KEY) WITHOUT ROWID",
-    ),
-)
-
-VERSION = len(_MIGRATIONS)
 
 
 @dataclass(frozen=True)

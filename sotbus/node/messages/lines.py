@@ -1,5 +1,6 @@
 """Message IDs, and the fields of a mailbox line that the node indexes.
 
+A message ID is a ULID, which sorts by time: 48 bits of milliseconds, 60 random bits and a 20-bit checksum.
 The checksum ties an ID to the name of the node that generated it. Nodes verify it on messages from other nodes, so that
 no node can use up an ID that belongs to another.
 """
@@ -26,6 +27,9 @@ ALPHABET = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
 
 _PAIRS = tuple(first + second for first in ALPHABET for second in ALPHABET)
 """All pairs of base 32 digits. Encoding two digits at a time is five times faster."""
+
+MARK = b'"origin":{'
+"""The bytes that mark a line as worth indexing. Only lines with an origin, added by a node, can be replied to."""
 
 
 def new_ulid(now_s: float, node: str) -> str:
@@ -68,10 +72,6 @@ def canonical_id(typed: str, exists: Callable[[str], bool]) -> str:
     """
     upper = typed.upper()
     return upper if typed != upper and ULID.fullmatch(typed) and not exists(typed) and exists(upper) else typed
-
-
-MARK = b'"origin":{'
-"""The bytes that mark a line as worth indexing. Only lines with an origin, added by a node, can be replied to."""
 
 
 def rows_of(kind: str, stem: str, block: bytes, number: int, at: int) -> list[Sequence[object]]:

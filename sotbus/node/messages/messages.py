@@ -34,7 +34,7 @@ MAX_LINE_BYTES = 1_000_000
 """Size above which a line is returned without its text, because it would not fit in a response."""
 
 
-class Messages:
+class MessageQueries:
     """The lookup of messages on behalf of their senders and recipients. Call its methods in a worker thread.
 
     *Errors* of all methods: NotFound; StoreError; Refused with ``not_recipient`` for somebody else's message.
@@ -58,55 +58,57 @@ class Messages:
         """Find a message in a handle's inbox, whichever box filed it."""
         if message_id not in self.receipts.recent and is_handle(handle):
             self._index.update_mailbox(HANDLE, handle)
-        one = self.receipts.recent.get(message_id) or self._index.known(message_id)
-        return one if one is not None and (one.kind, one.mailbox) == (HANDLE, handle) else None
+        entry = self.receipts.recent.get(message_id) or self._index.known(message_id)
+        return entry if entry is not None and (entry.kind, entry.mailbox) == (HANDLE, handle) else None
 
     def sent_away(self, sender: Sender, message_id: str) -> Crossing | None:
         """Return the record of a message that this sender sent to another node, or None."""
-        one = self._crossings.own(message_id)
-        return one if one is not None and sender.has_sent(one.indexed()) else None
+        entry = self._crossings.own(message_id)
+        return entry if entry is not None and sender.has_sent(entry.indexed()) else None
 
     def got(self, sender: Sender, message_id: str) -> Indexed:
         """Return a message that ``sender`` received and may reply to or acknowledge; the original if it was moved."""
         recent = self.receipts.recent.get(message_id)
-        one = recent or self._index.find(message_id, sender.mailboxes)
-        if one is None and (sent := self._crossings.own(message_id)) is not None:
-            one = sent.indexed()
-        if one is None:
+        entry = recent or self._index.find(message_id, sender.mailboxes)
+        if entry is None and (sent := self._crossings.own(message_id)) is not None:
+            entry = sent.indexed()
+        if entry is None:
             raise unknown(message_id)
-        if not sender.has_received(one):
+        if not sender.has_received(entry):
             whose = (
                 "it was sent to your subagent"
-                if sender.may_see(one) and not sender.has_sent(one)
+                if sender.may_see(entry) and not sender.has_sent(entry)
                 else "you are not its recipient"
             )
-            hint = f"respond as the subagent with --as {one.mailbox.partition('/')[2]}" if "subagent" in whose else ""
+            hint = f"respond as the subagent with --as {entry.mailbox.partition('/')[2]}" if "subagent" in whose else ""
             raise Refused(f"cannot respond to {bounded(message_id)}: {whose}", "not_recipient", hint=hint)
-        return recent or self._index.first_of(one)
+        return recent or self._index.first_of(entry)
 
     def ack(self, sender: Sender, message_ids: Iterable[str], note: str) -> list[Indexed]:
         """Acknowledge messages, all or none, and return them. *Durability*: synced when this returns."""
         found = [self.got(sender, message_id) for message_id in message_ids]
-        self.receipts.ack([one.message_id for one in found], note)
+        self.receipts.ack([entry.message_id for entry in found], note)
         return found
 
     def facts(self, sender: Sender, message_id: str) -> Receipt | None:
         """Build a message's receipt, or return None if this node does not have the message."""
         recent = self.receipts.recent.get(message_id)
-        one = self._index.find(message_id, [(recent.kind, recent.mailbox)] if recent else sender.mailboxes)
-        if one is None and recent is not None and sender.may_see(recent):  # its mailbox is locked, or on another box
+        entry = self._index.find(message_id, [(recent.kind, recent.mailbox)] if recent else sender.mailboxes)
+        if entry is None and recent is not None and sender.may_see(recent):  # its mailbox is locked, or on another box
             address = f"@{recent.mailbox}" if recent.kind == HANDLE else f"{recent.mailbox}@{self.receipts.node}"
             return Receipt(id=message_id, state=FILED, address=address, facts=[])
-        if one is None:
+        if entry is None:
             return self._kept(sender, message_id)
         self._index.update(*FOLDERS)  # replies are in no handle's mailbox
-        if one.kind == HANDLE:
-            self._index.update_mailbox(HANDLE, one.mailbox)
-        if not sender.may_see(one):
+        if entry.kind == HANDLE:
+            self._index.update_mailbox(HANDLE, entry.mailbox)
+        if not sender.may_see(entry):
             raise Refused(f"you are not the sender or recipient of {bounded(message_id)}", "not_recipient")
-        one = self._index.first_of(one)
-        facts = self.receipts.of(one)
-        return Receipt(id=message_id, state=state_of(facts), address=f"{one.mailbox}@{self.receipts.node}", facts=facts)
+        entry = self._index.first_of(entry)
+        facts = self.receipts.of(entry)
+        return Receipt(
+            id=message_id, state=state_of(facts), address=f"{entry.mailbox}@{self.receipts.node}", facts=facts
+        )
 
     def _kept(self, sender: Sender, message_id: str) -> Receipt | None:
         """Build the receipt of a reply that is kept in the store instead of a mailbox, or return None."""
@@ -136,20 +138,20 @@ class Messages:
     def first_reply(self, sender: Sender, message_id: str) -> str | None:
         """Return the first reply's line: None if there is no reply, ``""`` if all replies were pruned."""
         lines = self._reply_lines(sender, message_id)
-        return next((_text_of(line) for _, line in _parsed(lines)), "" if lines else None)
+        return next((_decode_line(line) for _, line in _parsed(lines)), "" if lines else None)
 
     def _reply_lines(self, sender: Sender, message_id: str) -> list[bytes]:
         """Return the line of each reply to a message. A pruned reply's line is empty."""
         sent = self._crossings.own(message_id)
-        one = sent.indexed() if sent else self.find(message_id)
-        if one is None:
+        entry = sent.indexed() if sent else self.find(message_id)
+        if entry is None:
             raise unknown(message_id)
-        if not sender.has_sent(one):
+        if not sender.has_sent(entry):
             raise Refused(f"only the sender of {bounded(message_id)} can read its replies", "not_recipient")
         self._index.update(*FOLDERS)
-        names = [name for name in (one.message_id, one.moved) if name]
+        names = [name for name in (entry.message_id, entry.moved) if name]
         lines = [self._index.line_of(reply) or b"" for reply in self._index.replies_to(*names)]
-        return lines + self.receipts.kept_for(one.thread, names)
+        return lines + self.receipts.kept_for(entry.thread, names)
 
     def thread(self, sender: Sender, message_id: str, skip: int) -> Thread:
         """Return a page of a message's thread, oldest first, omitting ``skip`` lines. Pruned lines are ``""``.
@@ -159,29 +161,29 @@ class Messages:
         reply = self.receipts.kept_reply(message_id)
         first = reply[0] if reply else message_id
         sent = self._crossings.own(first)
-        one = sent.indexed() if sent else self._index.find(first)
-        thread = one.thread if one is not None else message_id
+        entry = sent.indexed() if sent else self._index.find(first)
+        thread = entry.thread if entry is not None else message_id
         kinds = [found.kind for found in self._index.thread(thread)]
         self._index.update(*dict.fromkeys((*FOLDERS, *kinds)))
-        several = self._index.thread(thread)
-        away = {one.message_id: one for one in self._crossings.thread(thread)}
+        entries = self._index.thread(thread)
+        away = {entry.message_id: entry for entry in self._crossings.thread(thread)}
         if away:
-            several = _in_order([one for one in several if one.message_id not in away], away.values())
-        if not several:
+            entries = _in_order([entry for entry in entries if entry.message_id not in away], away.values())
+        if not entries:
             raise unknown(message_id)
-        if not any(map(sender.may_see, several)):
+        if not any(map(sender.may_see, entries)):
             raise Refused(f"you are not a participant in the thread of {bounded(message_id)}", "not_recipient")
         lines: list[str] = []
         kept = self.receipts.kept(thread)
         size = 0
-        for at in range(skip, len(several) + len(kept)):
-            if at >= len(several):
-                line = kept[at - len(several)]
-            elif several[at].message_id in away:
-                line = self._crossings.line_of(away[several[at].message_id])
+        for at in range(skip, len(entries) + len(kept)):
+            if at >= len(entries):
+                line = kept[at - len(entries)]
+            elif entries[at].message_id in away:
+                line = self._crossings.line_of(away[entries[at].message_id])
             else:
-                line = self._index.line_of(several[at]) or b""
-            text = _text_of(line)
+                line = self._index.line_of(entries[at]) or b""
+            text = _decode_line(line)
             size += len(json.dumps(text))
             if lines and size > PAGE_BYTES:
                 break
@@ -189,16 +191,16 @@ class Messages:
         copies = {message_id: "the node's store, until [mail] receipts_days have passed"} if reply or sent else {}
         if sent and not reply:
             copies[message_id] = f"a mailbox on another node, and in {copies[message_id]}"
-        if one := self._index.known(message_id):  # again: a prune may have moved its line
-            copies |= {copy.message_id: f"the mailbox of {copy.mailbox}" for copy in self._index.copies_of(one)}
-        more = skip + len(lines) < len(several) + len(kept)
+        if entry := self._index.known(message_id):  # again: a prune may have moved its line
+            copies |= {copy.message_id: f"the mailbox of {copy.mailbox}" for copy in self._index.copies_of(entry)}
+        more = skip + len(lines) < len(entries) + len(kept)
         return Thread(thread=thread, lines=lines, more=more, copies=copies)
 
 
 def _parsed(lines: list[bytes]) -> list[tuple[Reply, bytes]]:
     """Parse lines into pairs of message and line, oldest first. Invalid lines are skipped."""
     found = [(reply, line) for line in lines if (reply := message_of(line, "")) is not None]
-    return sorted(found, key=lambda one: filed_at(one[0].raw))
+    return sorted(found, key=lambda entry: filed_at(entry[0].raw))
 
 
 def _in_order(here: list[Indexed], away: Iterable[Crossing]) -> list[Indexed]:
@@ -206,15 +208,15 @@ def _in_order(here: list[Indexed], away: Iterable[Crossing]) -> list[Indexed]:
 
     Within one second, a reply is placed after its message, since IDs from other nodes follow other clocks.
     """
-    messages = {one.message_id: one for one in (*here, *(one.indexed() for one in away))}
+    messages = {entry.message_id: entry for entry in (*here, *(entry.indexed() for entry in away))}
 
-    def depth(one: Indexed) -> int:
-        count, ts = 0, one.ts
-        while count < len(messages) and one.re in messages and (one := messages[one.re]).ts == ts:
+    def depth(entry: Indexed) -> int:
+        count, ts = 0, entry.ts
+        while count < len(messages) and entry.re in messages and (entry := messages[entry.re]).ts == ts:
             count += 1
         return count
 
-    return sorted(messages.values(), key=lambda one: (one.ts, depth(one), one.message_id))
+    return sorted(messages.values(), key=lambda entry: (entry.ts, depth(entry), entry.message_id))
 
 
 def unknown(message_id: str) -> NotFound:
@@ -225,7 +227,7 @@ def unknown(message_id: str) -> NotFound:
     )
 
 
-def _text_of(stored: bytes) -> str:
+def _decode_line(stored: bytes) -> str:
     """Decode a stored line for a response, replacing its text if it is too long to send."""
     line = stored.replace(b"\0", b"").decode("utf-8", "replace")
     if len(json.dumps(line)) <= MAX_LINE_BYTES:

@@ -143,48 +143,48 @@ class Receipts:
 
         self._store.change(work)
 
-    def of(self, one: Indexed) -> list[Fact]:
+    def of(self, entry: Indexed) -> list[Fact]:
         """List all known facts about a message, from filing to replies."""
-        facts = [_fact(FILED, one.ts, self._place(one))]
-        moved = self.index.moved_to(one)
-        is_moving = moved is None and bool(one.moved) and self._store.intent_of(one.moved) is not None
+        facts = [_fact(FILED, entry.ts, self._place(entry))]
+        moved = self.index.moved_to(entry)
+        is_moving = moved is None and bool(entry.moved) and self._store.intent_of(entry.moved) is not None
         if moved is not None or is_moving:
             place = self._place(moved) if moved is not None else "being moved to the parent session's mailbox"
             facts.append(_fact(HANDED_OVER, moved.ts if moved is not None else "", place))
-        later = self.responses(one)
-        seen = None if is_moving else self._seen(moved or one, [fact.at for fact in later])
+        later = self.responses(entry)
+        seen = None if is_moving else self._seen(moved or entry, [fact.at for fact in later])
         facts += [seen, *later] if seen is not None else later
-        if (seen is None or seen.state != SHOWN) and one.exp and one.exp <= message.stamp(self._clock()):
-            facts.append(_fact(EXPIRED, one.exp, "not read before it expired"))
-        sender = one.sender if one.node == self.node else f"{one.sender}@{one.node}"
-        if self._mutes.until(one.mailbox.partition("/")[0], sender) is not None:
+        if (seen is None or seen.state != SHOWN) and entry.exp and entry.exp <= message.stamp(self._clock()):
+            facts.append(_fact(EXPIRED, entry.exp, "not read before it expired"))
+        sender = entry.sender if entry.node == self.node else f"{entry.sender}@{entry.node}"
+        if self._mutes.until(entry.mailbox.partition("/")[0], sender) is not None:
             facts.append(_fact(MUTED, "", "the recipient has muted the sender"))
         return facts
 
-    def responses(self, one: Indexed, *, fresh: bool = False) -> list[Fact]:
+    def responses(self, entry: Indexed, *, fresh: bool = False) -> list[Fact]:
         """List the facts for a message's acknowledgement and replies. With ``fresh``, update the index first."""
         if fresh:
             self.index.update(*FOLDERS)
-        names = [name for name in (one.message_id, one.moved) if name]
+        names = [name for name in (entry.message_id, entry.moved) if name]
         marks = ", ".join("?" * len(names))
         acks = self._store.read(f"SELECT at, note FROM acks WHERE message_id IN ({marks})", names)
         query = f"SELECT at, message_id FROM kept_replies WHERE thread = ? AND re IN ({marks})"
-        kept = self._store.read(query, [one.thread, *names])
-        sent = self.crossings.replies_to(one.message_id) if one.node != self.node else []
+        kept = self._store.read(query, [entry.thread, *names])
+        sent = self.crossings.replies_to(entry.message_id) if entry.node != self.node else []
         found = [_fact(ACKED, message.stamp(at), note) for at, note in acks]
         replies = (*self.index.replies_to(*names), *(reply.indexed() for reply in sent))
         found += [_fact(REPLIED, reply.ts, reply.message_id) for reply in replies]
         return found + [
-            _fact(REPLIED, message.stamp(at), f"{reply}, stored on this node: {_why_kept(one)}") for at, reply in kept
+            _fact(REPLIED, message.stamp(at), f"{reply}, stored on this node: {_why_kept(entry)}") for at, reply in kept
         ]
 
-    def _folder(self, one: Indexed) -> Folder:
-        return self.index.clients[one.kind].folder
+    def _folder(self, entry: Indexed) -> Folder:
+        return self.index.clients[entry.kind].folder
 
-    def _place(self, one: Indexed) -> str:
-        return f"line {one.number} of {self._folder(one).inbox(one.mailbox)}"
+    def _place(self, entry: Indexed) -> str:
+        return f"line {entry.number} of {self._folder(entry).inbox(entry.mailbox)}"
 
-    def _seen(self, one: Indexed, later: list[str]) -> Fact | None:
+    def _seen(self, entry: Indexed, later: list[str]) -> Fact | None:
         """Return a ``SHOWN`` fact if the recipient has read a message, ``UNKNOWN`` if unclear, or None if not.
 
         Any program moves the cursor only after showing a message, with or without a node. The cursor may have moved
@@ -192,10 +192,10 @@ class Receipts:
 
         :param later: the times of the recipient's acknowledgement and replies, which tighten that bound.
         """
-        folder = self._folder(one)
-        if one.re and shown_replies.mark_for(one.message_id, one.ts) in shown_replies.read(folder, one.mailbox):
+        folder = self._folder(entry)
+        if entry.re and shown_replies.mark_for(entry.message_id, entry.ts) in shown_replies.read(folder, entry.mailbox):
             return _fact(SHOWN, min([message.stamp(self._clock()), *later]), "as the result of ask")
-        path = folder.cursor(one.mailbox)
+        path = folder.cursor(entry.mailbox)
         try:
             at = message.stamp(os.stat(path).st_mtime)
             os.close(open_regular(path))
@@ -206,18 +206,18 @@ class Receipts:
             return None
         except OSError as error:
             return _fact(UNKNOWN, "", f"cannot read {error.filename or path}: {error.strerror}")
-        if (read.count or 0) < one.number:
+        if (read.count or 0) < entry.number:
             return None
-        if read.count == one.number and read.hash and read.hash != cursor.cksum(self.index.line_of(one) or b""):
+        if read.count == entry.number and read.hash and read.hash != cursor.cksum(self.index.line_of(entry) or b""):
             return None  # the line that it counted was cut back, and this one is new
-        if (read.count or 0) > self.index.lines_in(folder.inbox(one.mailbox)):
+        if (read.count or 0) > self.index.lines_in(folder.inbox(entry.mailbox)):
             return _fact(UNKNOWN, "", f"the cursor {path} is past the end of the mailbox")
         return _fact(SHOWN, min([at, *later]), f"the cursor {path}")
 
 
-def _why_kept(one: Indexed) -> str:
+def _why_kept(entry: Indexed) -> str:
     """Explain why the replies to a message are in the store instead of a mailbox."""
-    return "the anonymous sender must fetch it" if one.sender == ANONYMOUS else "the sender is gone"
+    return "the anonymous sender must fetch it" if entry.sender == ANONYMOUS else "the sender is gone"
 
 
 def state_of(facts: list[Fact]) -> str:

@@ -19,7 +19,7 @@ import trio
 from sotbus.errors import FilingFailed, PluginError, Refused, SotbusError
 from sotbus.node.log.log import Rate
 from sotbus.node.messages.lines import new_ulid
-from sotbus.node.send.repeats import Once
+from sotbus.node.send.repeats import IdempotencyKey
 from sotbus.node.standstill import asleep_s
 from sotbus.node.store.store import NOT_FILED
 from sotbus.node.values import CLAIMED, Dispatch
@@ -48,6 +48,8 @@ LONGEST_WAIT_S = 60.0
 
 LOOK_EVERY_S = 5.0
 """Seconds between a long poll's checks when no event arrives. A line written after its send timed out raises none."""
+
+CANCELLED = "the send was cancelled; the outcome is unknown"
 
 
 class Counters:
@@ -131,9 +133,6 @@ class Waiters:
                 nursery.cancel_scope.cancel()
 
 
-CANCELLED = "the send was cancelled; the outcome is unknown"
-
-
 @dataclass
 class Pipeline:
     """The stages that every sent message passes through.
@@ -158,7 +157,7 @@ class Pipeline:
         """
         try:
             check_text(new.text, self.router.view.client.settings.max_text_bytes)
-            if (once := Once.of(new)) is None:
+            if (once := IdempotencyKey.of(new)) is None:
                 sent = await self._send_new(new, new.id, None)
             else:
                 async with self.repeats.claim(once, new.deadline) as earlier:
@@ -175,7 +174,7 @@ class Pipeline:
             subscriber(new, sent)
         return sent
 
-    async def _send_new(self, new: Outgoing, message_id: str | None, once: Once | None) -> Dispatch:
+    async def _send_new(self, new: Outgoing, message_id: str | None, once: IdempotencyKey | None) -> Dispatch:
         slept_s, nodes = asleep_s(), self.router.nodes
         is_plain = new.sender.kind == CLAIMED  # sot-comm has no limits, and its lines get no ID
         if not is_plain:
@@ -208,7 +207,7 @@ class Pipeline:
         self,
         new: Outgoing,
         message_id: str,
-        once: Once | None,
+        once: IdempotencyKey | None,
         slept_s: float,
         destination: ResolvedTarget,
         live_only: bool = False,

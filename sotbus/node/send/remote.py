@@ -48,6 +48,15 @@ NO_ANSWER: it gave no response, or an inconclusive one. NOT_SENT: the offer was 
 LISTED = frozenset({"no_live_session", "file_failed", "too_large"})
 """Error codes which, like the ``bad_*`` codes, mean that the box has the handle but refused the message."""
 
+RECORD_THREADS = 32
+"""Maximum number of threads that record outgoing messages. Concurrent threads share one commit."""
+
+MAX_FACTS = 8
+"""Maximum number of facts accepted from another node's receipt."""
+
+MAX_WAITS = 200
+"""Maximum length of another node's reason for queueing a message, in characters."""
+
 
 class Offered:
     """The outcome of offering a message to one box, with the text and code of its response or error.
@@ -138,16 +147,6 @@ def _refusal(to: str, results: Sequence[Offered]) -> SotbusError:
     return NotHere(unknown)
 
 
-THREADS = 32
-"""Maximum number of threads that record outgoing messages. Concurrent threads share one commit."""
-
-MAX_FACTS = 8
-"""Maximum number of facts accepted from another node's receipt."""
-
-MAX_WAITS = 200
-"""Maximum length of another node's reason for queueing a message, in characters."""
-
-
 class Remote:
     """The sender of messages and follow-up requests to other nodes. Deadlines use trio's clock.
 
@@ -159,7 +158,7 @@ class Remote:
         self._links = links
         self._receipts = receipts
         self._crossings = receipts.crossings
-        self._threads = trio.CapacityLimiter(THREADS)
+        self._threads = trio.CapacityLimiter(RECORD_THREADS)
 
     async def send(self, new: Outgoing, sent: Dispatch, *, live_only: bool = False) -> Dispatch:
         """Send a message for another node to resolve and file. Return its destination, with an empty ``mailbox``."""

@@ -41,7 +41,7 @@ _SENT = ", ".join(Dispatch._fields)
 
 
 @dataclass(frozen=True)
-class Once:
+class IdempotencyKey:
     """The fields that identify a repeated request.
 
     A ``key`` is scoped to a sender and the address as written; a ``message_id`` names one message.
@@ -54,7 +54,7 @@ class Once:
     message_id: str | None
 
     @classmethod
-    def of(cls, new: Outgoing) -> Once | None:
+    def of(cls, new: Outgoing) -> IdempotencyKey | None:
         """Build a message's key, or return None if its dispatch need not be stored. *Errors*: BadRequest."""
         sender = new.sender
         if sender.kind == CLAIMED or not new.is_repeatable:
@@ -84,7 +84,7 @@ class Repeats:
         self._sending: WeakValueDictionary[tuple[str, str, bytes], trio.Lock] = WeakValueDictionary()
 
     @asynccontextmanager
-    async def claim(self, once: Once, deadline: float) -> AsyncIterator[Dispatch | None]:
+    async def claim(self, once: IdempotencyKey, deadline: float) -> AsyncIterator[Dispatch | None]:
         """Yield a message's earlier dispatch, if any, while locking out concurrent requests for the same message.
 
         *Errors*: FilingFailed, outcome unknown, if such a request has not ended by the deadline.
@@ -100,7 +100,7 @@ class Repeats:
         finally:
             mutex.release()
 
-    def _earlier(self, once: Once) -> Dispatch | None:
+    def _earlier(self, once: IdempotencyKey) -> Dispatch | None:
         by_key, by_id = _find(self._store.read, once)
         if by_key is None and by_id is not None and once.key:  # the key names that message from now on
             self._store.change(partial(_note_key, once, by_id.message_id))
@@ -130,7 +130,7 @@ class Repeats:
             return sent if await self._folder.was_filed(new.filing(sent)) else None
         raise FilingFailed(f"the node's store timed out checking for an earlier send to {new.to}", outcome_unknown=True)
 
-    async def record(self, once: Once, sent: Dispatch) -> None:
+    async def record(self, once: IdempotencyKey, sent: Dispatch) -> None:
         """Store or replace a message's dispatch. *Durability*: synced when this returns."""
 
         def work(database: sqlite3.Connection) -> None:
@@ -145,7 +145,7 @@ class Repeats:
 
         await run_in_thread(partial(self._store.change, work), self._threads)
 
-    async def forget(self, once: Once, sent: Dispatch) -> None:
+    async def forget(self, once: IdempotencyKey, sent: Dispatch) -> None:
         """Free the ID and the key of a message that no node has. *Durability*: synced when this returns."""
 
         def work(database: sqlite3.Connection) -> None:
@@ -166,12 +166,14 @@ class Repeats:
         self._store.change(work)
 
 
-def _note_key(once: Once, message_id: str, database: sqlite3.Connection) -> None:
+def _note_key(once: IdempotencyKey, message_id: str, database: sqlite3.Connection) -> None:
     values = (once.sender, once.target, once.key, message_id)
     database.execute("INSERT OR REPLACE INTO send_keys (sender, target, key, message_id) VALUES (?, ?, ?, ?)", values)
 
 
-def _find(read: Callable[[str, Sequence[object]], list[Any]], once: Once) -> tuple[Dispatch | None, Dispatch | None]:
+def _find(
+    read: Callable[[str, Sequence[object]], list[Any]], once: IdempotencyKey
+) -> tuple[Dispatch | None, Dispatch | None]:
     """Return the dispatches stored under the idempotency key and under the message ID, each None if absent.
 
     :param read: runs a query and returns its rows.

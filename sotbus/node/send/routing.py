@@ -45,14 +45,14 @@ if TYPE_CHECKING:
     from sotbus.node.peers.links import Links
     from sotbus.node.send.first_prompts import FirstPrompts
     from sotbus.node.sessions.directory import LocalRecipients
-    from sotbus.node.sessions.registry_view import FolderView, Snapshot
+    from sotbus.node.sessions.registry_view import FolderView, RegistrySnapshot
     from sotbus.node.values import Hop, Indexed
 
 STEPS = {HERE: "live", ANY_BOX: "not registered here; a send would be offered to the linked boxes"}
 
 
 def route(
-    handle: str, hop: Hop, snapshot: Snapshot, links: Links, host: str, is_live: Callable[[str, Entry], bool]
+    handle: str, hop: Hop, snapshot: RegistrySnapshot, links: Links, host: str, is_live: Callable[[str, Entry], bool]
 ) -> str | SotbusError:
     """Choose the node for a handle's mail (``HERE``, the hub or ``ANY_BOX``), or return the error.
 
@@ -115,7 +115,7 @@ class Router:
         self._sees_alive = sees_alive
         self._first_prompts = first_prompts
 
-    async def snapshot(self, deadline: float, since: float | None = None) -> Snapshot:
+    async def snapshot(self, deadline: float, since: float | None = None) -> RegistrySnapshot:
         """Return a recent registry snapshot, or one taken no earlier than ``since``."""
         return (self.view.recent() if since is None else None) or await self._look(since, deadline)
 
@@ -132,7 +132,7 @@ class Router:
         """
         return entry.is_live(self.view.client.clock()) or self._sees_alive(handle)
 
-    async def _look(self, since: float | None, deadline: float) -> Snapshot:
+    async def _look(self, since: float | None, deadline: float) -> RegistrySnapshot:
         root = f"{self.view.client.folder.root} on {self.view.client.box.declared_host}"
         try:
             with trio.move_on_at(deadline):
@@ -168,7 +168,7 @@ class Router:
             found.outcome.hint = await self._first_prompts.hint(name, deadline) or found.outcome.hint
         return found
 
-    async def _find_fresh(self, target: Target, hop: Hop, deadline: float) -> tuple[ResolveResult, Snapshot]:
+    async def _find_fresh(self, target: Target, hop: Hop, deadline: float) -> tuple[ResolveResult, RegistrySnapshot]:
         begun = trio.current_time()
         snapshot = await self.snapshot(deadline)
         found = self._find(target, hop, snapshot)
@@ -178,7 +178,7 @@ class Router:
         return found, snapshot
 
     async def _over_view(
-        self, target: Address, found: ResolveResult, snapshot: Snapshot, deadline: float
+        self, target: Address, found: ResolveResult, snapshot: RegistrySnapshot, deadline: float
     ) -> ResolveResult:
         """Resolve an address without a node across all nodes in the view.
 
@@ -227,7 +227,7 @@ class Router:
             raise Refused(f"{address.recipient} is not live", NOT_LIVE)
         return found
 
-    def is_target(self, peer: Peer, kind: str, key: str, snapshot: Snapshot) -> bool:
+    def is_target(self, peer: Peer, kind: str, key: str, snapshot: RegistrySnapshot) -> bool:
         """Check whether a peer may see and reach a recipient. A session matches by its ID or its handle."""
         if peer.targets is None:
             return True
@@ -236,11 +236,13 @@ class Router:
             return rights.may_reach(peer, kind, key, Entry.find_or_empty(agents, key).instance)
         session = key.partition("/")[0]
         held = (
-            one for one in peer.targets if one[0] == "@" and Entry.find_or_empty(agents, one[1:]).instance == session
+            name
+            for name in peer.targets
+            if name[0] == "@" and Entry.find_or_empty(agents, name[1:]).instance == session
         )
         return rights.may_reach(peer, kind, key, *held)
 
-    def _find(self, target: Target, hop: Hop, snapshot: Snapshot) -> ResolveResult:
+    def _find(self, target: Target, hop: Hop, snapshot: RegistrySnapshot) -> ResolveResult:
         if isinstance(target, AtHandle):
             node = self._route(target.name, hop, snapshot)
             if isinstance(node, SotbusError):
@@ -256,10 +258,10 @@ class Router:
             found.outcome = node if isinstance(node, SotbusError) else replace(outcome, node=node)
         return found
 
-    def _route(self, handle: str, hop: Hop, snapshot: Snapshot) -> str | SotbusError:
+    def _route(self, handle: str, hop: Hop, snapshot: RegistrySnapshot) -> str | SotbusError:
         return route(handle, hop, snapshot, self.links, self.host, self.is_live)
 
-    def _local(self, address: Address, snapshot: Snapshot, *, exact: bool = False) -> ResolveResult:
+    def _local(self, address: Address, snapshot: RegistrySnapshot, *, exact: bool = False) -> ResolveResult:
         directory = self.recipients.directory(snapshot.agents, self.is_live)
         return resolve(address.recipient, directory, exact=exact)
 
@@ -316,7 +318,7 @@ class Router:
         return instance
 
 
-def _polled_handle(address: Address, snapshot: Snapshot) -> str:
+def _polled_handle(address: Address, snapshot: RegistrySnapshot) -> str:
     """Extract the handle from ``handle:repo``, the form in which ``poll`` shows plain mail's sender, or return ``""``.
 
     The repo must match the registry, so that an ended session's label does not reach a handle. In mail filed by a node,

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
     from sotbus.comm.folder import Folder
     from sotbus.comm.session.client import Client
-    from sotbus.node.filing.batch import Target
+    from sotbus.node.filing.batch import WriteTarget
     from sotbus.node.sessions.subagents import Children
 
 MUTEXES = 64
@@ -48,7 +48,7 @@ class HandOver:
     :param targets: where this node files mail, by kind of recipient.
     """
 
-    def __init__(self, client: Client, targets: Mapping[str, Target], children: Children) -> None:
+    def __init__(self, client: Client, targets: Mapping[str, WriteTarget], children: Children) -> None:
         self.waiting: set[str] = set()
         self._folder = targets[SUBAGENT].folder
         self._client = client.with_folder(self._folder)

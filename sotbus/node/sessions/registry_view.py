@@ -30,7 +30,7 @@ MISSING, UNREADABLE = "missing", "unreadable"
 """Why a snapshot has no registry entries."""
 
 
-class Snapshot:
+class RegistrySnapshot:
     """The comm folder's registry and this node's right to append, at one moment.
 
     :param manager: the lock manager to append under; or None, for the reason in ``refused``.
@@ -65,7 +65,7 @@ class FolderView:
         self._registry = RegistryFile(client)
         self._agents: dict[str, Any] = {}
         self._trouble = MISSING
-        self._seen: Snapshot | None = None
+        self._seen: RegistrySnapshot | None = None
         self._looked: trio.Event | None = None
         self._changed_at = -math.inf
 
@@ -77,12 +77,12 @@ class FolderView:
         age_s = RECENT_S if self._looked is None else 2 * RECENT_S
         return max(trio.current_time() - age_s, self._changed_at)
 
-    def recent(self) -> Snapshot | None:
+    def recent(self) -> RegistrySnapshot | None:
         """Return the cached snapshot if it is still valid (see ``RECENT_S`` and :meth:`changed`), without I/O."""
         seen = self._seen
         return seen if seen is not None and seen.at >= self._oldest() else None
 
-    async def look(self, *, since: float | None = None) -> Snapshot:
+    async def look(self, *, since: float | None = None) -> RegistrySnapshot:
         """Return a snapshot no older than ``RECENT_S``, reading the folder if necessary.
 
         :param since: the earliest acceptable snapshot time on trio's clock, in place of ``RECENT_S``.
@@ -103,7 +103,7 @@ class FolderView:
                 self._looked = None
         return self._seen
 
-    def _look(self, at: float) -> Snapshot:
+    def _look(self, at: float) -> RegistrySnapshot:
         """Read the folder and cache the new snapshot. Runs in a worker thread."""
         client = self.client
         folder, box, topology = client.folder, client.box, client.topology
@@ -123,7 +123,7 @@ class FolderView:
                 self._registry.forget()
                 missing = str(error).endswith("is missing")
                 self._agents, self._trouble = {}, MISSING if missing else UNREADABLE
-        self._seen = Snapshot(
+        self._seen = RegistrySnapshot(
             manager if may and own != NONE else None, refused, role == GUEST, self._agents, self._trouble, at
         )
         return self._seen

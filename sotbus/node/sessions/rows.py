@@ -1,13 +1,12 @@
-"""The rows, which are the sessions whose processes this node watches, and the heartbeat that keeps them live.
+"""Rows, sot-comm's term for the sessions whose processes this node watches, and the heartbeat that keeps them live.
 
 A handle is held while its process lives. This host's registry entries name the process (``pid``, ``start``,
 ``pidns``), so a node finds sessions that joined before it started without rewriting their entries. A row that declared
 its handle with ``agent.join`` is also kept in the store, because entries of sot-comm 0.6.6 name no process.
 
-It writes every minute, and at once when the set of sessions changes or the wall clock jumps (it was set, or the machine
-slept), because readers compare the stamps with that clock.
-
-One registry write stamps all of them. If it fails, that is logged once, and the next pass tries again.
+The heartbeat updates ``last_seen`` of all these sessions in one registry write. It writes every minute, and at once
+when the set of sessions changes or the wall clock jumps (it was set, or the machine slept), because readers compare the
+stamps with that clock. A failed write is logged once, and the next pass tries again.
 """
 
 from __future__ import annotations
@@ -45,6 +44,21 @@ if TYPE_CHECKING:
 
 ROW_PREFIX = "ws-"
 """Prefix of the workspace ID of a session that a node watches."""
+
+LOOK_S, LOOK_MAX_S = 2.0, 10.0
+"""Minimum and maximum seconds between two liveness checks. The interval grows when checks are slow."""
+
+LOOK_SHARE = 1 / 300
+"""Maximum share of one CPU core that the checks may use."""
+
+STAMP_S = 60.0
+"""Seconds between two updates of ``last_seen``."""
+
+HANG_S = 5.0
+"""Seconds after which an unfinished check counts as a hung folder. A check normally takes milliseconds."""
+
+LOCK_S = 1.0
+"""Seconds to wait for the registry lock."""
 
 
 def _check(handle: str) -> None:
@@ -202,22 +216,6 @@ class Rows:
 
     def _runs(self, row: WatchedRow) -> bool:
         return self._processes.runs(row.process)
-
-
-LOOK_S, LOOK_MAX_S = 2.0, 10.0
-"""Minimum and maximum seconds between two liveness checks. The interval grows when checks are slow."""
-
-LOOK_SHARE = 1 / 300
-"""Maximum share of one CPU core that the checks may use."""
-
-STAMP_S = 60.0
-"""Seconds between two updates of ``last_seen``."""
-
-HANG_S = 5.0
-"""Seconds after which an unfinished check counts as a hung folder. A check normally takes milliseconds."""
-
-LOCK_S = 1.0
-"""Seconds to wait for the registry lock."""
 
 
 class Heartbeat:

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
     from sotbus.machine.process_watch import CallingProcess
-    from sotbus.node.handlers.table import Service
+    from sotbus.node.handlers.table import NodeService
     from sotbus.node.log.log import EventLog
     from sotbus.node.sockets.listener import AgentListening, Listening, UnixListener, UnixStream
 
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 READ_BYTES = 1 << 16
 
 MAX_IN_FLIGHT = 16
-"""Requests of one connection that are under way at a time; the next one is read after a response."""
+"""Maximum number of concurrent requests on one connection. Reading pauses until one is answered."""
 
 HELLO_S = 10.0
 """How long a connection may take to say hello."""
@@ -50,24 +50,29 @@ HANG_UP_S = 1.0
 
 MAIL = frozenset([FileRequest.op, SendRequest.op])
 
+MAX_CONNECTIONS = 512
+"""Maximum number of open connections, not counting sessions' watchers. A command uses one, briefly."""
+
+LOOK_S = 10.0
+"""Interval between checks for connections that are past their deadline, in seconds."""
+
 
 class Connection:
-    """One client: frames in, frames out.
+    """One client's connection, which reads request frames and writes the responses.
 
-    ``hello`` is the payload of its hello, which gives its ``name``, and whether it ``is_link``: another box's daemon
-    that takes offers over this connection.
+    ``hello`` is the payload of the client's hello, which sets ``name`` and ``is_link``. A link is another box's daemon
+    that receives offers over this connection. ``opened_at`` and ``active_at`` are the times of the accept and of the
+    last frame, on trio's clock. ``is_watcher`` is true if the client holds the connection open to wait for a reply or a
+    wake.
 
-    ``opened_at`` is when it was accepted and ``active_at`` when the last frame came or went, by trio's clock. An
-    ``is_watcher`` waits for a reply or to wake its session, and is open for as long as that.
-
-    :param wire: responds to its requests.
-    :param process: the one that connected, where this is the socket for addresses.
+    :param wire: the server that answers its requests.
+    :param process: the connecting process, on ``agent.sock`` only.
     """
 
     def __init__(
         self,
         stream: UnixStream,
-        wire: Wire,
+        wire: SocketServer,
         process: CallingProcess | None = None,
     ) -> None:
         self.process = process
@@ -93,7 +98,7 @@ class Connection:
         self._waits_since = math.inf
 
     async def run(self) -> None:
-        """Serve until the client goes, breaks the framing or a bound, or the node is ended."""
+        """Serve until the client disconnects, sends a bad frame or times out, or the node stops."""
         try:
             with self.scope:
                 async with trio.open_nursery() as tasks:
@@ -132,7 +137,7 @@ class Connection:
         self._read_all.set()
 
     async def _read(self) -> bytes:
-        """Wait for data; empty at the end of the stream."""
+        """Wait for data and return it, or ``b""`` at the end of the stream."""
         if self._decoder.unfinished:
             self._waits_since = self._now()
         try:
@@ -144,7 +149,7 @@ class Connection:
             self._waits_since = math.inf
 
     async def _greet(self, frame: Frame) -> bool:
-        """Respond to the hello; returns whether it was accepted."""
+        """Answer the hello, and return whether it was accepted."""
         if frame.kind != "req" or frame.op != "hello":
             refusal = ("the first request on a connection must be a hello", "hello_required")
         elif (protocol := frame.payload.get("protocol")) not in PROTOCOLS:
@@ -190,7 +195,7 @@ class Connection:
             wire.service.under_way -= 1
 
     async def _send(self, data: bytes) -> None:
-        """Write one whole frame, unless the client has gone. *Cancellation*: as of :meth:`_write`."""
+        """Write one whole frame, unless the client has gone. *Cancellation*: see :meth:`_write`."""
         await enter(self._write_turn)
         await self._write(data)
 
@@ -215,13 +220,13 @@ class Connection:
             self._write_turn.release()
 
     async def ask(self, op: str, payload: dict[str, Any], bound_s: float) -> dict[str, Any]:
-        """Send the client a request: a box of another release that dialled in for offers.
+        """Send a request to the client, a box of another release connected for offers, and return its response.
 
         :param bound_s: seconds for the write and the response, after a wait of at most ``WRITE_WAIT_S`` for other
             frames.
 
         *Errors*: NotSentError, OutcomeUnknownError.
-        *Cancellation*: as of :meth:`_write`; the request may be done.
+        *Cancellation*: see :meth:`_write`; the request may have been performed.
         """
         self._next_id += 1
         number, over, responses = self._next_id, trio.Event(), list[dict[str, Any]]()
@@ -260,7 +265,7 @@ class Connection:
                 await (trio.sleep_forever() if self._read_all.is_set() else self._read_all.wait())
 
     def gone(self) -> None:
-        """The client is gone: end the waits for its responses."""
+        """Mark the client as disconnected, and wake the tasks that wait for its responses."""
         self._over = True
         for _, over, _ in self._asked.values():
             over.set()
@@ -271,7 +276,7 @@ class Connection:
         return self._request_slots.value == MAX_IN_FLIGHT and not self._asked
 
     def overdue(self, now: float) -> str:
-        """Which deadline it is past, or ``""``. :param now: by trio's clock."""
+        """Describe the timeout that the client has exceeded at ``now`` on trio's clock, or return ``""``."""
         if now - self._writes_since > FRAME_S:
             return f"the client has not read any data for {FRAME_S:g}s"
         if self._waited_s + now - self._waits_since > FRAME_S:
@@ -279,17 +284,17 @@ class Connection:
         return ""
 
 
-class Wire:
-    """The clients of the node's socket: their hello, and their requests.
+class SocketServer:
+    """The state shared by all connections to the node's sockets.
 
     :param service: carries out the requests.
     :param host: this box's declared host.
-    :param standstill: knows how old a request that is read now may be.
+    :param standstill: estimates how long a request may have waited before it was read.
 
-    ``requests`` counts them by operation, and ``malformed`` the connections that broke the framing.
+    ``requests`` counts requests by operation, and ``malformed`` the connections that sent a bad frame.
     """
 
-    def __init__(self, service: Service, host: str, standstill: Standstill | None = None) -> None:
+    def __init__(self, service: NodeService, host: str, standstill: Standstill | None = None) -> None:
         self.service = service
         self.standstill = standstill or Standstill()
         self.malformed = 0
@@ -299,7 +304,7 @@ class Wire:
         self._host = host
 
     def hello_response(self, protocol: int) -> dict[str, Any]:
-        """The payload of the response to a hello, which repeats the client's protocol version."""
+        """Build the payload of the response to a hello, echoing the client's protocol version."""
         return {
             "session_id": f"sotbus-{self._host}",
             "revision": 0,
@@ -310,24 +315,17 @@ class Wire:
         }
 
     def joined(self, connection: Connection) -> None:
-        """A connection said hello."""
+        """Register a connection whose hello was accepted."""
         self.connections.add(connection)
         if connection.is_link:
             self._links.clients[connection.name] = connection
 
     def left(self, connection: Connection) -> None:
-        """A connection has ended."""
+        """Unregister a closed connection."""
         self.connections.discard(connection)
         connection.gone()
         if self._links.clients.get(connection.name) is connection:
             del self._links.clients[connection.name]
-
-
-MOST = 512
-"""Maximum number of open connections, not counting sessions' watchers. A command uses one, briefly."""
-
-LOOK_S = 10.0
-"""Interval between checks for connections that are past their deadline, in seconds."""
 
 
 class Connections:
@@ -336,7 +334,7 @@ class Connections:
     :param ended: called with each connection that is closed for exceeding a limit, and the reason.
     """
 
-    def __init__(self, ended: Callable[[Connection, str], object], most: int = MOST) -> None:
+    def __init__(self, ended: Callable[[Connection, str], object], most: int = MAX_CONNECTIONS) -> None:
         self._ended = ended
         self._most = most
         self._open: set[Connection] = set()
@@ -385,7 +383,7 @@ class Clients:
     :param nursery: runs the connections, so that they continue after :meth:`stop`.
     """
 
-    def __init__(self, wire: Wire, log: EventLog, nursery: trio.Nursery) -> None:
+    def __init__(self, wire: SocketServer, log: EventLog, nursery: trio.Nursery) -> None:
         self._wire = wire
         self._log = log
         self._nursery = nursery

@@ -1,8 +1,5 @@
 """A node's private Unix socket: the listener, its streams, and reopening it after it was removed. See unix(7).
 
-A client sends a request and waits, so it is usually useless to read before the socket is readable; and a response fits
-into the socket's buffer, so a write need not let other tasks run.
-
 A logout, a ``/tmp`` cleaner or a mistake can delete the socket and the lock files. Clients could then not find the
 node, and a second node could start. So the node checks every few seconds and recreates them: at the same path, or, if
 that folder is gone, at the next path that clients try.
@@ -36,11 +33,30 @@ if TYPE_CHECKING:
     from sotbus.node.log.log import EventLog
     from sotbus.node.sockets.node_lock import NodeLock
 
+BACKLOG = 1024
+"""The length of the accept queue. When it is full, a client's connect(2) fails at once with EAGAIN."""
+
+FILE_WAIT_S = 1.0
+"""Seconds that a cancelled call still waits for the socket file to be created or removed."""
+
+SHORTAGES = frozenset([errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS])
+SHORTAGE_PAUSE_S = 0.1
+
+T = TypeVar("T")
+
+MORE_FILES = "clients are waiting; raise the node's open file limit (LimitNOFILE= in its unit, or ulimit -Hn)"
+
+LOOK_S = 5.0
+"""Interval between checks that the socket and the lock files still exist, in seconds."""
+
 
 class UnixStream(trio.abc.Stream):
     """A Unix socket connection as a stream, which needs fewer scheduler passes than trio's own.
 
-    It owns the socket. One task at a time may read, and one may write.
+    A client sends a request and waits, so a read first waits for the socket to become readable. A response usually fits
+    in the socket's buffer, so a write does not yield to other tasks.
+
+    The stream owns the socket. One task at a time may read, and one may write.
     """
 
     def __init__(self, sock: socket.socket, peer: PeerProcess) -> None:
@@ -126,16 +142,6 @@ class UnixStream(trio.abc.Stream):
         return fd
 
 
-BACKLOG = 1024
-"""The length of the accept queue. When it is full, a client's connect(2) fails at once with EAGAIN."""
-
-END_S = 1.0
-"""Seconds that a cancelled call still waits for the socket file to be created or removed."""
-
-SHORTAGES = frozenset([errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS])
-SHORTAGE_PAUSE_S = 0.1
-
-
 class UnixListener(trio.abc.Listener[UnixStream]):
     """A listener on a private Unix socket. It accepts only this user's connections, and rejects even root's.
 
@@ -200,10 +206,10 @@ class UnixListener(trio.abc.Listener[UnixStream]):
     async def aclose(self) -> None:
         """Stop listening, and remove the socket file unless another socket has replaced it.
 
-        *Cancellation*: the listener is still closed, within ``END_S``.
+        *Cancellation*: the listener is still closed, within ``FILE_WAIT_S``.
         """
         self._socket.close()
-        with trio.move_on_after(END_S, shield=True):
+        with trio.move_on_after(FILE_WAIT_S, shield=True):
             try:
                 await run_in_thread(self._remove_name, trio.CapacityLimiter(1))
             except NoThread:
@@ -230,7 +236,7 @@ async def open_unix_listener(
 
     *Errors*: :class:`NodeRunsError` naming the process that listens there; FolderError.
     """
-    made = await Worker(trio.CapacityLimiter(1), END_S).run(lambda: _listening(path, backlog))
+    made = await Worker(trio.CapacityLimiter(1), FILE_WAIT_S).run(lambda: _listening(path, backlog))
     return UnixListener(trio.socket.from_stdlib_socket(made[0]), path, made[1], on_refused, on_shortage)
 
 
@@ -300,14 +306,6 @@ def _clear(path: str) -> None:
     if is_left_over(path):
         check_listener(path)
         remove_quietly(path)
-
-
-T = TypeVar("T")
-
-MORE_FILES = "clients are waiting; raise the node's open file limit (LimitNOFILE= in its unit, or ulimit -Hn)"
-
-LOOK_S = 5.0
-"""Interval between checks that the socket and the lock files still exist, in seconds."""
 
 
 class Listening:

@@ -33,6 +33,99 @@ SECOND_TRY_S = 0.02
 BRIEF, BRIEF_WAIT_S = ", for a prune", 30.0
 """The lock file suffix that marks a short-lived holder, and how many seconds to wait for such a holder."""
 
+LOST = (
+    "mutes, acknowledgements, releases, replies stored for absent senders, records of mail sent to other nodes and "
+    "the message IDs of the last 24 h are lost, so replies to that mail are refused, and a retried message may be "
+    "filed twice"
+)
+"""The part of an error message that lists the data that cannot be rebuilt if the store is lost."""
+
+APPLICATION_ID = 0x534F5442
+"""The ID that marks a database as ours: ``SOTB`` in ASCII (SQLite, PRAGMA application_id)."""
+
+MIGRATIONS: tuple[tuple[str, ...], ...] = (
+    (
+        "CREATE TABLE filings ("
+        " message_id TEXT NOT NULL UNIQUE, folder TEXT NOT NULL, mailbox TEXT NOT NULL, body_hash BLOB NOT NULL,"
+        " offset INTEGER NOT NULL, size INTEGER NOT NULL, line_hash BLOB NOT NULL,"
+        " state INTEGER NOT NULL, at REAL NOT NULL)",
+        "CREATE INDEX filings_at ON filings (at)",
+        "CREATE INDEX filings_open ON filings (folder, mailbox) WHERE state = 0",
+    ),
+    (
+        "CREATE TABLE rows ("
+        " workspace_id TEXT NOT NULL UNIQUE, pid INTEGER NOT NULL, start INTEGER NOT NULL,"
+        " pidns TEXT NOT NULL, boot TEXT NOT NULL, handle TEXT NOT NULL)",
+    ),
+    (
+        "CREATE TABLE instances ("
+        " uuid TEXT NOT NULL, fork INTEGER NOT NULL, harness TEXT NOT NULL, native TEXT NOT NULL,"
+        " own_label TEXT NOT NULL, handle TEXT NOT NULL, cwd TEXT NOT NULL,"
+        " pid INTEGER NOT NULL, start INTEGER NOT NULL, pidns TEXT NOT NULL, boot TEXT NOT NULL,"
+        " shared INTEGER NOT NULL, ended TEXT NOT NULL, since REAL NOT NULL, seen REAL NOT NULL,"
+        " PRIMARY KEY (uuid, fork, harness)) WITHOUT ROWID",
+        "CREATE TABLE forks (uuid TEXT PRIMARY KEY, last INTEGER NOT NULL) WITHOUT ROWID",
+        "CREATE TABLE services ("
+        " key TEXT PRIMARY KEY, name TEXT NOT NULL, pid INTEGER NOT NULL, start INTEGER NOT NULL,"
+        " pidns TEXT NOT NULL, boot TEXT NOT NULL, since REAL NOT NULL) WITHOUT ROWID",
+        "CREATE TABLE sends ("
+        " message_id TEXT PRIMARY KEY, sender TEXT NOT NULL, target TEXT NOT NULL, key TEXT NOT NULL,"
+        " text_hash BLOB NOT NULL, kind TEXT NOT NULL, mailbox TEXT NOT NULL, address TEXT NOT NULL,"
+        " waits TEXT NOT NULL, name TEXT NOT NULL, at REAL NOT NULL) WITHOUT ROWID",
+        "CREATE UNIQUE INDEX sends_key ON sends (sender, target, key) WHERE key <> ''",
+        "CREATE INDEX sends_at ON sends (at)",
+    ),
+    (
+        "ALTER TABLE sends RENAME TO sends_3",
+        "CREATE TABLE sends ("
+        " message_id TEXT PRIMARY KEY, sender TEXT NOT NULL, target TEXT NOT NULL, text_hash BLOB NOT NULL,"
+        " kind TEXT NOT NULL, mailbox TEXT NOT NULL, address TEXT NOT NULL, waits TEXT NOT NULL, name TEXT NOT NULL,"
+        " at REAL NOT NULL) WITHOUT ROWID",
+        "INSERT INTO sends SELECT message_id, sender, target, text_hash, kind, mailbox, address, waits, name, at"
+        " FROM sends_3",
+        "CREATE TABLE send_keys ("
+        " sender TEXT NOT NULL, target TEXT NOT NULL, key TEXT NOT NULL, message_id TEXT NOT NULL,"
+        " PRIMARY KEY (sender, target, key)) WITHOUT ROWID",
+        "INSERT INTO send_keys SELECT sender, target, key, message_id FROM sends_3 WHERE key <> ''",
+        "DROP TABLE sends_3",
+        "CREATE INDEX sends_at ON sends (at)",
+    ),
+    (
+        "CREATE TABLE children ("
+        " uuid TEXT NOT NULL, fork INTEGER NOT NULL, agent_id TEXT NOT NULL, name TEXT NOT NULL,"
+        " pid INTEGER NOT NULL, start INTEGER NOT NULL, pidns TEXT NOT NULL, boot TEXT NOT NULL, since REAL NOT NULL,"
+        " PRIMARY KEY (uuid, fork, agent_id)) WITHOUT ROWID",
+    ),
+    ("ALTER TABLE sends ADD COLUMN header TEXT NOT NULL DEFAULT ''",),
+    (
+        "CREATE TABLE acks (message_id TEXT PRIMARY KEY, note TEXT NOT NULL, at REAL NOT NULL) WITHOUT ROWID",
+        "CREATE TABLE kept_replies ("
+        " message_id TEXT PRIMARY KEY, re TEXT NOT NULL, thread TEXT NOT NULL, line BLOB NOT NULL,"
+        " at REAL NOT NULL) WITHOUT ROWID",
+        "CREATE INDEX kept_replies_thread ON kept_replies (thread)",
+        "CREATE TABLE mutes ("
+        " recipient TEXT NOT NULL, sender TEXT NOT NULL, until REAL NOT NULL,"
+        " PRIMARY KEY (recipient, sender)) WITHOUT ROWID",
+    ),
+    ("ALTER TABLE services ADD COLUMN token BLOB NOT NULL DEFAULT x''",),
+    (
+        "CREATE TABLE wakes ("
+        " session TEXT PRIMARY KEY, totals TEXT NOT NULL, at REAL NOT NULL, is_repeat INTEGER NOT NULL,"
+        " by TEXT NOT NULL) WITHOUT ROWID",
+    ),
+    ("ALTER TABLE sends ADD COLUMN node TEXT NOT NULL DEFAULT ''",),
+    (
+        "CREATE TABLE crossings ("
+        " link_id TEXT NOT NULL UNIQUE, message_id TEXT NOT NULL, thread TEXT NOT NULL, re TEXT NOT NULL,"
+        " sender TEXT NOT NULL, origin TEXT NOT NULL, via TEXT NOT NULL, peer TEXT NOT NULL, kind TEXT NOT NULL,"
+        " recipient TEXT NOT NULL, node TEXT NOT NULL, waits TEXT NOT NULL, filed INTEGER NOT NULL, at REAL NOT NULL,"
+        " line BLOB NOT NULL)",
+        "CREATE INDEX crossings_re ON crossings (re) WHERE re <> ''",
+        "CREATE INDEX crossings_thread ON crossings (thread) WHERE re <> ''",
+    ),
+)
+"""The SQL statements that upgrade the schema, one tuple per version. Append only; never edit a released one."""
+
 
 class StoreError(SotbusError):
     """The store cannot be opened, read or written. The message names the file and the remedy."""
@@ -218,100 +311,6 @@ def check_unheld(path: str) -> None:
 def _holder(fd: int) -> str:
     """Return the description of the holder from a lock file."""
     return os.pread(fd, 200, 0).decode("utf-8", "replace").strip() or "pid not recorded yet"
-
-
-LOST = (
-    "mutes, acknowledgements, releases, replies stored for absent senders, records of mail sent to other nodes and "
-    "the message IDs of the last 24 h are lost, so replies to that mail are refused, and a retried message may be "
-    "filed twice"
-)
-"""The part of an error message that lists the data that cannot be rebuilt if the store is lost."""
-
-APPLICATION_ID = 0x534F5442
-"""The ID that marks a database as ours: ``SOTB`` in ASCII (SQLite, PRAGMA application_id)."""
-
-MIGRATIONS: tuple[tuple[str, ...], ...] = (
-    (
-        "CREATE TABLE filings ("
-        " message_id TEXT NOT NULL UNIQUE, folder TEXT NOT NULL, mailbox TEXT NOT NULL, body_hash BLOB NOT NULL,"
-        " offset INTEGER NOT NULL, size INTEGER NOT NULL, line_hash BLOB NOT NULL,"
-        " state INTEGER NOT NULL, at REAL NOT NULL)",
-        "CREATE INDEX filings_at ON filings (at)",
-        "CREATE INDEX filings_open ON filings (folder, mailbox) WHERE state = 0",
-    ),
-    (
-        "CREATE TABLE rows ("
-        " workspace_id TEXT NOT NULL UNIQUE, pid INTEGER NOT NULL, start INTEGER NOT NULL,"
-        " pidns TEXT NOT NULL, boot TEXT NOT NULL, handle TEXT NOT NULL)",
-    ),
-    (
-        "CREATE TABLE instances ("
-        " uuid TEXT NOT NULL, fork INTEGER NOT NULL, harness TEXT NOT NULL, native TEXT NOT NULL,"
-        " own_label TEXT NOT NULL, handle TEXT NOT NULL, cwd TEXT NOT NULL,"
-        " pid INTEGER NOT NULL, start INTEGER NOT NULL, pidns TEXT NOT NULL, boot TEXT NOT NULL,"
-        " shared INTEGER NOT NULL, ended TEXT NOT NULL, since REAL NOT NULL, seen REAL NOT NULL,"
-        " PRIMARY KEY (uuid, fork, harness)) WITHOUT ROWID",
-        "CREATE TABLE forks (uuid TEXT PRIMARY KEY, last INTEGER NOT NULL) WITHOUT ROWID",
-        "CREATE TABLE services ("
-        " key TEXT PRIMARY KEY, name TEXT NOT NULL, pid INTEGER NOT NULL, start INTEGER NOT NULL,"
-        " pidns TEXT NOT NULL, boot TEXT NOT NULL, since REAL NOT NULL) WITHOUT ROWID",
-        "CREATE TABLE sends ("
-        " message_id TEXT PRIMARY KEY, sender TEXT NOT NULL, target TEXT NOT NULL, key TEXT NOT NULL,"
-        " text_hash BLOB NOT NULL, kind TEXT NOT NULL, mailbox TEXT NOT NULL, address TEXT NOT NULL,"
-        " waits TEXT NOT NULL, name TEXT NOT NULL, at REAL NOT NULL) WITHOUT ROWID",
-        "CREATE UNIQUE INDEX sends_key ON sends (sender, target, key) WHERE key <> ''",
-        "CREATE INDEX sends_at ON sends (at)",
-    ),
-    (
-        "ALTER TABLE sends RENAME TO sends_3",
-        "CREATE TABLE sends ("
-        " message_id TEXT PRIMARY KEY, sender TEXT NOT NULL, target TEXT NOT NULL, text_hash BLOB NOT NULL,"
-        " kind TEXT NOT NULL, mailbox TEXT NOT NULL, address TEXT NOT NULL, waits TEXT NOT NULL, name TEXT NOT NULL,"
-        " at REAL NOT NULL) WITHOUT ROWID",
-        "INSERT INTO sends SELECT message_id, sender, target, text_hash, kind, mailbox, address, waits, name, at"
-        " FROM sends_3",
-        "CREATE TABLE send_keys ("
-        " sender TEXT NOT NULL, target TEXT NOT NULL, key TEXT NOT NULL, message_id TEXT NOT NULL,"
-        " PRIMARY KEY (sender, target, key)) WITHOUT ROWID",
-        "INSERT INTO send_keys SELECT sender, target, key, message_id FROM sends_3 WHERE key <> ''",
-        "DROP TABLE sends_3",
-        "CREATE INDEX sends_at ON sends (at)",
-    ),
-    (
-        "CREATE TABLE children ("
-        " uuid TEXT NOT NULL, fork INTEGER NOT NULL, agent_id TEXT NOT NULL, name TEXT NOT NULL,"
-        " pid INTEGER NOT NULL, start INTEGER NOT NULL, pidns TEXT NOT NULL, boot TEXT NOT NULL, since REAL NOT NULL,"
-        " PRIMARY KEY (uuid, fork, agent_id)) WITHOUT ROWID",
-    ),
-    ("ALTER TABLE sends ADD COLUMN header TEXT NOT NULL DEFAULT ''",),
-    (
-        "CREATE TABLE acks (message_id TEXT PRIMARY KEY, note TEXT NOT NULL, at REAL NOT NULL) WITHOUT ROWID",
-        "CREATE TABLE kept_replies ("
-        " message_id TEXT PRIMARY KEY, re TEXT NOT NULL, thread TEXT NOT NULL, line BLOB NOT NULL,"
-        " at REAL NOT NULL) WITHOUT ROWID",
-        "CREATE INDEX kept_replies_thread ON kept_replies (thread)",
-        "CREATE TABLE mutes ("
-        " recipient TEXT NOT NULL, sender TEXT NOT NULL, until REAL NOT NULL,"
-        " PRIMARY KEY (recipient, sender)) WITHOUT ROWID",
-    ),
-    ("ALTER TABLE services ADD COLUMN token BLOB NOT NULL DEFAULT x''",),
-    (
-        "CREATE TABLE wakes ("
-        " session TEXT PRIMARY KEY, totals TEXT NOT NULL, at REAL NOT NULL, is_repeat INTEGER NOT NULL,"
-        " by TEXT NOT NULL) WITHOUT ROWID",
-    ),
-    ("ALTER TABLE sends ADD COLUMN node TEXT NOT NULL DEFAULT ''",),
-    (
-        "CREATE TABLE crossings ("
-        " link_id TEXT NOT NULL UNIQUE, message_id TEXT NOT NULL, thread TEXT NOT NULL, re TEXT NOT NULL,"
-        " sender TEXT NOT NULL, origin TEXT NOT NULL, via TEXT NOT NULL, peer TEXT NOT NULL, kind TEXT NOT NULL,"
-        " recipient TEXT NOT NULL, node TEXT NOT NULL, waits TEXT NOT NULL, filed INTEGER NOT NULL, at REAL NOT NULL,"
-        " line BLOB NOT NULL)",
-        "CREATE INDEX crossings_re ON crossings (re) WHERE re <> ''",
-        "CREATE INDEX crossings_thread ON crossings (thread) WHERE re <> ''",
-    ),
-)
-"""The SQL statements that upgrade the schema, one tuple per version. Append only; never edit a released one."""
 
 
 def open_database(path: str, migrations: Sequence[Sequence[str]]) -> tuple[sqlite3.Connection, sqlite3.Connection]:

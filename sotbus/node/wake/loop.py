@@ -1,6 +1,6 @@
 """The loop that wakes idle sessions with unread mail, and its stored record of each session's last wake.
 
-After a restart, the node therefore neither repeats a wake nor forgets a waker's pending Enter keystroke.
+The record keeps a restarted node from repeating a wake or forgetting a waker's pending Enter keystroke.
 """
 
 from __future__ import annotations
@@ -47,6 +47,38 @@ if TYPE_CHECKING:
 
 
 PID = "/pid"
+
+LOOK_S = 2.0
+"""Seconds between two passes that look for mail filed by other processes and retry failed wakes."""
+
+PAUSE_S = 0.02
+"""Seconds to pause after a check for new mail, so that a burst of messages costs few checks."""
+
+REFUSED_PAUSE_S = 0.25
+"""Seconds before a failed wake is retried, so that a stream of mail to that session costs little."""
+
+ENDED_S = 10.0
+"""Seconds between two sweeps for the watchers of ended sessions. Above 100 watchers it grows in proportion."""
+
+AGAIN_S = 600.0
+"""Seconds before a second wake for the same mail. Also the time limit for a waker's pending Enter keystroke."""
+
+WAKE_S = 30.0
+"""Timeout for one call of a waker, in seconds."""
+
+REFUSED_S = 60.0
+"""Seconds of failed wakes after which the reason is logged."""
+
+OBSTACLE_S = 30.0
+"""Seconds for which a waker's reason for failing is cached, because asking for it may start a process."""
+
+NO_WAKER = "no waker can reach it"
+UNREACHABLE = "nothing can wake it now", "type a prompt into it, or run 'sotbus doctor'"
+
+BUSY_HINTS = {
+    WORKING: "it is told of its mail after a tool call, or when its turn ends",
+    BLOCKED: "answer it in its own terminal",
+}
 
 
 @dataclass(frozen=True)
@@ -102,39 +134,6 @@ class WakeHistory:
 
             self._store.change(work)
             del self._last[session]
-
-
-LOOK_S = 2.0
-"""Seconds between two passes that look for mail filed by other processes and retry failed wakes."""
-
-PAUSE_S = 0.02
-"""Seconds to pause after a check for new mail, so that a burst of messages costs few checks."""
-
-REFUSED_PAUSE_S = 0.25
-"""Seconds before a failed wake is retried, so that a stream of mail to that session costs little."""
-
-ENDED_S = 10.0
-"""Seconds between two sweeps for the watchers of ended sessions. Above 100 watchers it grows in proportion."""
-
-AGAIN_S = 600.0
-"""Seconds before a second wake for the same mail. Also the time limit for a waker's pending Enter keystroke."""
-
-WAKE_S = 30.0
-"""Timeout for one call of a waker, in seconds."""
-
-REFUSED_S = 60.0
-"""Seconds of failed wakes after which the reason is logged."""
-
-OBSTACLE_S = 30.0
-"""Seconds for which a waker's reason for failing is cached, because asking for it may start a process."""
-
-NO_WAKER = "no waker can reach it"
-UNREACHABLE = "nothing can wake it now", "type a prompt into it, or run 'sotbus doctor'"
-
-BUSY_HINTS = {
-    WORKING: "it is told of its mail after a tool call, or when its turn ends",
-    BLOCKED: "answer it in its own terminal",
-}
 
 
 class WakeLoop:

@@ -1,4 +1,7 @@
-"""The unread mail that would wake each session, and detection of the sessions whose mail has changed."""
+"""The unread mail that would wake each session, and detection of the sessions whose mail has changed.
+
+Each mailbox has a running summary, so a line is read once however long it stays unread.
+"""
 
 from __future__ import annotations
 
@@ -32,6 +35,9 @@ if TYPE_CHECKING:
     from sotbus.node.sessions.reconciler import Reconciler
     from sotbus.node.sessions.services import ServiceTable
     from sotbus.resolve.directory import RegisteredSession
+
+SWEEP_S = 300.0
+"""Seconds between two checks of every mailbox, in case an inotify event was lost."""
 
 
 class Backlog(NamedTuple):
@@ -238,10 +244,6 @@ def request_notice(record: Record, waiting: Waiting) -> None:
         past_s = time.time() - 60
         with suppress(OSError, ValueError):
             os.utime(record.gate, (past_s, past_s), follow_symlinks=False)
-
-
-SWEEP_S = 300.0
-"""Seconds between two checks of every mailbox, in case an inotify event was lost."""
 
 
 class Changes:

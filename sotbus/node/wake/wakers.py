@@ -1,6 +1,7 @@
 """The two built-in wakers: a session's own watcher (``sotbus hook wait``), and the user's wake command.
 
-The agent runs it in the background and starts a turn at that status, so no keystroke is needed.
+The agent runs the watcher in the background and starts a turn when it exits with status 2, so no keystroke is needed.
+The command is any program that the user chooses, for example one that shows a desktop notification.
 """
 
 from __future__ import annotations
@@ -24,6 +25,13 @@ if TYPE_CHECKING:
 
 WOKEN, REPLACED, ENDED = "woken", "replaced", "ended"
 """Reasons for ending a watcher's wait: mail arrived, a newer watcher replaced it, or the session or node ended."""
+
+COMMAND_TIMEOUT_S = 10.0
+"""Seconds that the program may run before it is killed, together with its process group."""
+
+COMMANDS_PER_MINUTE = 30
+
+MAX_OUTPUT = 500
 
 
 class _Watcher:
@@ -111,14 +119,6 @@ def key_of(session: RegisteredSession) -> str:
     return f"{session.instance} {session.harness}"
 
 
-BOUND_S = 10.0
-"""Seconds that the program may run before it is killed, together with its process group."""
-
-PER_MINUTE = 30
-
-MAX_OUTPUT = 500
-
-
 class CommandWaker:
     """A waker that runs a program. The program's environment names the recipient, but never contains a message.
 
@@ -129,7 +129,7 @@ class CommandWaker:
     def __init__(self, path: str, report: Callable[[str], object]) -> None:
         self._path = path
         self._report = report
-        self._rates = Rates(PER_MINUTE, trio.current_time)
+        self._rates = Rates(COMMANDS_PER_MINUTE, trio.current_time)
 
     def __repr__(self) -> str:
         return f"<CommandWaker {self._path}>"
@@ -160,7 +160,7 @@ class CommandWaker:
                 return WakeOutcome.REFUSED
         output = bytearray()
         try:
-            with trio.move_on_after(BOUND_S) as bound:
+            with trio.move_on_after(COMMAND_TIMEOUT_S) as bound:
                 assert process.stdout is not None
                 async for piece in process.stdout:
                     output += piece[: MAX_OUTPUT - len(output)]
@@ -172,6 +172,10 @@ class CommandWaker:
                     await process.wait()
         if process.returncode == 0:
             return WakeOutcome.WOKEN
-        why = f"timed out after {BOUND_S:g}s" if bound.cancelled_caught else f"exited with status {process.returncode}"
+        why = (
+            f"timed out after {COMMAND_TIMEOUT_S:g}s"
+            if bound.cancelled_caught
+            else f"exited with status {process.returncode}"
+        )
         self._report(f"{self._path} {why}: {output.decode('utf-8', 'replace').strip()}")
         return WakeOutcome.REFUSED

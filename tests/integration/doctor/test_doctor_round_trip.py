@@ -84,7 +84,7 @@ def test_the_round_trip_leaves_nothing_and_wakes_nobody(box):
 
 
 def test_the_index_does_not_bring_the_mailboxes_back(box):
-    box.node_program = program(box, "from sotbus.node import wiring as addresses\naddresses.SAVED_EVERY_S = 0.01")
+    box.node_program = program(box, "from sotbus.node import wiring\nwiring.SAVED_EVERY_S = 0.01")
     box.serve()
     before = traces(box)
     assert probed(box)["status"] == "ok"
@@ -134,8 +134,8 @@ def test_without_a_node_it_is_skipped_and_starts_none(box):
 @pytest.mark.parametrize(
     "older",
     [
-        "from sotbus.node.handlers import table as service\ndel service.OPERATIONS['end_probe']",
-        "from sotbus.node.handlers import table as service\nservice.__version__ = '0.2.0'",
+        "from sotbus.node.handlers import table\ndel table.OPERATIONS['end_probe']",
+        "from sotbus.node.handlers import table\ntable.__version__ = '0.2.0'",
     ],
 )
 def test_an_older_node_gets_no_sessions(box, older):

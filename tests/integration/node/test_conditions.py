@@ -156,7 +156,7 @@ AS_ANOTHER = """
 import os, sys
 from sotbus.comm.folder import Folder
 from sotbus.errors import SotbusError
-from sotbus.node import preflight as conditions
+from sotbus.node import preflight
 
 class Client:
     folder = Folder(sys.argv[1] + "/comm")
@@ -165,7 +165,7 @@ class Setup:
     socket, runtime, store = (sys.argv[1] + path for path in ("/s/n.sock", "/r", "/state/node.db"))
 
 os.seteuid(65534)
-for name, condition in conditions.CONDITIONS[:3]:  # those about folders
+for name, condition in preflight.CONDITIONS[:3]:  # those about folders
     try:
         print(name, condition(Setup))
     except SotbusError as error:

@@ -11,7 +11,7 @@ from sotbus.node.sockets import connection
 def test_a_thousand_idle_connections_shut_nobody_out(nodes: NodeWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     nodes.join("a", "far")
     node = nodes.serve()
-    idle = [Wire(str(nodes.socket)) for _ in range(connection.MOST + 50)]
+    idle = [Wire(str(nodes.socket)) for _ in range(connection.MAX_CONNECTIONS + 50)]
     try:
         with nodes.wire() as wire:
             wire.greet()

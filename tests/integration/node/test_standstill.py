@@ -16,7 +16,7 @@ from support.world import Clock
 
 from sotbus.client.connection import RESPONSE_WAIT_S
 from sotbus.machine.runtime_folder import peer_of
-from sotbus.node.sockets.connection import Connection, Wire
+from sotbus.node.sockets.connection import Connection, SocketServer
 from sotbus.node.sockets.listener import UnixStream
 from sotbus.node.standstill import DRAIN_S, TICK_S, Standstill
 
@@ -41,7 +41,7 @@ class Asked:
 
     def __init__(self, clock: Clock) -> None:
         self.bounds: list[float] = []
-        self.wire = Wire(service_of(fake_pipeline(self._file)), "vm", Standstill(clock))
+        self.wire = SocketServer(service_of(fake_pipeline(self._file)), "vm", Standstill(clock))
         near, far = socket.socketpair()
         self.near, self.far = UnixStream(near, peer_of(near)), UnixStream(far, peer_of(far))
         self.connection = Connection(self.far, self.wire)

@@ -24,7 +24,7 @@ from sotbus.errors import BadRequest, Busy, FilingFailed
 from sotbus.machine.box import Box
 from sotbus.machine.processes import ProcessId
 from sotbus.node.filing.writer import FolderWriter
-from sotbus.node.sessions import subagents as limits
+from sotbus.node.sessions import subagents
 from sotbus.node.sessions.subagents import Children
 from sotbus.plugin.protocols import Filing, Receipt
 from sotbus.resolve.errors import Gone
@@ -118,8 +118,8 @@ def test_a_subagent_keeps_its_name_and_its_turn_when_it_is_bound_again(node: Nod
 
 
 def test_a_session_has_so_many_subagents_and_tool_uses(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "MAX_CHILDREN", 2)
-    monkeypatch.setattr(limits, "MAX_TOOL_USES", 2)
+    monkeypatch.setattr(subagents, "MAX_CHILDREN", 2)
+    monkeypatch.setattr(subagents, "MAX_TOOL_USES", 2)
     children = Children(node.instances, node.store, node.clock)
     session = node.join()
     parent = session.instance

@@ -186,7 +186,7 @@ async def test_a_program_hears_whom_to_wake_and_no_message(tmp_path: Path, mock_
 
     async def time_out() -> None:
         await trio.to_thread.run_sync(until, (tmp_path / "notify.pid").exists)
-        mock_clock.jump(wakers.BOUND_S)
+        mock_clock.jump(wakers.COMMAND_TIMEOUT_S)
 
     nursery.start_soon(time_out)
     assert await waker.wake(recipient, 3) is WakeOutcome.REFUSED

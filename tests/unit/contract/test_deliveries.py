@@ -15,7 +15,7 @@ import trio.testing
 from sotbus.api import Delivery, Destination, Filing, FilingFailed, FlockManager, FolderDelivery, NotHere, SotbusError
 from sotbus.comm.folder import Folder
 from sotbus.comm.settings import Settings
-from sotbus.node.filing.batch import Target
+from sotbus.node.filing.batch import WriteTarget
 from sotbus.node.filing.writer import FolderWriter, Workers
 from sotbus.node.store.store import Store
 from sotbus.plugin.folder_delivery import NODE_WRITER
@@ -62,7 +62,7 @@ class TestOwnMailboxes(TestFolder):
         folder.ensure()
         manager = FlockManager("none@0123456789abcdef0123456789abcdef")
         store = Store(str(tmp_path / "state" / "node.db"))
-        target = Target(folder, lambda: manager, store, Settings())
+        target = WriteTarget(folder, lambda: manager, store, Settings())
         batched = FolderWriter(target, Workers(trio.CapacityLimiter(8)))
         async with trio.open_nursery() as nursery:
             await nursery.start(batched.run)

@@ -16,8 +16,15 @@ from support.told_view import fake_pipeline, service_of
 
 from sotbus.client.connection import RESPONSE_WAIT_S
 from sotbus.machine.runtime_folder import peer_of
-from sotbus.node.sockets.connection import FRAME_S, LOOK_S, MAX_IN_FLIGHT, WRITE_WAIT_S, Connection, Connections
-from sotbus.node.sockets.connection import Wire as NodeWire
+from sotbus.node.sockets.connection import (
+    FRAME_S,
+    LOOK_S,
+    MAX_IN_FLIGHT,
+    WRITE_WAIT_S,
+    Connection,
+    Connections,
+    SocketServer,
+)
 from sotbus.node.sockets.listener import UnixStream
 from sotbus.plugin.protocols import NotSentError, OutcomeUnknownError
 from sotbus.wire.frames import MAX_FRAME_BYTES, encode
@@ -30,7 +37,7 @@ LARGE = {"text": "x" * (1 << 19)}
 class Client:
     """The far end of a connection that a node serves, byte for byte."""
 
-    def __init__(self, wire: NodeWire) -> None:
+    def __init__(self, wire: SocketServer) -> None:
         near, far = socket.socketpair()
         self.stream = UnixStream(far, peer_of(far))
         self.served = UnixStream(near, peer_of(near))
@@ -50,15 +57,15 @@ class Client:
         return data
 
 
-def node_wire(answer_s: float = 0.0) -> NodeWire:
+def node_wire(answer_s: float = 0.0) -> SocketServer:
     async def file(*_: object, **__: object) -> None:
         await trio.sleep(answer_s)
 
-    return NodeWire(service_of(fake_pipeline(file)), "vm")
+    return SocketServer(service_of(fake_pipeline(file)), "vm")
 
 
 @asynccontextmanager
-async def client_of(wire: NodeWire, hello: bytes = LINK) -> AsyncIterator[Client]:
+async def client_of(wire: SocketServer, hello: bytes = LINK) -> AsyncIterator[Client]:
     client = Client(wire)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(client.serve)
@@ -265,7 +272,7 @@ async def test_a_connection_has_a_bounded_number_of_requests_under_way(autojump_
         begun.append(new)
         await filed.acquire()
 
-    async with client_of(NodeWire(service_of(fake_pipeline(send)), "vm"), HELLO) as client:
+    async with client_of(SocketServer(service_of(fake_pipeline(send)), "vm"), HELLO) as client:
         payload = {"from": "a", "to": "b", "text": "t"}
         await client.stream.send_all(b"".join(encode(n, "req", "comm.file", payload) for n in range(MAX_IN_FLIGHT + 2)))
         await trio.testing.wait_all_tasks_blocked()

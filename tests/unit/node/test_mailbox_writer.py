@@ -32,14 +32,14 @@ from sotbus.node.filing.batch import (
     FilingQueue,
     GroupCommit,
     Limits,
-    Target,
     WaitingFiling,
+    WriteTarget,
     body_hash,
-    copy_of,
+    copy_error,
     line_of,
 )
 from sotbus.node.filing.settling import line_hash
-from sotbus.node.filing.writer import CROWD, IDLE_KEPT, LOCK_WAITERS, FolderWriter, MailboxWriter, Workers
+from sotbus.node.filing.writer import IDLE_KEPT, LARGE_BATCH_LINES, LOCK_WAITERS, FolderWriter, MailboxWriter, Workers
 from sotbus.node.standstill import elapsed_s
 from sotbus.node.store.database import StoreError
 from sotbus.node.store.store import FILED, NOT_FILED, OPEN, Intent, Store
@@ -92,7 +92,7 @@ class Node:
             on_fault=lambda handle, error: self.faults.append((handle, repr(error))),
         )
         settings = more.pop("settings", Settings(inbox_lock_wait_s=LONG_S))
-        target = Target(world.folder, self.gate.manager, store, settings, **more)
+        target = WriteTarget(world.folder, self.gate.manager, store, settings, **more)
         self.own = FolderWriter(target, workers)
 
     async def file(self, one: Filing, deadline_s: float = LONG_S) -> Receipt:
@@ -1152,14 +1152,14 @@ def test_an_error_is_raised_anew_for_each_caller_whatever_its_constructor_takes(
             self.two = two
 
     first = Odd(1, two=2)
-    made = copy_of(first)
+    made = copy_error(first)
     assert made is not first
     assert (type(made), str(made), made.hint) == (Odd, "1 and 2", "none")
     assert made.__dict__ == first.__dict__
 
 
 async def test_after_a_crowded_batch_the_next_one_takes_all_who_send_again_at_once(world: World, store: Store) -> None:
-    senders, rounds = 4 * CROWD, 5
+    senders, rounds = 4 * LARGE_BATCH_LINES, 5
 
     async def keep_sending() -> None:
         for _ in range(rounds):

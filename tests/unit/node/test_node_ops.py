@@ -18,7 +18,7 @@ from support.world import World
 
 from sotbus.client.connection import RESPONSE_WAIT_S
 from sotbus.machine.processes import start_ticks
-from sotbus.node.handlers.table import BOXES, OPERATIONS, Service, names_handle
+from sotbus.node.handlers.table import BOXES, OPERATIONS, NodeService, names_handle
 from sotbus.node.node import DRAIN_S
 from sotbus.node.sessions.rows import Rows, WatchedRow
 from sotbus.node.store.store import Store
@@ -56,7 +56,7 @@ class Ops:
         self.told: list[tuple[str, dict[str, object]]] = []
         self.clock = trio.testing.MockClock()
         self.look_s = 0.0
-        self.service: Service
+        self.service: NodeService
         self._pipeline = fake_pipeline(view=SimpleNamespace(look=self._look))
         self._log = SimpleNamespace(info=lambda event, **fields: self.told.append((event, fields)))
 

@@ -16,7 +16,7 @@ from sotbus.api import FolderDelivery
 from sotbus.comm.folder import Folder
 from sotbus.config.peers import Peer
 from sotbus.errors import FilingFailed, InboxLockHeld
-from sotbus.node.filing.batch import Target
+from sotbus.node.filing.batch import WriteTarget
 from sotbus.node.filing.writer import FolderWriter, Workers
 from sotbus.node.handlers.inbound import NodeInbound
 from sotbus.node.peers.links import Links
@@ -514,7 +514,7 @@ async def test_the_batches_use_the_lock_manager_of_the_plugin(world, listed, nur
     world.folder.ensure()
     with closing(Store(str(world.base / "state" / "node.db"))) as store:
         writer = FolderWriter(
-            Target(world.folder, None, store, listed.client.settings), Workers(trio.CapacityLimiter(1))
+            WriteTarget(world.folder, None, store, listed.client.settings), Workers(trio.CapacityLimiter(1))
         )
         await nursery.start(writer.run)
         links = Links({"own": FolderDelivery(world.folder, "u.vm", lambda: MANAGER)}, [])

@@ -9,7 +9,7 @@ from sotbus.config.peers import Peer
 from sotbus.errors import SotbusError
 from sotbus.node.peers.links import Links
 from sotbus.node.send.routing import route
-from sotbus.node.sessions.registry_view import MISSING, UNREADABLE, Snapshot
+from sotbus.node.sessions.registry_view import MISSING, UNREADABLE, RegistrySnapshot
 from sotbus.node.values import Hop
 from sotbus.resolve.local import ANY_BOX, HERE
 from sotbus.wire.message import stamp
@@ -17,11 +17,11 @@ from sotbus.wire.message import stamp
 NOW_S = 1_800_000_000.0
 AGENTS = {"b": entry(last_seen=stamp(NOW_S)), "stale": entry(last_seen=stamp(NOW_S - 3600)), "null": None, "odd": {}}
 
-OWN = Snapshot(MANAGER, "", False, AGENTS, "", 0.0)
-EMPTY = Snapshot(MANAGER, "", False, {}, MISSING, 0.0)
-UNREAD = Snapshot(MANAGER, "", False, {}, UNREADABLE, 0.0)
-FOREIGN = Snapshot(None, "another manager's", False, AGENTS, "", 0.0)
-GUEST = Snapshot(None, "a guest's", True, AGENTS, "", 0.0)
+OWN = RegistrySnapshot(MANAGER, "", False, AGENTS, "", 0.0)
+EMPTY = RegistrySnapshot(MANAGER, "", False, {}, MISSING, 0.0)
+UNREAD = RegistrySnapshot(MANAGER, "", False, {}, UNREADABLE, 0.0)
+FOREIGN = RegistrySnapshot(None, "another manager's", False, AGENTS, "", 0.0)
+GUEST = RegistrySnapshot(None, "a guest's", True, AGENTS, "", 0.0)
 
 ALONE: dict[str, str] = {}
 BOX = {"u.hub": "hub", "u.other": "peer"}
@@ -66,7 +66,12 @@ PLAIN, FORWARDED, OFFERED, OFFER_ALONE = (False, False), (True, False), (True, T
     ],
 )
 def test_a_request_has_one_destination_or_one_refusal(
-    folder: Snapshot, peers: dict[str, str], to: str, marks: tuple[bool, bool], origin: str | None, expected: str
+    folder: RegistrySnapshot,
+    peers: dict[str, str],
+    to: str,
+    marks: tuple[bool, bool],
+    origin: str | None,
+    expected: str,
 ) -> None:
     links = Links({}, [Peer("u", node.removeprefix("u."), "", role) for node, role in peers.items()])
     found = route(to, Hop(origin or "", *marks), folder, links, "vm", lambda _handle, entry: entry.is_live(NOW_S))

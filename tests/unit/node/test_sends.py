@@ -15,7 +15,7 @@ from support.address_node import AddressNode, Folder, outgoing
 from sotbus.errors import Conflict
 from sotbus.machine.box import Box
 from sotbus.node.send.pipeline import Pipeline
-from sotbus.node.send.repeats import Once, Repeats
+from sotbus.node.send.repeats import IdempotencyKey, Repeats
 from sotbus.node.store.database import MIGRATIONS
 from sotbus.node.store.store import Store
 from sotbus.node.values import Dispatch
@@ -103,19 +103,19 @@ async def test_keys_of_the_release_before_are_known(tmp_path: Path) -> None:
     store = Store(path)
     sends = Repeats(store, None, None)
     first = Dispatch("m1", "instance", V, f"{V}@u.vm", "", "one")
-    async with sends.claim(Once(U, "design", b"h", "k", None), float("inf")) as earlier:
+    async with sends.claim(IdempotencyKey(U, "design", b"h", "k", None), float("inf")) as earlier:
         assert earlier == first
     assert await sends.by_id("m2") is not None
     sends.expire()
     assert await sends.by_id("m2") is None
-    async with sends.claim(Once(U, "design", b"h", "k", None), float("inf")) as earlier:
+    async with sends.claim(IdempotencyKey(U, "design", b"h", "k", None), float("inf")) as earlier:
         assert earlier == first
     store.close()
 
 
 async def test_forgetting_a_message_frees_its_key_at_a_cost_independent_of_other_keys(node: Node) -> None:
     store, sent = node.store, Dispatch("m1", "remote", "", f"{V}@u.gpu", "", "one")
-    sends, once = Repeats(store, None, None), Once(U, "design", b"h", "k", None)
+    sends, once = Repeats(store, None, None), IdempotencyKey(U, "design", b"h", "k", None)
 
     async def steps_to_forget() -> int:
         await sends.record(once, sent)
