@@ -76,7 +76,7 @@ def test_stop_also_stops_a_node_that_is_still_starting(home):
     assert not home.nodes()
 
 
-def test_a_stop_does_not_outlast_a_reboot(home):
+def test_a_stop_does_not_persist_across_a_reboot(home):
     os.utime(home.write(autostart.stop_marker(str(home.record)), ""), (0, 0))
     assert not autostart.is_stopped(str(home.record))
 

@@ -86,7 +86,7 @@ def count_up(document: dict[str, object]) -> bool:
     return True
 
 
-def test_a_clones_live_lock_is_not_taken_for_one_of_before_a_reboot(shared: Shared) -> None:
+def test_a_clones_live_lock_is_not_mistaken_for_a_pre_reboot_lock(shared: Shared) -> None:
     first, clone = shared.machine("boot-a"), shared.machine("boot-b", up_s=1800)
     with shared.lock(first).hold(0):
         held = shared.path.read_text()
@@ -119,7 +119,7 @@ def _in_a_child(lock: RegistryLock) -> None:
 
 
 @pytest.mark.parametrize("skew_s", [0, 7200, -7200])
-def test_a_lock_of_before_this_boot_is_taken_back_whatever_the_clock_says(
+def test_a_pre_reboot_lock_is_reclaimed_regardless_of_the_clock(
     skew_s: float, shared: Shared, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The server's clock goes by itself; only how long this machine has run is its own."""
@@ -139,9 +139,7 @@ def test_a_lock_of_before_this_boot_is_taken_back_whatever_the_clock_says(
 
 
 @pytest.mark.parametrize("stat", [None, "cpu 1\n", "btime soon\n"])
-def test_where_the_kernel_does_not_say_since_when_it_runs_no_other_boot_is_over(
-    stat: str | None, shared: Shared
-) -> None:
+def test_another_boots_lock_is_not_reclaimed_if_the_boot_time_is_unknown(stat: str | None, shared: Shared) -> None:
     before, now = shared.machine("boot-a"), shared.machine("boot-b")
     shared.lock(before).hold(0)._mutex.release()  # type: ignore[union-attr]
     shared.age(shared.path, 10**6)
@@ -152,7 +150,7 @@ def test_where_the_kernel_does_not_say_since_when_it_runs_no_other_boot_is_over(
         shared.lock(now).hold(0)
 
 
-def test_on_a_machines_own_disk_another_boot_is_over_and_no_stamp_is_kept(shared: Shared) -> None:
+def test_on_a_local_disk_another_boot_counts_as_ended_and_no_stamp_is_kept(shared: Shared) -> None:
     shared.world.mountinfo.write_text(EXT4)
     before, now = shared.machine("boot-a"), shared.machine("boot-b")
     shared.lock(before).hold(0)._mutex.release()  # type: ignore[union-attr]
@@ -217,7 +215,7 @@ def test_a_clone_neither_joins_nor_files_while_the_other_is_alive(shared: Shared
     assert texts == ["before", "after"]
 
 
-def test_a_machine_that_rebooted_takes_its_stamp_over_and_one_whose_clone_is_gone_goes_on(shared: Shared) -> None:
+def test_the_stamp_is_taken_over_after_a_reboot_or_once_the_clone_is_gone(shared: Shared) -> None:
     before, now = shared.machine("boot-a"), shared.machine("boot-b", up_s=60)
     shared.registry(before).create()
     assert shared.registry(before).update(count_up, 0)
@@ -276,7 +274,7 @@ def test_doctor_names_a_clone_and_another_machine_of_the_same_host_name(shared: 
     assert sorted(os.listdir(shared.world.folder.state)) == files
 
 
-def test_doctor_does_not_call_a_clones_lock_one_of_before_a_reboot(shared: Shared) -> None:
+def test_doctor_does_not_report_a_clones_lock_as_pre_reboot(shared: Shared) -> None:
     first, clone = shared.machine("boot-a"), shared.machine("boot-b", up_s=1800)
     with shared.lock(first).hold(0):
         assert lock_checks.registry_lock_holder(place_of(shared, clone)).status == OK

@@ -27,7 +27,7 @@ FORK = multiprocessing.get_context("fork")
 
 
 @pytest.mark.spec("S56")
-def test_a_process_excludes_another_and_a_killed_one_lets_go(path: str) -> None:
+def test_the_lock_excludes_other_processes_and_is_released_on_kill(path: str) -> None:
     held = FORK.Event()
 
     def hold() -> None:
@@ -100,7 +100,7 @@ def test_a_child_forked_while_a_lock_is_waited_for_does_not_keep_it(path: str, g
         assert is_free(path)
 
 
-def test_a_holder_that_is_killed_lets_go_though_a_child_of_its_lives(path: str) -> None:
+def test_a_killed_holder_releases_the_lock_although_its_child_lives(path: str) -> None:
     receiver, sender = os.pipe()
 
     def hold() -> None:
@@ -136,7 +136,7 @@ def test_a_forked_child_that_leaves_the_block_does_not_unlock_for_its_parent(pat
         assert not is_free(path)
 
 
-def test_a_forked_child_waits_for_itself(path: str) -> None:
+def test_a_forked_child_does_not_rely_on_its_parents_waiter_thread(path: str) -> None:
     """It has none of its parent's threads."""
     lock = acquire(path, exclusive=True, bound_s=0, polling=False)
     with pytest.raises(LockTimeoutError):
@@ -153,7 +153,7 @@ def test_a_forked_child_waits_for_itself(path: str) -> None:
     process.close()
 
 
-def test_a_program_that_was_given_all_descriptors_has_no_lock(path: str) -> None:
+def test_a_program_that_inherits_all_descriptors_does_not_hold_the_lock(path: str) -> None:
     lock = acquire(path, exclusive=True, bound_s=0, polling=False)
     with subprocess.Popen(["sleep", "60"], close_fds=False) as program:
         try:

@@ -16,7 +16,7 @@ LINE = b'{"from":"a","to":"b","repo":"r","msg":"hello","ts":"2026-05-29T18:04:00
 
 
 @pytest.mark.spec("S68")
-def test_the_hash_is_what_the_cksum_command_says() -> None:
+def test_the_hash_matches_the_cksum_command() -> None:
     command = require_tool("cksum", "coreutils")
     for line in (b"", LINE[:-1], b"\xff" * 1000, "é☃\r".encode(), b"\0a\0"):
         done = subprocess.run([command], input=line.replace(b"\0", b""), capture_output=True, check=True)

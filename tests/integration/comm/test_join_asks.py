@@ -86,9 +86,7 @@ def test_a_handle_that_a_row_holds_is_refused_with_nothing_written_unless_repinn
     assert list(entries(world)) == ["taken"]
 
 
-def test_a_free_handle_is_asked_about_once_before_it_is_written_and_never_again(
-    world: World, daemon: Callable[..., Asked]
-) -> None:
+def test_join_asks_the_daemon_once_before_writing_a_free_handle(world: World, daemon: Callable[..., Asked]) -> None:
     asked = daemon(lambda _: OK)
     asked.listed = lambda handle: handle in entries(world)
     for _ in range(2):
@@ -153,7 +151,7 @@ def test_a_name_that_a_row_holds_is_refused_to_a_program_too(
     assert entries(world) == {}
 
 
-def test_a_node_keeps_the_handle_of_its_row_for_it_until_it_is_given_back(nodes: NodeWorld) -> None:
+def test_a_node_reserves_a_rows_handle_until_it_is_released(nodes: NodeWorld) -> None:
     """The row's entry names no process, as a 0.6 client writes it: only the node knows that it is held."""
     nodes.serve()
 

@@ -57,7 +57,7 @@ def test_join_does_not_release_a_handle_that_another_session_has_taken(world: Wo
     assert set(entries(world)) == {"one", "two"}
 
 
-def test_a_pin_that_moves_to_another_project_gives_back_the_handle_of_the_first(world: World) -> None:
+def test_a_pin_moved_to_another_project_releases_its_first_handle(world: World) -> None:
     join.join(world.client("proj"), name="one")
     moved = world.client("proj")
     moved._project = world.client("other").project

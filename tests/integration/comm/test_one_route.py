@@ -33,7 +33,7 @@ def filings(fake: FakeDaemon) -> int:
 
 
 @pytest.mark.spec("S98")
-def test_a_send_that_the_daemon_refuses_is_asked_once_and_the_hub_not_at_all(nodes: NodeWorld) -> None:
+def test_a_send_refused_by_the_daemon_is_not_retried_or_sent_to_the_hub(nodes: NodeWorld) -> None:
     nodes.join("a", "far")
     nodes.client("a").writer_gate.manager()  # the record, as a first filing makes it
     nodes.refuse_appends()
@@ -48,7 +48,7 @@ def test_a_send_that_the_daemon_refuses_is_asked_once_and_the_hub_not_at_all(nod
 
 @pytest.mark.spec("S98")
 @pytest.mark.parametrize("served", [False, True], ids=["no node", "a node"])
-def test_a_send_to_one_who_is_away_is_not_filed_once_they_are_back(nodes: NodeWorld, served: bool) -> None:
+def test_a_send_to_an_absent_session_is_not_filed_when_it_returns(nodes: NodeWorld, served: bool) -> None:
     nodes.join("a", "far")
     nodes.amend("far", last_seen="2026-01-01T00:00:00Z", pid=0, start=0)
     by_node = ("--id", "m1") if served else ()  # the node alone keeps message IDs

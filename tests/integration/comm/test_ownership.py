@@ -39,7 +39,7 @@ def tree(root: Path) -> set[tuple[str, int]]:
     return {(str(path.relative_to(root)), path.lstat().st_uid) for path in (root, *root.rglob("*"))}
 
 
-def test_another_users_folder_is_refused_by_every_way_in_and_its_owner_is_named(
+def test_every_entry_point_refuses_another_users_folder_and_names_the_owner(
     world: World, folder: Folder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     before = tree(world.home)
@@ -67,9 +67,7 @@ def test_another_users_folder_is_used_where_the_config_trusts_its_owner(
     assert "belongs to" in str(refusal_of(Folder(folder.root, OTHER + 1)))
 
 
-def test_an_inbox_folder_that_is_a_link_is_refused_and_the_comm_folder_may_be_ones_own(
-    world: World, folder: Folder
-) -> None:
+def test_an_inbox_folder_link_is_refused_but_an_own_comm_folder_link_is_allowed(world: World, folder: Folder) -> None:
     alias = world.base / "alias"
     alias.symlink_to(folder.root)
     Folder(str(alias)).check_owner()
@@ -142,7 +140,7 @@ def test_root_makes_nothing_in_another_users_folder(world: World, home: Path, wo
     assert list(home.iterdir()) == []
 
 
-def test_where_root_is_to_work_there_every_file_becomes_the_owners(world: World, home: Path) -> None:
+def test_files_that_root_creates_in_a_trusted_folder_belong_to_its_owner(world: World, home: Path) -> None:
     for words in (["join"], ["send", "@proj-vm", "x"], ["poll"], ["status", "idle"], ["prune", "--all"], ["log"]):
         done = sotbus(world, home, *words, config=f"[comm]\ntrust_owner = {OTHER}\n")
         assert done.returncode == 0, done
@@ -160,7 +158,7 @@ def test_wrappers_that_root_writes_in_another_users_home_are_that_users(world: W
     assert {uid for _, uid in found} == {OTHER}
 
 
-def test_root_gives_nothing_away_that_may_have_been_there_before(home: Path) -> None:
+def test_root_does_not_chown_files_that_may_have_existed_before(home: Path) -> None:
     secret = home.parent / "secret"
     secret.write_text("x")
     os.link(secret, home / "linked")

@@ -112,7 +112,7 @@ def poller(others: Others, kind: str) -> subprocess.Popen[bytes]:
 
 
 @pytest.mark.parametrize("kind", ["sotbus", "foreign"])
-def test_a_poll_of_another_process_is_in_flight_over_the_rename(world: World, others: Others, kind: str) -> None:
+def test_a_poll_in_another_process_survives_the_rename(world: World, others: Others, kind: str) -> None:
     """It has read its batch and shows it; the pipe is full, so it has not come to its cursor when the rename comes."""
     mailbox = joined(world)
     shown, unread = lines(5), [line("y" * 40_000 + str(n)) for n in range(40)]
@@ -171,9 +171,7 @@ def test_a_sender_that_waits_for_the_lock_meanwhile_files_into_the_new_inbox(
     assert mailbox.poll() == ["new0", "waited"]
 
 
-def test_both_kinds_of_reader_go_on_where_they_were_after_prunes_between_their_polls(
-    world: World, others: Others
-) -> None:
+def test_both_kinds_of_reader_keep_their_position_across_prunes(world: World, others: Others) -> None:
     mailbox = joined(world)
     mailbox.lay(lines(3))
     for turn in range(2):
@@ -187,7 +185,7 @@ def test_both_kinds_of_reader_go_on_where_they_were_after_prunes_between_their_p
 # The command
 
 
-def test_the_command_says_what_would_go_and_does_it_only_when_told(world: World) -> None:
+def test_the_prune_command_is_a_dry_run_until_confirmed(world: World) -> None:
     mailbox = joined(world)
     shown, today = lines(3, ts="2020-01-01T00:00:00Z"), line("today", message.stamp())
     data = mailbox.lay([*shown, today, b"junk\n", shown[0]], [today])
@@ -219,7 +217,7 @@ def test_the_command_says_what_would_go_and_does_it_only_when_told(world: World)
     assert done.stdout == f"  @a-vm: 7 lines, {size - goes} bytes; nothing to prune {stays}\n"
 
 
-def test_the_command_refuses_once_where_no_inbox_may_be_replaced(world: World) -> None:
+def test_the_command_fails_once_if_inboxes_cannot_be_replaced(world: World) -> None:
     joined(world)
     world.mountinfo.write_text(NFS)
     done = world.sotbus("a", "prune", "--all")
@@ -230,7 +228,7 @@ def test_the_command_refuses_once_where_no_inbox_may_be_replaced(world: World) -
     assert done.stderr.count("\n") == 1
 
 
-def test_an_inbox_that_is_held_does_not_keep_the_others_from_it(world: World) -> None:
+def test_a_locked_inbox_does_not_stop_pruning_of_the_others(world: World) -> None:
     mailbox = joined(world)
     mailbox.lay(lines(3, ts="2020-01-01T00:00:00Z"))
     with open(world.folder.inbox_lock("a-vm"), "w+") as lock:
@@ -243,7 +241,7 @@ def test_an_inbox_that_is_held_does_not_keep_the_others_from_it(world: World) ->
     assert (free["handle"], free["bytes"]) == ("b-vm", 0)
 
 
-def test_wrong_words_are_usage_and_a_handle_that_is_nobodys_is_said(world: World) -> None:
+def test_bad_arguments_and_unknown_handles_are_reported(world: World) -> None:
     joined(world)
     assert world.sotbus("a", "prune", "@a-vm", "--all").returncode == 2
     done = world.sotbus("a", "prune", "@nosuch")

@@ -20,7 +20,7 @@ def prune(agent, message_id, *words):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("with_node", [True, False])
-def test_a_handed_over_message_goes_from_both_mailboxes(bench, one, two, with_node):
+def test_a_handed_over_message_is_pruned_from_both_mailboxes(bench, one, two, with_node):
     two.ask("turn", action="begin", agent_id="a1")
     first, second = (send(one, f"{V}/a1", SECRET) for _ in range(2))
     two.ask("turn", action="end", agent_id="a1")

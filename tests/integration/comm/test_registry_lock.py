@@ -45,7 +45,7 @@ def other(folder: Folder) -> Iterator[Holder]:
         process.wait()
 
 
-def test_a_temp_file_that_something_else_has_linked_is_no_take(
+def test_an_unrelated_link_to_the_temp_file_does_not_acquire_the_lock(
     folder: Folder, other: Holder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     folder.hold_as(other)
@@ -78,7 +78,7 @@ def test_a_running_holder_is_named_with_the_recovery(folder: Folder, other: Hold
 
 
 @pytest.mark.spec("S47")
-def test_the_age_is_the_lock_files(folder: Folder, other: Holder) -> None:
+def test_the_reported_age_is_that_of_the_lock_file(folder: Folder, other: Holder) -> None:
     folder.hold_as(other)
     os.utime(folder.path, (0, time.time() - 90.5))
     assert re.search(r"\((90|91|92)s old\)", folder.failure())
@@ -88,7 +88,7 @@ def test_the_age_is_the_lock_files(folder: Folder, other: Holder) -> None:
 
 @pytest.mark.spec("S44", "S46")
 @pytest.mark.parametrize(("bound_s", "sleeps"), [(0, []), (0.12, [0.05, 0.05, 0.02]), (1, [0.05] * 20)])
-def test_a_held_lock_is_tried_every_50_ms_until_the_bound(
+def test_a_held_lock_is_tried_every_50_ms_until_the_timeout(
     bound_s: float, sleeps: list[float], folder: Folder, other: Holder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     folder.hold_as(other)
@@ -120,7 +120,7 @@ def test_a_join_outside_the_queue_waits_while_the_lock_changes_hands(
         assert sum(clock.sleeps) == pytest.approx(lock.CROWD_S)
 
 
-def test_a_join_waits_for_one_holder_no_longer_than_the_bound(
+def test_a_join_waits_for_one_holder_no_longer_than_the_timeout(
     folder: Folder, other: Holder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     folder.hold_as(other)
@@ -131,7 +131,7 @@ def test_a_join_waits_for_one_holder_no_longer_than_the_bound(
 
 
 @pytest.mark.spec("S44")
-def test_a_lock_that_is_released_within_the_bound_is_taken(
+def test_a_lock_released_within_the_timeout_is_acquired(
     folder: Folder, other: Holder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     folder.hold_as(other)
@@ -203,7 +203,7 @@ def test_a_child_of_the_holder_does_not_hold_the_lock(folder: Folder) -> None:
 
 @pytest.mark.spec("S38", "S40")
 @pytest.mark.parametrize("how", ["exited", "other start", "rebooted"])
-def test_a_dead_holders_lock_is_reclaimed_even_with_a_bound_of_0(
+def test_a_dead_holders_lock_is_reclaimed_even_with_a_zero_timeout(
     how: str, folder: Folder, other: Holder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if how == "exited":
@@ -225,7 +225,7 @@ def test_a_dead_holders_lock_is_reclaimed_even_with_a_bound_of_0(
 
 
 @pytest.mark.spec("S39")
-def test_whoever_meets_a_lock_that_may_be_held_leaves_it_and_waits_for_nothing(
+def test_free_dead_leaves_a_possibly_held_lock_without_waiting(
     folder: Folder, other: Holder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock = Clock(monkeypatch)
@@ -263,7 +263,7 @@ def test_any_command_on_the_dead_holders_box_frees_its_lock(command: str, folder
         ({"pid": "9" * 30}, f"its pid {'9' * 30} is invalid", True),
     ],
 )
-def test_a_holder_that_nobody_here_proves_dead_is_never_forced(
+def test_a_holder_not_proved_dead_is_never_forced(
     changed: dict[str, str], why: str, clause: bool, folder: Folder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     gone = subprocess.Popen(["true"])
@@ -434,7 +434,9 @@ def test_a_lock_that_is_taken_again_during_the_settle_is_left(
 
 
 @pytest.mark.spec("S40", "S41", "S47")
-def test_only_the_markers_creator_acts(folder: Folder, other: Holder, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_the_creator_of_the_marker_reclaims_the_lock(
+    folder: Folder, other: Holder, monkeypatch: pytest.MonkeyPatch
+) -> None:
     dead, reclaimer = folder.dead(), folder.record(int(other.pid), name="vm-too")
     folder.hold_as(dead)
     folder.hold_as(reclaimer, folder.marker(dead))
@@ -468,7 +470,7 @@ def test_a_process_that_reclaimed_its_own_lock_and_died_later_is_reclaimed(folde
 
 @pytest.mark.slow
 @pytest.mark.spec("S36", "S40", "S41")
-def test_in_20_rounds_of_3_waiters_on_a_killed_holder_one_at_a_time_is_inside(folder: Folder) -> None:
+def test_waiters_on_a_killed_holder_get_the_lock_one_at_a_time(folder: Folder) -> None:
     inside, log = folder.world.base / "inside", folder.world.base / "log"
     log.touch()
 

@@ -43,7 +43,7 @@ def head_of_queue(lock: RegistryLock) -> Iterator[None]:
         os.close(fd)
 
 
-def test_joins_at_the_same_time_wait_for_each_other_longer_than_for_a_holder(world: World) -> None:
+def test_queued_joins_may_wait_longer_than_the_holder_timeout(world: World) -> None:
     names = [f"p{number}" for number in range(12)]
     with ThreadPoolExecutor(len(names)) as pool:
         done = pool.map(lambda name: world.sotbus(name, "join", env={"SOT_LOCK_WAIT_SECS": "0"}), names)
@@ -51,9 +51,7 @@ def test_joins_at_the_same_time_wait_for_each_other_longer_than_for_a_holder(wor
     assert len(world.client("p0").registry.agents()) == len(names)
 
 
-def test_a_program_that_knows_no_queue_gets_the_lock_from_those_that_wait_in_it(
-    world: World, lock: RegistryLock
-) -> None:
+def test_a_program_outside_the_queue_still_gets_the_lock(world: World, lock: RegistryLock) -> None:
     def work() -> None:
         while True:
             lock.hold(60).release()
@@ -80,9 +78,7 @@ def test_a_waiter_that_is_killed_leaves_nothing_and_keeps_nobody_waiting(lock: R
     lock.hold(0).release()
 
 
-def test_whoever_was_stopped_at_the_head_keeps_nobody_from_a_free_lock(
-    lock: RegistryLock, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_stopped_queue_head_does_not_block_a_free_lock(lock: RegistryLock, monkeypatch: pytest.MonkeyPatch) -> None:
     with head_of_queue(lock):
         lock.hold(0).release()
         lock.hold(0.01).release()
@@ -102,7 +98,7 @@ def test_an_interrupt_in_the_queue_leaves_it(lock: RegistryLock) -> None:
     lock.hold(0).release()
 
 
-def test_a_held_lock_is_waited_for_no_longer_than_the_bound(lock: RegistryLock) -> None:
+def test_waiting_for_a_held_lock_ends_at_the_timeout(lock: RegistryLock) -> None:
     with lock.hold(0), FORK.Pool(1) as pool:
         text = pool.apply(failure_of, (lock,))
     assert "it is running" in text
@@ -115,7 +111,7 @@ def failure_of(lock: RegistryLock) -> str:
 
 
 @pytest.mark.parametrize("mount", ["nfs4 srv:/home rw,vers=4.2,local_lock=none", "virtiofs home rw"])
-def test_where_other_machines_write_to_the_folder_there_is_no_queue(
+def test_a_folder_shared_with_other_machines_has_no_queue(
     mount: str, world: World, lock: RegistryLock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world.mountinfo.write_text(f"21 1 0:34 / / rw - {mount}\n")

@@ -344,9 +344,7 @@ def test_two_terminals_in_one_folder_never_share_a_handle_or_mail(world: World, 
 
 
 @pytest.mark.spec("S13")
-def test_the_shell_that_leads_a_terminal_is_the_process_whose_life_is_the_sessions(
-    world: World, terminal: Open
-) -> None:
+def test_a_terminal_session_lives_as_long_as_its_leading_shell(world: World, terminal: Open) -> None:
     one = terminal()
     join(one)
     entry = entries(world)["proj-vm"]
@@ -452,9 +450,7 @@ def test_two_conversations_of_one_claude_process_stay_one_session(world: World, 
 
 
 @pytest.mark.parametrize("given", ["pin", "row"])
-def test_a_nested_harness_may_not_act_with_an_inherited_pin_or_row_and_may_look(
-    world: World, terminal: Open, given: str
-) -> None:
+def test_a_nested_harness_with_an_inherited_pin_or_row_is_read_only(world: World, terminal: Open, given: str) -> None:
     pin = {"SOT_COMM_SELF_FILE": str(world.home / "self" / "vm__ws-1.txt")}
     place = terminal(env=pin if given == "pin" else {"SOT_WORKSPACE_ID": "ws-1"})
     place.enter("claude")

@@ -70,7 +70,7 @@ def served_boss(nodes):
     end_server(made.socket)
 
 
-def test_a_session_has_its_handle_and_its_task_before_it_runs_and_is_ended_with_its_window(boss: Spawner) -> None:
+def test_a_spawned_session_has_its_handle_and_task_before_it_runs_and_ends_with_its_window(boss: Spawner) -> None:
     done = boss("spawn", str(boss.api), "--name", "helper", "--task", "review it", "--", *CHILD)
     assert (done.returncode, done.stdout) == (0, f"Started @helper in {boss.api}.\n"), done.stderr
     until((boss.api / "ready").exists)
@@ -286,7 +286,7 @@ def test_a_failure_in_a_terminal_program_is_reported(world, script, reason):
     assert reason in done.stderr
 
 
-def test_a_terminal_program_of_the_config_runs_it_where_there_is_no_tmux(world: World) -> None:
+def test_the_configured_terminal_program_is_used_without_tmux(world: World) -> None:
     terminal, config, api = world.base / "terminal", world.base / "config.toml", world.project("api")
     terminal.write_text('#!/bin/sh\n[ "$1" = -e ] && shift && exec "$@"\n')
     terminal.chmod(0o755)
@@ -344,7 +344,7 @@ def test_undo_leaves_the_entry_and_the_task_of_a_later_spawn(world: World) -> No
     assert not Path(first.self_file).exists()
 
 
-def test_a_program_that_ignores_the_hangup_is_killed_and_another_with_its_pid_is_not(
+def test_a_program_that_ignores_sighup_is_killed_but_a_reused_pid_is_not(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(terminals, "END_S", 0.1)

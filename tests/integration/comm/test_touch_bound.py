@@ -19,7 +19,7 @@ STALE = "2026-01-01T00:00:00Z"
     [(("send", "@b-vm", "x"), "  filed -> @b-vm\n"), (("poll",), "No new messages.\n")],
     ids=["send", "poll"],
 )
-def test_a_touch_waits_one_second_for_a_held_registry_lock_and_gives_up_in_silence(
+def test_a_touch_gives_up_silently_after_one_second_on_a_held_registry_lock(
     world: World, words: tuple[str, ...], said: str
 ) -> None:
     for name in ("a", "b"):

@@ -144,7 +144,7 @@ def test_a_nested_harness_cannot_register_for_the_one_above_it(bench: Bench) -> 
         ("recipients", {"skip": -1}),
     ],
 )
-def test_a_request_that_cannot_be_right_is_refused(bench: Bench, op: str, payload: Mapping[str, Any]) -> None:
+def test_an_invalid_request_is_refused(bench: Bench, op: str, payload: Mapping[str, Any]) -> None:
     with Wire(str(bench.nodes.socket.parent / "agent.sock")) as wire:
         assert wire.greet().ask(op, payload)["code"] in ("bad_request", "op_denied")
 
@@ -180,7 +180,7 @@ def test_a_service_holds_its_name_while_its_command_runs(bench: Bench) -> None:
     assert [line["msg"] for line in bench.nodes.lines("guard")] == ["to the handle"]
 
 
-def test_a_repeat_is_filed_once_and_hears_the_first_response(bench: Bench) -> None:
+def test_a_retry_is_filed_once_and_gets_the_first_response(bench: Bench) -> None:
     agent, other = bench.agent(), bench.agent(folder="other")
     agent.join("one")
     other.join("two", CLAUDE_CODE_SESSION_ID=V)
@@ -215,7 +215,7 @@ def test_every_word_behind_an_address_is_text(bench: Bench) -> None:
     assert len(bench.nodes.lines("one")) == 6
 
 
-def test_a_call_that_belongs_to_no_session_may_look_and_not_send(bench: Bench) -> None:
+def test_a_call_without_a_session_may_list_but_not_send(bench: Bench) -> None:
     bench.agent().join("one", CLAUDE_CODE_SESSION_ID=U)
     stranger = bench.agent(folder="other")
     assert U in stranger.run("recipients")[1]
@@ -266,7 +266,7 @@ with Wire(path) as wire:
 """A program that keeps its connection for longer than the harness runs that started it."""
 
 
-def test_what_a_session_left_running_does_not_send_for_it(bench: Bench) -> None:
+def test_a_process_left_behind_by_a_session_cannot_send_as_it(bench: Bench) -> None:
     agent = bench.agent()
     agent.join("one", CLAUDE_CODE_SESSION_ID=U)
     bench.agent(folder="other").join("two", CLAUDE_CODE_SESSION_ID=V)
@@ -281,7 +281,7 @@ def test_what_a_session_left_running_does_not_send_for_it(bench: Bench) -> None:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to make a pid namespace")
-def test_a_caller_of_another_pid_namespace_may_look_and_not_send(bench: Bench) -> None:
+def test_a_caller_in_another_pid_namespace_may_list_but_not_send(bench: Bench) -> None:
     """Its ancestors end at the top of that namespace, so that a harness outside of it cannot be seen."""
     bench.agent().join("one", CLAUDE_CODE_SESSION_ID=U)
     inside = [require_tool("unshare", "util-linux"), "--pid", "--fork", "--mount-proc", sys.executable, str(ENTRY)]
@@ -305,7 +305,7 @@ def test_a_session_that_registers_first_keeps_its_id_and_mail_when_it_joins(benc
     assert "before the join" in agent.run("poll", CLAUDE_CODE_SESSION_ID=U)[1]
 
 
-def test_what_a_node_knew_it_knows_after_a_kill(bench: Bench) -> None:
+def test_a_node_keeps_its_state_after_a_kill(bench: Bench) -> None:
     agent, other = bench.agent(), bench.agent(folder="other")
     agent.join("one", CLAUDE_CODE_SESSION_ID=U)
     other.join("two", CLAUDE_CODE_SESSION_ID=U)
@@ -349,7 +349,7 @@ def test_an_address_may_name_this_node_by_its_name_or_its_host(bench: Bench) -> 
         assert agent.run("send", f"one@{node}", "x")[:2] == (1, failed)
 
 
-def test_whoever_is_listed_can_be_sent_to_as_listed(bench: Bench) -> None:
+def test_every_listed_address_can_be_sent_to(bench: Bench) -> None:
     agent = bench.agent()
     agent.join("one", CLAUDE_CODE_SESSION_ID=U)
     agent.run("service", "register", "guard")
@@ -378,7 +378,7 @@ def test_an_address_that_names_nobody_is_refused_and_makes_no_file(bench: Bench)
     assert [line["msg"] for line in bench.mailbox("instance", V)] == ["x" * 6700]
 
 
-def test_what_a_session_sends_to_itself_is_filed_and_not_unread(bench: Bench) -> None:
+def test_mail_to_oneself_is_filed_but_not_unread(bench: Bench) -> None:
     """QwenLM/qwen-code#8733. Its own label leads to it only while nobody else has that label."""
     agent, other = bench.agent(), bench.agent(folder="other")
     agent.join("one", CLAUDE_CODE_SESSION_ID=U)
@@ -436,7 +436,7 @@ def test_a_session_without_a_handle_reads_its_mail_and_keeps_its_id_when_it_join
     assert "by ID" in agent.run("poll")[1]
 
 
-def test_a_handle_that_was_given_back_is_no_label(bench: Bench) -> None:
+def test_a_released_handle_is_no_longer_a_label(bench: Bench) -> None:
     agent, other = bench.agent(), bench.agent(folder="other")
     other.join("two", CLAUDE_CODE_SESSION_ID=V)
     agent.join("one", CLAUDE_CODE_SESSION_ID=U)
@@ -625,9 +625,7 @@ trio.run(main)
 @pytest.mark.parametrize(
     "words", [(*OWN, "poll", "--wait"), (*OWN, "watch", "--unread"), (sys.executable, "-c", MESSAGES)]
 )
-def test_who_waits_since_before_the_first_node_gets_the_mail_for_its_id(
-    nodes: NodeWorld, words: tuple[str, ...]
-) -> None:
+def test_a_wait_begun_before_the_first_node_gets_mail_for_its_id(nodes: NodeWorld, words: tuple[str, ...]) -> None:
     agent, other = Agent(nodes, "claude", "project"), Agent(nodes, "claude", "other")
     shown, pid = nodes.base / "shown", nodes.base / "pid"
     command = ("sh", "-c", f'echo $$ > {pid}; exec "$@" > {shown}', "sh", *words)
@@ -654,6 +652,6 @@ def test_who_waits_since_before_the_first_node_gets_the_mail_for_its_id(
         other.end()
 
 
-def test_the_socket_is_private_and_follows_the_other(bench: Bench) -> None:
+def test_the_agent_socket_is_private_and_beside_the_node_socket(bench: Bench) -> None:
     path = Path(bench.nodes.socket.parent / "agent.sock")
     assert path.stat().st_mode & 0o777 == 0o600

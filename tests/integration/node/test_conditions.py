@@ -63,7 +63,7 @@ def start() -> Iterator[Start]:
     shutil.rmtree(base)
 
 
-def test_nothing_is_wrong_with_a_fresh_box_and_nothing_is_made(start: Start) -> None:
+def test_a_fresh_box_passes_the_check_and_nothing_is_created(start: Start) -> None:
     assert (start.faults(), start.refusal()) == ([], "")
     assert sorted(path.name for path in start.base.rglob("*")) == ["run"]
 
@@ -136,7 +136,9 @@ def unknown_plugin(start: Start) -> None:
         (unknown_plugin, "plugins", "'nobodys' is not installed"),
     ],
 )
-def test_a_check_and_a_start_find_the_same(start: Start, spoil: Callable[[Start], None], named: str, said: str) -> None:
+def test_serve_check_and_startup_find_the_same_faults(
+    start: Start, spoil: Callable[[Start], None], named: str, said: str
+) -> None:
     spoil(start)
     [fault] = start.faults()
     assert fault.name == named
@@ -174,7 +176,7 @@ for name, condition in preflight.CONDITIONS[:3]:  # those about folders
 
 
 @pytest.mark.parametrize("closed", [True, False])
-def test_what_this_user_may_not_write_is_refused(start: Start, closed: bool) -> None:
+def test_unwritable_paths_are_refused(start: Start, closed: bool) -> None:
     """As a user for whom modes count: the folders above the comm, state and socket folders are closed to it."""
     require_root("to become a user who may not write everywhere")
     start.base.chmod(0o755)
@@ -188,7 +190,7 @@ def test_what_this_user_may_not_write_is_refused(start: Start, closed: bool) -> 
     assert stat.S_IMODE(os.stat(start.runtime).st_mode) == (0o755 if closed else 0o777)
 
 
-def test_of_a_comm_folder_of_another_users_nothing_more_is_judged(start: Start) -> None:
+def test_another_users_comm_folder_gets_no_further_checks(start: Start) -> None:
     require_root("to give a folder to another user")
     start.home.mkdir()
     os.chown(start.home, 65534, -1)

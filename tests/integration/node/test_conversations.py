@@ -105,7 +105,7 @@ def test_a_service_is_replied_to_and_no_other_holder_of_its_name(one: Parent, tw
     assert poll(one) == "No new messages.\n"
 
 
-def test_ask_waits_for_the_first_reply_which_is_mail_where_nobody_waits(one: Parent, two: Parent) -> None:
+def test_ask_returns_the_first_reply_and_an_unawaited_reply_is_mail(one: Parent, two: Parent) -> None:
     replied = []
 
     def respond() -> None:
@@ -140,7 +140,7 @@ def test_a_poll_acknowledges_what_it_has_shown(one: Parent, two: Parent) -> None
     assert [states(one, message_id) for message_id in asked] == [["filed", "shown", "acked"]] * 2
 
 
-def test_old_news_is_shown_last_and_wakes_nobody(one: Parent, two: Parent) -> None:
+def test_expired_mail_is_shown_last_and_wakes_nobody(one: Parent, two: Parent) -> None:
     old = send(one, V, "stale", "--expires", "1s")
     send(one, V, "fresh", "--quiet")
     until(lambda: states(one, old) == ["filed", "expired unread"])
@@ -152,7 +152,7 @@ def test_old_news_is_shown_last_and_wakes_nobody(one: Parent, two: Parent) -> No
     assert states(one, old) == ["filed", "shown"]
 
 
-def test_a_muted_sender_hears_so_until_it_is_unmuted(bench: Bench, one: Parent, two: Parent) -> None:
+def test_a_muted_sender_is_refused_until_unmuted(bench: Bench, one: Parent, two: Parent) -> None:
     before = send(one, V, "before")
     one.ask("turn", action="begin", agent_id="a1", name="reviewer")
     assert two.run("mute", "one", "--for", "1h") == (0, f"muted {U}\n", "")
@@ -222,7 +222,7 @@ def forget_ids(bench: Bench) -> None:
     bench.node = bench.nodes.serve()
 
 
-def test_an_id_stays_its_messages(bench: Bench, one: Parent, two: Parent) -> None:
+def test_a_message_id_cannot_be_reused_after_its_record_expires(bench: Bench, one: Parent, two: Parent) -> None:
     three = parent(bench, "three", "7c9e6679-7425-40de-944b-e07fc1f90ae7")
     send(one, V, "first", "--id", "daily")
     assert states(one, "daily") == ["filed"]
@@ -231,7 +231,7 @@ def test_an_id_stays_its_messages(bench: Bench, one: Parent, two: Parent) -> Non
     assert two.run("reply", "daily", "x") == (0, f"delivered -> {U}@{NODE}\n", "")
 
 
-def test_the_id_of_a_fresh_message_is_taken(bench: Bench, one: Parent, two: Parent) -> None:
+def test_a_generated_message_id_cannot_be_reused_even_after_a_restart(bench: Bench, one: Parent, two: Parent) -> None:
     three = parent(bench, "three", "7c9e6679-7425-40de-944b-e07fc1f90ae7")
     asked = send(one, V)
     for _ in range(2):
@@ -248,7 +248,7 @@ def test_a_message_whose_mailbox_is_locked_is_known(bench: Bench, one: Parent, t
         assert one.run("message", asked)[:2] == (0, f"filed -> {V}@{NODE}\n")
 
 
-def test_ask_passes_over_its_reply_alone(bench: Bench, one: Parent, two: Parent) -> None:
+def test_ask_skips_only_its_own_reply(bench: Bench, one: Parent, two: Parent) -> None:
     asked = send(one, V, "may I?", "--id", "q1")
     two.run("reply", asked, "yes")
     (reply,) = ID.findall(poll(one))
@@ -277,7 +277,7 @@ def test_a_wait_outlives_the_node(bench: Bench, one: Parent, two: Parent) -> Non
     assert found[0][0] == 0
 
 
-def test_a_mute_is_of_a_service_in_any_case_and_of_a_subagent_by_its_name(one: Parent, two: Parent) -> None:
+def test_a_mute_matches_a_service_in_any_case_and_a_subagent_by_name(one: Parent, two: Parent) -> None:
     one.ask("turn", action="begin", agent_id="a1", name="reviewer")
     assert two.run("mute", f"{U}/reviewer") == (0, f"muted {U}/a1\n", "")
     assert one.run("send", "--as", "reviewer", V, "x")[0] == 1
@@ -292,7 +292,7 @@ def test_a_mute_is_of_a_service_in_any_case_and_of_a_subagent_by_its_name(one: P
     assert two.run("unmute", "guard") == (0, "unmuted guard\n", "")
 
 
-def test_a_thread_is_shown_whatever_is_in_it(one: Parent, two: Parent, tmp_path: Path) -> None:
+def test_a_thread_is_shown_whatever_its_content(one: Parent, two: Parent, tmp_path: Path) -> None:
     quotes = tmp_path / "quotes"
     quotes.write_text('"' * 262_144)
     script = f'"$0" "$1" send --id long {V} - <{quotes}'

@@ -108,9 +108,7 @@ class Watched:
             self._store.close()
 
 
-def test_the_first_look_stamps_every_live_row_in_one_write_and_no_dead_one(
-    world: World, session: subprocess.Popen[bytes]
-) -> None:
+def test_the_first_heartbeat_stamps_only_live_rows_in_one_write(world: World, session: subprocess.Popen[bytes]) -> None:
     dead = entry_of(session.pid)
     dead["start"] -= 1
     watched = Watched(
@@ -198,7 +196,7 @@ def test_a_changed_set_is_stamped_at_once(world: World, session: subprocess.Pope
     watched.run(test)
 
 
-def test_nobody_to_stamp_is_no_write(world: World) -> None:
+def test_nothing_is_written_if_no_row_needs_a_stamp(world: World) -> None:
     watched = Watched(world, {"old": {"host": "vm", "last_seen": OLD}})
 
     async def test() -> None:
@@ -236,7 +234,7 @@ def test_a_stamp_of_this_very_second_is_not_written_again(world: World) -> None:
     watched.run(test)
 
 
-def test_a_row_that_leaves_between_the_look_and_the_write_stays_away(world: World) -> None:
+def test_a_row_that_leaves_before_the_write_is_not_restored(world: World) -> None:
     watched = Watched(world, {"one": entry_of(os.getpid()), "two": entry_of(os.getpid())})
     watched.registry.before = lambda: watched.amend(two=None)
 
@@ -247,7 +245,7 @@ def test_a_row_that_leaves_between_the_look_and_the_write_stays_away(world: Worl
     watched.run(test)
 
 
-def test_a_registry_that_cannot_be_written_is_told_once_and_tried_again(world: World) -> None:
+def test_an_unwritable_registry_is_reported_once_and_retried(world: World) -> None:
     watched = Watched(world, {"one": entry_of(os.getpid())})
 
     def fail() -> None:

@@ -11,7 +11,7 @@ MESSAGE = {"from": "a", "to": "b", "text": "t", "broadcast": False}
 
 
 @pytest.mark.spec("S67")
-def test_a_guests_node_leaves_the_record_alone_and_names_the_way_to_the_hub(nodes: NodeWorld) -> None:
+def test_a_guests_node_keeps_the_record_and_reports_its_route_to_the_hub(nodes: NodeWorld) -> None:
     nodes.join("a", "far")
     os.unlink(nodes.folder.manager_record)  # made by the joins, which knew of no hub
     nodes.refuse_appends()

@@ -61,7 +61,7 @@ def test_a_non_uuid_conversation_gets_a_permanent_uuid(node: Node) -> None:
     assert node.join("ses_41", "hermes").instance != first.instance
 
 
-def test_the_id_of_a_native_conversation_stays_when_its_session_says_less(node: Node) -> None:
+def test_a_native_conversation_id_survives_a_registration_that_omits_it(node: Node) -> None:
     first = node.join("ses_41", "opencode")
     fork = node.join("ses_41", "opencode")
     node.join("", "opencode", process=first.process, label="design")
@@ -86,7 +86,7 @@ def test_a_session_without_a_conversation_keeps_its_id_for_as_long_as_its_proces
     assert node.join("", "").instance != first.instance
 
 
-def test_the_label_is_the_handle_while_it_is_its_own_unless_it_has_one(node: Node) -> None:
+def test_the_label_defaults_to_the_handle_while_the_session_holds_it(node: Node) -> None:
     joined = node.join(handle="api-vm")
     assert label_of(joined, {"api-vm": {"instance": U}}) == "api-vm"
     assert label_of(joined, {"api-vm": {"instance": f"{U}~2"}}) == ""
@@ -155,7 +155,7 @@ def test_conversations_of_one_process_live_until_parked_or_it_ends(node: Node) -
     assert not node.instances.is_live(one)
 
 
-def test_liveness_is_asked_each_time(node: Node) -> None:
+def test_liveness_is_checked_each_time(node: Node) -> None:
     joined = node.join()
     assert node.instances.is_live(joined)
     assert joined.process is not None

@@ -48,7 +48,7 @@ def with_history(node: Node) -> dict[str, dict[str, object]]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["", "OLD-2", "@web", U[:8], "nobody"])
-def test_the_short_way_selects_and_counts_like_the_whole_list(node: Node, name: str) -> None:
+def test_fast_selection_agrees_with_filtering_the_full_list(node: Node, name: str) -> None:
     agents, recipients = with_history(node), recipients_of(node)
 
     def is_live(handle: str, _: object) -> bool:
@@ -58,7 +58,7 @@ def test_the_short_way_selects_and_counts_like_the_whole_list(node: Node, name: 
         assert recipients.selected(agents, is_live, wanted) == wanted.apply(recipients.listed(agents, is_live))
 
 
-def test_a_list_of_the_live_does_not_look_at_the_parked(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_listing_live_sessions_does_not_examine_parked_ones(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     agents, resolved, resolve = with_history(node), [], directory.resolve
     node.instances.park_dead()
     monkeypatch.setattr(directory, "resolve", lambda *given: resolved.append(given) or resolve(*given))

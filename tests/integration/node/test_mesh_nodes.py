@@ -35,7 +35,7 @@ def mesh(tmp_path: Path) -> Iterator[tuple[list[Box], list[NodeProcess]]]:
 
 
 @pytest.mark.slow
-def test_three_nodes_that_call_each_other_linked(mesh: tuple[list[Box], list[NodeProcess]]) -> None:
+def test_three_fully_linked_nodes(mesh: tuple[list[Box], list[NodeProcess]]) -> None:
     boxes, nodes = mesh
     before = sum(box.asked() for box in boxes)
     assert boxes[0].ask("typo") == {"error": "no box knows that handle: typo", "code": "not_here"}

@@ -61,7 +61,7 @@ def peers_file(nodes: NodeWorld) -> Path:
 # ---- the start
 
 
-def test_a_node_tells_its_manager_and_its_log_that_it_is_ready(nodes: NodeWorld) -> None:
+def test_a_node_reports_readiness_to_its_manager_and_its_log(nodes: NodeWorld) -> None:
     node = nodes.begin()
     ready = node.until_said("READY=1")
     assert f"is serving {nodes.home}" in ready
@@ -85,7 +85,7 @@ def test_a_second_node_names_the_first_and_leaves_it_alone(nodes: NodeWorld) -> 
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_node_that_is_told_to_end_says_so_and_takes_its_socket_along(nodes: NodeWorld, number: int) -> None:
+def test_a_terminated_node_reports_it_and_removes_its_socket(nodes: NodeWorld, number: int) -> None:
     node = nodes.serve()
     with nodes.wire() as wire:
         wire.greet()
@@ -96,7 +96,7 @@ def test_a_node_that_is_told_to_end_says_so_and_takes_its_socket_along(nodes: No
     assert not nodes.socket.exists()
 
 
-def test_stopping_is_told_before_what_is_under_way_is_done(nodes: NodeWorld) -> None:
+def test_stopping_is_reported_before_requests_are_drained(nodes: NodeWorld) -> None:
     nodes.join("far")
     node = nodes.serve(env=PATIENT)
     with nodes.wire() as wire, nodes.wire() as other:
@@ -133,7 +133,7 @@ def test_a_drain_is_bounded(nodes: NodeWorld) -> None:
 # ---- a reload
 
 
-def test_hup_goes_by_the_new_peers_or_keeps_the_old(nodes: NodeWorld) -> None:
+def test_sighup_loads_the_new_peers_or_keeps_the_old(nodes: NodeWorld) -> None:
     path = peers_file(nodes)
     path.write_text(ONE_PEER % KEY)
     node = nodes.serve()
@@ -185,7 +185,7 @@ def test_a_key_file_that_hangs_at_a_reload_holds_up_nothing_else(nodes: NodeWorl
 
 
 @pytest.mark.parametrize("place", ["state/sotbus", "runtime", "comm"])
-def test_a_node_whose_start_hangs_hears_that_it_is_to_end(nodes: NodeWorld, place: str) -> None:
+def test_a_node_whose_start_hangs_can_be_terminated(nodes: NodeWorld, place: str) -> None:
     path = {"runtime": nodes.socket.parent, "comm": nodes.home}.get(place, nodes.base / place)
     node = nodes.begin(env=nodes.hang(path))
     nodes.until_hung()
@@ -198,7 +198,7 @@ def test_a_node_whose_start_hangs_hears_that_it_is_to_end(nodes: NodeWorld, plac
 # ---- for people
 
 
-def test_check_says_what_a_start_would_find_and_makes_nothing(nodes: NodeWorld) -> None:
+def test_serve_check_reports_startup_conditions_and_creates_nothing(nodes: NodeWorld) -> None:
     checked = nodes.command("serve", "--check")
     assert (checked.returncode, checked.stderr) == (0, "")
     said = dict(line.split(maxsplit=1) for line in checked.stdout.splitlines())
@@ -216,7 +216,7 @@ def faults(checked: subprocess.CompletedProcess[str]) -> list[str]:
     return [line.split()[0] for line in checked.stdout.splitlines() if " FAULT: " in line]
 
 
-def test_check_names_each_fault(nodes: NodeWorld) -> None:
+def test_serve_check_reports_each_fault(nodes: NodeWorld) -> None:
     nodes.join("a")
     Path(nodes.folder.manager_record).write_text(f"nfs4 filer.example:/export\n{'f' * 32}\n")
     nodes.socket.parent.mkdir()
@@ -263,7 +263,7 @@ def test_a_node_without_a_runtime_folder_is_found_from_a_login_session(nodes: No
     assert f"cannot connect to the node at unix:{nodes.socket}" in other.stderr
 
 
-def test_a_killed_nodes_leftovers_hide_no_node_that_lives_in_another_place(nodes: NodeWorld) -> None:
+def test_a_killed_nodes_leftovers_do_not_hide_a_node_running_elsewhere(nodes: NodeWorld) -> None:
     assert nodes.serve().end(signal.SIGKILL) == -signal.SIGKILL
     assert nodes.socket.exists()
     node = nodes.serve(env={"XDG_RUNTIME_DIR": ""})
@@ -335,7 +335,7 @@ def test_a_variable_that_names_no_socket_is_refused(nodes: NodeWorld) -> None:
     assert "hint: unset SOT_SOCKET" in refused.stdout
 
 
-def test_check_takes_no_killed_node_for_one_that_runs(nodes: NodeWorld) -> None:
+def test_serve_check_does_not_mistake_a_killed_node_for_a_running_one(nodes: NodeWorld) -> None:
     node = nodes.serve()
     node.end(signal.SIGKILL)
     checked = nodes.command("serve", "--check")
@@ -343,7 +343,7 @@ def test_check_takes_no_killed_node_for_one_that_runs(nodes: NodeWorld) -> None:
     assert f"socket     {nodes.socket}\n" in checked.stdout
 
 
-def test_check_names_another_program_on_the_socket(nodes: NodeWorld) -> None:
+def test_serve_check_reports_another_program_on_the_socket(nodes: NodeWorld) -> None:
     nodes.socket.parent.mkdir(mode=0o700)
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as other:
         other.bind(str(nodes.socket))
@@ -388,7 +388,7 @@ def spoil_place(store: Path) -> None:
         (spoil_place, "cannot open"),
     ],
 )
-def test_check_names_a_store_that_a_start_refuses(nodes: NodeWorld, spoil: Callable[[Path], None], said: str) -> None:
+def test_serve_check_reports_an_unusable_store(nodes: NodeWorld, spoil: Callable[[Path], None], said: str) -> None:
     assert nodes.serve().end() == 0
     state = nodes.base / "state" / "sotbus"
     before = sorted(os.listdir(state))
@@ -418,7 +418,7 @@ def warnings(checked: subprocess.CompletedProcess[str]) -> list[str]:
     return [line for line in checked.stdout.splitlines() if "WARNING" in line]
 
 
-def test_check_warns_a_box_of_a_topology_that_trusts_no_hub(nodes: NodeWorld) -> None:
+def test_serve_check_warns_if_a_topology_has_no_trusted_hub(nodes: NodeWorld) -> None:
     nodes.join("a")
     assert warnings(nodes.command("serve", "--check")) == []
     with_topology(nodes)
@@ -433,7 +433,7 @@ def test_check_warns_a_box_of_a_topology_that_trusts_no_hub(nodes: NodeWorld) ->
     assert warnings(nodes.command("serve", "--check")) == []
 
 
-def test_check_says_which_address_cannot_be_had_and_says_the_hint_of_a_plugin(nodes: NodeWorld) -> None:
+def test_serve_check_reports_an_unavailable_address_with_the_plugins_hint(nodes: NodeWorld) -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         where = f"tcp://127.0.0.1:{other.getsockname()[1]}"
         config = nodes.config / "sotbus" / "vm.toml"
@@ -470,7 +470,7 @@ def test_check_says_which_address_cannot_be_had_and_says_the_hint_of_a_plugin(no
     assert "next" not in nodes.command("keys", "trust", "bob.box2", "--remove").stdout
 
 
-def test_a_fault_of_the_config_is_said_without_the_plugins_python(nodes: NodeWorld) -> None:
+def test_a_config_fault_is_reported_without_the_plugins_python_details(nodes: NodeWorld) -> None:
     config = nodes.config / "sotbus" / "vm.toml"
     config.parent.mkdir(parents=True)
     config.write_text('plugins = ["zmq"]\n[plugin.zmq]\nlisten = "tcp://127.0.0.1:7710"\n')
@@ -483,14 +483,14 @@ def test_a_fault_of_the_config_is_said_without_the_plugins_python(nodes: NodeWor
         assert "raised" not in done.stdout + done.stderr
 
 
-def test_check_refuses_a_broken_peers_file(nodes: NodeWorld) -> None:
+def test_serve_check_refuses_a_broken_peers_file(nodes: NodeWorld) -> None:
     peers_file(nodes).write_text((ONE_PEER % KEY).replace("linked", "emperor"))
     checked = nodes.command("serve", "--check")
     assert (checked.returncode, faults(checked), checked.stderr) == (1, ["peers"], "")
     assert "emperor" in checked.stdout
 
 
-def test_check_names_a_node_whose_socket_is_gone(nodes: NodeWorld) -> None:
+def test_serve_check_reports_a_node_whose_socket_is_gone(nodes: NodeWorld) -> None:
     node = nodes.serve(env={"TEST_LOOK_S": "60"})  # it makes the socket again later than the check looks
     nodes.socket.unlink()
     checked = nodes.command("serve", "--check")
@@ -530,7 +530,7 @@ def broken_plugin(nodes: NodeWorld, body: str) -> dict[str, str]:
     return {"PYTHONPATH": str(site)}
 
 
-def test_check_names_a_plugin_that_cannot_make_its_delivery(nodes: NodeWorld) -> None:
+def test_serve_check_reports_a_plugin_that_cannot_create_its_delivery(nodes: NodeWorld) -> None:
     checked = nodes.command("serve", "--check", env=broken_plugin(nodes, 'raise ValueError("no key")'))
     assert checked.returncode == 1
     fault = next(line for line in checked.stdout.splitlines() if "FAULT" in line)
@@ -553,7 +553,7 @@ def test_a_failing_plugin_takes_no_node_down(nodes: NodeWorld) -> None:
     assert node.end() == 0
 
 
-def test_the_nodes_screen(nodes: NodeWorld) -> None:
+def test_the_node_command_shows_the_status(nodes: NodeWorld) -> None:
     peers_file(nodes).write_text(ONE_PEER % KEY)
     none = nodes.command("node")
     assert none.returncode == 1
@@ -583,7 +583,7 @@ def test_the_nodes_screen(nodes: NodeWorld) -> None:
         assert KEY not in text
 
 
-def test_the_screen_says_what_was_turned_away(nodes: NodeWorld) -> None:
+def test_the_node_command_shows_refusals(nodes: NodeWorld) -> None:
     nodes.serve()
     status = nodes.state()
     plain = "\n".join(lines_of(NodeStatus.read(status)))
@@ -609,7 +609,7 @@ def test_the_screen_says_what_was_turned_away(nodes: NodeWorld) -> None:
     assert lines["inbound"] == "inbound   7 malformed, 0 refused of 8 requests from peers"
 
 
-def test_the_page_has_every_field_of_the_nodes_state_and_no_other(nodes: NodeWorld) -> None:
+def test_the_docs_list_exactly_the_fields_of_the_node_status(nodes: NodeWorld) -> None:
     nodes.serve()
     page = (Path(sotbus.__file__).parents[1] / "docs" / "operations.md").read_text()
     table = page.partition("`sotbus node --json` prints")[2].partition("\n## ")[0]
@@ -621,7 +621,7 @@ def test_the_page_has_every_field_of_the_nodes_state_and_no_other(nodes: NodeWor
 
 
 @pytest.mark.spec("S64", "S95")
-def test_what_a_session_may_not_append_is_handed_to_the_node(nodes: NodeWorld) -> None:
+def test_a_send_that_a_session_may_not_append_goes_through_the_node(nodes: NodeWorld) -> None:
     nodes.join("a", "far")
     nodes.serve()
     here = nodes.sotbus("a", "send", "@far", "here")
@@ -662,7 +662,7 @@ def test_a_daemon_that_never_answers_is_failed_after_five_seconds(nodes: NodeWor
 
 
 @pytest.mark.spec("S63")
-def test_without_a_node_the_refusal_stands(nodes: NodeWorld) -> None:
+def test_without_a_node_the_send_stays_refused(nodes: NodeWorld) -> None:
     nodes.join("a", "far")
     nodes.client("a").writer_gate.manager()
     nodes.refuse_appends()
@@ -674,7 +674,7 @@ def test_without_a_node_the_refusal_stands(nodes: NodeWorld) -> None:
 # ---- message IDs
 
 
-def test_a_message_id_is_filed_once_and_holds_its_first_text(nodes: NodeWorld) -> None:
+def test_a_message_id_is_filed_once_and_keeps_its_first_text(nodes: NodeWorld) -> None:
     nodes.join("a", "far")
     alone = nodes.sotbus("a", "send", "--id", "m1", "@far", "once")
     assert alone.returncode == 1

@@ -221,13 +221,13 @@ def _reloaded(nodes: NodeWorld, spoil: Callable[[Path], object]) -> Iterator[Nod
         yield node
 
 
-def test_the_page_and_the_faults_here_are_the_same() -> None:
+def test_the_docs_list_exactly_the_tested_faults() -> None:
     assert list(rows()) == list(FAULTS)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("row", FAULTS)
-def test_a_fault_shows_as_the_page_says(nodes: NodeWorld, row: str) -> None:
+def test_each_fault_appears_as_documented(nodes: NodeWorld, row: str) -> None:
     in_node, in_log, in_doctor = rows()[row]
     with FAULTS[row](nodes) as node:
         for words, cell in ((["node"], in_node), (["doctor"], in_doctor)):

@@ -88,7 +88,7 @@ def together(work: Callable[[int], None]) -> None:
 
 
 @pytest.mark.slow
-def test_a_mailbox_that_stands_still_holds_up_no_other_and_no_question(nodes: NodeWorld) -> None:
+def test_a_stalled_mailbox_blocks_no_other_mailbox_or_query(nodes: NodeWorld) -> None:
     """Another process holds one inbox's lock; what waits for it is answered at its bound, and nobody else waits."""
     nodes.join("a", "b")
     nodes.serve(env={"SOT_INBOX_LOCK_WAIT_SECS": "6"})  # longer than a busy machine needs for all the others

@@ -106,7 +106,7 @@ def running_at(place: Place) -> RunningNode | None:
     return read_running(lock_path(str(place.socket)))
 
 
-def test_a_node_that_is_just_starting_is_waited_for_until_it_has_a_name(
+def test_a_starting_node_is_waited_for_until_it_has_written_its_record(
     place: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The file still names a node that was killed: that name is not given out while it may change."""

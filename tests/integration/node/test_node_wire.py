@@ -53,7 +53,7 @@ def filed(nodes: NodeWorld, handle: str = "far") -> list[dict[str, Any]]:
 
 @pytest.mark.spec("S54", "S84", "S85", "S88")
 @pytest.mark.parametrize("size", [0, 1, 7], ids=["back to back", "a byte at a time", "seven at a time"])
-def test_the_pages_bytes_file_a_message(nodes: NodeWorld, node: NodeProcess, size: int) -> None:
+def test_the_specified_bytes_file_a_message(nodes: NodeWorld, node: NodeProcess, size: int) -> None:
     both = HELLO + FILE
     with nodes.wire() as wire:
         for at in range(0, len(both), size or len(both)):
@@ -75,7 +75,7 @@ def test_the_pages_bytes_file_a_message(nodes: NodeWorld, node: NodeProcess, siz
     assert line.startswith(b'{"from":"projA-vm","to":"far","repo":"daemon","msg":"/slash msg","ts":"')
 
 
-def test_a_hello_with_protocol_4_is_answered_in_kind(nodes, node):
+def test_a_protocol_4_hello_gets_a_protocol_4_response(nodes, node):
     with nodes.wire() as wire:
         wire.say(HELLO.replace(b'"protocol":3', b'"protocol":4') + FILE)
         assert wire.hear()["payload"]["protocol"] == 4
@@ -94,7 +94,7 @@ def test_a_hello_with_protocol_4_is_answered_in_kind(nodes, node):
     ],
     ids=["newer protocol", "older protocol", "no protocol", "no hello"],
 )
-def test_a_refused_hello_is_the_answer(nodes: NodeWorld, node: NodeProcess, first: bytes, code: str) -> None:
+def test_a_refused_hello_returns_the_refusal(nodes: NodeWorld, node: NodeProcess, first: bytes, code: str) -> None:
     with nodes.wire() as wire:
         wire.say(first + FILE)
         refused = wire.hear()
@@ -236,9 +236,7 @@ def test_an_offer_does_not_go_back_to_the_box_that_asks(nodes: NodeWorld, node: 
     box.wire.__exit__()
 
 
-def test_a_box_that_goes_away_in_the_middle_of_an_offer_is_one_that_did_not_answer(
-    nodes: NodeWorld, node: NodeProcess
-) -> None:
+def test_a_box_that_disconnects_during_an_offer_counts_as_not_answering(nodes: NodeWorld, node: NodeProcess) -> None:
     box = Box(nodes, "sotd-one")
     with nodes.wire() as wire:
         wire.greet().say(request(5, "comm.file", {"from": "a", "to": "x", "text": "t"}))
@@ -254,7 +252,7 @@ def test_a_box_that_goes_away_in_the_middle_of_an_offer_is_one_that_did_not_answ
 
 
 @pytest.mark.spec("S89")
-def test_an_op_that_the_node_does_not_know_is_answered_as_such(nodes: NodeWorld, node: NodeProcess) -> None:
+def test_an_unknown_op_is_reported(nodes: NodeWorld, node: NodeProcess) -> None:
     with nodes.wire() as wire:
         wire.greet()
         for op in ("x", "comm.unread", ""):
@@ -380,7 +378,7 @@ def test_a_notification_is_taken_and_one_for_a_handle_is_refused(nodes: NodeWorl
     ],
     ids=["over-long", "no JSON", "no object", "no number", "blob", "no UTF-8", "deep"],
 )
-def test_a_bad_frame_ends_its_connection_and_nobody_elses(nodes: NodeWorld, node: NodeProcess, bad: bytes) -> None:
+def test_a_bad_frame_closes_only_its_own_connection(nodes: NodeWorld, node: NodeProcess, bad: bytes) -> None:
     with nodes.wire() as other, nodes.wire() as wire:
         other.greet()
         wire.greet().say(request(3, "comm.file", LATER))
@@ -399,20 +397,20 @@ def test_a_bad_frame_ends_its_connection_and_nobody_elses(nodes: NodeWorld, node
     assert len(nodes.lines("far")) == 2
 
 
-def test_a_frame_of_one_mib_is_one(nodes: NodeWorld, node: NodeProcess) -> None:
+def test_a_frame_of_one_mib_is_accepted(nodes: NodeWorld, node: NodeProcess) -> None:
     with nodes.wire() as wire:
         empty = len(request(1, "nothing", {"x": ""})) - 1
         assert wire.greet().ask("nothing", {"x": "y" * (MIB - empty)})["code"] == "unknown_op"
 
 
-def test_raw_bytes_after_a_frame_are_passed_over(nodes: NodeWorld, node: NodeProcess) -> None:
+def test_raw_bytes_after_a_frame_are_skipped(nodes: NodeWorld, node: NodeProcess) -> None:
     with nodes.wire() as wire:
         wire.greet().say(request(1, "x", {"blob": {"len": 5}}) + b"\n{}\n\n" + request(2, "comm.file", LATER))
         heard = [wire.hear(), wire.hear()]
     assert {frame["id"]: frame["payload"].get("code") for frame in heard if frame} == {1: "unknown_op", 2: None}
 
 
-def test_a_client_that_goes_before_its_answer_leaves_its_message_filed(nodes: NodeWorld, node: NodeProcess) -> None:
+def test_a_message_stays_filed_if_its_client_disconnects_early(nodes: NodeWorld, node: NodeProcess) -> None:
     with (
         managers.acquire(nodes.folder.inbox_lock("far"), exclusive=True, bound_s=0, polling=False),
         nodes.wire() as wire,

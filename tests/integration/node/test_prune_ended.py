@@ -96,7 +96,7 @@ def past(tmp_path: Path) -> Iterator[Past]:
     made.store.close()
 
 
-def test_every_row_of_an_ended_session_goes(past: Past) -> None:
+def test_every_row_of_an_ended_session_is_removed(past: Past) -> None:
     session = past.register(U)
     past.children.begin(session, "a1")
     past.send(V, f"{U}/a1")
@@ -125,7 +125,7 @@ def test_every_row_of_an_ended_session_goes(past: Past) -> None:
     assert past.prune() == ({}, [])
 
 
-def test_unread_mail_goes_only_on_request_and_is_named(past: Past) -> None:
+def test_unread_mail_is_pruned_only_on_request_and_is_reported(past: Past) -> None:
     past.ended(U, unread=2)
     assert past.prune() == ({}, [(U, 2, False, "")])
     assert past.instances.knows(U)

@@ -128,7 +128,7 @@ def test_a_join_without_a_row_learns_which_row_holds_the_handle(rows: Rows, sess
 
 
 @pytest.mark.spec("S90", "S91")
-def test_a_row_that_declared_outlives_its_node_though_its_entry_names_no_process(
+def test_a_declared_row_survives_a_restart_although_its_entry_names_no_process(
     world: World, store: Store, rows: Rows, session: Session
 ) -> None:
     """As a 0.6.6 join writes the entry: without pid and start."""
@@ -145,7 +145,7 @@ def test_a_row_that_declared_outlives_its_node_though_its_entry_names_no_process
     assert len(after_a_restart(world, store)) == 0
 
 
-def test_a_row_that_has_no_handle_yet_or_no_more_outlives_its_node(
+def test_a_row_without_a_handle_survives_a_node_restart(
     world: World, store: Store, rows: Rows, session: Session
 ) -> None:
     one, two = rows.give(session.pid, session.start), rows.give(ME, start_of(ME))
@@ -158,7 +158,7 @@ def test_a_row_that_has_no_handle_yet_or_no_more_outlives_its_node(
 
 
 @pytest.mark.parametrize("marks", [{"boot_id": "another"}, {"boot_id": None}], ids=["another boot", "no boot"])
-def test_a_row_of_another_boot_is_dead_whatever_runs_under_its_numbers(
+def test_a_row_from_another_boot_is_dead_even_if_its_pid_is_in_use(
     marks: dict[str, Any], world: World, store: Store, rows: Rows
 ) -> None:
     rows.give(ME, start_of(ME))
@@ -222,7 +222,7 @@ def test_a_declaration_that_changes_nothing_writes_nothing(
     assert kept == []
 
 
-def test_a_row_of_a_node_before_this_one_is_found_by_its_entry(rows: Rows, session: Session) -> None:
+def test_a_row_from_an_earlier_node_is_found_by_its_entry(rows: Rows, session: Session) -> None:
     agents = {"h": session.entry(workspace_id="ws-before"), "other": session.entry(workspace_id="ws-x", host="far")}
     assert rows.holder("h", agents) == "ws-before"
     assert refused(rows.ask, "h", agents) == "held_by_row"
@@ -263,9 +263,7 @@ def test_a_declared_handle_is_held_once_the_registry_lists_it(rows: Rows, sessio
     assert rows.held({"h": {"host": "vm"}}) == frozenset()
 
 
-def test_a_handle_that_was_given_back_or_taken_by_another_process_is_no_longer_the_rows(
-    rows: Rows, session: Session
-) -> None:
+def test_a_row_loses_a_handle_that_was_released_or_taken_by_another_process(rows: Rows, session: Session) -> None:
     row = rows.give(ME, start_of(ME))
     listed = {"h": {"host": "vm"}}
     rows.declare(row, "h", listed)

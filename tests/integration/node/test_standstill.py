@@ -78,7 +78,7 @@ async def test_a_client_that_stays_is_told_that_its_request_came_too_late() -> N
     assert all(bound_s < RESPONSE_WAIT_S for bound_s in asked.bounds)
 
 
-def test_a_client_that_has_gone_before_its_request_is_begun_gets_nothing_filed(nodes: NodeWorld) -> None:
+def test_nothing_is_filed_for_a_client_that_left_before_its_request_started(nodes: NodeWorld) -> None:
     nodes.join("a", "far")
     node = nodes.serve()
     with nodes.wire() as stays:

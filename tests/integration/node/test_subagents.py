@@ -82,7 +82,7 @@ def test_nobody_reads_or_sends_as_another_sessions_subagent(bench: Bench) -> Non
 
 
 @pytest.mark.parametrize("text", ["", "a/b", "a@b", "a\n", " a", "x" * 129])
-def test_an_id_that_no_address_can_say_is_refused(node: Node, text: str) -> None:
+def test_an_id_that_is_invalid_in_an_address_is_refused(node: Node, text: str) -> None:
     with pytest.raises(BadRequest):
         Children(node.instances, node.store, node.clock).bind(Instance(U), text)
 
@@ -117,7 +117,7 @@ def test_a_subagent_keeps_its_name_and_its_turn_when_it_is_bound_again(node: Nod
     assert children.bind(session.instance, "a1", "tester").active
 
 
-def test_a_session_has_so_many_subagents_and_tool_uses(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_subagents_and_tool_uses_per_session_are_limited(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(subagents, "MAX_CHILDREN", 2)
     monkeypatch.setattr(subagents, "MAX_TOOL_USES", 2)
     children = Children(node.instances, node.store, node.clock)
@@ -181,7 +181,7 @@ def unread(mail: AddressNode) -> list[str]:
 
 
 @pytest.mark.spec("X20", "X21", "X22")
-def test_mail_for_a_subagent_is_its_own_in_its_turn_and_its_parents_otherwise(mail: AddressNode) -> None:
+def test_subagent_mail_goes_to_it_during_its_turn_and_to_its_parent_otherwise(mail: AddressNode) -> None:
     session = mail.register(U)
     before = mail.send(V, f"{U}/reviewer", "before")
     mail.children.begin(session, "a1")
@@ -198,7 +198,7 @@ def test_mail_for_a_subagent_is_its_own_in_its_turn_and_its_parents_otherwise(ma
     assert second["sotbus"]["origin"] == first["sotbus"]["origin"]
 
 
-def test_nobody_can_write_the_header_of_a_subagents_mail(mail: AddressNode) -> None:
+def test_the_header_of_a_subagents_mail_cannot_be_forged(mail: AddressNode) -> None:
     mail.send(V, U, HEADER)
     mail.send(V, f"{U}/a1", HEADER)
     assert texts(mail, "instance", U) == [f"\\{HEADER}", f"{HEADER}\n\\{HEADER}"]
@@ -234,7 +234,7 @@ def test_a_repeat_for_a_subagent_without_a_turn_is_filed_once(mail: AddressNode)
     assert unread(mail) == []
 
 
-def test_what_cannot_be_handed_over_stays_and_is_tried_again(mail: AddressNode) -> None:
+def test_a_failed_handover_keeps_the_mail_and_is_retried(mail: AddressNode) -> None:
     session = mail.register(U)
     mail.children.begin(session, "a1")
     for text in ("1", "2", "3"):
@@ -264,7 +264,7 @@ def test_a_session_that_ends_ends_the_turns_of_its_subagents(mail: AddressNode) 
     assert texts(mail, "instance", U) == [f"{HEADER}\nleft"]
 
 
-def test_a_node_hands_over_at_its_start_what_the_one_before_it_left(mail: AddressNode) -> None:
+def test_a_starting_node_completes_the_handovers_of_its_predecessor(mail: AddressNode) -> None:
     mail.children.begin(mail.register(U), "a1")
     for text in ("1", "2"):
         mail.send(V, f"{U}/a1", text)

@@ -76,7 +76,7 @@ def test_a_session_is_woken_by_its_watcher_once_for_a_batch(
     assert "\nwoken     4 hook\n" in bench.nodes.command("node").stdout
 
 
-def test_no_broadcast_no_quiet_and_no_read_mail_wakes(bench: Bench, one: Parent, two: Parent, tmp_path: Path) -> None:
+def test_broadcast_quiet_and_read_mail_wake_nobody(bench: Bench, one: Parent, two: Parent, tmp_path: Path) -> None:
     send(one, V, "read before")
     poll(two)
     watcher = Watcher(two, tmp_path)
@@ -94,7 +94,7 @@ def test_no_broadcast_no_quiet_and_no_read_mail_wakes(bench: Bench, one: Parent,
     assert watcher.end() == (2, LINE)
 
 
-def test_a_session_that_works_is_woken_once_it_rests(bench: Bench, one: Parent, two: Parent, tmp_path: Path) -> None:
+def test_a_busy_session_is_woken_once_it_is_idle(bench: Bench, one: Parent, two: Parent, tmp_path: Path) -> None:
     assert two.run("status", "working", "on it", CLAUDE_CODE_SESSION_ID=V)[0] == 0
     watcher = Watcher(two, tmp_path)
     waits(bench)
@@ -106,7 +106,7 @@ def test_a_session_that_works_is_woken_once_it_rests(bench: Bench, one: Parent, 
 
 
 @pytest.mark.slow
-def test_one_watcher_a_session_which_outlives_the_node_and_not_the_session(
+def test_each_session_has_one_watcher_that_outlives_the_node_but_not_the_session(
     bench: Bench, one: Parent, two: Parent, tmp_path: Path
 ) -> None:
     first, second = Watcher(two, tmp_path), Watcher(two, tmp_path)
@@ -172,7 +172,7 @@ async def test_codex_takes_a_message_for_its_own_conversations(tmp_path: Path) -
     assert await CodexWaker(str(tmp_path / "none")).wake(own, 1) is WakeOutcome.REFUSED
 
 
-async def test_a_program_hears_whom_to_wake_and_no_message(tmp_path: Path, mock_clock, nursery) -> None:
+async def test_a_wake_program_gets_the_recipient_but_not_the_message(tmp_path: Path, mock_clock, nursery) -> None:
     said: list[str] = []
     recipient = {"handle": "a", "address": U}
     path = program(tmp_path / "notify", '#!/bin/sh\necho "$SOTBUS_WAKE_HANDLE $SOTBUS_WAKE_UNREAD" >"$0.log"\n')
@@ -200,7 +200,7 @@ async def test_a_program_hears_whom_to_wake_and_no_message(tmp_path: Path, mock_
     assert outcome is WakeOutcome.HELD
 
 
-async def test_a_name_that_no_environment_can_hold_starts_no_program() -> None:
+async def test_a_name_that_is_invalid_in_the_environment_starts_no_program() -> None:
     reported: list[str] = []
     assert await CommandWaker("/bin/true", reported.append).wake({"conversation": "a\0b"}, 1) is WakeOutcome.REFUSED
     assert reported == ["cannot run /bin/true: embedded null byte"]

@@ -134,7 +134,7 @@ def test_the_first_batch_of_all_syncs_the_folder_before_it_is_written(world: Wor
     assert batch.syncs == 2
 
 
-def test_a_batch_of_nothing_writes_and_syncs_nothing(inbox: Inbox) -> None:
+def test_an_empty_batch_writes_and_syncs_nothing(inbox: Inbox) -> None:
     batch = batch_of([])
     with Calls().patched() as calls:
         inbox.append(batch, 0)
@@ -142,7 +142,7 @@ def test_a_batch_of_nothing_writes_and_syncs_nothing(inbox: Inbox) -> None:
     assert batch.syncs == 0
 
 
-def test_a_choice_that_raises_writes_nothing_and_lets_the_lock_go(inbox: Inbox) -> None:
+def test_an_error_while_choosing_lines_writes_nothing_and_releases_the_lock(inbox: Inbox) -> None:
     def choose(offset: int) -> list[bytes]:
         raise FilingFailed("the store is full")
 
@@ -169,14 +169,14 @@ def test_a_sync_that_fails_leaves_a_bare_newline_for_each_line_but_one(k: int, n
     assert path_of(inbox).read_bytes() == OLD + b"\n" * (k - 1) + LINES[0]
 
 
-def test_what_is_left_is_synced_as_far_as_the_disk_lets_it(inbox: Inbox) -> None:
+def test_a_rollback_is_synced_as_far_as_the_disk_allows(inbox: Inbox) -> None:
     with Calls().let_fail("fdatasync", errno.EIO, None).patched() as calls, pytest.raises(FilingFailed):
         inbox.append(batch_of(LINES), 0)
     assert calls.log == ["write", "fdatasync", "ftruncate", "pwrite", "fdatasync"]
 
 
 @pytest.mark.parametrize("written", range(5))
-def test_no_more_room_is_asked_for_than_the_batch_had(written: int, inbox: Inbox) -> None:
+def test_a_rollback_writes_no_more_bytes_than_the_batch_did(written: int, inbox: Inbox) -> None:
     """Newlines beyond what was written would not fit on a full disk either, and nobody has counted a line there."""
     lines = [b"a\n", b"b\n", b"c\n", b"d\n", b"e\n"]
     calls = Calls().let_fail("write", -written, errno.ENOSPC) if written else Calls().let_fail("write", errno.ENOSPC)
@@ -187,7 +187,7 @@ def test_no_more_room_is_asked_for_than_the_batch_had(written: int, inbox: Inbox
 
 
 @pytest.mark.parametrize("cuts", [(errno.EIO,), (None, errno.EIO)], ids=["the first cut", "the second cut"])
-def test_a_batch_that_cannot_be_taken_back_is_an_unknown_outcome(cuts: tuple[int | None, ...], inbox: Inbox) -> None:
+def test_a_failed_batch_rollback_is_an_unknown_outcome(cuts: tuple[int | None, ...], inbox: Inbox) -> None:
     calls = Calls().let_fail("fdatasync", errno.EIO).let_fail("ftruncate", *cuts).let_fail("pwrite", errno.ENOSPC)
     with calls.patched(), pytest.raises(FilingFailed, match="rolling it back failed too") as caught:
         inbox.append(batch_of(LINES), 0)
@@ -196,7 +196,7 @@ def test_a_batch_that_cannot_be_taken_back_is_an_unknown_outcome(cuts: tuple[int
 
 
 @pytest.mark.parametrize("done", [0, 1, 2, 3])
-def test_newlines_that_cannot_be_written_are_given_up_and_the_outcome_is_known(done: int, inbox: Inbox) -> None:
+def test_unwritable_padding_newlines_leave_the_outcome_known(done: int, inbox: Inbox) -> None:
     lines = [b"a\n", b"b\n", b"c\n", b"d\n", b"e\n"]  # four of these bytes hold two whole lines
     calls = Calls().let_fail("fdatasync", errno.EIO)
     calls.let_fail("pwrite", *([-done] if done else []), errno.ENOSPC)
@@ -210,7 +210,7 @@ NFS4 = "nfs4 filer.example:/home"
 
 
 @pytest.mark.parametrize("step", ["write", "fdatasync"])
-def test_after_a_fence_error_only_a_cut_is_tried_and_the_outcome_is_unknown(step: str, world: World) -> None:
+def test_after_a_fence_error_only_truncation_is_tried_and_the_outcome_is_unknown(step: str, world: World) -> None:
     inbox = inbox_of(world, NFS4)
     path_of(inbox).write_bytes(OLD)
     with (
@@ -225,7 +225,7 @@ def test_after_a_fence_error_only_a_cut_is_tried_and_the_outcome_is_unknown(step
     assert path_of(inbox).read_bytes() == OLD
 
 
-def test_a_server_without_room_knows_the_lock_so_that_the_newlines_are_written(world: World) -> None:
+def test_a_quota_error_on_nfs_still_writes_the_padding_newlines(world: World) -> None:
     inbox = inbox_of(world, NFS4)
     path_of(inbox).write_bytes(OLD)
     with Calls().let_fail("fdatasync", errno.EDQUOT).patched(), pytest.raises(FilingFailed) as caught:
@@ -234,7 +234,7 @@ def test_a_server_without_room_knows_the_lock_so_that_the_newlines_are_written(w
     assert path_of(inbox).read_bytes() == OLD + b"\n\n"
 
 
-def test_an_interrupt_takes_a_batch_back_and_passes_through(inbox: Inbox, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_interrupt_rolls_the_batch_back_and_propagates(inbox: Inbox, monkeypatch: pytest.MonkeyPatch) -> None:
     def interrupt(fd: int) -> None:
         raise KeyboardInterrupt
 
@@ -354,9 +354,7 @@ def test_a_reader_without_the_lock_skips_nothing_that_is_filed_later(
 
 
 @pytest.mark.parametrize("k", range(2, 6))
-def test_where_the_disk_lets_no_newline_be_written_a_reader_that_looks_again_in_time_skips_nothing(
-    k: int, world: World
-) -> None:
+def test_a_prompt_reader_skips_nothing_if_padding_newlines_cannot_be_written(k: int, world: World) -> None:
     inbox = inbox_of(world)
     for done, cut in itertools.product(range(k - 1), [None, errno.EIO]):
 
@@ -371,7 +369,7 @@ def test_where_the_disk_lets_no_newline_be_written_a_reader_that_looks_again_in_
 
 
 @pytest.mark.parametrize("k", range(2, 6))
-def test_the_newlines_are_what_keeps_a_reader_from_skipping(k: int, world: World) -> None:
+def test_padding_newlines_keep_a_reader_from_skipping(k: int, world: World) -> None:
     """The test above can fail: cut to its length before, as one line is, a batch does have readers who skip."""
     inbox = inbox_of(world)
 

@@ -100,7 +100,7 @@ def test_the_steps_are_lock_open_fence_length_write_sync_unfence_close_release(
 
 
 @pytest.mark.parametrize("step", ["write", "fdatasync"])
-def test_after_an_error_that_may_be_a_lost_lease_the_outcome_is_unknown_and_the_cut_goes_by_the_descriptor(
+def test_a_possibly_lost_lease_truncates_by_descriptor_and_leaves_the_outcome_unknown(
     step: str, inbox: Inbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     calls = Calls(monkeypatch, inbox)
@@ -116,7 +116,7 @@ def test_after_an_error_that_may_be_a_lost_lease_the_outcome_is_unknown_and_the_
     assert Path(inbox.path).read_bytes() == OLD
 
 
-def test_where_the_lost_lock_forbids_the_cut_too_the_file_is_left_alone(
+def test_the_file_is_left_alone_if_the_lost_lock_also_prevents_truncation(
     inbox: Inbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Measured on NFS v4.2: EIO from the sync, then EBADF from ftruncate(2)."""
@@ -131,9 +131,7 @@ def test_where_the_lost_lock_forbids_the_cut_too_the_file_is_left_alone(
 
 
 @pytest.mark.parametrize("refused", [errno.ENOSPC, errno.EDQUOT, errno.EFBIG])
-def test_a_server_that_has_no_room_knows_the_lock_so_the_outcome_is_known(
-    refused: int, inbox: Inbox, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_full_server_leaves_the_outcome_known(refused: int, inbox: Inbox, monkeypatch: pytest.MonkeyPatch) -> None:
     calls = Calls(monkeypatch, inbox)
     calls.fail["fdatasync"] = OSError(refused, os.strerror(refused))
     with pytest.raises(FilingFailed, match=os.strerror(refused)) as caught:
@@ -149,7 +147,7 @@ def test_a_server_that_has_no_room_knows_the_lock_so_the_outcome_is_known(
     assert Path(inbox.path).read_bytes() == OLD
 
 
-def test_a_fence_that_another_holds_is_waited_for_within_the_same_bound_and_nothing_is_written(inbox: Inbox) -> None:
+def test_waiting_for_a_held_fence_shares_the_timeout_and_writes_nothing(inbox: Inbox) -> None:
     """A cut box, or a child that it forked, may hold the data file's lock after it lost the other one."""
     with open(inbox.path, "r+b") as other:
         fcntl.flock(other, fcntl.LOCK_EX)

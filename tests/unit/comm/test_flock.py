@@ -76,7 +76,7 @@ def test_readers_share_and_a_writer_excludes(path: str) -> None:
 
 @pytest.mark.spec("S58")
 @pytest.mark.parametrize("polling", [True, False])
-def test_there_is_one_try_with_a_bound_of_0(path: str, polling: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_zero_timeout_tries_once(path: str, polling: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     kernel = Kernel(monkeypatch)
     acquire(path, exclusive=True, bound_s=0, polling=polling).release()
     assert kernel.calls == ["EX_NB", "UN"]
@@ -126,7 +126,7 @@ def test_any_other_lock_is_waited_for_in_the_kernels_queue(path: str, monkeypatc
 
 @pytest.mark.spec("S58")
 @pytest.mark.parametrize("polling", [True, False])
-def test_the_wait_ends_at_the_bound(path: str, polling: bool) -> None:
+def test_the_wait_ends_at_the_timeout(path: str, polling: bool) -> None:
     with acquire(path, exclusive=True, bound_s=0, polling=False):
         start = time.monotonic()
         with pytest.raises(LockTimeoutError):
@@ -157,7 +157,7 @@ def test_an_interrupt_while_waiting_gives_the_lock_up(
 
 
 @pytest.mark.parametrize(("operation", "polling"), [("EX_NB", True), ("EX_NB", False), ("EX", False)])
-def test_a_lock_that_the_system_refuses_is_its_error(
+def test_a_system_error_while_locking_propagates(
     path: str, operation: str, polling: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with acquire(path, exclusive=True, bound_s=0, polling=False):
@@ -167,7 +167,7 @@ def test_a_lock_that_the_system_refuses_is_its_error(
         monkeypatch.undo()
 
 
-def test_an_unlock_that_fails_closes_all_the_same(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_unlock_still_closes_the_file(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
     lock = acquire(path, exclusive=True, bound_s=0, polling=False)
     with monkeypatch.context() as patch:
         Kernel(patch, UN=errno.EIO)
@@ -179,7 +179,7 @@ def test_an_unlock_that_fails_closes_all_the_same(path: str, monkeypatch: pytest
 # ---- one waiter a lock file
 
 
-def test_there_is_one_waiter_a_lock_file_however_many_give_up(path: str) -> None:
+def test_timed_out_callers_share_one_waiter_per_lock_file(path: str) -> None:
     before = len(os.listdir("/proc/self/fd"))
     with acquire(path, exclusive=True, bound_s=0, polling=False):
         for exclusive in (True, False) * 10:
@@ -190,7 +190,7 @@ def test_there_is_one_waiter_a_lock_file_however_many_give_up(path: str) -> None
     acquire(path, exclusive=True, bound_s=30, polling=False).release()
 
 
-def test_what_waits_in_one_process_gets_the_lock_in_order(path: str) -> None:
+def test_waiters_in_one_process_get_the_lock_in_order(path: str) -> None:
     got: list[int] = []
 
     def wait(number: int) -> None:
@@ -214,9 +214,7 @@ def in_line(path: str) -> int:
     return len(waiter.calls) if waiter is not None else 0
 
 
-def test_past_so_many_lock_files_a_call_tries_again_and_again_by_itself(
-    path: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_call_polls_once_too_many_lock_files_have_waiters(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lock_waiter, "MAX_WAITERS", 0)
     lock = acquire(path, exclusive=True, bound_s=0, polling=False)
     with pytest.raises(LockTimeoutError):
@@ -226,9 +224,7 @@ def test_past_so_many_lock_files_a_call_tries_again_and_again_by_itself(
     acquire(path, exclusive=True, bound_s=30, polling=False).release()
 
 
-def test_without_a_thread_to_be_had_a_call_tries_again_and_again_by_itself(
-    path: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_call_polls_if_no_thread_can_be_started(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
     def start(thread: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
 

@@ -106,7 +106,7 @@ def loose(root: Path, files: tuple[str, ...] = KNOWN_FILES, folders: tuple[str, 
         (Folder("/c").state, "state"),
     ],
 )
-def test_each_file_lies_where_the_page_says(path: str, relative: str) -> None:
+def test_each_file_has_its_specified_path(path: str, relative: str) -> None:
     assert path == f"/c/{relative}"
 
 
@@ -120,7 +120,7 @@ def test_each_file_lies_where_the_page_says(path: str, relative: str) -> None:
         ({"SOT_COMM_HOME": "/named"}, "/configured", "/named"),
     ],
 )
-def test_the_environment_names_the_folder_then_the_config_then_the_home(
+def test_folder_precedence_is_environment_config_home(
     environ: dict[str, str], configured: str | None, root: str, tmp_path: Path
 ) -> None:
     assert Folder.of(environ, configured).root == root.format(home=tmp_path / "home")
@@ -148,7 +148,7 @@ def test_a_folder_that_cannot_be_made_is_named_with_the_reason(tmp_path: Path) -
     )
 
 
-def test_a_folder_that_is_there_is_not_said_to_be_one_that_cannot_be_made(
+def test_an_existing_folder_is_not_reported_as_impossible_to_create(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(call: str, number: int, at: Path) -> None:
@@ -300,7 +300,7 @@ def test_the_root_the_home_and_a_git_checkout_are_refused(where: str, tmp_path: 
     )
 
 
-def test_a_pass_interrupted_anywhere_is_made_good_by_the_next(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_next_pass_completes_an_interrupted_tighten(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     entries = len(KNOWN_FILES + KNOWN_FOLDERS) + 1
     real = os.chmod
     for allowed in range(entries):
@@ -322,7 +322,7 @@ def test_a_pass_interrupted_anywhere_is_made_good_by_the_next(tmp_path: Path, mo
 
 
 @pytest.mark.parametrize("refusal", [None, PermissionError(1, "Operation not permitted")])
-def test_what_stays_open_is_one_warning_that_names_one_entry(
+def test_entries_that_stay_accessible_give_one_warning_naming_one_entry(
     refusal: OSError | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     root = tmp_path / "c"

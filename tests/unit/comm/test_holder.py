@@ -54,7 +54,7 @@ def test_the_hosts_other_characters_are_underscores_in_the_record(host: str, nam
 
 
 @pytest.mark.spec("S31")
-def test_what_this_box_cannot_read_is_a_dash(world: World) -> None:
+def test_unreadable_fields_are_dashes(world: World) -> None:
     box = Box("vm", "vm", None, None)
     record = own_record(box, fresh=True)
     assert (record.machine, record.boot) == ("-", "-")
@@ -100,7 +100,7 @@ def test_a_record_is_six_fields_and_a_file_name_has_dots_for_colons() -> None:
     "line",
     ["", "x", "vm", "a:b:c:d:1", "a:b:c:d:1:2:3", "a:b:c:d::2", "a:b:c:d:-1:2", "a:b:c:d:١:2", ":::::", "a:b:c:d:1 :2"],
 )
-def test_any_other_line_names_no_holder(line: str) -> None:
+def test_a_malformed_line_names_no_holder(line: str) -> None:
     assert parse(line) is None
 
 
@@ -118,7 +118,7 @@ def test_a_pid_is_decimal_without_a_leading_zero_and_fits_32_bits(text: str, val
 @pytest.mark.spec("S38", "S39")
 @pytest.mark.parametrize("pid", ["0", "007", "4294967296", "9" * 30])
 @pytest.mark.parametrize("boot", ["b1", "b2"])
-def test_a_pid_that_is_none_is_never_proved_dead(pid: str, boot: str) -> None:
+def test_an_invalid_pid_is_never_proved_dead(pid: str, boot: str) -> None:
     verdict, why = state_of(Holder("vm", "m1", boot, "n1", pid, "1"), ME, nobody)
     assert (verdict, why) == (UNPROVABLE, f"its pid {pid} is invalid")
 
@@ -185,7 +185,7 @@ def test_every_combination_of_fields_has_the_verdict_of_the_table() -> None:
         ("vm::::5:", False),
     ],
 )
-def test_some_box_can_prove_a_death_where_the_fields_for_it_are_known(record: str, provable: bool) -> None:
+def test_a_holder_is_provable_only_with_the_required_fields(record: str, provable: bool) -> None:
     holder = parse(record)
     assert holder is not None
     assert holder.provable is provable

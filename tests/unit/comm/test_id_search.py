@@ -84,7 +84,7 @@ def test_a_search_finds_lines_wherever_a_block_ends(
         assert find_lines(file.fileno(), ids, begin, end).keys() == set(ids[20:])
 
 
-def test_what_stands_already_is_searched_without_the_lock(inbox: Inbox, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_existing_lines_are_searched_without_the_lock(inbox: Inbox, monkeypatch: pytest.MonkeyPatch) -> None:
     """A large mailbox was locked for seconds, and all its senders waited."""
     write(inbox, line(None) * 50_000 + line("1") + line(None) * 50_000)
     size = os.path.getsize(inbox.path)
@@ -110,7 +110,7 @@ def test_what_stands_already_is_searched_without_the_lock(inbox: Inbox, monkeypa
     assert read_bytes[True] < 1000
 
 
-def test_a_line_that_is_where_it_was_to_be_costs_no_search(inbox: Inbox, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_line_at_its_expected_offset_needs_no_search(inbox: Inbox, monkeypatch: pytest.MonkeyPatch) -> None:
     write(inbox, line(None) + line("1") + line(None) * 50_000)
     sizes: list[int] = []
 
@@ -145,7 +145,7 @@ def filed(inbox: Inbox) -> None:
     [(pruned, {"1", "3"}), (cut_back, {"3"}), (filed, {"1", "2", "3"}), (lambda inbox: os.remove(inbox.path), set())],
     ids=["pruned", "cut back", "more was filed", "removed"],
 )
-def test_what_happens_between_the_search_and_the_lock_is_seen(
+def test_changes_between_the_search_and_the_lock_are_seen(
     inbox: Inbox, change: Callable[[Inbox], None], found: set[str]
 ) -> None:
     write(inbox, line(None) + line("1"))
@@ -179,7 +179,7 @@ def test_a_line_with_an_id_is_filed_once(inbox: Inbox) -> None:
     assert read(inbox) == line("one", "one") + line("two", "two")
 
 
-def test_the_same_id_filed_side_by_side_is_one_line(inbox: Inbox, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_filings_of_one_id_write_one_line(inbox: Inbox, monkeypatch: pytest.MonkeyPatch) -> None:
     """Another process files it after the search without the lock."""
     real = Inbox.append
 

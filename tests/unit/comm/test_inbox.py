@@ -156,7 +156,7 @@ def test_the_end_of_the_last_line_is_the_byte_after_its_newline(data: bytes, blo
         os.close(fd)
 
 
-def test_nothing_is_cut_on_a_guess_where_the_file_became_shorter() -> None:
+def test_a_file_that_became_shorter_is_not_truncated() -> None:
     with tempfile.TemporaryFile() as file:
         fd = os.dup(file.fileno())
     try:
@@ -196,7 +196,7 @@ BEFORE = [b"", LINE, LINE + b"torn", b"\0" * 5000]
 @pytest.mark.spec("S57")
 @pytest.mark.parametrize("written", [0, 1, 30, len(LINE) - 1])
 @pytest.mark.parametrize("before", BEFORE, ids=["new", "line", "torn", "nul"])
-def test_a_disk_that_fills_in_the_middle_of_a_line_leaves_the_length(
+def test_a_full_disk_in_mid_line_restores_the_file_length(
     before: bytes, written: int, box: Inbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path_of(box).write_bytes(before)
@@ -233,7 +233,7 @@ def test_a_disk_that_fills_in_the_middle_of_a_line_leaves_the_length(
         ("fdatasync", errno.EIO, LINE + b"torn"),
     ],
 )
-def test_a_sync_that_fails_takes_the_line_back(
+def test_a_failed_sync_rolls_the_line_back(
     call: str, number: int, before: bytes, box: Inbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path_of(box).write_bytes(before)
@@ -247,7 +247,7 @@ def test_a_sync_that_fails_takes_the_line_back(
 
 
 @pytest.mark.spec("S57")
-def test_a_line_that_cannot_be_taken_back_is_an_unknown_outcome(box: Inbox, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_line_rollback_is_an_unknown_outcome(box: Inbox, monkeypatch: pytest.MonkeyPatch) -> None:
     path_of(box).write_bytes(LINE)
     with monkeypatch.context() as patch:
         patch.setattr(os, "fdatasync", refuse(errno.EIO))
@@ -273,7 +273,7 @@ def test_a_torn_tail_that_cannot_be_cut_files_nothing(box: Inbox, monkeypatch: p
 
 
 @pytest.mark.parametrize("call", ["write", "fdatasync"])
-def test_an_interrupt_takes_the_line_back_and_passes_through(
+def test_an_interrupt_rolls_the_line_back_and_propagates(
     call: str, box: Inbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path_of(box).write_bytes(LINE)
@@ -293,9 +293,7 @@ def test_an_interrupt_takes_the_line_back_and_passes_through(
 
 
 @pytest.mark.parametrize("name", ["b.jsonl", "b.lock"])
-def test_a_close_that_fails_after_the_sync_takes_nothing_back(
-    name: str, box: Inbox, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_failed_close_after_the_sync_keeps_the_line(name: str, box: Inbox, monkeypatch: pytest.MonkeyPatch) -> None:
     append(box)
     real = os.close
     inode = Path(box.folder.inboxes, name).stat().st_ino
@@ -325,7 +323,7 @@ def test_truncation_is_reported_even_if_the_append_fails(box: Inbox, monkeypatch
 
 
 @pytest.mark.parametrize("name", ["b.jsonl", "b.lock"])
-def test_a_folder_in_a_files_place_is_a_filing_that_failed(name: str, box: Inbox) -> None:
+def test_a_folder_in_place_of_a_file_fails_the_filing(name: str, box: Inbox) -> None:
     Path(box.folder.inboxes, name).mkdir()
     with pytest.raises(FilingFailed) as caught:
         box.append(LINE, 0)
@@ -341,7 +339,7 @@ def test_a_folder_in_a_files_place_is_a_filing_that_failed(name: str, box: Inbox
     ("environ", "said"),
     [({}, "2s"), ({"SOT_INBOX_LOCK_WAIT_SECS": "0.25"}, "0.25s"), ({"SOT_INBOX_LOCK_WAIT_SECS": "x"}, "2s")],
 )
-def test_past_the_bound_nothing_is_appended(
+def test_nothing_is_appended_after_the_lock_timeout(
     environ: dict[str, str], said: str, world: World, box: Inbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     bound_s = Settings.of(environ).inbox_lock_wait_s
@@ -364,7 +362,7 @@ def test_past_the_bound_nothing_is_appended(
 
 
 @pytest.mark.spec("S73")
-def test_readers_share_the_lock_and_a_held_one_is_try_again(world: World, box: Inbox) -> None:
+def test_readers_share_the_lock_and_are_told_to_retry_while_a_writer_holds_it(world: World, box: Inbox) -> None:
     assert Settings().inbox_read_wait_s == 3
     assert Settings.of({"SOT_INBOX_READ_WAIT_SECS": "7"}).inbox_read_wait_s == 7
     with box.locked_for_reading(0), box.locked_for_reading(0), pytest.raises(InboxLockHeld):
@@ -603,7 +601,7 @@ def test_a_cursor_is_written_as_count_and_hash_without_a_newline(world: World) -
 
 
 @pytest.mark.parametrize("call", ["write", "rename"])
-def test_a_cursor_that_cannot_be_written_stands(call: str, world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_cursor_write_keeps_the_old_cursor(call: str, world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     world.folder.ensure()
     path = world.folder.cursor("b")
     replace_file(path, b"3 1-1")
@@ -614,7 +612,7 @@ def test_a_cursor_that_cannot_be_written_stands(call: str, world: World, monkeyp
     assert os.listdir(os.path.dirname(path)) == ["b.cursor"]
 
 
-def test_what_killed_writers_left_goes_with_the_next_write_and_delays_no_read(
+def test_the_next_write_removes_leftovers_of_killed_writers_and_reads_do_not_wait(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world.folder.ensure()

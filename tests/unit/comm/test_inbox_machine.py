@@ -235,6 +235,6 @@ class InboxMachine(RuleBasedStateMachine):
 
 
 @pytest.mark.spec("S51", "S52", "S53", "S55", "S57", "S68", "S69", "S70", "S71", "S72")
-def test_nothing_is_lost_nor_changes_its_order_nor_counts_that_must_not() -> None:
+def test_random_inbox_operations_never_lose_reorder_or_miscount_messages() -> None:
     bounds = settings(max_examples=40, stateful_step_count=25, deadline=None)
     run_state_machine_as_test(InboxMachine, settings=bounds)

@@ -127,7 +127,7 @@ def test_a_machine_without_an_id_writes_no_record_and_never_appends(
     assert folder.path.exists() is (record is not None)
 
 
-def test_where_the_mounts_cannot_be_told_nothing_is_recorded(folder: Folder) -> None:
+def test_nothing_is_recorded_if_the_mounts_are_unknown(folder: Folder) -> None:
     folder.world.mountinfo.unlink()
     assert folder.refusal(folder.world.box()) == (
         f"the mount of {folder.folder.inboxes} is unknown, so its inbox lock is unknown"
@@ -171,7 +171,7 @@ def test_a_record_that_cannot_be_replaced_leaves_no_temp_file(folder: Folder, mo
 
 @pytest.mark.spec("S66")
 @pytest.mark.parametrize("machine", [MACHINE, OTHER])
-def test_a_record_that_appears_before_the_link_is_decided_on(
+def test_a_record_created_just_before_the_link_is_validated(
     machine: str, folder: Folder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real = os.link
@@ -227,7 +227,7 @@ def test_a_stand_in_does_not_replace_its_machines_record_after_a_remount(folder:
 
 
 @pytest.mark.spec("S73")
-def test_a_box_that_appends_itself_reads_under_the_lock_and_no_other(folder: Folder) -> None:
+def test_reads_take_the_lock_only_on_a_box_that_may_append(folder: Folder) -> None:
     box = folder.world.box()
     assert reads_under_lock(folder.folder, folder.world.box(machine=None)) is None
     establish(folder.folder, box, replace=True)
@@ -325,7 +325,7 @@ def test_a_guest_whose_manager_the_record_names_appends_itself(folder: Folder) -
         ),
     ],
 )
-def test_a_command_of_a_topology_makes_no_record_and_says_what_does(
+def test_a_command_in_a_topology_creates_no_record_and_says_how_to_create_it(
     topology: Topology, who: str, folder: Folder
 ) -> None:
     assert hint(folder, topology) == (
@@ -369,7 +369,7 @@ def test_a_guest_under_another_manager_is_told_both_and_what_to_do(record: str, 
     )
 
 
-def test_a_guest_under_a_record_that_names_nothing_is_told_so(folder: Folder) -> None:
+def test_a_guest_reports_a_record_that_names_no_manager(folder: Folder) -> None:
     folder.mount(NFS3_MOUNT)
     folder.path.touch()
     assert hint(folder, Topology("far")) == (
@@ -378,7 +378,7 @@ def test_a_guest_under_a_record_that_names_nothing_is_told_so(folder: Folder) ->
     )
 
 
-def test_a_box_whose_mount_cannot_be_told_counts_as_a_guest_and_says_so(folder: Folder) -> None:
+def test_a_box_with_an_unknown_mount_counts_as_a_guest_and_says_so(folder: Folder) -> None:
     folder.world.mountinfo.unlink()
     assert hint(folder, Topology("far")) == (
         f"this box counts as a guest of far, because the mount of {folder.folder.inboxes} is unknown"

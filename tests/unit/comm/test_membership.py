@@ -295,7 +295,7 @@ def test_a_handle_derived_from_a_folder_with_two_dots_is_usable(world: World, so
     assert sotbus("leave", project="a..b").out == "Left sot-comm (@a.b-vm removed).\n"
 
 
-def test_where_other_projects_hold_every_derived_name_nothing_is_written(world: World, sotbus: Command) -> None:
+def test_join_writes_nothing_if_other_projects_hold_every_derived_name(world: World, sotbus: Command) -> None:
     first = handles.tiers(str(world.project("proj")), "vm")
     put_entries(world, {name: foreign(world) for name in first})
     before = files(world.home)
@@ -414,7 +414,7 @@ def test_a_folder_in_the_registrys_place_is_left_alone(world: World) -> None:
 
 
 @pytest.mark.spec("S27", "S28")
-def test_a_registry_moved_aside_by_hand_is_made_anew_and_each_session_takes_its_handle_again(world: World) -> None:
+def test_sessions_rejoin_a_new_registry_after_the_old_one_is_moved_aside(world: World) -> None:
     for project in ("one", "two"):
         join.join(world.client(project), name=project)
     put_registry(world, "broken").rename(world.home / "aside")

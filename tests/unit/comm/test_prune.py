@@ -40,7 +40,7 @@ def mailbox(world: World) -> Mailbox:
 # What goes and what stays
 
 
-def test_every_shown_line_but_the_last_becomes_a_bare_newline(mailbox: Mailbox) -> None:
+def test_prune_replaces_read_lines_except_the_last_with_newlines(mailbox: Mailbox) -> None:
     shown, unread = lines(4), lines(2, "new")
     before = mailbox.lay(shown, unread, b'{"torn":')
     text = mailbox.cursor.read_bytes()
@@ -97,7 +97,7 @@ def test_a_second_prune_finds_nothing_and_writes_nothing(mailbox: Mailbox) -> No
         ("6 1-1", 4),  # one past the end
     ],
 )
-def test_what_goes_is_what_a_poll_by_that_cursor_would_not_show(mailbox: Mailbox, text: str, kept_from: int) -> None:
+def test_prune_removes_only_lines_that_a_poll_would_not_show(mailbox: Mailbox, text: str, kept_from: int) -> None:
     all_lines = lines(5)
     mailbox.lay(all_lines)
     mailbox.cursor.write_text(text)
@@ -275,7 +275,7 @@ def test_a_disk_that_is_full_or_fails_leaves_the_inbox_as_it_was_and_no_temp_fil
     assert mailbox.prune().done
 
 
-def test_an_interrupt_takes_the_temp_file_along(mailbox: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_interrupt_removes_the_temp_file(mailbox: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
     data = mailbox.lay(lines(3))
 
     def interrupted(*_: object) -> None:
@@ -289,7 +289,7 @@ def test_an_interrupt_takes_the_temp_file_along(mailbox: Mailbox, monkeypatch: p
     assert mailbox.names() == ["a-vm.jsonl", "a-vm.lock"]
 
 
-def test_what_a_killed_prune_left_is_swept_and_a_living_ones_temp_file_is_not(mailbox: Mailbox) -> None:
+def test_temp_files_of_killed_prunes_are_removed_and_those_of_running_ones_kept(mailbox: Mailbox) -> None:
     mailbox.lay(lines(1))
     inbox = mailbox.inbox
     for name in ("a-vm.jsonl.prune.1.2", "a-vm.jsonl.prune.1.2.old", "a-vm.jsonl.prune.3.4"):
@@ -326,7 +326,7 @@ def test_a_line_filed_between_the_copy_and_the_lock_is_in_the_new_inbox(
     assert mailbox.poll() == ["new0", "meanwhile"]
 
 
-def test_a_poll_that_looked_before_the_rename_and_moves_the_cursor_after_it_loses_and_repeats_nothing(
+def test_a_poll_that_spans_the_rename_loses_and_repeats_nothing(
     mailbox: Mailbox,
 ) -> None:
     mailbox.lay(lines(4), lines(3, "new"))
@@ -354,9 +354,7 @@ def test_a_slower_poll_that_sets_the_cursor_back_shows_again_only_what_another_p
     assert mailbox.poll() == []
 
 
-def test_a_cursor_that_goes_back_before_the_lock_makes_the_plan_anew(
-    mailbox: Mailbox, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_cursor_rewound_before_the_lock_causes_a_new_plan(mailbox: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
     shown = lines(4)
     mailbox.lay(shown)
     before_the_lock(monkeypatch, lambda: mailbox.cursor.write_bytes(cursor.written_form(2, shown[1][:-1])))
@@ -365,7 +363,7 @@ def test_a_cursor_that_goes_back_before_the_lock_makes_the_plan_anew(
     assert mailbox.names() == ["a-vm.jsonl", "a-vm.lock"]
 
 
-def test_two_prunes_at_once_are_as_good_as_one(mailbox: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_two_concurrent_prunes_have_the_result_of_one(mailbox: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
     shown = lines(4)
     mailbox.lay(shown, lines(1, "new"))
     plans: list[pruning.Plan] = []
@@ -376,7 +374,7 @@ def test_two_prunes_at_once_are_as_good_as_one(mailbox: Mailbox, monkeypatch: py
     assert mailbox.names() == ["a-vm.jsonl", "a-vm.lock"]
 
 
-def test_the_hint_of_a_large_inbox_goes_with_it_and_an_old_one_misleads_nobody(mailbox: Mailbox) -> None:
+def test_prune_removes_the_offset_hint_and_a_stale_hint_is_harmless(mailbox: Mailbox) -> None:
     mailbox.lay([], [line("x" * 900 + str(n)) for n in range(100)])
     assert len(mailbox.poll()) == 100
     hint = Path(cursor.hint_path(mailbox.world.folder, "a-vm"))
@@ -388,7 +386,7 @@ def test_the_hint_of_a_large_inbox_goes_with_it_and_an_old_one_misleads_nobody(m
     assert mailbox.poll() == ["new"]
 
 
-def test_long_work_says_how_far_it_is_on_one_line_of_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_progress_is_shown_on_one_terminal_line(monkeypatch: pytest.MonkeyPatch) -> None:
     terminal, other = pty.openpty()
     clock = Clock(0.0)
     with os.fdopen(other, "w") as stderr:
@@ -422,7 +420,7 @@ def test_no_progress_is_shown_without_a_terminal(monkeypatch: pytest.MonkeyPatch
     assert stderr.getvalue() == ""
 
 
-def test_a_prune_of_many_blocks_tells_how_far_it_is(mailbox: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_prune_of_many_blocks_reports_progress(mailbox: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
     shown = [line("x" * 500, ts) for ts in (OLD, message.stamp(NOW)) for _ in range(20)]
     mailbox.lay(shown, shown)
     monkeypatch.setattr(blocks, "BLOCK_BYTES", 1000)
@@ -433,9 +431,7 @@ def test_a_prune_of_many_blocks_tells_how_far_it_is(mailbox: Mailbox, monkeypatc
     assert all(handle == "a-vm" and 0 < done <= total == all_ for handle, done, all_ in told)
 
 
-def test_a_large_inbox_is_synced_in_parts_so_that_no_sync_takes_as_long_as_all_of_them(
-    mailbox: Mailbox, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_large_inbox_is_synced_in_parts(mailbox: Mailbox, monkeypatch: pytest.MonkeyPatch) -> None:
     unread = lines(40, "x" * 500)
     mailbox.lay(lines(2), unread)
     monkeypatch.setattr(blocks, "BLOCK_BYTES", 1000)

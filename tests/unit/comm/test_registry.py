@@ -107,7 +107,7 @@ def test_inaccessible_registry_is_reported_as_unreadable_not_missing(
     ],
     ids=lambda value: repr(value)[:40],
 )
-def test_anything_else_is_unreadable_and_stays_as_it_is(data: bytes, why: str, registry: Registry) -> None:
+def test_an_invalid_registry_is_unreadable_and_left_unchanged(data: bytes, why: str, registry: Registry) -> None:
     path = path_of(registry)
     path.write_bytes(data)
     before = facts(path)
@@ -141,7 +141,7 @@ class Reads:
 
 @pytest.mark.spec("S25")
 @pytest.mark.parametrize("first", [b"", errno.ESTALE, errno.EIO, errno.EACCES])
-def test_one_failed_try_opens_the_folder_and_reads_again(
+def test_a_failed_read_opens_the_folder_and_retries(
     first: bytes | int, registry: Registry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     reads = Reads(monkeypatch, first, GOOD)
@@ -159,7 +159,7 @@ def test_one_failed_try_opens_the_folder_and_reads_again(
         ((b"", errno.ENOENT, b""), "it is empty"),
     ],
 )
-def test_three_more_tries_in_200_ms_and_then_it_is_unreadable(
+def test_the_registry_is_unreadable_after_three_retries_in_200_ms(
     outcomes: tuple[bytes | int, ...], why: str, registry: Registry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     reads = Reads(monkeypatch, *outcomes)
@@ -170,9 +170,7 @@ def test_three_more_tries_in_200_ms_and_then_it_is_unreadable(
 
 
 @pytest.mark.spec("S26")
-def test_only_the_first_open_can_say_that_there_is_no_registry(
-    registry: Registry, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_only_the_first_open_can_report_a_missing_registry(registry: Registry, monkeypatch: pytest.MonkeyPatch) -> None:
     path_of(registry).unlink(missing_ok=True)
     reads = Reads(monkeypatch, errno.ENOENT)
     with pytest.raises(RegistryUnreadable, match="is missing"):
@@ -206,9 +204,7 @@ def test_a_registry_whose_name_is_gone_while_it_is_being_written_is_read_again(
 
 
 @pytest.mark.parametrize("left", [b"", b"{", b"[]", b'{"agents": 5}', None])
-def test_what_a_killed_writer_left_makes_no_registry_unless_it_is_a_whole_one(
-    left: bytes | None, registry: Registry
-) -> None:
+def test_an_incomplete_temp_file_of_a_killed_writer_is_not_a_registry(left: bytes | None, registry: Registry) -> None:
     path = path_of(registry)
     path.unlink()
     if left is not None:
@@ -249,7 +245,7 @@ def test_a_registry_moved_aside_is_followed_by_an_empty_one_whatever_a_killed_wr
 
 
 @pytest.mark.parametrize("text", [GOOD, b"{"], ids=["whole", "unreadable"])
-def test_what_a_killed_writer_left_goes_with_the_next_hold_of_the_lock(text: bytes, registry: Registry) -> None:
+def test_leftovers_of_a_killed_writer_are_removed_under_the_next_lock(text: bytes, registry: Registry) -> None:
     path = path_of(registry)
     path.write_bytes(text)
     temp = Path(f"{path}.tmp")
@@ -260,9 +256,7 @@ def test_what_a_killed_writer_left_goes_with_the_next_hold_of_the_lock(text: byt
     assert path.read_bytes() == text
 
 
-def test_a_good_read_that_does_not_parse_is_not_tried_again(
-    registry: Registry, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_parse_error_is_not_retried(registry: Registry, monkeypatch: pytest.MonkeyPatch) -> None:
     reads = Reads(monkeypatch, b"{", GOOD)
     with pytest.raises(RegistryUnreadable, match="not JSON"):
         registry.read()
@@ -353,7 +347,7 @@ def document_of(top: list[tuple[str, str]], entry: list[tuple[str, str]]) -> byt
 @example([('"zero"', "-0")], [])
 @example([('"big"', "123456789012345678901234567890"), ('"f"', "1.10")], [('"e"', "1E+2"), ('"z"', "-0.0")])
 @example([('"huge"', "1" * 5000), ('"over"', "1e999")], [('"last_seen"', "0"), ('"\\ud800"', '"\\udfff"')])
-def test_what_is_read_is_written_back_digit_for_digit(top: list[tuple[str, str]], entry: list[tuple[str, str]]) -> None:
+def test_values_are_written_back_digit_for_digit(top: list[tuple[str, str]], entry: list[tuple[str, str]]) -> None:
     data = document_of(top, entry)
     once = json_text.dump(json_text.parse(data))
     assert meaning(once) == meaning(data)
@@ -413,7 +407,7 @@ def test_a_write_encodes_only_the_entries_that_changed(monkeypatch: pytest.Monke
 @example({"a": {"n": 1}, "b": {"n": 2}}, {"s": "{"}, "b")
 @example({"a": {"n": 1}}, {"o": {"k": "v"}}, "a")
 @example({"agents": {"n": 1}, "a": {}}, {"n": 2}, "a")
-def test_an_entry_that_is_put_alone_gives_the_text_of_the_whole(
+def test_writing_one_entry_equals_encoding_the_whole_registry(
     agents: dict[str, Any], put: dict[str, Any], handle: str
 ) -> None:
     text = json_text.RegistryText(json_text.dump({"protocol_version": 1, "agents": agents}))
@@ -435,7 +429,7 @@ def test_a_registry_is_written_as_the_standard_library_writes_it(agents: dict[st
     assert json_text.dump(document) == json.dumps(document, indent=2, ensure_ascii=False).encode() + b"\n"
 
 
-def test_text_that_looks_like_an_entry_elsewhere_is_not_taken_for_it() -> None:
+def test_text_that_resembles_an_entry_is_not_mistaken_for_it() -> None:
     data = b'{\n  "x": {\n    "a": {\n      "n": 1\n    }\n  },\n  "agents": {"a": {"n": 1}}\n}\n'
     text = json_text.RegistryText(data)
     document = text.document()
@@ -496,7 +490,7 @@ def test_touching_a_missing_entry_does_nothing(handle: str, world: World, regist
     assert world.notes == []
 
 
-def test_a_registry_that_is_still_what_was_read_is_not_parsed_again(
+def test_an_unchanged_registry_is_not_parsed_again(
     world: World, registry: Registry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     registry.update(set_summary, 1)
@@ -521,7 +515,7 @@ def test_a_registry_that_is_still_what_was_read_is_not_parsed_again(
     assert len(parsed) == 3
 
 
-def test_one_entry_is_changed_in_what_another_process_wrote_meanwhile(registry: Registry) -> None:
+def test_an_entry_update_keeps_concurrent_changes_of_another_process(registry: Registry) -> None:
     def put(entry: dict[str, Any]) -> bool:
         entry["n"] = 1
         return True
@@ -536,7 +530,7 @@ def test_one_entry_is_changed_in_what_another_process_wrote_meanwhile(registry: 
     assert registry.agents() == expected
 
 
-def test_an_entry_that_was_read_is_the_callers_own(registry: Registry) -> None:
+def test_reading_an_entry_returns_a_copy(registry: Registry) -> None:
     registry.update(set_summary, 1)
     for reader in (Registry(registry.folder, registry.box), registry):
         for _ in range(2):
@@ -623,7 +617,7 @@ class Failing:
     ],
     ids=lambda failing: f"{failing.call}-{failing.error.errno}",
 )  # fmt: skip
-def test_a_failed_step_says_so_and_leaves_bytes_and_inode(
+def test_a_failed_write_step_is_reported_and_leaves_the_file_unchanged(
     failing: Failing, registry: Registry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     before = facts(path_of(registry))
@@ -692,7 +686,7 @@ def test_an_exception_of_the_decision_passes_through_and_writes_nothing(registry
     assert leaves(registry) == {"inbox", "self", "read", "registry.json"}
 
 
-def test_a_change_that_leaves_no_registry_is_not_written(registry: Registry) -> None:
+def test_a_change_that_makes_the_registry_invalid_is_not_written(registry: Registry) -> None:
     before = facts(path_of(registry))
 
     def change(document: dict[str, Any]) -> bool:
@@ -744,7 +738,7 @@ def test_create_never_changes_an_existing_registry(make: Callable[[Path], None],
 
 @pytest.mark.spec("S24")
 @pytest.mark.parametrize("make", [Path.touch, Path.mkdir, _dangling, _garbage])
-def test_whatever_appears_before_the_link_is_never_replaced(
+def test_a_file_created_just_before_the_link_is_never_replaced(
     make: Callable[[Path], None], none_yet: Registry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real_link = os.link

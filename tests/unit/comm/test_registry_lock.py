@@ -131,7 +131,7 @@ def test_a_link_that_cannot_be_made_fails_at_once(folder: Folder, monkeypatch: p
     assert folder.leaves() == set()
 
 
-def test_a_disk_that_is_full_fails_the_take_and_leaves_nothing(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_disk_fails_the_acquire_and_leaves_nothing(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "write", refuse(errno.ENOSPC))
     with pytest.raises(RegistryLockFailed, match="cannot be taken: No space left on device"):
         folder.lock.hold(0)
@@ -169,7 +169,7 @@ def test_out_of_descriptors_a_release_still_removes_its_lock(folder: Folder, mon
 
 
 @pytest.mark.spec("S44", "S45")
-def test_the_bounds_are_the_specifications_and_the_environments() -> None:
+def test_timeouts_come_from_the_specification_and_the_environment() -> None:
     assert (Settings().lock_wait_s, Settings().touch_wait_s) == (10, 1)
     assert Settings.of({"SOT_LOCK_WAIT_SECS": "0.2"}).lock_wait_s == 0.2
     assert Settings.of({"SOT_LOCK_WAIT_SECS": "soon"}).lock_wait_s == 10
@@ -216,7 +216,7 @@ def test_threads_of_one_process_take_turns(folder: Folder) -> None:
 
 
 @pytest.mark.parametrize("bound_s", [0, 0.05])
-def test_a_thread_waits_for_its_turn_within_the_bound(bound_s: float, folder: Folder) -> None:
+def test_a_thread_waits_for_its_turn_within_the_timeout(bound_s: float, folder: Folder) -> None:
     said: list[str] = []
 
     def work() -> None:
@@ -237,7 +237,7 @@ def test_a_thread_waits_for_its_turn_within_the_bound(bound_s: float, folder: Fo
 
 
 @pytest.mark.spec("S38")
-def test_whoever_meets_a_dead_holders_lock_frees_it(folder: Folder) -> None:
+def test_any_process_frees_a_dead_holders_lock(folder: Folder) -> None:
     folder.lock.free_dead()
     assert folder.leaves() == set()
     dead = folder.dead()
@@ -309,7 +309,7 @@ def test_error_suggests_manual_removal_if_the_reclaimer_is_unprovable(folder: Fo
 
 @pytest.mark.spec("S42")
 @pytest.mark.parametrize("length", [1, 2, 5])
-def test_a_reclaimer_that_died_too_is_passed_by_its_own_marker(length: int, folder: Folder) -> None:
+def test_a_dead_reclaimer_is_bypassed_with_another_marker(length: int, folder: Folder) -> None:
     records = [folder.dead(start) for start in range(1, length + 2)]
     folder.hold_as(records[0])
     for record, reclaimer in pairwise(records):
@@ -320,7 +320,7 @@ def test_a_reclaimer_that_died_too_is_passed_by_its_own_marker(length: int, fold
     assert folder.leaves() == {folder.marker(record).name for record in records}
 
 
-def test_a_lock_that_names_a_passed_reclaimer_after_the_settle_is_removed(
+def test_a_lock_naming_a_bypassed_reclaimer_is_removed_after_the_settle(
     folder: Folder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, second = folder.dead(1), folder.dead(2)
@@ -346,7 +346,7 @@ def test_a_marker_that_this_process_made_earlier_lets_it_finish(
 
 @pytest.mark.spec("S43")
 @pytest.mark.parametrize("loop", [(1,), (1, 2), (1, 2, 3, 2)])
-def test_a_marker_that_names_a_record_already_passed_ends_the_walk(
+def test_a_cycle_of_markers_ends_the_reclaim_chain(
     loop: tuple[int, ...], folder: Folder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     Clock(monkeypatch)
@@ -408,7 +408,7 @@ def test_a_marker_that_names_nobody_leaves_the_lock(how: str, folder: Folder) ->
 # ---- a stale lock of this very process
 
 
-def test_a_release_that_failed_is_made_good_by_the_next_take(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_next_acquire_repairs_a_failed_release(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> None:
     lease = folder.lock.hold(0)
     with monkeypatch.context() as patch:
         patch.setattr(os, "unlink", refuse(errno.EIO))
@@ -429,7 +429,7 @@ def _folder(path: Path) -> None:
 
 
 @pytest.mark.spec("S43")
-def test_a_lock_that_is_a_folder_is_removed_by_hand(folder: Folder) -> None:
+def test_a_lock_that_is_a_folder_needs_manual_removal(folder: Folder) -> None:
     _folder(folder.path)
     assert re.fullmatch(by_hand(folder, "held by an older version that records no holder"), folder.failure())
     assert (folder.path / "pid").read_text() == "1"
@@ -447,7 +447,7 @@ def test_a_lock_that_is_a_folder_is_removed_by_hand(folder: Folder) -> None:
         (b"\xff\xfe", "\ufffd\ufffd"),
     ],
 )
-def test_a_lock_that_names_no_holder_is_removed_by_hand(data: bytes, shown: str, folder: Folder) -> None:
+def test_a_lock_without_a_holder_needs_manual_removal(data: bytes, shown: str, folder: Folder) -> None:
     folder.path.write_bytes(data)
     assert re.fullmatch(by_hand(folder, f"its record names no holder ({shown})"), folder.failure())
     assert folder.path.read_bytes() == data
@@ -471,7 +471,7 @@ def test_a_link_in_the_locks_place_is_not_followed(folder: Folder) -> None:
 
 @pytest.mark.parametrize("field", ["name", "machine", "start"])
 @pytest.mark.parametrize("evil", ["../../evil", "/etc/x", "..", "a\0b"])
-def test_a_record_never_makes_a_path_out_of_the_folder(field: str, evil: str, folder: Folder) -> None:
+def test_a_record_cannot_name_a_path_outside_the_folder(field: str, evil: str, folder: Folder) -> None:
     record = folder.record(os.getpid(), **{"start": "1", field: evil})
     folder.hold_as(record)
     made: list[str] = []

@@ -125,7 +125,7 @@ def test_a_reader_does_not_keep_a_torn_tail(inbox: Inbox) -> None:
 
 
 @pytest.mark.parametrize("exclusive", [True, False])
-def test_a_waiter_goes_on_to_the_file_that_has_the_name(exclusive: bool, tmp_path: Path) -> None:
+def test_a_waiter_switches_to_a_recreated_lock_file(exclusive: bool, tmp_path: Path) -> None:
     path = str(tmp_path / "a.lock")
     first = acquire(path, exclusive=True, bound_s=0, polling=False)
     with in_thread(lambda: acquire(path, exclusive=exclusive, bound_s=0.3, polling=False)) as errors:
@@ -140,9 +140,7 @@ def test_a_waiter_goes_on_to_the_file_that_has_the_name(exclusive: bool, tmp_pat
     acquire(path, exclusive=True, bound_s=LATE_S, polling=False).release()
 
 
-def test_a_lock_file_that_is_removed_again_and_again_ends_at_the_bound(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_repeatedly_removed_lock_file_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = str(tmp_path / "a.lock")
     real = fcntl.flock
 
@@ -156,9 +154,7 @@ def test_a_lock_file_that_is_removed_again_and_again_ends_at_the_bound(
         acquire(path, exclusive=True, bound_s=0.0, polling=False)
 
 
-def test_the_error_of_an_inbox_that_is_removed_again_and_again_is_a_held_lock(
-    inbox: Inbox, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_repeatedly_removed_inbox_is_reported_as_a_held_lock(inbox: Inbox, monkeypatch: pytest.MonkeyPatch) -> None:
     real = fcntl.flock
 
     def removed(fd: int, operation: int) -> None:

@@ -290,7 +290,7 @@ def test_an_old_file_without_a_root_is_judged_by_its_repo(world: World) -> None:
 
 
 @pytest.mark.spec("S75")
-def test_the_shared_slot_goes_to_whoever_joined_last(world: World) -> None:
+def test_the_shared_self_file_belongs_to_the_last_session_to_join(world: World) -> None:
     environ = pinned(world, "vm__nopane.txt")
     join.join(client_of(world, environ), name="alice")
     join.join(client_of(world, environ, project="other"), name="bob")
@@ -303,9 +303,7 @@ def test_the_shared_slot_goes_to_whoever_joined_last(world: World) -> None:
     ids=["script", "script with a repo", "one word", "notes", "program"],
 )
 @pytest.mark.parametrize("repin", [False, True])
-def test_a_pinned_file_that_is_something_else_is_neither_overwritten_nor_removed(
-    world: World, text: str, repin: bool
-) -> None:
+def test_an_unrelated_pinned_file_is_neither_overwritten_nor_removed(world: World, text: str, repin: bool) -> None:
     path = world.project("proj") / "mine"
     path.write_text(text)
     environ = {"SOT_COMM_SELF_FILE": str(path)}

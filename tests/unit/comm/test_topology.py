@@ -67,7 +67,7 @@ def test_any_other_box_is_a_guest(topology: Topology, identity: str | None) -> N
 
 
 @pytest.mark.parametrize("identity", IDENTITIES)
-def test_a_box_that_says_that_the_folder_is_its_own_is_its_hub_on_any_mount(identity: str | None) -> None:
+def test_a_box_configured_to_own_its_folder_is_its_hub_on_any_mount(identity: str | None) -> None:
     topology = Topology("far", own_folder=True)
     assert topology.role(identity, "vm") == HUB
     assert topology.is_linked(identity, "vm")
@@ -83,7 +83,7 @@ def test_another_name_is_another_box(named: str, host: str) -> None:
     assert Topology(named).role(NFS, host) == GUEST
 
 
-def test_an_empty_hub_is_no_hub_and_an_empty_host_is_nobodys_hub() -> None:
+def test_an_empty_hub_or_host_name_never_matches() -> None:
     assert not Topology("").configured
     assert Topology("", relayed=True).role(NFS, "") == GUEST
 
@@ -123,7 +123,7 @@ def test_a_named_hub_or_an_endpoint_is_a_topology(
         (Topology("far", True), None, "this box is the hub of its own folder, and a linked box of far"),
     ],
 )
-def test_the_role_is_said_with_the_hubs_name(topology: Topology, identity: str | None, said: str) -> None:
+def test_the_role_description_includes_the_hub_name(topology: Topology, identity: str | None, said: str) -> None:
     assert topology.described(identity, "vm") == said
 
 
@@ -140,7 +140,7 @@ HOSTS = st.one_of(
 
 @settings(deadline=None)
 @given(host=HOSTS)
-def test_the_config_takes_as_hub_what_a_box_may_be_called_and_nothing_else(host: str) -> None:
+def test_the_config_accepts_only_a_valid_box_name_as_hub(host: str) -> None:
     read = Config.__dict__["hub"].read
     if host_problem(host) is None:
         assert read(host) == host

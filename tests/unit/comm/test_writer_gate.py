@@ -79,7 +79,7 @@ def test_replaced_inbox_folder_invalidates_the_cached_manager(here: World, monke
     assert gate.manager() is not kept
 
 
-def test_one_thread_asks_at_a_time(here: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_threads_check_the_manager_one_at_a_time(here: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(writer_gate, "RECENT_S", 0)
     gate = WriterGate(here.folder, here.box(), NO_TOPOLOGY)
     asking: list[int] = []

@@ -47,14 +47,14 @@ def test_a_message_can_be_found_as_soon_as_its_send_returns(node: AddressNode, n
     assert (found.kind, found.mailbox) == ("instance", U)
 
 
-def test_a_mailbox_is_not_read_to_know_that_it_takes_another_text(node: AddressNode) -> None:
+def test_the_unread_limit_check_does_not_reread_the_mailbox(node: AddressNode) -> None:
     node.send(V, U, "1")
     node.send(V, U, "2")
     with patch.object(unread_limit, "open_regular", side_effect=AssertionError):
         node.send(V, U, "3")
 
 
-def test_a_mailbox_takes_exactly_as_many_texts_as_it_may_whoever_files_them(node: AddressNode) -> None:
+def test_the_unread_limit_is_exact_whoever_files_the_messages(node: AddressNode) -> None:
     node.send(V, U, "1")
     node.send(V, f"{U}/a1", "2")
     node.children.end(Instance(U), "a1")

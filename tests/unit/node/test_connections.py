@@ -91,7 +91,7 @@ async def test_a_write_that_is_abandoned_ends_the_connection_and_no_frame_follow
     assert b"\n" not in data
 
 
-async def test_a_request_waits_for_its_turn_to_be_written_apart_from_its_own_bound(
+async def test_waiting_to_write_does_not_count_against_a_requests_timeout(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async with client_of(node_wire()) as client, trio.open_nursery() as nursery:
@@ -148,7 +148,7 @@ async def line_of(stream: UnixStream) -> bytes:
 
 
 @pytest.mark.parametrize("hello", [HELLO, LINK], ids=["a session", "another box's daemon"])
-async def test_a_filing_is_answered_before_the_session_that_sends_it_gives_up(hello: bytes, mock_clock) -> None:
+async def test_a_filing_is_answered_before_the_sender_times_out(hello: bytes, mock_clock) -> None:
     bounds: list[float] = []
     wire = node_wire()
 
@@ -206,7 +206,7 @@ async def test_a_frame_that_comes_a_byte_at_a_time_ends_its_connection(autojump_
     assert len(table) == 0
 
 
-async def test_a_client_that_reads_no_answer_is_ended_and_one_that_is_only_quiet_is_not(
+async def test_a_client_that_never_reads_is_disconnected_but_an_idle_one_is_not(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     ended: list[Connection] = []
@@ -225,7 +225,7 @@ async def test_a_client_that_reads_no_answer_is_ended_and_one_that_is_only_quiet
         assert ended == [deaf.connection]
 
 
-async def test_the_one_that_was_idle_longest_gives_way_and_one_that_works_does_not(
+async def test_the_longest_idle_connection_is_evicted_and_a_busy_one_is_not(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     ended: list[tuple[Connection, str]] = []

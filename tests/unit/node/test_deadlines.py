@@ -30,7 +30,7 @@ async def wait_until(deadlines: Deadlines, at: float) -> None:
         deadlines.discard(wait)
 
 
-async def test_each_wait_ends_at_its_own_deadline_in_whatever_order_they_came(
+async def test_each_wait_ends_at_its_own_deadline_in_any_order(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     ended: list[tuple[float, float]] = []
@@ -50,7 +50,7 @@ async def test_each_wait_ends_at_its_own_deadline_in_whatever_order_they_came(
         assert not deadlines._watched
 
 
-async def test_what_comes_before_the_deadline_ends_the_wait_and_nothing_is_left_of_it(
+async def test_a_wait_that_ends_early_leaves_no_deadline_behind(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async with watched() as (deadlines, nursery):
@@ -78,7 +78,7 @@ async def test_a_wait_that_is_cancelled_does_not_wake_its_task_later(autojump_cl
 
 
 @pytest.mark.parametrize("late", [False, True])
-async def test_a_wait_that_stands_when_the_watch_begins_is_watched(
+async def test_a_wait_begun_before_the_deadline_task_starts_still_times_out(
     autojump_clock: trio.testing.MockClock, late: bool
 ) -> None:
     deadlines = Deadlines()

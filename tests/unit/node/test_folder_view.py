@@ -37,7 +37,7 @@ def slow(view: FolderView, monkeypatch: pytest.MonkeyPatch) -> tuple[threading.E
     return begun, go_on, looks
 
 
-async def test_many_who_ask_at_once_share_a_look_and_it_is_used_for_a_while(
+async def test_concurrent_callers_share_one_snapshot_which_is_cached_briefly(
     view: FolderView, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     begun, go_on, looks = slow(view, monkeypatch)
@@ -61,7 +61,7 @@ async def test_many_who_ask_at_once_share_a_look_and_it_is_used_for_a_while(
     assert view.recent() is None
 
 
-async def test_a_caller_that_goes_away_while_a_look_hangs_leaves_the_next_one_its_turn(
+async def test_cancelling_a_caller_of_a_hung_snapshot_does_not_block_the_next(
     view: FolderView, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     begun, go_on, looks = slow(view, monkeypatch)
@@ -78,7 +78,7 @@ async def test_a_caller_that_goes_away_while_a_look_hangs_leaves_the_next_one_it
     assert len(looks) == 2
 
 
-async def test_a_look_that_is_called_off_before_it_begins_gives_its_turn_back_once(
+async def test_a_snapshot_cancelled_before_it_starts_releases_its_turn_once(
     view: FolderView, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The thread was given the work and has not run yet when its caller is cancelled."""

@@ -84,7 +84,7 @@ def client_of(world: World, *, hub: str | None = None) -> Client:
     return Client(world.folder, plain.box, {}, plain.settings, notify=world.notes.append, topology=topology)
 
 
-async def test_each_node_has_what_its_role_allows(world: World) -> None:
+async def test_each_node_has_the_rights_of_its_role(world: World) -> None:
     client = client_of(world)
     config.claim_record(client)
     roles = {"u.hub": "hub", "u.linked": "linked", "u.guest": "guest", "u.peer": "peer"}
@@ -109,7 +109,7 @@ async def test_rate_limits_apply_to_each_peer_separately(world: World) -> None:
     assert [(await near.ask("u.guest", {}, "hello")).get("code") for _ in range(5)] == [None] * 5
 
 
-async def test_only_a_senders_own_node_says_who_it_is(world: World) -> None:
+async def test_only_the_senders_own_node_can_attest_it(world: World) -> None:
     client = client_of(world)
     config.claim_record(client)
     near = Near(client, {"u.linked": "linked"})
@@ -220,7 +220,7 @@ async def test_the_concurrency_limit_applies_to_each_peer_separately(world: Worl
     assert await near.ask("u.one", MESSAGE) == {"ok": True}
 
 
-async def test_mailboxes_that_hang_leave_room_on_the_link_for_the_others(world: World) -> None:
+async def test_hung_mailboxes_do_not_exhaust_the_link(world: World) -> None:
     client = client_of(world)
     config.claim_record(client)
     near = Near(client, {"u.one": "linked"})
@@ -323,7 +323,7 @@ def of_links(world: World, clock: Callable[[], float]) -> tuple[Near, list[float
 
 
 @pytest.mark.parametrize("left_s", [7.0, None], ids=["the sender says how long it waits", "an older release"])
-async def test_a_link_refuses_what_was_sent_while_the_node_stood_still(world: World, left_s: float | None) -> None:
+async def test_a_link_refuses_requests_sent_while_the_node_was_suspended(world: World, left_s: float | None) -> None:
     now = 1000.0
     near, _ = of_links(world, lambda: now)
     stale = encode_request("comm.file", MESSAGE, left_s)

@@ -192,7 +192,7 @@ async def settled() -> None:
 # ---- the line
 
 
-async def test_a_text_that_is_no_unicode_is_refused_and_stops_nobody(node: Node) -> None:
+async def test_invalid_unicode_is_refused_without_affecting_other_filings(node: Node) -> None:
     with pytest.raises(BadRequest, match="not valid Unicode"):
         await node.file(filing("\ud800"))
     await node.file(filing("fine"))
@@ -219,7 +219,7 @@ async def test_a_filing_is_on_disk_when_it_is_answered(
         assert synced == [world.inbox("b").read_bytes()] == [line_of(filing(), "1970-01-01T00:00:00Z")]
 
 
-async def test_those_who_wait_share_one_lock_hold_one_commit_and_one_sync_in_their_order(
+async def test_queued_filings_share_one_lock_commit_and_sync_in_order(
     world: World, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     texts = [f"{at}" for at in range(20)]
@@ -271,7 +271,7 @@ async def test_nobody_is_answered_before_the_sync(
     assert node.states("id 1") == [FILED]
 
 
-async def test_filings_without_ids_ask_nothing_of_the_store(
+async def test_filings_without_ids_do_not_use_the_store(
     world: World, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(store, "known", None)
@@ -305,7 +305,7 @@ async def test_a_batch_is_bounded_in_lines_and_bytes(
 
 
 @pytest.mark.parametrize("limits", [Limits(queue_filings=2), Limits(queue_bytes=100)], ids=["filings", "bytes"])
-async def test_past_its_bound_a_queue_is_busy(limits: Limits, world: World, store: Store) -> None:
+async def test_a_full_queue_reports_busy(limits: Limits, world: World, store: Store) -> None:
     async with node_of(world, store, limits=limits) as node, trio.open_nursery() as nursery:
         with held(world) as let_go:
             asks = [Ask(nursery, node, filing("x")) for _ in range(2)]
@@ -322,7 +322,7 @@ async def test_past_its_bound_a_queue_is_busy(limits: Limits, world: World, stor
         assert node.own.mailboxes()[0].busy == 1
 
 
-async def test_a_torn_tail_that_is_cut_is_told(node: Node, world: World) -> None:
+async def test_truncating_a_torn_tail_is_reported(node: Node, world: World) -> None:
     world.inbox("b").write_bytes(b'{"msg":"whole"}\ntorn')
     await node.file(filing())
     assert node.texts() == ["whole", "hello"]
@@ -332,7 +332,7 @@ async def test_a_torn_tail_that_is_cut_is_told(node: Node, world: World) -> None
 # ---- a batch that fails
 
 
-async def test_a_batch_that_fails_is_answered_failed_to_each_and_leaves_only_blank_lines(
+async def test_a_failed_batch_fails_every_filing_and_leaves_only_blank_lines(
     node: Node, nursery: trio.Nursery, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await node.file(filing("first"))
@@ -356,7 +356,7 @@ async def test_a_batch_that_fails_is_answered_failed_to_each_and_leaves_only_bla
     assert node.own.mailboxes()[0].failed == 3
 
 
-async def test_an_outcome_that_is_unknown_is_told_by_a_repeat_that_finds_the_line(
+async def test_a_retry_resolves_an_unknown_outcome_by_finding_the_line(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await node.file(filing("first"))
@@ -375,7 +375,7 @@ async def test_an_outcome_that_is_unknown_is_told_by_a_repeat_that_finds_the_lin
     assert node.states("id") == [FILED]
 
 
-async def test_an_outcome_that_is_unknown_is_told_by_a_repeat_that_does_not_find_the_line_and_files_it(
+async def test_a_retry_after_an_unknown_outcome_files_the_missing_line(
     world: World, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with node_of(world, store, gate=Gate(world, "nfs4 filer:/home")) as node:
@@ -390,7 +390,7 @@ async def test_an_outcome_that_is_unknown_is_told_by_a_repeat_that_does_not_find
         assert node.texts() == ["first", "x"]
 
 
-async def test_a_gate_that_refuses_is_the_answer(node: Node, world: World) -> None:
+async def test_a_refusal_by_the_writer_gate_is_returned(node: Node, world: World) -> None:
     node.gate.answer = FilingFailed("the record names another machine", hint="mend it")
     with pytest.raises(FilingFailed, match=r"^the record names another machine$") as caught:
         await node.file(filing("x", "id"))
@@ -402,7 +402,7 @@ async def test_a_gate_that_refuses_is_the_answer(node: Node, world: World) -> No
     assert node.texts() == ["x"]
 
 
-async def test_a_lock_that_is_held_past_its_bound_is_the_pages_answer(world: World, store: Store) -> None:
+async def test_a_lock_timeout_gives_the_specified_error(world: World, store: Store) -> None:
     async with node_of(world, store, settings=Settings(inbox_lock_wait_s=0.05)) as node:
         with held(world), pytest.raises(InboxLockHeld) as caught:
             await node.file(filing("x", "id"))
@@ -412,7 +412,7 @@ async def test_a_lock_that_is_held_past_its_bound_is_the_pages_answer(world: Wor
         assert node.texts() == ["x"]
 
 
-async def test_one_that_came_later_waits_for_the_lock_as_long_as_the_others_did(world: World, store: Store) -> None:
+async def test_a_later_filing_gets_the_full_lock_timeout(world: World, store: Store) -> None:
     async with node_of(world, store, settings=Settings(inbox_lock_wait_s=2)) as node, trio.open_nursery() as nursery:
         with held(world) as let_go:
             first = Ask(nursery, node, filing("first"))
@@ -425,7 +425,7 @@ async def test_one_that_came_later_waits_for_the_lock_as_long_as_the_others_did(
         assert node.texts() == ["later"]
 
 
-async def test_an_error_that_nobody_foresaw_is_answered_and_told_and_the_next_filing_goes_well(
+async def test_an_unexpected_error_is_returned_and_reported_and_the_next_filing_succeeds(
     node: Node, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node.gate.answer = RuntimeError("a bug")
@@ -447,7 +447,7 @@ async def test_an_error_that_nobody_foresaw_is_answered_and_told_and_the_next_fi
     assert node.texts() == ["hello"]
 
 
-async def test_where_the_store_fails_those_without_an_id_are_filed_all_the_same(
+async def test_filings_without_an_id_succeed_if_the_store_fails(
     node: Node, nursery: trio.Nursery, world: World, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for call in ("known", "intend"):
@@ -488,7 +488,7 @@ async def test_a_repeat_of_what_was_filed_needs_no_lock(world: World, store: Sto
         assert node.texts() == ["x"]
 
 
-async def test_a_repeat_that_comes_while_the_lock_is_waited_for_gets_the_first_answer(
+async def test_a_retry_during_the_lock_wait_gets_the_first_answer(
     node: Node, nursery: trio.Nursery, world: World
 ) -> None:
     await node.file(filing("x", "id"))
@@ -504,7 +504,7 @@ async def test_a_repeat_that_comes_while_the_lock_is_waited_for_gets_the_first_a
     assert node.texts() == ["x", "z"]
 
 
-async def test_an_id_that_went_to_another_mailbox_while_the_lock_was_waited_for_is_not_filed_twice(
+async def test_an_id_filed_elsewhere_during_the_lock_wait_is_not_filed_twice(
     node: Node, nursery: trio.Nursery, world: World
 ) -> None:
     with held(world) as let_go:
@@ -608,7 +608,7 @@ async def test_an_id_that_was_not_filed_may_go_to_another_mailbox(node: Node, mo
     assert (node.texts("b"), node.texts("c")) == ([], ["x"])
 
 
-async def test_a_repeat_while_the_first_is_under_way_waits_for_its_end_and_gets_its_answer(
+async def test_a_retry_waits_for_the_first_attempt_and_gets_its_answer(
     node: Node, nursery: trio.Nursery, world: World, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     disk = Gatekeeper(monkeypatch, "fdatasync", world.inbox("b"))
@@ -636,7 +636,7 @@ async def test_a_repeat_while_the_first_is_under_way_gets_its_error(
         assert len(set(map(id, errors))) == 3
 
 
-async def test_one_of_two_who_wait_for_an_id_may_give_up(node: Node, nursery: trio.Nursery, world: World) -> None:
+async def test_one_of_two_waiters_for_an_id_can_give_up(node: Node, nursery: trio.Nursery, world: World) -> None:
     with held(world) as let_go:
         first = Ask(nursery, node, filing("x", "id"))
         second = Ask(nursery, node, filing("x", "id"))
@@ -652,7 +652,7 @@ async def test_one_of_two_who_wait_for_an_id_may_give_up(node: Node, nursery: tr
     assert node.texts() == ["x"]
 
 
-async def test_the_first_answer_is_told_without_filing_anything(node: Node) -> None:
+async def test_was_filed_checks_an_id_without_filing(node: Node) -> None:
     assert not await node.own.was_filed(filing("x", "id"))
     assert not await node.own.was_filed(filing("x"))
     await node.file(filing("x", "id"))
@@ -662,7 +662,7 @@ async def test_the_first_answer_is_told_without_filing_anything(node: Node) -> N
     assert node.texts() == ["x"]
 
 
-async def test_the_first_answer_of_a_filing_that_may_stand_is_unknown(
+async def test_the_earlier_result_of_a_possibly_written_filing_is_unknown(
     node: Node, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch:
@@ -708,7 +708,7 @@ async def test_an_intent_that_a_crash_left_open_is_settled_when_its_id_comes_aga
     assert node.states("id 0", "id 1") == [FILED, FILED]
 
 
-async def test_an_intent_says_where_its_line_stands(
+async def test_an_intent_records_the_offset_of_its_line(
     node: Node, nursery: trio.Nursery, world: World, store: Store
 ) -> None:
     world.inbox("b").write_bytes(b'{"msg":"first"}\ntorn')
@@ -769,7 +769,7 @@ async def test_where_the_store_fails_an_open_intent_is_left_open(
 # ---- deadlines and cancellation
 
 
-async def test_the_latest_deadline_of_those_who_wait_for_one_id_counts(
+async def test_the_latest_deadline_among_waiters_for_one_id_applies(
     node: Node, nursery: trio.Nursery, world: World
 ) -> None:
     with held(world) as let_go:
@@ -784,7 +784,7 @@ async def test_the_latest_deadline_of_those_who_wait_for_one_id_counts(
     assert node.texts() == ["x"]
 
 
-def test_what_is_put_back_waits_before_all_others_in_its_order() -> None:
+def test_requeued_filings_go_first_and_keep_their_order() -> None:
     queue = FilingQueue()
     for text in "abcd":
         queue.put(WaitingFiling(filing(text), ("/comm", "b"), "t", 9.0))
@@ -815,7 +815,7 @@ async def test_a_filing_whose_deadline_passes_in_the_queue_is_known_not_to_be_fi
     assert node.states("id") == [None]
 
 
-async def test_a_filing_that_gets_no_thread_of_its_mount_in_time_blames_no_lock(world: World, store: Store) -> None:
+async def test_a_timeout_waiting_for_a_thread_does_not_blame_the_lock(world: World, store: Store) -> None:
     async with node_of(world, store, limiter=trio.CapacityLimiter(1)) as node:
         node.limiter.acquire_on_behalf_of_nowait(hung := object())
         with pytest.raises(FilingFailed) as caught:
@@ -826,7 +826,7 @@ async def test_a_filing_that_gets_no_thread_of_its_mount_in_time_blames_no_lock(
         assert node.texts() == ["later"]
 
 
-async def test_what_waited_in_a_mailbox_while_the_machine_slept_is_not_filed(
+async def test_a_filing_queued_while_the_machine_slept_is_not_filed(
     node: Node, nursery: trio.Nursery, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with held(world, "b") as let_go:
@@ -863,7 +863,7 @@ async def test_a_thread_that_hangs_past_the_deadline_is_an_unknown_outcome_at_th
     assert node.texts() == ["hangs"]
 
 
-async def test_a_caller_that_is_cancelled_while_it_waits_is_taken_out(
+async def test_a_cancelled_caller_is_removed_from_the_queue(
     node: Node, nursery: trio.Nursery, world: World, store: Store
 ) -> None:
     with held(world) as let_go:
@@ -879,7 +879,7 @@ async def test_a_caller_that_is_cancelled_while_it_waits_is_taken_out(
     assert sorted(node.texts()) == ["0", "2"]
 
 
-async def test_a_caller_that_is_cancelled_while_its_batch_runs_leaves_the_others_and_its_result(
+async def test_cancelling_a_caller_in_mid_batch_keeps_its_result_and_the_others(
     node: Node, nursery: trio.Nursery, world: World, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     disk = Gatekeeper(monkeypatch, "fdatasync", world.inbox("b"))
@@ -912,9 +912,7 @@ async def test_a_mailbox_that_hangs_stalls_no_other_one(
     await hangs.end()
 
 
-async def test_mailboxes_whose_locks_others_have_hold_up_no_free_one(
-    node: Node, nursery: trio.Nursery, world: World
-) -> None:
+async def test_locked_mailboxes_do_not_delay_a_free_one(node: Node, nursery: trio.Nursery, world: World) -> None:
     """A hundred of them, with a thousand senders, take few descriptors and none of the mount's threads."""
     handles = [f"held-{number}" for number in range(100)]
     await node.file(filing("first", to="free"))
@@ -963,7 +961,7 @@ async def test_a_folder_that_hangs_stalls_no_other_folder(
             assert isinstance(await ask.end(), Receipt)
 
 
-async def test_where_no_thread_can_be_started_that_is_the_answer_and_the_next_filing_goes_well(
+async def test_a_thread_start_failure_is_returned_and_the_next_filing_succeeds(
     world: World, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def none_left(*_: object) -> None:
@@ -984,7 +982,7 @@ async def test_where_no_thread_can_be_started_that_is_the_answer_and_the_next_fi
 # ---- the end, and what is kept
 
 
-async def test_when_the_node_stops_a_batch_that_runs_is_waited_for_and_what_waits_is_answered(
+async def test_shutdown_waits_for_a_running_batch_and_answers_queued_filings(
     world: World, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = Node(world, store)
@@ -1008,7 +1006,7 @@ async def test_when_the_node_stops_a_batch_that_runs_is_waited_for_and_what_wait
     assert node.texts() == ["runs"]
 
 
-async def test_when_the_node_stops_a_batch_that_hangs_is_left_and_its_outcome_is_unknown(
+async def test_shutdown_abandons_a_hung_batch_with_an_unknown_outcome(
     world: World, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("sotbus.node.filing.writer.GRACE_S", 0.1)
@@ -1034,9 +1032,7 @@ async def test_when_the_node_stops_a_batch_that_hangs_is_left_and_its_outcome_is
 
 
 @pytest.mark.parametrize("time", range(8))  # who runs first when a nursery is cancelled is random
-async def test_when_the_node_stops_while_no_thread_is_free_what_waits_is_answered(
-    world: World, store: Store, time: int
-) -> None:
+async def test_shutdown_answers_queued_filings_while_no_thread_is_free(world: World, store: Store, time: int) -> None:
     limiter = trio.CapacityLimiter(1)
     node = Node(world, store, limiter=limiter)
     limiter.acquire_on_behalf_of_nowait("a mount that hangs")
@@ -1053,7 +1049,7 @@ async def test_when_the_node_stops_while_no_thread_is_free_what_waits_is_answere
     assert limiter.borrowed_tokens == 1
 
 
-async def test_when_the_node_stops_while_an_earlier_outcome_is_looked_for_the_caller_is_answered(
+async def test_shutdown_answers_a_caller_whose_earlier_outcome_is_being_looked_up(
     world: World, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = Node(world, store)
@@ -1158,7 +1154,7 @@ def test_an_error_is_raised_anew_for_each_caller_whatever_its_constructor_takes(
     assert made.__dict__ == first.__dict__
 
 
-async def test_after_a_crowded_batch_the_next_one_takes_all_who_send_again_at_once(world: World, store: Store) -> None:
+async def test_senders_of_a_large_batch_who_send_again_share_the_next_batch(world: World, store: Store) -> None:
     senders, rounds = 4 * LARGE_BATCH_LINES, 5
 
     async def keep_sending() -> None:

@@ -117,7 +117,7 @@ async def test_good_mail_is_filed_while_every_box_of_a_full_mesh_sends_to_mistyp
     assert mesh.asked == 8 * size * (size - 1)
 
 
-async def test_a_box_that_does_not_know_the_mark_makes_each_other_box_offer_once_more_and_no_further(
+async def test_a_box_that_ignores_the_offer_mark_causes_only_one_extra_round(
     world: World, autojump_clock: trio.testing.MockClock
 ) -> None:
     mesh = Mesh(world, 4, old=1)

@@ -128,7 +128,7 @@ def test_a_state_is_never_guessed(node: AddressNode) -> None:
     assert state() == "unknown"
 
 
-def test_what_is_old_and_pruned_is_forgotten(node: AddressNode) -> None:
+def test_old_pruned_messages_are_forgotten(node: AddressNode) -> None:
     first, second = node.send(V, U, "one").message_id, node.send(V, U, "two").message_id
     node.receipts.ack([first], "done")
     node.receipts.expire(time.time() - 60)
@@ -152,7 +152,7 @@ def test_files_with_invalid_names_are_not_indexed(node: AddressNode) -> None:
     assert node.receipts.index.find(message_id) is not None
 
 
-def test_a_line_in_the_place_of_one_that_was_cut_back_is_not_shown(node: AddressNode) -> None:
+def test_a_line_that_replaces_a_truncated_one_is_not_shown(node: AddressNode) -> None:
     first, second = node.send(V, U, "one").message_id, node.send(V, U, "two").message_id
     lines = inbox(node).read_bytes().splitlines(keepends=True)
     Path(node.targets["instance"].folder.cursor(U)).write_bytes(cursor.written_form(2, lines[1][:-1]))

@@ -166,9 +166,7 @@ def test_any_event_with_any_fields_is_one_whole_line(event: str, fields: Any, hu
 # Errors
 
 
-def test_an_error_is_logged_with_its_type_its_place_and_a_text_that_sotbus_or_the_system_wrote(
-    opened: Opened, path: Path
-) -> None:
+def test_an_error_is_logged_with_its_type_location_and_only_trusted_text(opened: Opened, path: Path) -> None:
     log = opened()
     for error in (
         FilingFailed("the lock was held", hint="wait"),
@@ -192,7 +190,7 @@ def test_an_error_is_logged_with_its_type_its_place_and_a_text_that_sotbus_or_th
     assert fifth["where"].startswith("decoder.py:")
 
 
-def test_each_error_of_a_group_has_a_line_of_its_own_and_there_are_not_too_many(opened: Opened, path: Path) -> None:
+def test_an_exception_group_logs_a_bounded_number_of_lines(opened: Opened, path: Path) -> None:
     log = opened()
     inner = ExceptionGroup("inner", [OSError(5, "b"), FilingFailed("c")])
     log.exception("three", ExceptionGroup("outer", [OSError(5, "a"), inner]))
@@ -207,7 +205,7 @@ class Hostile(OSError):
         raise RuntimeError
 
 
-def test_nothing_that_is_logged_can_raise(opened: Opened, path: Path) -> None:
+def test_logging_never_raises(opened: Opened, path: Path) -> None:
     class Text(str):
         __slots__ = ()
 
@@ -358,7 +356,7 @@ def test_a_terminal_gets_readable_lines_by_default() -> None:
         os.close(writer)
 
 
-def test_events_of_many_threads_are_whole_and_each_once(opened: Opened, path: Path) -> None:
+def test_events_from_many_threads_are_written_whole_and_once(opened: Opened, path: Path) -> None:
     log = opened()
 
     def work(at: int) -> None:

@@ -118,12 +118,12 @@ def test_the_protocol_page_names_every_operation_and_who_may_ask_for_it() -> Non
     }
 
 
-def test_a_row_is_answered_before_its_client_gives_up_and_a_drain_ends() -> None:
+def test_row_requests_and_drains_finish_before_the_client_times_out() -> None:
     assert min(RESPONSE_WAIT_S, DRAIN_S) >= ANSWER_S + 0.5
 
 
 @pytest.mark.parametrize("row", ["ws-1", ""])
-def test_a_join_of_a_folder_that_hangs_is_failed_in_time_and_declares_nothing(row: str, ops: Ops) -> None:
+def test_a_join_on_a_hung_folder_times_out_and_declares_nothing(row: str, ops: Ops) -> None:
     async def test() -> None:
         ops.look_s = float("inf")
         answer = await ops.ask_late("agent.join", workspace_id=row, handle="h")
@@ -135,7 +135,7 @@ def test_a_join_of_a_folder_that_hangs_is_failed_in_time_and_declares_nothing(ro
     ops.run(test)
 
 
-def test_a_join_whose_save_hangs_is_of_unknown_outcome_and_holds_up_no_question(ops: Ops) -> None:
+def test_a_join_whose_save_hangs_has_an_unknown_outcome_and_blocks_no_query(ops: Ops) -> None:
     async def test() -> None:
         row = await ops.row()
         ops.store.open.clear()
@@ -167,7 +167,7 @@ def test_a_row_whose_save_hangs_is_failed_in_time(ops: Ops) -> None:
     ops.run(test)
 
 
-def test_the_time_of_the_look_counts_against_that_of_the_save(ops: Ops) -> None:
+def test_the_folder_read_and_the_save_share_one_timeout(ops: Ops) -> None:
     async def test() -> None:
         row = await ops.row()
         ops.store.open.clear()
@@ -179,7 +179,7 @@ def test_the_time_of_the_look_counts_against_that_of_the_save(ops: Ops) -> None:
 
 
 @pytest.mark.spec("S92")
-def test_a_notice_is_told_without_its_text_and_counted(ops: Ops) -> None:
+def test_a_notice_is_counted_and_reported_without_its_text(ops: Ops) -> None:
     async def test() -> None:
         for _ in range(2):
             assert await ops.ask("agent.send", text="private words", kind="info") == {"ok": True, "receivers": []}
@@ -227,11 +227,11 @@ def test_a_notice_that_names_a_handle_is_mail(notice: dict[str, Any]) -> None:
     ],
     ids=str,
 )
-def test_a_notice_that_names_none_is_none(notice: dict[str, Any]) -> None:
+def test_a_notice_without_a_handle_is_not_mail(notice: dict[str, Any]) -> None:
     assert not names_handle({"text": "@proj-vm"} | notice)
 
 
-def test_a_very_deep_notice_is_looked_through() -> None:
+def test_a_deeply_nested_notice_is_searched() -> None:
     deep: Any = "@proj-vm"
     for _ in range(50_000):
         deep = [deep]

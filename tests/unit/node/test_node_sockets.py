@@ -45,7 +45,7 @@ __all__ = ["base", "path", "place"]
 # The runtime folder
 
 
-def test_the_runtime_folder_is_the_variables_else_the_users_else_a_temporary_one(base: Path) -> None:
+def test_runtime_folder_precedence_is_variable_user_folder_temporary_folder(base: Path) -> None:
     environ = {"XDG_RUNTIME_DIR": str(base)}
     assert runtime_folder.runtime_folder(environ) == f"{base}/sotbus"
     assert socket_path(environ) == f"{base}/sotbus/sotbus.sock"
@@ -55,9 +55,7 @@ def test_the_runtime_folder_is_the_variables_else_the_users_else_a_temporary_one
     assert runtime_folder.runtime_folder(environ) == f"{base}/sotbus"
 
 
-def test_a_variable_that_names_no_folder_of_ones_own_is_passed_over(
-    base: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_runtime_variable_that_names_no_own_folder_is_ignored(base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (base / "file").touch()
     (base / "relative").mkdir()
     monkeypatch.chdir(base)
@@ -67,7 +65,7 @@ def test_a_variable_that_names_no_folder_of_ones_own_is_passed_over(
     assert runtime_folder.runtime_folder({"XDG_RUNTIME_DIR": str(base)}) == f"{base}/tmp/sotbus-{UID + 1}"
 
 
-def test_the_sockets_of_a_comm_folder_are_those_that_lock_files_in_any_place_name(base: Path, place: Place) -> None:
+def test_a_comm_folders_sockets_are_found_through_lock_files_in_every_location(base: Path, place: Place) -> None:
     """What is no lock file of a node, names another folder, or lies where others may write is passed over."""
     environ = {"XDG_RUNTIME_DIR": str(base)}
     elsewhere = base / "tmp" / f"sotbus-{UID}"
@@ -124,7 +122,7 @@ def test_a_folder_that_is_not_private_is_refused_and_left_as_it_is(base: Path) -
         assert stat.S_IMODE((base / "loose").stat().st_mode) == mode
 
 
-def test_a_link_a_file_and_what_cannot_be_made_are_refused(base: Path) -> None:
+def test_a_link_a_file_or_an_uncreatable_socket_folder_is_refused(base: Path) -> None:
     (base / "there").mkdir(mode=0o700)
     (base / "link").symlink_to("there")
     (base / "dangling").symlink_to("nowhere")
@@ -165,7 +163,7 @@ class Credentials:
         return struct.pack("=iII", 7, 4_000_000_000, 9)
 
 
-def test_a_peer_is_this_user_or_another_one_and_root_is_another_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_root_peer_counts_as_another_user(monkeypatch: pytest.MonkeyPatch) -> None:
     peer = peer_of(Credentials())
     assert (peer.pid, peer.uid, peer.gid) == (7, 4_000_000_000, 9)
     monkeypatch.setattr(os, "geteuid", lambda: 4_000_000_000)
@@ -211,7 +209,7 @@ def test_a_second_node_on_the_same_comm_folder_is_refused_though_its_socket_is_a
     place.take(socket=other).release()
 
 
-def test_a_comm_folder_that_was_replaced_under_a_node_is_still_its_place(place: Place, base: Path) -> None:
+def test_a_node_keeps_its_claim_on_a_replaced_comm_folder(place: Place, base: Path) -> None:
     first = place.take()
     place.comm.rename(base / "moved")
     place.comm.mkdir()
@@ -222,9 +220,7 @@ def test_a_comm_folder_that_was_replaced_under_a_node_is_still_its_place(place: 
     first.release()
 
 
-def test_a_lock_file_that_is_removed_before_it_is_locked_is_not_the_one_that_is_held(
-    place: Place, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_lock_file_removed_before_locking_is_not_used(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     real, paths = fcntl.flock, iter([lock_path(str(place.socket))])
 
     def late(fd: int, operation: int) -> None:
@@ -249,13 +245,13 @@ def test_a_lock_file_that_is_removed_again_and_again_is_given_up(place: Place, m
     assert len(os.listdir("/proc/self/fd")) == len(before)
 
 
-def test_a_process_runs_that_can_be_seen() -> None:
+def test_only_the_pid_of_an_existing_process_counts_as_running() -> None:
     assert [node_lock._runs(pid) for pid in (os.getpid(), 1, 0, -1, 2**22 + 1, 2**70)] == [
         True, True, False, False, False, False
     ]  # fmt: skip
 
 
-def test_a_renewed_claim_takes_only_what_has_lost_its_name(place: Place, base: Path) -> None:
+def test_renewing_a_claim_recreates_only_the_removed_lock_files(place: Place, base: Path) -> None:
     claim = place.take()
     kept, *lost = (place.runtime / name for name in place.locks())
     inode = kept.stat().st_ino
@@ -315,7 +311,9 @@ def test_a_lock_in_the_comm_folder_is_held_and_made_again_with_the_others(place:
         take("two")
 
 
-def test_a_node_without_a_name_is_refused_to_in_time(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_lock_file_without_a_valid_node_record_is_refused_after_a_short_wait(
+    place: Place, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(node_lock, "NAMED_WITHIN_S", 0.05)
     lock = place.take()
     path = lock_path(str(place.socket))
@@ -335,7 +333,7 @@ def test_a_node_without_a_name_is_refused_to_in_time(place: Place, monkeypatch: 
     lock.release()
 
 
-def test_of_nodes_that_start_at_once_while_others_end_never_two_have_the_place(place: Place) -> None:
+def test_nodes_that_start_and_stop_concurrently_never_share_the_claim(place: Place) -> None:
     inside, most, refused = [0], [0], [0]
     turn = threading.Lock()
 
@@ -365,7 +363,7 @@ def test_of_nodes_that_start_at_once_while_others_end_never_two_have_the_place(p
     assert list(place.runtime.iterdir()) == []
 
 
-def test_what_cannot_be_locked_is_said(place: Place, base: Path) -> None:
+def test_a_failure_to_lock_is_reported(place: Place, base: Path) -> None:
     place.runtime.mkdir(mode=0o700)
     path = lock_path(str(place.socket))
     os.symlink(base / "elsewhere", path)
@@ -382,7 +380,7 @@ def test_what_cannot_be_locked_is_said(place: Place, base: Path) -> None:
     assert place.locks() == []
 
 
-async def test_a_listener_serves_this_user_on_a_private_socket_and_takes_its_name_away_at_the_end(path: Path) -> None:
+async def test_a_listener_serves_this_user_on_a_private_socket_and_unlinks_it_on_exit(path: Path) -> None:
     async with trio.open_nursery() as nursery:
         listener = await open_unix_listener(str(path))
         await nursery.start(trio.serve_listeners, echo, [listener])
@@ -399,7 +397,7 @@ async def test_a_listener_serves_this_user_on_a_private_socket_and_takes_its_nam
     assert not path.exists()
 
 
-async def test_the_end_leaves_another_sockets_name_alone(path: Path) -> None:
+async def test_closing_does_not_unlink_another_socket(path: Path) -> None:
     listener = await open_unix_listener(str(path))
     path.unlink()
     with socket.socket(socket.AF_UNIX) as other:
@@ -450,7 +448,7 @@ async def test_a_socket_that_somebody_listens_on_is_never_replaced(path: Path) -
         assert path.stat().st_ino == inode
 
 
-async def test_what_is_no_socket_is_never_removed(path: Path, base: Path) -> None:
+async def test_a_file_that_is_not_a_socket_is_never_removed(path: Path, base: Path) -> None:
     path.write_text("keep")
     with pytest.raises(FolderError, match="is not a socket"):
         await open_unix_listener(str(path))

@@ -108,7 +108,7 @@ def listed(world: World) -> View:
 # ---- this folder's
 
 
-async def test_a_folder_that_cannot_be_looked_at_is_answered_within_the_bound(
+async def test_an_unreadable_folder_is_answered_within_the_timeout(
     listed: View, autojump_clock: trio.testing.MockClock
 ) -> None:
     bench = Bench(listed)
@@ -132,7 +132,7 @@ async def test_a_listed_live_handle_is_appended_here_and_answered_ok(listed: Vie
 
 @pytest.mark.spec("S88")
 @pytest.mark.parametrize("to", ["", "-b", "a/b", "a..b", "b" * 65, "b ", "@b", "ü"])
-async def test_what_is_no_handle_is_refused_before_anything_is_looked_at(listed: View, to: str) -> None:
+async def test_an_invalid_handle_is_refused_before_any_lookup(listed: View, to: str) -> None:
     bench = Bench(listed)
     assert await bench.ask(to) == {"error": f"not a handle: {quoted(to)}", "code": "bad_handle"}
     assert listed.looks == 0
@@ -140,7 +140,7 @@ async def test_what_is_no_handle_is_refused_before_anything_is_looked_at(listed:
 
 @pytest.mark.spec("S88")
 @pytest.mark.parametrize("to", ["nobody", "null", "odd"])
-async def test_a_handle_that_nobody_lists_is_not_here(listed: View, to: str) -> None:
+async def test_an_unlisted_handle_is_reported_as_not_here(listed: View, to: str) -> None:
     assert await Bench(listed).ask(to) == {"error": f"no box knows that handle: {to}", "code": "not_here"}
 
 
@@ -162,7 +162,7 @@ async def test_a_session_that_the_node_sees_alive_is_live_whatever_its_stamp_say
     assert (await bench.ask("stale"))["code"] == "no_live_session"
 
 
-async def test_an_append_that_fails_is_file_failed_in_its_own_words(listed: View) -> None:
+async def test_a_failed_append_returns_file_failed_with_its_message(listed: View) -> None:
     bench = Bench(listed)
     bench.append_error = InboxLockHeld("the inbox lock for @b was held for 2s — nothing was appended")
     words = "the inbox lock for @b was held for 2s — nothing was appended"
@@ -189,7 +189,7 @@ async def test_a_text_that_cannot_be_a_message_is_refused(listed: View, text: st
     assert bench.appended == []
 
 
-async def test_a_refusal_that_an_older_look_would_give_is_made_sure_of(listed: View) -> None:
+async def test_a_refusal_from_a_cached_snapshot_is_rechecked(listed: View) -> None:
     """A session that joined a moment ago is found, although the folder was looked at just before."""
     listed.later = listed.agents | {"new": entry()}
     bench = Bench(listed)
@@ -218,7 +218,7 @@ async def test_a_hub_whose_record_names_another_manager_refuses_every_filing_wit
 
 
 @pytest.mark.spec("S67", "S86")
-async def test_a_guest_hands_what_it_may_not_append_to_the_hub_once_and_answers_in_its_words(world: World) -> None:
+async def test_a_guest_forwards_to_the_hub_once_and_returns_its_answer(world: World) -> None:
     refused = {"error": "no live session holds @b", "code": "no_live_session"}
     for answer in (OK, refused):
         view = View(world, {}, manager=None, refusal="x", guest=True)
@@ -231,7 +231,7 @@ async def test_a_guest_hands_what_it_may_not_append_to_the_hub_once_and_answers_
 
 
 @pytest.mark.spec("S67")
-async def test_a_guest_never_hands_on_what_was_handed_to_it(world: World) -> None:
+async def test_a_guest_never_forwards_a_forwarded_message(world: World) -> None:
     bench = Bench(View(world, {}, manager=None, refusal="x", guest=True), Boxes({"u.hub": OK}), {"u.hub": "hub"})
     words = "a forwarded frame reached a daemon that is not its folder's hub (vm)"
     assert await bench.ask(forwarded=True) == {"error": words, "code": "file_failed"}
@@ -265,7 +265,7 @@ async def test_a_guest_without_a_link_says_so(world: World) -> None:
     assert "sotbus keys trust" in answer["hint"]
 
 
-async def test_a_guest_that_may_append_asks_the_hub_only_for_what_the_folder_does_not_list(listed: View) -> None:
+async def test_a_guest_that_may_append_asks_the_hub_only_about_unlisted_handles(listed: View) -> None:
     listed.guest = True
     bench = Bench(listed, Boxes({"u.hub": OK}), {"u.hub": "hub"})
     assert await bench.ask("b") == OK
@@ -277,7 +277,7 @@ async def test_a_guest_that_may_append_asks_the_hub_only_for_what_the_folder_doe
 # ---- a linked box
 
 
-async def test_a_linked_box_sends_what_it_does_not_list_to_its_hub_once(listed: View) -> None:
+async def test_a_linked_box_sends_mail_for_an_unlisted_handle_to_its_hub_once(listed: View) -> None:
     bench = Bench(listed, Boxes({"u.hub": OK}), {"u.hub": "hub"})
     assert await bench.ask("far") == OK
     assert len(bench.boxes.asked) == 1
@@ -405,7 +405,7 @@ async def test_a_box_that_may_have_filed_an_offer_leaves_the_outcome_unknown_wha
     assert answer["error"].startswith(words)
 
 
-async def test_a_box_that_was_not_asked_for_want_of_room_is_certain_and_is_no_box_without_a_link(listed: View) -> None:
+async def test_a_box_skipped_as_busy_is_reported_as_busy_and_not_as_unlinked(listed: View) -> None:
     class Full(NotSentError):
         code = "busy"
 
@@ -413,7 +413,7 @@ async def test_a_box_that_was_not_asked_for_want_of_room_is_certain_and_is_no_bo
     assert answer == {"error": "u.n0 was not asked: 64 requests wait; nothing was sent", "code": "busy"}
 
 
-async def test_an_answer_that_is_no_answer_is_not_taken_for_filed(listed: View) -> None:
+async def test_an_invalid_answer_does_not_count_as_filed(listed: View) -> None:
     answer = await offered(listed, {"fine": True}).ask("far")
     assert answer["code"] == "file_failed"
     assert "neither ok nor a refusal" in answer["error"]
@@ -429,7 +429,7 @@ async def test_a_repeat_of_what_is_filed_is_answered_ok_although_its_recipient_h
     assert (await bench.ask("stale", message_id="m2"))["code"] == "no_live_session"
 
 
-async def test_a_repeat_after_a_quiet_time_is_answered_ok_too(
+async def test_a_retry_after_an_idle_period_is_answered_ok(
     listed: View, autojump_clock: trio.testing.MockClock
 ) -> None:
     """When the folder is looked at anew for it."""
@@ -454,7 +454,7 @@ async def test_a_store_that_hangs_leaves_the_outcome_unknown_within_the_bound(
     assert trio.current_time() - began == 5.0
 
 
-async def test_a_filing_that_fails_is_told_of_and_one_that_is_refused_is_not(listed: View) -> None:
+async def test_a_failed_filing_is_reported_but_a_refused_one_is_not(listed: View) -> None:
     bench = Bench(listed)
     bench.append_error = FilingFailed("the disk is full — nothing was appended")
     await bench.ask()
@@ -500,7 +500,7 @@ async def test_each_operation_has_a_deadline(operation, deadline_s, autojump_clo
 
 
 @pytest.mark.parametrize(("node", "to"), [("u.vm", "b"), ("u.hub", "far")])
-async def test_any_delivery_gets_the_mail_that_it_reaches_and_cannot_hang_a_send(listed, node, to, autojump_clock):
+async def test_any_delivery_gets_mail_for_its_recipients_and_cannot_hang_a_send(listed, node, to, autojump_clock):
     own, writer = FakeDelivery(node), Bench(listed)
     other_folder = FolderDelivery(Folder(f"{listed.client.folder.root}-other"), "u.vm", None)
     pipeline = pipeline_of(listed, Links({"other": other_folder, "own": own}, [Peer("u", "hub", "", "hub")]), writer)

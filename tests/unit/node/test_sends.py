@@ -58,7 +58,7 @@ async def send(delivery: Pipeline, text: str = "once", **named: Any) -> Dispatch
 
 
 @pytest.mark.parametrize("name", ["id", "key"])
-def test_requests_at_one_time_are_filed_once_while_a_label_moves(node: Node, name: str) -> None:
+def test_concurrent_requests_are_filed_once_while_a_label_moves(node: Node, name: str) -> None:
     sent: dict[int, list[Dispatch]] = {number: [] for number in range(8)}
 
     async def work(delivery: Pipeline) -> None:
@@ -75,7 +75,7 @@ def test_requests_at_one_time_are_filed_once_while_a_label_moves(node: Node, nam
     assert sorted(node.lines()) == sorted(answers[0].message_id for answers in sent.values())
 
 
-def test_a_key_that_comes_with_a_known_id_is_that_messages_from_then_on(node: Node) -> None:
+def test_a_key_sent_with_a_known_id_is_bound_to_that_message(node: Node) -> None:
     async def work(delivery: Pipeline) -> None:
         first = await send(delivery, id="m1")
         assert await send(delivery, id="m1", key="k1") == first
@@ -90,7 +90,7 @@ def test_a_key_that_comes_with_a_known_id_is_that_messages_from_then_on(node: No
     assert node.lines() == ["m1"]
 
 
-async def test_keys_of_the_release_before_are_known(tmp_path: Path) -> None:
+async def test_keys_from_the_previous_release_are_recognised(tmp_path: Path) -> None:
     tmp_path.chmod(0o700)
     path, now = str(tmp_path / "node.db"), time.time()
     old = Store(path, migrations=MIGRATIONS[:3])

@@ -165,7 +165,7 @@ def test_a_damaged_file_is_reported_and_left_unchanged(at: int, store: Store, pa
     assert path.read_bytes() == before
 
 
-def test_a_start_that_was_killed_before_the_schema_was_there_begins_anew(path: Path) -> None:
+def test_a_store_killed_before_its_schema_was_created_is_initialised_again(path: Path) -> None:
     path.parent.mkdir(0o700)
     with sqlite3.connect(path) as database:
         database.execute("PRAGMA journal_mode = WAL")
@@ -219,7 +219,7 @@ def test_a_deferred_statement_precedes_the_next_commit_and_outlasts_a_failed_one
     assert store.read(notes) == [("m", "second"), ("n", "third")]
 
 
-def test_an_id_that_was_not_filed_is_intended_anew_and_open_again(store: Store) -> None:
+def test_an_unfiled_id_can_be_reopened_by_a_new_intent(store: Store) -> None:
     store.intend([intent("1", offset=1)])
     store.settle({"1": False})
     store.intend([intent("1", offset=5, line=b"longer\n")])
@@ -235,7 +235,7 @@ def test_open_intents_are_listed_in_order_by_folder_and_mailbox(store: Store) ->
     assert [one.message_id for one in store.open_intents()] == ["3", "1", "2", "4"]
 
 
-def test_ids_are_kept_for_24_h_whatever_became_of_them(store: Store, clock: Clock) -> None:
+def test_ids_are_kept_for_24_h_regardless_of_outcome(store: Store, clock: Clock) -> None:
     store.intend([intent("filed"), intent("open"), intent("not filed")])
     store.settle({"filed": True, "not filed": False})
     clock.now += KEPT_S
@@ -347,7 +347,7 @@ def test_intents_of_several_threads_share_a_commit(store: Store) -> None:
     assert len(store.open_intents()) == 9
 
 
-def test_a_commit_that_fails_fails_each_of_those_who_share_it(store: Store) -> None:
+def test_a_failed_shared_commit_fails_every_caller(store: Store) -> None:
     failed: list[StoreError] = []
 
     def intend(number: int) -> None:
@@ -403,7 +403,7 @@ def test_a_result_is_seen_while_it_is_being_written(store: Store, monkeypatch: p
 NFS = EXT4 + "30 21 0:40 / {} rw - nfs4 filer:/home rw,vers=4.2\n"
 
 
-def test_the_state_folder_is_below_xdg_state_home_else_below_home(tmp_path: Path) -> None:
+def test_the_state_folder_is_under_xdg_state_home_or_else_under_home(tmp_path: Path) -> None:
     assert state_folder({"XDG_STATE_HOME": "/s", "HOME": "/h"}, None, EXT4) == "/s/sotbus"
     assert state_folder({"HOME": "/h"}, None, EXT4) == "/h/.local/state/sotbus"
     assert state_folder({"XDG_STATE_HOME": "relative", "HOME": "/h"}, None, None) == "/h/.local/state/sotbus"
@@ -422,7 +422,7 @@ def test_a_configured_state_folder_is_taken_as_it_is(tmp_path: Path) -> None:
     assert network_mount("/far/state", NFS.format("/far")) is not None
 
 
-def test_a_link_into_a_network_mount_lies_on_it(tmp_path: Path) -> None:
+def test_a_link_into_a_network_mount_counts_as_a_network_mount(tmp_path: Path) -> None:
     (tmp_path / "far").mkdir()
     (tmp_path / "state").symlink_to(tmp_path / "far")
     mountinfo = NFS.format(os.path.realpath(tmp_path / "far"))
@@ -430,7 +430,7 @@ def test_a_link_into_a_network_mount_lies_on_it(tmp_path: Path) -> None:
         state_folder({"XDG_STATE_HOME": str(tmp_path / "state")}, None, mountinfo)
 
 
-def test_where_there_is_no_home_the_setting_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_error_for_a_missing_home_names_the_setting(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os.path, "expanduser", lambda path: path)
     with pytest.raises(ConfigError, match=r"no home folder .* set node\.state"):
         state_folder({}, None, EXT4)
@@ -527,7 +527,7 @@ def test_a_line_that_was_moved_is_found_by_its_id_over_the_whole_file(
     assert settle(store, world) == (1, 0, {})
 
 
-def test_other_bytes_where_the_line_was_to_be_are_not_the_line(store: Store, world: World) -> None:
+def test_other_bytes_at_the_intended_offset_do_not_count_as_filed(store: Store, world: World) -> None:
     world.folder.ensure()
     other = line("2", text="world")
     assert len(other) == len(line("1"))
@@ -591,7 +591,7 @@ def test_a_disk_that_fails_leaves_the_intents_open(
     assert settle(store, world) == (1, 0, {})
 
 
-def test_a_mailbox_that_cannot_be_looked_at_keeps_no_other_from_being_settled(store: Store, world: World) -> None:
+def test_an_unreadable_mailbox_does_not_stop_others_from_being_settled(store: Store, world: World) -> None:
     world.folder.ensure()
     for mailbox in "abc":
         world.inbox(mailbox).write_bytes(line("1" + mailbox))
@@ -616,7 +616,7 @@ def test_where_this_process_may_not_append_the_intents_stay_open(store: Store, w
     assert states(store) == {"1": OPEN}
 
 
-def test_another_folders_intents_are_left_to_it(store: Store, world: World) -> None:
+def test_intents_of_another_folder_are_left_open(store: Store, world: World) -> None:
     store.intend([intent("1", folder="/elsewhere")])
     assert settle(store, world) == (0, 0, {})
     assert states(store) == {"1": OPEN}

@@ -23,7 +23,7 @@ def ends() -> Iterator[tuple[UnixStream, UnixStream]]:
         yield UnixStream(near, peer_of(near)), UnixStream(far, peer_of(far))
 
 
-async def test_bytes_go_both_ways_and_an_end_is_heard(ends: tuple[UnixStream, UnixStream]) -> None:
+async def test_bytes_flow_both_ways_and_eof_is_seen(ends: tuple[UnixStream, UnixStream]) -> None:
     near, far = ends
     await near.send_all(b"there")
     assert await far.receive_some(3) == b"the"
@@ -37,12 +37,12 @@ async def test_bytes_go_both_ways_and_an_end_is_heard(ends: tuple[UnixStream, Un
     await near.aclose()
 
 
-async def test_what_the_kernel_takes_at_once_lets_nobody_run(ends: tuple[UnixStream, UnixStream]) -> None:
+async def test_a_send_that_fits_the_buffer_does_not_yield(ends: tuple[UnixStream, UnixStream]) -> None:
     with trio.testing.assert_no_checkpoints():
         await ends[0].send_all(b"an answer\n")
 
 
-async def test_more_than_fits_waits_for_the_reader_and_comes_whole(ends: tuple[UnixStream, UnixStream]) -> None:
+async def test_a_large_send_waits_for_the_reader_and_arrives_whole(ends: tuple[UnixStream, UnixStream]) -> None:
     near, far = ends
     data = bytes(range(256)) * (MANY // 256)
 
@@ -59,7 +59,7 @@ async def test_more_than_fits_waits_for_the_reader_and_comes_whole(ends: tuple[U
     assert heard == data
 
 
-async def test_a_close_is_heard_by_whoever_waits_and_by_whoever_comes_later(
+async def test_a_close_is_seen_by_current_and_later_callers(
     ends: tuple[UnixStream, UnixStream],
 ) -> None:
     near, _ = ends
@@ -83,7 +83,7 @@ async def test_a_close_is_heard_by_whoever_waits_and_by_whoever_comes_later(
     await near.aclose()
 
 
-async def test_a_close_in_the_moment_when_something_has_come_is_a_close() -> None:
+async def test_a_close_racing_with_data_gives_the_data_or_a_closed_error() -> None:
     for _ in range(20):  # who runs first is random
         near, far = (UnixStream(one, peer_of(one)) for one in socket.socketpair())
         heard: list[object] = []
@@ -103,7 +103,7 @@ async def test_a_close_in_the_moment_when_something_has_come_is_a_close() -> Non
         assert heard in ([b"x"], ["closed"])
 
 
-async def test_a_wait_that_is_cancelled_takes_nothing(ends: tuple[UnixStream, UnixStream]) -> None:
+async def test_a_cancelled_receive_consumes_nothing(ends: tuple[UnixStream, UnixStream]) -> None:
     near, far = ends
     with trio.move_on_after(0):
         await near.receive_some()

@@ -192,7 +192,7 @@ async def test_an_unknown_outcome_evicts_and_is_retried_only_at_the_same_node(ne
     assert (await near.send(U))[0] == f"{U}@{OWN}"
 
 
-async def test_reading_the_peers_file_again_empties_the_cache(near):
+async def test_reloading_the_peers_file_clears_the_cache(near):
     near.peers.rows[OTHER] = [listed(f"{U}@{OTHER}")]
     await near.send(U)
     near.links.replace(near.entries)

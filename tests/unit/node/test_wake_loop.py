@@ -216,7 +216,7 @@ async def test_an_unfinished_wake_is_resumed_by_the_same_waker_even_after_a_rest
         assert len(types.asked) == 4
 
 
-async def test_an_enter_that_cannot_come_ends_with_one_more_wake_after_ten_minutes(
+async def test_a_blocked_enter_key_leads_to_one_more_wake_after_ten_minutes(
     state: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
     class Types(Waker):
@@ -284,7 +284,7 @@ async def test_a_message_wakes_at_once_and_a_burst_costs_one_more_check(state, a
         assert len(waker.asked) == 2
 
 
-async def test_mail_for_others_causes_no_look_at_a_session_that_has_unread_mail(state, autojump_clock):
+async def test_mail_for_others_does_not_recheck_a_session_with_unread_mail(state, autojump_clock):
     session = Session(state, {"hook": Waker()})
     session.total, session.entry = 5000, {"state": "working"}
     async with session.watched() as loop:
@@ -294,7 +294,7 @@ async def test_mail_for_others_causes_no_look_at_a_session_that_has_unread_mail(
         assert session.looks == 1
 
 
-async def test_a_stream_of_mail_to_a_busy_session_costs_few_looks_and_the_last_message_is_seen(state, autojump_clock):
+async def test_a_stream_of_mail_to_a_busy_session_costs_few_checks_and_the_last_message_is_seen(state, autojump_clock):
     waker = Waker()
     session = Session(state, {"hook": waker})
     session.entry = {"state": "working"}
