@@ -272,7 +272,7 @@ def full_tmpfs(small_tmpfs: Path) -> FullDisk:
 
 
 @pytest.mark.spec("S57", "S95")
-def test_scenario_2_a_send_on_a_full_disk_is_failed_and_filed_by_the_same_process_once_there_is_room(
+def test_scenario_2_a_send_fails_on_a_full_disk_and_succeeds_once_there_is_room(
     full_disk: FullDisk, tmp_path: Path
 ) -> None:
     bus = Bus(tmp_path, full_disk.mount / "comm")
@@ -304,9 +304,7 @@ def test_a_registry_that_cannot_be_written_on_a_full_disk_stays_as_it_was(
 
 
 @pytest.mark.spec("S23", "S35", "S36")
-def test_a_registry_lock_that_cannot_be_taken_on_a_full_disk_is_failed_and_none_is_left(
-    full_disk: FullDisk, tmp_path: Path
-) -> None:
+def test_a_registry_lock_fails_on_a_full_disk_and_leaves_no_file(full_disk: FullDisk, tmp_path: Path) -> None:
     bus = Bus(tmp_path, full_disk.mount / "comm")
     full_disk.fill(leave=0)
     before = bus.look()
@@ -386,7 +384,7 @@ def remount(small_tmpfs: Path) -> Callable[[str], None]:
 
 
 @pytest.mark.spec("S23", "S57", "S95")
-def test_commands_that_write_say_failed_in_a_read_only_folder_and_are_good_again_after_it(
+def test_writing_commands_fail_in_a_read_only_folder_and_recover_afterwards(
     small_tmpfs: Path, remount: Callable[[str], None], tmp_path: Path
 ) -> None:
     bus = Bus(tmp_path, small_tmpfs / "comm")
@@ -544,9 +542,7 @@ def always(op: str, path: str, errno: str = "EIO") -> dict[str, object]:
         "stale-lock",
     ],
 )
-def test_an_append_that_fails_is_failed_and_the_inbox_is_byte_for_byte_what_it_was(
-    bus: FaultyBus, why: str, faults: Faults
-) -> None:
+def test_a_failed_append_leaves_the_inbox_unchanged(bus: FaultyBus, why: str, faults: Faults) -> None:
     before = bus.look()
     for session in bus.both("a"):
         bus.inject(*faults)
@@ -605,7 +601,7 @@ def test_half_a_line_that_could_not_be_cut_back_is_cut_by_the_next_send(bus: Fau
 
 
 @pytest.mark.spec("S56", "S57")
-def test_scenario_1_a_torn_tail_stays_while_it_cannot_be_cut_and_is_cut_and_told_of_once_when_it_can(
+def test_scenario_1_a_torn_tail_is_truncated_and_reported_once_when_possible(
     bus: FaultyBus,
 ) -> None:
     whole, half = bus.inbox.read_bytes(), b'{"id":"x","msg":"ab'
@@ -624,7 +620,7 @@ def test_scenario_1_a_torn_tail_stays_while_it_cannot_be_cut_and_is_cut_and_told
 
 @pytest.mark.spec("S57", "S95")
 @pytest.mark.parametrize("path", [INBOX, INBOX_LOCK], ids=["inbox", "lock"])
-def test_a_close_that_fails_after_the_sync_is_answered_by_what_is_on_disk(bus: FaultyBus, path: str) -> None:
+def test_the_result_of_a_failed_close_after_the_sync_matches_the_disk(bus: FaultyBus, path: str) -> None:
     for session in bus.both("a"):
         bus.inject(always("flush", path))
         answer = bus.send(session)
@@ -705,7 +701,7 @@ LASTING = {
 
 @pytest.mark.spec("S25")
 @pytest.mark.parametrize("faults", TRANSIENT.values(), ids=TRANSIENT)
-def test_scenario_8_a_registry_read_that_fails_and_is_then_good_is_good(bus: FaultyBus, faults: Faults) -> None:
+def test_scenario_8_a_failed_registry_read_succeeds_on_retry(bus: FaultyBus, faults: Faults) -> None:
     for session in bus.both("a"):
         bus.inject(*faults)
         assert bus.send(session) == (0, "  filed -> @b-vm\n", "")
@@ -752,7 +748,7 @@ def test_scenario_8_the_tries_of_an_unreadable_registry_end_after_pauses_of_200_
 
 
 @pytest.mark.spec("S26", "S72")
-def test_an_unreadable_registry_keeps_nobody_from_reading_mail(bus: FaultyBus) -> None:
+def test_an_unreadable_registry_does_not_prevent_reading_mail(bus: FaultyBus) -> None:
     bus.inject(always("open", REGISTRY, "ESTALE"))
     assert bus.command["b"]("unread") == (0, "1 1\n", "")
     answer = bus.command["b"]("whoami")
@@ -801,7 +797,7 @@ WRITE_FAULTS: dict[str, tuple[str, dict[str, object]]] = {
 
 @pytest.mark.spec("S22", "S23", "S35")
 @pytest.mark.parametrize(("text", "fault"), WRITE_FAULTS.values(), ids=WRITE_FAULTS)
-def test_a_registry_write_that_fails_at_any_step_is_failed_and_bytes_and_inode_stay(
+def test_a_registry_write_that_fails_at_any_step_leaves_the_file_unchanged(
     bus: FaultyBus, text: str, fault: dict[str, object]
 ) -> None:
     before = bus.look()
@@ -815,7 +811,7 @@ def test_a_registry_write_that_fails_at_any_step_is_failed_and_bytes_and_inode_s
 
 
 @pytest.mark.spec("S22", "S23")
-def test_a_rename_that_was_made_although_its_answer_says_otherwise_is_not_told_as_nothing_written(
+def test_a_rename_that_succeeded_despite_an_error_is_not_reported_as_unwritten(
     bus: FaultyBus,
 ) -> None:
     for session, name in zip(bus.both("a"), ("one", "two"), strict=True):
@@ -832,7 +828,7 @@ def test_a_rename_that_was_made_although_its_answer_says_otherwise_is_not_told_a
     [always("rename", REGISTRY), always("fsync", REGISTRY_TMP), always("link", LOCK)],
     ids=["rename", "fsync", "link"],
 )
-def test_a_send_whose_last_seen_cannot_be_written_is_filed_in_silence(bus: FaultyBus, fault: dict[str, object]) -> None:
+def test_a_send_succeeds_silently_if_last_seen_cannot_be_written(bus: FaultyBus, fault: dict[str, object]) -> None:
     registry = bus.look()["registry.json"]
     document = json.loads(registry[0])
     document["agents"]["a-vm"]["last_seen"] = "2026-01-01T00:00:00Z"  # so that there is something to write
@@ -848,7 +844,7 @@ def test_a_send_whose_last_seen_cannot_be_written_is_filed_in_silence(bus: Fault
 
 @pytest.mark.spec("S35", "S36", "S37")
 @pytest.mark.parametrize("errno", ["EEXIST", "EIO", "ESTALE"])
-def test_a_link_that_was_made_although_its_answer_says_otherwise_is_believed(bus: FaultyBus, errno: str) -> None:
+def test_a_link_that_succeeded_despite_an_error_is_recognised(bus: FaultyBus, errno: str) -> None:
     for session, name in zip(bus.both("a"), ("one", "two"), strict=True):
         bus.inject({"op": "link", "path": LOCK, "errno": errno, "applied": True, "times": 1})
         answer = session("join", "--name", name)
@@ -863,9 +859,7 @@ def test_a_link_that_was_made_although_its_answer_says_otherwise_is_believed(bus
 
 
 @pytest.mark.spec("S24")
-def test_a_new_folder_is_laid_although_the_answers_to_its_links_are_lost(
-    shared_faultfs: MountedFaultFS, tmp_path: Path
-) -> None:
+def test_a_new_folder_is_created_although_link_replies_are_lost(shared_faultfs: MountedFaultFS, tmp_path: Path) -> None:
     home = f"comm-{next(_folders)}"
     world = World(tmp_path, home=shared_faultfs.mount / home)
     a, b = ThroughApi(world, "a"), ThroughCommand(world, "b")
@@ -915,7 +909,7 @@ def test_a_lock_that_a_dead_process_could_not_remove_is_recovered_by_the_next_pr
 
 @pytest.mark.spec("S35", "S37")
 @pytest.mark.parametrize("op", ["unlink", "flush"])
-def test_a_take_whose_temp_file_cannot_be_tidied_away_leaves_no_lock_behind(bus: FaultyBus, op: str) -> None:
+def test_a_failed_temp_file_cleanup_leaves_no_lock_behind(bus: FaultyBus, op: str) -> None:
     for session in bus.both("a"):
         bus.inject({"op": op, "path": LOCK_TMP, "errno": "EIO", "times": 1})
         answer = session("join")
@@ -927,9 +921,7 @@ def test_a_take_whose_temp_file_cannot_be_tidied_away_leaves_no_lock_behind(bus:
 
 
 @pytest.mark.parametrize("step", ["self/pin-a.txt", "inbox/a-vm.jsonl"])
-def test_a_join_that_fails_after_its_entry_was_written_says_so_and_is_mended_by_another(
-    bus: FaultyBus, step: str
-) -> None:
+def test_a_partial_join_is_reported_and_repaired_by_the_next(bus: FaultyBus, step: str) -> None:
     (bus.disk / "inbox" / "a-vm.jsonl").unlink()
     own = bus.look()["self/pin-a.txt"]
     for session in bus.both("a"):
@@ -964,9 +956,7 @@ def test_a_self_file_that_cannot_be_read_is_not_taken_for_absent(bus: FaultyBus)
     ("op", "errno", "why"),
     [("read", "EIO", EIO), ("open", "EIO", EIO), ("open", "ESTALE", ESTALE)],
 )
-def test_mail_that_cannot_be_read_is_an_error_and_is_there_when_it_can(
-    bus: FaultyBus, op: str, errno: str, why: str
-) -> None:
+def test_unreadable_mail_is_an_error_and_is_shown_once_readable(bus: FaultyBus, op: str, errno: str, why: str) -> None:
     assert bus.api["b"]("poll").texts == [FIRST]
     assert bus.send(bus.api["a"]).status == 0
     before = bus.look()
@@ -981,7 +971,7 @@ def test_mail_that_cannot_be_read_is_an_error_and_is_there_when_it_can(
     bus.recovers()
 
 
-def test_an_inbox_of_which_cannot_be_told_whether_it_is_there_is_not_called_empty(bus: FaultyBus) -> None:
+def test_an_inbox_of_unknown_existence_is_not_reported_as_empty(bus: FaultyBus) -> None:
     before = bus.look()
     bus.inject(always("getattr", INBOX))
     for session in bus.both("b"):
@@ -1041,7 +1031,7 @@ def test_an_inbox_that_is_read_in_pieces_is_read_whole(bus: FaultyBus, short: in
 
 @pytest.mark.spec("S72")
 @pytest.mark.parametrize("polled", [False, True], ids=["first", "later"])
-def test_an_inbox_that_reads_as_empty_for_once_moves_no_cursor(bus: FaultyBus, polled: bool) -> None:
+def test_an_inbox_that_briefly_reads_as_empty_moves_no_cursor(bus: FaultyBus, polled: bool) -> None:
     if polled:
         assert bus.api["b"]("poll").texts == [FIRST]
         assert bus.send(bus.api["a"]).status == 0

@@ -194,7 +194,7 @@ def test_a_path_chooses_the_file(faultfs: MountedFaultFS) -> None:
     os.rename(faultfs.mount / "inbox" / "y.jsonl", faultfs.mount / "inbox" / "z.jsonl")
 
 
-def test_an_error_after_the_work_was_done(faultfs: MountedFaultFS) -> None:
+def test_an_error_can_be_injected_after_the_operation_succeeded(faultfs: MountedFaultFS) -> None:
     (faultfs.mount / "x").write_text("1")
     faultfs.inject({"op": "link", "errno": "EIO", "applied": True, "times": 1})
     with fails("EIO"):

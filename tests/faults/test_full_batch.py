@@ -53,7 +53,7 @@ def append(inbox: Inbox, lines: list[bytes]) -> None:
 
 @pytest.mark.parametrize("leave", [0, 4096, 8192, 12288])
 @pytest.mark.parametrize("before", [b"", b"old\n", b"o" * 4094 + b"\n"], ids=["new", "old", "a full page but a byte"])
-def test_a_batch_that_does_not_fit_is_failed_and_leaves_bare_newlines_as_far_as_there_is_room(
+def test_a_batch_that_does_not_fit_fails_and_leaves_only_newlines(
     before: bytes, leave: int, mount: Path, tmp_path: Path
 ) -> None:
     world = World(tmp_path, home=mount / "comm")

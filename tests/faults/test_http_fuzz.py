@@ -55,7 +55,7 @@ def requests(draw: st.DrawFn, paths: dict[str, Any], service: str) -> tuple[str,
     return method.upper(), f"{path}?{urlencode(query)}" if query and body is None else path, body
 
 
-def test_no_request_is_a_fault_of_the_node(nodes: NodeWorld) -> None:
+def test_no_request_causes_an_internal_error(nodes: NodeWorld) -> None:
     place = Place(nodes, "[limits]\nanonymous_per_min = 1000000\nsender_per_min = 1000000\n")
     name, guard = place.service()
     asked = place.send(name)

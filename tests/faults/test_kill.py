@@ -359,7 +359,7 @@ def test_a_line_that_was_filed_outlives_a_kill_and_a_torn_tail_does_not(
     survive(name, operation, prepare=prepare, check=check, calls=calls)
 
 
-def test_a_send_keeps_its_word_wherever_it_is_killed(world: World) -> None:
+def test_a_killed_sends_result_matches_the_inbox(world: World) -> None:
     """The first send on a fresh box, which makes the lock manager's record and the inbox."""
     client = client_of(world, "a")
     record = Path(world.folder.manager_record)
@@ -386,7 +386,7 @@ def test_a_send_keeps_its_word_wherever_it_is_killed(world: World) -> None:
     survive("first send of all", lambda: send("killed"), prepare=prepare, check=check, calls=calls)
 
 
-def test_a_broadcast_keeps_its_word_to_each_handle(world: World) -> None:
+def test_a_killed_broadcasts_results_match_each_inbox(world: World) -> None:
     client = client_of(world, "a")
     files = {
         "registry.json": registry_of(world),
@@ -453,7 +453,7 @@ def test_the_registry_is_the_old_one_or_the_new_one(world: World) -> None:
 
 
 @pytest.mark.spec("S24")
-def test_a_comm_folder_is_made_from_whatever_a_dead_maker_left(world: World) -> None:
+def test_an_interrupted_comm_folder_creation_is_completed(world: World) -> None:
     client = client_of(world, "a")
     registry = world.home / "registry.json"
 
@@ -524,7 +524,7 @@ def take_and_release(lock: RegistryLock) -> str:
 
 
 @pytest.mark.spec("S35", "S36", "S37", "S38")
-def test_a_lock_whose_holder_was_killed_is_the_next_ones(world: World) -> None:
+def test_a_killed_holders_lock_goes_to_the_next_process(world: World) -> None:
     lock = client_of(world, "a").registry.lock
     states: set[bool] = set()
 
@@ -783,7 +783,7 @@ def check_entry(world: World, value: Document, old: Document | None) -> bool:
         pytest.param(True, True, id="join again, with unread mail"),
     ],
 )
-def test_a_killed_join_is_made_whole_by_the_next(world: World, name: str, pinned: bool, there: bool) -> None:
+def test_a_killed_join_is_completed_by_the_next(world: World, name: str, pinned: bool, there: bool) -> None:
     """The next join of the session takes the same handle; other entries, mail and cursor are as they were."""
     client = client_of(world, "a", pinned=pinned)
     registry, inbox, read = (world.home / path for path in ("registry.json", "inbox/a-vm.jsonl", "read/a-vm.cursor"))
@@ -828,7 +828,7 @@ def test_a_killed_join_is_made_whole_by_the_next(world: World, name: str, pinned
 
 
 @pytest.mark.spec("S9")
-def test_a_folder_that_a_killed_join_was_closing_is_closed_by_the_next(world: World) -> None:
+def test_the_next_join_finishes_tightening_a_folder_after_a_kill(world: World) -> None:
     """What an older release left open to others. The root is closed last, or the next join would not look inside."""
     client = client_of(world, "a")
     files = mailbox(world, 2)

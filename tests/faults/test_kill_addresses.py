@@ -39,7 +39,7 @@ def ids(node: AddressNode) -> list[str]:
     return [line["sotbus"]["id"] for line in node.mail("instance", f"{U}~2")]
 
 
-def test_a_node_that_is_killed_files_a_repeat_once_and_gives_no_fork_twice(world: World) -> None:
+def test_a_killed_node_files_a_retry_once_and_reuses_no_fork_number(world: World) -> None:
     plain, fork = os.getppid(), os.getpid()
 
     def prepare() -> None:

@@ -77,7 +77,7 @@ ACTS: dict[str, tuple[Callable[[AddressNode], None], Callable[[AddressNode], boo
 
 
 @pytest.mark.parametrize("name", ACTS)
-def test_what_follows_a_message_is_there_once_it_was_responded_to(world: World, name: str) -> None:
+def test_a_confirmed_action_on_a_message_survives_a_kill(world: World, name: str) -> None:
     act, is_done, state = ACTS[name]
     recipient, sender = os.getpid(), os.getppid()
 

@@ -161,7 +161,7 @@ def test_a_filing_with_an_id_is_filed_once_wherever_the_node_was_killed(world: W
     assert set(made) >= OF_A_BATCH  # in no order that could be asked: the node's threads run differently in each life
 
 
-def test_a_node_that_was_killed_while_it_made_its_store_makes_it_at_the_next_start(world: World) -> None:
+def test_a_node_killed_while_creating_its_store_creates_it_at_the_next_start(world: World) -> None:
     def first_start() -> None:
         Node(world).store.close()
         answer("started")
@@ -175,7 +175,7 @@ def test_a_node_that_was_killed_while_it_made_its_store_makes_it_at_the_next_sta
     assert in_order(["mkdir", "fsync", "flock", "fsync", "fdatasync", "answer"], made)
 
 
-def test_a_node_that_is_killed_while_it_settles_settles_at_the_next_start(world: World) -> None:
+def test_interrupted_settling_is_completed_at_the_next_start(world: World) -> None:
     """Of three open intents one stands where it was to be, one has been moved, and one is torn off."""
     lines = {text: line_of(one, "2026-05-29T18:04:00Z") for text, one in FILINGS.items()}
     moved = OLD + b"\n" + lines["two"] + lines["one"]

@@ -23,7 +23,7 @@ SCRIPTS = 4
 KILLS = 20
 
 
-def test_what_is_repeated_until_there_is_a_response_is_filed_once(nodes: NodeWorld) -> None:
+def test_a_request_retried_until_it_gets_a_response_is_filed_once(nodes: NodeWorld) -> None:
     place = Place(nodes, "[limits]\nanonymous_per_min = 1000000\n[mail]\nmax_unread = 1000000\n")
     name, _ = place.service()
     answered: dict[str, str] = {}

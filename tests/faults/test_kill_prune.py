@@ -175,7 +175,7 @@ def test_a_prune_that_is_killed_loses_and_repeats_nothing(
     ],
     ids=lambda fault: " ".join(str(value) for value in fault.values()),
 )
-def test_a_disk_that_fails_is_a_failed_and_leaves_the_inbox_byte_for_byte(
+def test_a_disk_failure_fails_the_prune_and_leaves_the_inbox_unchanged(
     faultfs: MountedFaultFS, tmp_path: Path, fault: dict[str, object]
 ) -> None:
     world = World(tmp_path, home=faultfs.mount / "comm")
@@ -192,7 +192,7 @@ def test_a_disk_that_fails_is_a_failed_and_leaves_the_inbox_byte_for_byte(
     assert world.inbox("a-vm").read_bytes() == AFTER
 
 
-def test_a_short_write_is_written_on(faultfs: MountedFaultFS, tmp_path: Path) -> None:
+def test_a_short_write_is_continued(faultfs: MountedFaultFS, tmp_path: Path) -> None:
     world = World(tmp_path, home=faultfs.mount / "comm")
     client = world.client("a", now=NOW)
     lay(world, client)

@@ -160,12 +160,12 @@ def test_a_process_started_by_the_operation_dies_with_it(tmp_path: Path) -> None
     assert "pipe2" in plain(points)
 
 
-def test_an_operation_that_fails_is_told_with_its_traceback(tmp_path: Path) -> None:
+def test_a_failing_operation_is_reported_with_its_traceback(tmp_path: Path) -> None:
     with pytest.raises(AssertionError, match=r"run 2 of the operation failed with status 1:(.|\n)*FileNotFoundError"):
         run(tmp_path, lambda: os.rmdir(tmp_path / "none"))
 
 
-def test_an_operation_that_hangs_is_ended_and_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_hung_operation_is_terminated_and_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(killpoints, "HANG_SECONDS", 1)
     with pytest.raises(AssertionError, match=r"run 2 .* hung for 1 s"):
         kill_at_each_call(signal.pause, prepare=nothing, check=nothing)
@@ -180,7 +180,7 @@ def test_a_stopped_child_does_not_outlive_an_interrupted_run(monkeypatch: pytest
         kill_at_each_call(signal.pause, prepare=nothing, check=nothing)
 
 
-def test_too_many_calls_are_told(tmp_path: Path) -> None:
+def test_too_many_calls_are_reported(tmp_path: Path) -> None:
     def prepare() -> None:
         for name in os.listdir(tmp_path):
             (tmp_path / name).unlink()

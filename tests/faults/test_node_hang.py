@@ -32,9 +32,7 @@ def nodes(tmp_path: Path, faultfs: MountedFaultFS) -> Iterator[NodeWorld]:
     world.close()
 
 
-def test_an_inbox_whose_sync_stands_still_holds_up_no_other_mailbox_and_no_question(
-    nodes: NodeWorld, faultfs: MountedFaultFS
-) -> None:
+def test_a_hung_inbox_sync_blocks_no_other_mailbox_or_query(nodes: NodeWorld, faultfs: MountedFaultFS) -> None:
     nodes.join("a", "b")
     node = nodes.serve()
     with nodes.wire() as stuck, nodes.wire() as free:
@@ -56,9 +54,7 @@ def test_an_inbox_whose_sync_stands_still_holds_up_no_other_mailbox_and_no_quest
 
 
 @pytest.mark.lab  # for its length
-def test_a_folder_that_stands_still_for_a_minute_holds_up_no_link_and_no_question(
-    nodes: NodeWorld, faultfs: MountedFaultFS
-) -> None:
+def test_a_folder_hung_for_a_minute_blocks_no_link_or_query(nodes: NodeWorld, faultfs: MountedFaultFS) -> None:
     """Its whole file system hangs, as a hard mount does whose server is away."""
     end = Node("ann", "far")
 

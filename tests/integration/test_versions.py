@@ -19,7 +19,7 @@ from sotbus.runtime.threads import OLDEST_TRIO
 PROJECT = tomli.loads((versions.ROOT / "pyproject.toml").read_text())["project"]
 
 
-def test_every_dependency_says_its_oldest_version_and_the_code_the_same_of_trio() -> None:
+def test_every_dependency_has_a_minimum_version_and_the_trio_check_agrees() -> None:
     pins = dict(pin.split("==", 1) for pin in versions.oldest(PROJECT["dependencies"]))
     assert pins.keys() == {"pluggy", "psutil", "pyyaml", "pyzmq", "shtab", "tomli", "tomlkit", "trio"}
     assert pins["trio"] == ".".join(map(str, OLDEST_TRIO))

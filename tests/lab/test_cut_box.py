@@ -296,7 +296,7 @@ def each(*cases: Case) -> pytest.MarkDecorator:
 
 
 @each(*BEFORE, *DURING, *AFTER, *DEAD)
-def test_another_box_waits_its_bound_and_after_the_lease_files_two_lines(seen: Append) -> None:
+def test_another_box_times_out_and_files_two_lines_after_the_lease(seen: Append) -> None:
     assert seen.refused["kind"] == "InboxLockHeld"
     assert seen.refused["reason"].endswith(f"was held for {REFUSED_S:g}s — nothing was appended")
     assert [one["said"] for one in seen.others] == [DONE, FAILED, DONE, DONE]
@@ -304,7 +304,7 @@ def test_another_box_waits_its_bound_and_after_the_lease_files_two_lines(seen: A
 
 
 @each(*BEFORE, *DURING, *AFTER)
-def test_what_others_filed_stands_and_the_answer_is_true(seen: Append) -> None:
+def test_lines_of_other_boxes_survive_and_the_result_is_accurate(seen: Append) -> None:
     assert contradictions(seen.content, [*seen.others, seen.own], seen.standing) == []
 
 
@@ -317,7 +317,7 @@ def test_a_box_that_had_not_opened_the_inbox_files_its_line_after_the_others(see
 
 
 @each(*(case for case in BEFORE if case.place == FENCED))
-def test_a_box_that_had_written_nothing_says_failed_and_nothing_of_it_is_there(seen: Append) -> None:
+def test_a_box_that_wrote_nothing_reports_failure_and_leaves_nothing(seen: Append) -> None:
     assert (seen.own["said"], seen.own["unknown"]) == (FAILED, False)
     assert seen.own["reason"] == "the append failed: Input/output error"
     assert seen.content == seen.standing
@@ -339,7 +339,7 @@ def test_a_box_cut_after_its_sync_says_filed_and_its_line_stands_first(seen: App
 
 
 @each(*DEAD)
-def test_what_others_filed_stands_after_a_writers_death(seen: Append) -> None:
+def test_lines_of_other_boxes_survive_a_writers_death(seen: Append) -> None:
     """The kernel waits for the dead process's unwritten page, or for its unlock, before it lets go of the two locks: so
     the page still goes out under the lost lock, and is refused."""
     assert seen.job.exit == (1 if b"did not answer" in seen.job.err else -signal.SIGKILL)
@@ -348,13 +348,13 @@ def test_what_others_filed_stands_after_a_writers_death(seen: Append) -> None:
 
 
 @each(*DEAD)
-def test_a_writer_that_dies_while_it_is_cut_is_not_gone_before_the_link_is_back(seen: Append) -> None:
+def test_a_disconnected_writer_does_not_exit_before_the_link_is_back(seen: Append) -> None:
     """Whoever waits for a command that its watchdog ends here waits on, but has read its answer."""
     assert not seen.ended_while_cut
 
 
 @each(Case(WRITTEN, WATCHDOG))
-def test_a_command_that_hangs_in_its_sync_says_at_its_bound_that_the_outcome_is_unknown(seen: Append) -> None:
+def test_a_command_hung_in_its_sync_times_out_with_an_unknown_outcome(seen: Append) -> None:
     bound_s = float(COMMAND_WAITS["SOT_INBOX_LOCK_WAIT_SECS"]) + TOUCH_WAIT_S + MOUNT_WAIT_S
     said = seen.job.err.decode()
     assert re.fullmatch(
@@ -386,7 +386,7 @@ def test_another_box_is_told_who_holds_the_registry_lock(write: RegistryWrite) -
 
 
 @each(*REGISTRY)
-def test_both_changes_of_the_registry_stand(write: RegistryWrite) -> None:
+def test_both_registry_changes_survive(write: RegistryWrite) -> None:
     assert write.job.result()["said"] == DONE
     assert [one["said"] for one in write.later] == [DONE]
     assert list(json.loads(write.text)["agents"]) == ["alice", "bob"]
@@ -400,7 +400,7 @@ def test_a_registry_lock_of_a_dead_process_is_reclaimed_on_its_own_box(write: Re
     assert list(json.loads(write.text)["agents"]) == ["anna", "bob"]
 
 
-def test_no_box_borrows_what_it_reads_or_writes_so_a_cut_one_holds_up_nobody(lab: Lab, shared: str) -> None:
+def test_no_box_holds_nfs_delegations_so_a_disconnected_one_blocks_nobody(lab: Lab, shared: str) -> None:
     """A delegation is taken back from a cut box only when its lease ends; meanwhile nobody else can open the file."""
     a, b = lab.box("a"), lab.box("b")
     b.call(in_box_faults.join, home=shared, names=["bob", "carol"])

@@ -142,7 +142,7 @@ def test_locks_on_version_3_without_a_lock_server_exclude_nobody_elsewhere(lab: 
 # ---- the guest
 
 
-def test_what_was_synced_is_there_after_the_plug_was_pulled(lab_tools: None, tmp_path: Path) -> None:
+def test_synced_data_survives_a_power_loss(lab_tools: None, tmp_path: Path) -> None:
     with PowerBox(tmp_path / "disk") as power:
         first = power.box.call(in_box.identity)
         unsynced = power.box.start(in_box.write_unsynced, path="/disk/unsynced")

@@ -144,7 +144,7 @@ def sotbus(box: Box, shared: str, *words: str, **environ: str) -> subprocess.Com
     return box.run([sys.executable, "-m", "sotbus", *words], {**pin, **environ}, project, timeout_s=COMMAND_S)
 
 
-def test_a_guest_whose_locks_are_its_own_files_nothing_and_is_told_what_to_mount(lab: Lab, shared: str) -> None:
+def test_a_guest_with_local_locks_files_nothing_and_is_told_what_to_mount(lab: Lab, shared: str) -> None:
     a, b = lab.box("a"), lab.box("b")
     reader = joined(b, shared, "reader")
     ask(reader, "send", "reader", "a note to myself")
@@ -251,7 +251,7 @@ def test_doctor_proves_that_two_boxes_with_the_servers_locks_may_share_the_folde
         assert "verdict: a and b may share this folder" in stderr or "verdict: b and a may share" in stderr
 
 
-def test_doctor_says_that_two_boxes_whose_locks_are_their_own_may_not(lab: Lab, shared: str) -> None:
+def test_doctor_reports_that_boxes_with_local_locks_may_not_share_the_folder(lab: Lab, shared: str) -> None:
     for name in ("a", "b"):
         nfs3(lab.box(name))
     there = at("/nfs3", shared)
@@ -278,9 +278,7 @@ def lost_locks_recovered(box: Box) -> Iterator[None]:
         box.call(write, path=RECOVER_LOST_LOCKS, value="N")
 
 
-def test_where_the_kernel_takes_lost_locks_again_nothing_counts_as_fenced_and_doctor_names_it(
-    lab: Lab, shared: str
-) -> None:
+def test_lost_lock_recovery_disables_fencing_and_doctor_reports_it(lab: Lab, shared: str) -> None:
     a = lab.box("a")
     init(a, shared)
     with lost_locks_recovered(a):

@@ -25,16 +25,16 @@ def check_rounds(disk: Path, count: int) -> None:
     assert len(told.shown) > count
 
 
-def test_what_was_acknowledged_is_there_after_a_power_loss(lab_tools: None, tmp_path: Path) -> None:
+def test_acknowledged_mail_survives_a_power_loss(lab_tools: None, tmp_path: Path) -> None:
     check_rounds(tmp_path / "disk", ROUNDS)
 
 
 @pytest.mark.slow
-def test_what_was_acknowledged_is_there_after_a_hundred_power_losses(lab_tools: None, tmp_path: Path) -> None:
+def test_acknowledged_mail_survives_a_hundred_power_losses(lab_tools: None, tmp_path: Path) -> None:
     check_rounds(tmp_path / "disk", SLOW_ROUNDS)
 
 
-def test_without_syncs_a_power_loss_takes_acknowledged_lines(lab_tools: None, tmp_path: Path) -> None:
+def test_without_syncs_a_power_loss_loses_acknowledged_lines(lab_tools: None, tmp_path: Path) -> None:
     _, found = rounds(tmp_path / "disk", MUTANT_ROUNDS, "no_sync")
     assert [fault for fault in found["faults"] if fault.startswith(f"@{READER}: ") and fault.endswith("were filed")]
 

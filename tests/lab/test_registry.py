@@ -207,7 +207,7 @@ def seen_of_a_new_registry(lab: Lab, shared: str) -> Seen:
         seen_of_a_new_registry,
     ],
 )
-def test_what_one_box_has_just_changed_the_other_reads_at_once(lab: Lab, shared: str, scenario: Scenario) -> None:
+def test_a_registry_change_on_one_box_is_read_at_once_by_the_other(lab: Lab, shared: str, scenario: Scenario) -> None:
     by_the_mutant, by_b, expected = scenario(lab, shared)
     assert by_the_mutant != expected, "it would have been read without opening the folder first, too"
     assert by_b == expected

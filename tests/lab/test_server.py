@@ -182,7 +182,7 @@ def hang(booted_lab: Lab) -> Hang:
 
 
 @pytest.mark.parametrize("name", HANGING)
-def test_a_command_on_a_mount_that_hangs_ends_at_its_bound_and_says_so(hang: Hang, name: str) -> None:
+def test_a_command_on_a_hung_mount_times_out_with_a_message(hang: Hang, name: str) -> None:
     command = hang.commands[name]
     assert (command.status, command.out) == (1, "")
     whose, outcome = ("FAILED -> @bob: ", "nothing was sent") if name == "send" else ("FAILED: ", ".*")
@@ -194,7 +194,7 @@ def test_a_command_on_a_mount_that_hangs_ends_at_its_bound_and_says_so(hang: Han
     assert command.seconds >= WITHIN_S
 
 
-def test_what_was_said_to_have_failed_is_not_there_when_the_server_is_back(hang: Hang) -> None:
+def test_a_send_reported_as_failed_is_absent_when_the_server_returns(hang: Hang) -> None:
     texts = {"impatient to bob": FAILED, "patient to bob": FAILED, "hanging to bob": FAILED, "later to bob": DONE}
     answers = [unknown(text, "bob") for text in texts]
     for one in answers:

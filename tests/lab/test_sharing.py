@@ -137,7 +137,7 @@ def seen_of_a_moved_cursor(lab: Lab, shared: str) -> Seen:
 
 
 @pytest.mark.parametrize("scenario", [seen_of_a_new_inbox, seen_of_a_new_record, seen_of_a_moved_cursor])
-def test_what_one_box_has_just_made_the_other_sees_at_once(lab: Lab, shared: str, scenario: Scenario) -> None:
+def test_a_file_created_on_one_box_is_seen_at_once_by_the_other(lab: Lab, shared: str, scenario: Scenario) -> None:
     by_the_mutant, by_b, expected = scenario(lab, shared)
     assert by_the_mutant != expected, "it would have been seen without opening the folder first, too"
     assert by_b == expected

@@ -41,7 +41,7 @@ def exchange_mail(first, second, address="@{host}"):
         assert "hello" in recipient.run("sotbus poll")
 
 
-def test_the_commands_of_the_documentation(network):
+def test_the_documented_commands_work(network):
     page = "".join(re.findall(r"```console\n(.*?)```", (ROOT / "docs/federation.md").read_text(), re.DOTALL))
     shells, printed, asking = {}, "", None
     for user, host, line, expected in re.findall(

@@ -145,14 +145,14 @@ def test_a_box_that_does_not_answer(boxes: Boxes) -> None:
     assert refused == (1, "", f"FAILED -> @left: {unsure}\n")
 
 
-def test_a_box_that_should_hold_a_link_and_holds_none(boxes: Boxes) -> None:
+def test_a_failed_send_names_a_box_whose_link_is_down(boxes: Boxes) -> None:
     failed = "FAILED -> @l2: no box knows that handle: l2 (no link is up to root.lab)\n"
     with ended(boxes["lab"]):
         answers, _ = send_at_once(boxes, {"hub": "l2", "lin": "l2", "gst": "l2"})
     assert answers == dict.fromkeys(answers, (1, "", failed))
 
 
-def test_without_the_hub_linked_boxes_file_their_own_and_guests_nothing(boxes: Boxes) -> None:
+def test_without_the_hub_linked_boxes_file_locally_and_guests_cannot(boxes: Boxes) -> None:
     with ended(boxes["hub"]):
         assert send(boxes["lin"], "l1") == (0, "  filed -> @l1\n", "")
         for name in ("lin", "gst"):

@@ -19,7 +19,7 @@ class Lab(Network):
     NAMES = ("desk", "lab", *SERVERS)
 
 
-def test_the_commands_lead_from_nothing_to_a_cluster_that_survives_a_server(namespaces, tmp_path):
+def test_the_documented_commands_build_a_cluster_that_survives_a_server_failure(namespaces, tmp_path):
     for tool, package in (
         ("sshd", "openssh-server"),
         ("scp", "openssh-client"),

@@ -14,10 +14,10 @@ def test_the_model_cannot_name_a_conversation_in_the_arguments(harness):
     assert _caller(harness, {}, FORGED) == (None, {})
 
 
-def test_the_arguments_cannot_add_to_what_codex_says():
+def test_arguments_cannot_add_to_the_codex_metadata():
     assert _caller("codex", {"threadId": "own"}, FORGED)[1] == {"session_id": "own"}
 
 
-def test_opencodes_extension_names_it_there_unless_opencode_does_itself():
+def test_opencode_metadata_outranks_the_id_from_its_extension():
     assert _caller("opencode", {}, FORGED)[1] == {"session_id": "other"}
     assert _caller("opencode", {"ai.opencode/sessionID": "own"}, FORGED)[1] == {"session_id": "own"}

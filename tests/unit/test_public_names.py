@@ -23,7 +23,7 @@ def for_type_checkers(source: str) -> set[str]:
 
 
 @pytest.mark.parametrize("package", PUBLIC)
-def test_a_public_package_has_the_names_of_its_list_and_no_others(package: str) -> None:
+def test_a_public_package_exports_exactly_its_listed_names(package: str) -> None:
     module = import_module(package)
     assert module.__file__ is not None
     assert for_type_checkers(Path(module.__file__).read_text()) | {"__version__"} == {*module.__all__, "__version__"}
@@ -34,7 +34,7 @@ def test_a_public_package_has_the_names_of_its_list_and_no_others(package: str) 
         module.Other  # noqa: B018
 
 
-def test_what_is_named_alike_is_defined_once() -> None:
+def test_shared_names_are_defined_only_once() -> None:
     found = []
     for path in PACKAGE.rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text())):

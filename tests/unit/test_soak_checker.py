@@ -132,7 +132,7 @@ def test_a_message_may_not_be_shown_twice(files: Files) -> None:
 
 
 @pytest.mark.parametrize(("bytes_a_message", "grown"), [(0, []), (15, ["mib"])])
-def test_a_leak_is_told_from_warm_up_and_spikes(bytes_a_message: int, grown: list[str]) -> None:
+def test_a_leak_is_distinguished_from_warm_up_and_spikes(bytes_a_message: int, grown: list[str]) -> None:
     def sample(messages: int) -> resources.Sample:
         spike = 20 * (messages % 10_000 == 0)
         mib = 50 + min(messages, 50_000) / 2_000 + spike + messages * bytes_a_message / 2**20

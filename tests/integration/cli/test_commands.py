@@ -177,7 +177,7 @@ def test_a_session_whose_row_has_another_root_reads_its_mail_and_sends_none(two:
 
 
 @pytest.mark.spec("S26", "S27")
-def test_an_unreadable_registry_fails_each_command_in_its_own_words_and_is_left_as_it_is(two: World) -> None:
+def test_each_command_reports_an_unreadable_registry_and_leaves_it_unchanged(two: World) -> None:
     registry = Path(two.folder.registry)
     registry.write_bytes(b"")
     said = {
@@ -203,7 +203,7 @@ def test_a_registry_moved_aside_is_made_anew_and_a_join_takes_the_handle_again(t
 
 
 @pytest.mark.spec("S52")
-def test_a_broadcast_files_a_copy_with_an_empty_to_that_is_shown_and_never_counted(two: World) -> None:
+def test_a_broadcast_copy_has_an_empty_to_and_is_shown_but_not_counted(two: World) -> None:
     two.sotbus("c", "join")
     done = two.sotbus("a", "send", "--broadcast", "all", "hands")
     assert done.stdout == "  filed -> @b-vm\n  filed -> @c-vm\nBroadcast to 2 agent(s).\n"
@@ -212,7 +212,7 @@ def test_a_broadcast_files_a_copy_with_an_empty_to_that_is_shown_and_never_count
     assert "all hands" in two.sotbus("b", "poll").stdout
 
 
-def test_a_file_that_the_system_refuses_is_named(two: World) -> None:
+def test_a_file_error_names_the_file(two: World) -> None:
     Path(two.folder.inboxes).rename(two.home / "elsewhere")
     Path(two.folder.inboxes).write_text("")
     done = two.sotbus("a", "prune", "--all")
@@ -250,7 +250,7 @@ def test_a_message_id_without_a_node_says_how_to_get_one(two: World) -> None:
     )
 
 
-def test_a_send_without_a_target_says_what_a_target_is(two: World) -> None:
+def test_a_send_without_a_target_explains_targets(two: World) -> None:
     said = "run 'sotbus list' to list handles, or 'sotbus recipients' to list addresses"
     for words, hint in {
         ("hi",): f"to send to the handle, write @hi; {said}",
@@ -289,7 +289,7 @@ def test_a_poll_shows_each_message_once_in_order(two: World) -> None:
 
 
 @pytest.mark.spec("S72")
-def test_a_reader_that_cannot_show_leaves_the_cursor_and_the_next_poll_shows_again(two: World) -> None:
+def test_a_poll_that_cannot_print_keeps_the_cursor(two: World) -> None:
     two.sotbus("a", "send", "@b-vm", "kept")
     died = redirected(two, "b", ">/dev/full", "poll")
     assert died.returncode == 1
@@ -470,7 +470,7 @@ def test_colour_is_for_terminals_and_no_color_is_honoured(two: World) -> None:
     assert "\x1b" not in two.sotbus("a", "list", env={"TERM": "xterm"}).stdout
 
 
-def test_whoami_says_handle_folder_and_unread_and_is_exit_1_where_not_joined(two: World) -> None:
+def test_whoami_prints_handle_folder_and_unread_and_exits_1_if_not_joined(two: World) -> None:
     two.sotbus("a", "send", "@b-vm", "x")
     facts = json.loads(two.sotbus("b", "whoami", "--json").stdout)
     assert (facts["handle"], facts["unread"], facts["live"]) == ("b-vm", 1, True)
@@ -504,7 +504,7 @@ def test_a_relative_comm_folder_is_refused(world: World, words: list[str]) -> No
      ["prune", "--yes"], ["prune", "--rows", "--yes"], ["keys", "new"]],
 )  # fmt: skip
 @pytest.mark.parametrize("redirect", [">/dev/full", ">&-"])
-def test_a_command_that_did_its_work_is_exit_0_whoever_reads_its_output(
+def test_a_successful_command_exits_0_regardless_of_its_output_reader(
     two: World, words: list[str], redirect: str
 ) -> None:
     done = redirected(two, "a", redirect, *words)
@@ -512,14 +512,14 @@ def test_a_command_that_did_its_work_is_exit_0_whoever_reads_its_output(
 
 
 @pytest.mark.spec("S5")
-def test_comm_is_the_same_commands_and_nothing_else(two: World) -> None:
+def test_the_comm_prefix_offers_only_the_comm_commands(two: World) -> None:
     assert two.sotbus("a", "comm", "send", "@b-vm", "x").stdout == "  filed -> @b-vm\n"
     assert two.sotbus("b", "comm", "unread").stdout == "1 1\n"
     assert two.sotbus("b", "comm", "completion").returncode == 2
 
 
 @pytest.mark.parametrize("linked_by", ["its peers", "its config"])
-def test_a_linked_box_whose_node_is_stopped_says_that_nobody_was_asked(two: World, linked_by: str) -> None:
+def test_a_linked_box_with_a_stopped_node_reports_that_no_peer_was_asked(two: World, linked_by: str) -> None:
     config = two.base / ".config" / "sotbus"
     config.mkdir(parents=True)
     if linked_by == "its peers":
@@ -596,7 +596,7 @@ def test_help_of_a_command_is_its_own_help_and_runs_nothing(two: World, words: l
     assert two.inbox("b-vm").read_bytes() == b""
 
 
-def test_help_of_no_command_and_a_command_that_comm_has_not_are_exit_2(world: World) -> None:
+def test_help_for_an_unknown_command_and_a_non_comm_command_exit_2(world: World) -> None:
     for words, said in {
         ("help", "sned"): "sotbus: unknown command 'sned'; did you mean 'send'?\n",
         ("comm", "doctor"): "sotbus comm: unknown command 'doctor'; run 'sotbus doctor' instead\n",

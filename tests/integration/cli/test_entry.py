@@ -35,7 +35,7 @@ def ran(before: str, disposition: object, tmp_path: Path) -> tuple[int, str, str
     return done.returncode, done.stdout.partition(" ")[0], done.stderr
 
 
-def test_an_interrupt_while_it_imports_ends_it_without_a_traceback(tmp_path: Path) -> None:
+def test_an_interrupt_during_imports_exits_without_a_traceback(tmp_path: Path) -> None:
     assert ran(AT_AN_IMPORT, signal.SIG_DFL, tmp_path) == (-signal.SIGINT, "", "")
 
 

@@ -73,7 +73,7 @@ def test_the_command_that_a_held_turn_names_comes_with_the_plugin(home: Home) ->
 
 
 @pytest.mark.parametrize(("answer", "installed"), [("y\n", True), ("\n", False), ("\x04", False)], ids=repr)
-def test_a_person_is_asked_first(home: Home, answer: str, installed: bool) -> None:
+def test_hook_installation_asks_for_confirmation(home: Home, answer: str, installed: bool) -> None:
     ours, theirs = pty.openpty()
     with fork_server.Popen(
         [sys.executable, str(ENTRY), "hooks", "install", home.harness],
@@ -116,7 +116,7 @@ def test_a_program_that_is_not_there_is_named(world: World) -> None:
     assert "command 'claude' not found" in world.run("hooks", "status", cwd=world.base, env={"PATH": "/"}).stdout
 
 
-def test_the_shell_alone_sees_that_no_stamp_is_due(tmp_path: Path) -> None:
+def test_the_shell_skips_a_stamp_that_is_not_due_by_itself(tmp_path: Path) -> None:
     environ = {"XDG_CACHE_HOME": str(tmp_path), "SESSION": "abc"}
 
     def runs() -> bool:

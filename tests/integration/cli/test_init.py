@@ -135,7 +135,7 @@ def test_a_named_file_of_the_home_that_is_not_this_hosts_gets_no_id(name: str, t
 
 
 @pytest.mark.parametrize("there", [True, False])
-def test_a_named_file_elsewhere_is_this_boxs_own(there: bool, home: Home) -> None:
+def test_a_named_config_outside_the_home_belongs_to_this_box(there: bool, home: Home) -> None:
     path = home.world.base / "mine.toml"
     if there:
         path.touch()

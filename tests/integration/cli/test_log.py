@@ -89,7 +89,7 @@ def test_another_handles_history_is_read_by_its_own_cursor(world: World, inbox: 
     assert (done.returncode, done.stdout) == (0, shown("one") + shown("two", mark="*"))
 
 
-def test_what_is_not_there_is_said(world: World, inbox: Path) -> None:
+def test_log_reports_no_messages_an_unknown_handle_and_not_joined(world: World, inbox: Path) -> None:
     done = world.sotbus("a", "log")
     assert (done.returncode, done.stdout) == (0, "No messages.\n")
     assert world.sotbus("a", "log", "--json").stdout == ""

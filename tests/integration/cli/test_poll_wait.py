@@ -88,7 +88,7 @@ async def test_a_wait_ends_at_the_first_message_and_ignores_invalid_lines(
     assert not (world.home / "read" / "b.cursor").exists()
 
 
-async def test_a_wait_keeps_the_handle_live_from_its_start_and_again_and_again(
+async def test_a_wait_stamps_the_handle_at_its_start_and_periodically(
     world: World, sender: Outbox, monkeypatch: pytest.MonkeyPatch, mock_clock: trio.testing.MockClock
 ) -> None:
     last_seen(world, OLD)
@@ -104,7 +104,7 @@ async def test_a_wait_keeps_the_handle_live_from_its_start_and_again_and_again(
     assert await when_waiting(monkeypatch, world, later)
 
 
-async def test_a_wait_of_a_session_that_has_another_handle_by_now_takes_no_mail_of_the_old_one(
+async def test_a_wait_takes_no_mail_for_a_handle_that_the_session_has_given_up(
     world: World, sender: Outbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def move() -> None:
@@ -117,7 +117,7 @@ async def test_a_wait_of_a_session_that_has_another_handle_by_now_takes_no_mail_
     assert raised.group_contains(NotJoined, match="this session's handle changed from @b to @c")
 
 
-async def test_a_wait_ends_at_its_bound_without_a_message(
+async def test_a_wait_without_a_message_times_out(
     world: World, sender: Outbox, monkeypatch: pytest.MonkeyPatch, mock_clock: trio.testing.MockClock
 ) -> None:
     assert await when_waiting(monkeypatch, world, lambda: trio.from_thread.run_sync(mock_clock.jump, 61), 60) is None
@@ -141,7 +141,7 @@ def test_poll_wait_shows_the_new_mail_and_moves_the_cursor(world: World, sender:
 
 
 @pytest.mark.parametrize("form", [[], ["--json"]])
-def test_the_command_is_exit_75_where_nothing_came(world: World, sender: Outbox, form: list[str]) -> None:
+def test_poll_wait_exits_75_if_no_mail_arrives(world: World, sender: Outbox, form: list[str]) -> None:
     done = world.sotbus("b", "poll", "--wait", "0.01", *form)
     assert (done.returncode, done.stdout, done.stderr) == (75, "", "No new messages within 0.01s.\n")
 

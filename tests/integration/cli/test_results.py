@@ -79,7 +79,7 @@ def test_an_interrupt_after_filed_changes_neither_the_answer_nor_the_status(send
     assert sending("@nosuch", "x")[0] == 1
 
 
-def test_an_interrupt_while_filed_is_being_printed_does_not_either(sending: Sending) -> None:
+def test_an_interrupt_while_printing_filed_does_not_change_the_result(sending: Sending) -> None:
     sending.on_send(lambda _: True)
     answer = output.answer
 
@@ -91,7 +91,7 @@ def test_an_interrupt_while_filed_is_being_printed_does_not_either(sending: Send
     assert sending("@b-vm", "x") == (0, ["  filed -> @b-vm"], [])
 
 
-def test_an_interrupt_before_the_answer_is_unknown_and_before_the_hand_over_nothing_was_sent(
+def test_an_interrupt_means_unknown_after_the_handover_and_not_sent_before_it(
     sending: Sending,
 ) -> None:
     sending.on_send(lambda _: interrupt())
@@ -131,7 +131,7 @@ def test_an_interrupted_broadcast_has_one_verdict_for_each(sending: Sending) -> 
     assert (status, out, err) == (1, ["  filed -> @b-vm"], [f"FAILED -> @c-vm: {UNKNOWN}"])
 
 
-def test_an_error_of_the_system_in_a_broadcast_is_one_recipients(sending: Sending) -> None:
+def test_a_system_error_in_a_broadcast_fails_only_that_recipient(sending: Sending) -> None:
     def fail(to: str) -> bool:
         if to == "b-vm":
             raise PermissionError(13, "Permission denied")
@@ -143,7 +143,7 @@ def test_an_error_of_the_system_in_a_broadcast_is_one_recipients(sending: Sendin
     assert err == ["FAILED -> @b-vm: Permission denied; nothing was sent"]
 
 
-def test_a_broadcast_says_one_hint_for_all_that_fail_for_one_reason(sending: Sending) -> None:
+def test_a_broadcast_prints_one_hint_per_failure_reason(sending: Sending) -> None:
     def refuse(to: str) -> bool:
         raise FilingFailed("no room", hint="free \x1b some")
 

@@ -59,7 +59,7 @@ def test_programs_get_the_same_code_and_the_specified_text(desk, sandboxed):
     assert (text, ADVICE in hint) == ("Not joined — run comm-join.sh first.", True)
 
 
-def test_what_works_in_a_sandbox_still_does(desk, sandboxed):
+def test_permitted_commands_still_work_in_a_sandbox(desk, sandboxed):
     status, out, _ = sandboxed(desk.claude(U, lost=["wait"]), "list")
     assert (status, "@sender" in out) == (0, True)
 
@@ -72,7 +72,7 @@ def test_other_errors_are_not_blamed_on_a_sandbox(desk, sandboxed):
     assert "not running" in session.run("recipients")[2]
 
 
-def test_a_filter_for_sockets_is_a_sandbox_only_below_an_agent(desk, monkeypatch):
+def test_a_socket_filter_counts_as_a_sandbox_only_below_an_agent(desk, monkeypatch):
     def forbidden(*_):
         raise OSError(errno.EPERM, "Operation not permitted")
 

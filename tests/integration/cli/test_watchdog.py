@@ -65,7 +65,7 @@ def pipe() -> Iterator[tuple[int, int]]:
         os.close(fd)
 
 
-def test_a_call_that_has_not_returned_counts_from_the_sample_that_first_saw_it(pipe: tuple[int, int]) -> None:
+def test_a_blocked_call_is_timed_from_its_first_sample(pipe: tuple[int, int]) -> None:
     watched = Watched(lambda: os.read(pipe[0], 1))
     watched.settle()
     assert [watched.sample_after(SAMPLE_S) for _ in range(4)] == [SAMPLE_S * n for n in (1, 2, 3, 4)]
@@ -75,7 +75,7 @@ def test_a_call_that_has_not_returned_counts_from_the_sample_that_first_saw_it(p
     watched.end()
 
 
-def test_a_call_that_returned_counts_from_0_again_though_the_next_one_is_the_same(pipe: tuple[int, int]) -> None:
+def test_the_timer_resets_when_a_call_returns_even_if_the_next_is_identical(pipe: tuple[int, int]) -> None:
     watched = Watched(lambda: os.read(pipe[0], 1))
     watched.settle()
     for rounds in (1, 2, 3):
@@ -137,7 +137,7 @@ def start(tmp_path: Path, then: str) -> tuple[subprocess.Popen[bytes], Path]:
     return fork_server.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE), fifo
 
 
-def test_a_command_in_a_call_that_does_not_return_is_ended_and_says_so(tmp_path: Path) -> None:
+def test_a_command_blocked_in_a_call_is_terminated_with_a_message(tmp_path: Path) -> None:
     process, _ = start(tmp_path, "watchdog.expect('all is said', 'note: ', 3)\nblocks()")
     out, err = process.communicate(timeout=20)
     assert (process.returncode, out) == (3, b"")
@@ -180,7 +180,7 @@ def test_ctrl_c_ends_a_command_in_a_call_that_takes_no_signal(
     assert err.decode().splitlines()[0] == line
 
 
-def test_a_command_that_works_longer_than_its_bound_is_let_work(tmp_path: Path) -> None:
+def test_a_busy_command_may_run_past_the_timeout(tmp_path: Path) -> None:
     process, _ = start(tmp_path, "works()\nprint('done')")
     out, err = process.communicate(timeout=20)
     assert (process.returncode, out, err) == (0, b"done\n", b"")

@@ -112,7 +112,7 @@ async def test_a_node_that_is_killed_while_it_files_leaves_the_outcome_unknown(n
     assert texts(nodes) == ["one", "three"]
 
 
-async def test_what_a_node_had_not_read_when_it_was_killed_is_sent_again(nodes: NodeWorld) -> None:
+async def test_a_request_unread_by_a_killed_node_is_sent_again(nodes: NodeWorld) -> None:
     node = nodes.serve()
     async with bus_of(nodes) as bus:
         await bus.send("@far", "one")
@@ -129,7 +129,9 @@ async def test_what_a_node_had_not_read_when_it_was_killed_is_sent_again(nodes: 
     assert texts(nodes) == ["one", "two"]
 
 
-async def test_a_late_response_is_nobody_elses(nodes: NodeWorld, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_late_response_is_not_given_to_another_request(
+    nodes: NodeWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
     node = nodes.serve()
     async with bus_of(nodes) as bus:
         await bus.send("@far", "one")
@@ -310,7 +312,7 @@ async def test_a_refused_hello_is_the_answer_to_every_message(tmp_path: Path) ->
     assert asked(fake) == [1, 1]
 
 
-async def test_a_program_that_sigpipe_ends_outlives_its_node(nodes: NodeWorld) -> None:
+async def test_a_program_with_default_sigpipe_survives_its_nodes_exit(nodes: NodeWorld) -> None:
     node = nodes.serve()
     async with bus_of(nodes) as bus:
         await bus.send("@far", "one")

@@ -198,13 +198,13 @@ def test_each_mistake_names_line_table_key_and_what_was_expected(file: Path, tex
         (b"# cr \r\n#\r", ":2: invalid TOML: Found invalid character"),
     ],
 )
-def test_what_is_no_toml_is_said_with_its_line(file: Path, data: bytes, said: str) -> None:
+def test_invalid_toml_is_reported_with_its_line(file: Path, data: bytes, said: str) -> None:
     file.write_bytes(data)
     with pytest.raises(ConfigError, match=re.escape(str(file)) + said):
         config.load(str(file))
 
 
-def test_a_file_that_cannot_be_read_is_an_error_whoever_named_it(tmp_path: Path) -> None:
+def test_an_unreadable_config_is_an_error_however_it_was_named(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="cannot be read: Is a directory"):
         config.load(str(tmp_path))
     with pytest.raises(ConfigError, match="cannot be read: No such file"):
@@ -269,7 +269,7 @@ def test_the_reference_file_is_read_without_a_toml_parser(file: Path) -> None:
     assert done.stdout == "[]\n"
 
 
-def test_a_sound_file_is_read_without_looking_for_lines(file: Path) -> None:
+def test_a_valid_file_is_read_without_computing_line_numbers(file: Path) -> None:
     file.write_text("[message]\nmax_bytes = 5\n")
     code = (
         "import sys\nfrom sotbus.config import loader\nloader.load(sys.argv[1])\n"
@@ -294,7 +294,7 @@ def test_a_sound_file_is_read_without_looking_for_lines(file: Path) -> None:
         (b"[message]\nx=1", False),
     ],
 )
-def test_a_file_has_no_key_only_if_it_is_sound_and_has_no_key(data: bytes, nothing: bool) -> None:
+def test_has_no_key_is_true_only_for_valid_files_without_keys(data: bytes, nothing: bool) -> None:
     assert config.has_no_key(data) is nothing
 
 
@@ -344,7 +344,7 @@ ANY = st.one_of(
 
 @settings(max_examples=300, deadline=None)
 @given(data=ANY)
-def test_any_file_is_settings_or_a_config_error(tmp_path_factory: pytest.TempPathFactory, data: bytes) -> None:
+def test_any_file_gives_settings_or_a_config_error(tmp_path_factory: pytest.TempPathFactory, data: bytes) -> None:
     path = tmp_path_factory.getbasetemp() / "any.toml"
     path.write_bytes(data)
     said = ""
@@ -378,7 +378,7 @@ NOTHING = [
 
 @settings(max_examples=300, deadline=None)
 @given(data=ANY | st.lists(st.sampled_from(NOTHING), max_size=12).map(b"".join))
-def test_what_is_taken_for_nothing_is_sound_toml_with_nothing_in_it(data: bytes) -> None:
+def test_a_file_judged_keyless_is_valid_toml_without_keys(data: bytes) -> None:
     if config.has_no_key(data):
         document = tomli.loads(data.decode())
         assert set(document) <= set(config.TABLES)
@@ -571,7 +571,7 @@ def test_the_key_file_is_read_under_its_former_name(file):
 # Which file
 
 
-def test_the_first_file_that_is_named_or_there_is_read(tmp_path: Path) -> None:
+def test_the_first_named_or_existing_file_is_read(tmp_path: Path) -> None:
     folder = tmp_path / "x" / "sotbus"
     folder.mkdir(parents=True)
     environ = {"XDG_CONFIG_HOME": str(tmp_path / "x")}
@@ -586,7 +586,7 @@ def test_the_first_file_that_is_named_or_there_is_read(tmp_path: Path) -> None:
     assert config.find(environ | {"SOTBUS_CONFIG": ""}, "vm") == str(folder / "vm.toml")
 
 
-def test_a_file_that_cannot_be_looked_at_is_not_passed_over(tmp_path: Path) -> None:
+def test_an_inaccessible_file_is_not_skipped(tmp_path: Path) -> None:
     (tmp_path / "sotbus").mkdir()
     with pytest.raises(ConfigError, match="cannot be read: File name too long"):
         config.find({"XDG_CONFIG_HOME": str(tmp_path)}, "x" * 300)
@@ -642,13 +642,13 @@ def test_init_writes_the_file_that_the_option_names(world: World) -> None:
 # Waits
 
 
-def test_the_environments_waits_go_before_the_files_and_those_before_the_defaults() -> None:
+def test_timeout_precedence_is_environment_file_default() -> None:
     environ = {"SOT_LOCK_WAIT_SECS": "7", "SOT_INBOX_LOCK_WAIT_SECS": "soon"}
     made = Settings.of(environ, lock_wait_s=5, inbox_lock_wait_s=6)
     assert (made.lock_wait_s, made.inbox_lock_wait_s, made.inbox_read_wait_s) == (7, 6, 3)
 
 
-def test_a_wait_of_the_file_is_the_one_that_a_send_waits(world: World) -> None:
+def test_a_send_uses_the_configured_timeout(world: World) -> None:
     assert world.sotbus("a", "join").returncode == 0
     path = write(world, "c.toml", "[comm]\ninbox_lock_wait_s = 0.25\n")
     with held(world.folder.inbox_lock("a-vm")):
@@ -685,7 +685,7 @@ def shown(world: World, text: str | None, **env: str) -> dict[str, dict[str, Any
     return {row["setting"]: row for row in json.loads(done.stdout)["settings"]}
 
 
-def test_show_names_file_and_line_of_what_the_file_says(world: World) -> None:
+def test_show_names_the_file_and_line_of_a_configured_value(world: World) -> None:
     text = (
         'plugins = ["filesystem"]\n[comm]\nhome = "/srv"\nlock_wait_s = 4\ninbox_lock_wait_s = 5\n'
         f'inbox_read_wait_s = 6\n[message]\nmax_bytes = 7\n[box]\nmachine_id = "{ID}"\n[plugin.filesystem]\na.b = [1]\n'
@@ -708,7 +708,7 @@ def test_show_names_file_and_line_of_what_the_file_says(world: World) -> None:
     assert all(rows[name]["file"] == f"{world.base}/c.toml" for name in told)
 
 
-def test_show_names_the_variable_of_what_the_environment_says(world: World) -> None:
+def test_show_names_the_variable_of_an_environment_value(world: World) -> None:
     given = {
         "SOT_COMM_HOME": "/env/comm", "SOT_LOCK_WAIT_SECS": "1.5", "SOT_INBOX_LOCK_WAIT_SECS": "2",
         "SOT_INBOX_READ_WAIT_SECS": "9", "SOT_SELF_HOST": "declared", "SOT_COMM_SELF_FILE": "/env/pin.txt",
@@ -722,7 +722,7 @@ def test_show_names_the_variable_of_what_the_environment_says(world: World) -> N
     assert rows["comm.lock_wait_s"]["note"] == f"overrides {world.base}/c.toml:2"
 
 
-def test_show_says_default_and_machine_for_the_rest(world: World) -> None:
+def test_show_marks_the_other_values_as_default_or_machine(world: World) -> None:
     rows = shown(world, None, SOT_SELF_HOST="", SOT_LOCK_WAIT_SECS="soon")
     machine = {name: row["value"] for name, row in rows.items() if row["source"] == "machine"}
     assert machine == {"box.machine_id": ID, "box.host": "vm"}
@@ -799,7 +799,7 @@ def test_show_never_shows_a_secret(world: World) -> None:
     assert rows["plugin.filesystem.url"]["value"] == "tcp://me:***@h/x"
 
 
-def test_show_prints_a_line_a_setting_with_its_source(world: World) -> None:
+def test_show_prints_one_line_per_setting_with_its_source(world: World) -> None:
     path = write(world, "c.toml", "[message]\nmax_bytes = 7\n")
     done = world.run("config", "show", cwd=world.base, env={"SOTBUS_CONFIG": path, "SOT_LOCK_WAIT_SECS": "5"})
     lines = done.stdout.splitlines()
@@ -832,14 +832,14 @@ def test_path_prints_the_file_that_is_read_and_all_prints_every_candidate(world:
     assert json.loads(done.stdout)[0] == {"way": "--config", "file": given, "state": "read"}
 
 
-def test_an_unknown_action_and_none_are_usage_errors(world: World) -> None:
+def test_an_unknown_or_missing_action_is_a_usage_error(world: World) -> None:
     for words in (["config"], ["config", "chekc"], ["config", "show", "--all"]):
         done = world.run(*words, cwd=world.base)
         assert (done.returncode, done.stdout) == (2, "")
         assert done.stderr.startswith("usage: sotbus config")
 
 
-def test_the_page_has_every_key_and_every_variable() -> None:
+def test_the_docs_list_every_key_and_variable() -> None:
     from sotbus.cli.config import VARIABLES
     from sotbus.comm.settings import WAIT_VARIABLES
 

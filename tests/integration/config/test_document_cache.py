@@ -7,7 +7,7 @@ from support.world import World
 TEXT = '[message]\nmax_bytes = 5\n[plugin.nfs]\nname = "ключ"\nmore = {a = [1, 0.1, true], "b c" = -0.0}\n'
 
 
-def test_commands_keep_it_in_the_cache_folder_of_the_user(world: World) -> None:
+def test_commands_cache_the_config_in_the_users_cache_folder(world: World) -> None:
     (world.base / "c.toml").write_text(TEXT)
     env = {"SOTBUS_CONFIG": str(world.base / "c.toml")}
     assert world.sotbus("a", "list", env=env).returncode == 0

@@ -56,7 +56,7 @@ class TestGuarded(LockManagerContract):
         return GuardedLockManager("plugin 'fake'", FakeLockManager())
 
 
-def test_the_fake_notes_each_hold_and_the_ones_that_last(tmp_path: Path) -> None:
+def test_the_fake_lock_manager_records_past_and_active_holds(tmp_path: Path) -> None:
     fake = FakeLockManager()
     path = str(tmp_path / "a.lock")
     with fake.hold(path, False, 1.5):
@@ -64,7 +64,7 @@ def test_the_fake_notes_each_hold_and_the_ones_that_last(tmp_path: Path) -> None
     assert fake.held == []
 
 
-def test_the_fake_raises_what_it_is_told_to_once(tmp_path: Path) -> None:
+def test_the_fake_lock_manager_raises_an_injected_error_once(tmp_path: Path) -> None:
     fake = FakeLockManager()
     fake.fail(LockTimeoutError())
     with pytest.raises(LockTimeoutError), fake.hold(f"{tmp_path}/a.lock", True, 1.0):
@@ -73,7 +73,7 @@ def test_the_fake_raises_what_it_is_told_to_once(tmp_path: Path) -> None:
         pass
 
 
-def test_the_fake_is_held_by_another_when_told_to(tmp_path: Path) -> None:
+def test_the_fake_lock_manager_can_simulate_another_holder(tmp_path: Path) -> None:
     fake = FakeLockManager()
     with (
         fake.held_by_another(f"{tmp_path}/a.lock"),

@@ -81,7 +81,7 @@ def target(source: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     return target
 
 
-def test_it_imports_nothing_of_sotbus_but_what_is_public() -> None:
+def test_the_third_party_plugin_imports_only_public_names() -> None:
     found: dict[str, str] = {}
     for path in STRANGER.rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text())):
@@ -93,12 +93,12 @@ def test_it_imports_nothing_of_sotbus_but_what_is_public() -> None:
     assert found.keys() == {"sotbus.api", "sotbus.testing"}
 
 
-def test_its_package_without_its_tests_imports_sotbus_api_alone() -> None:
+def test_the_third_party_package_imports_only_sotbus_api() -> None:
     for path in (STRANGER / "sotbus_stranger").glob("*.py"):
         assert "sotbus.testing" not in path.read_text(), path
 
 
-def test_it_is_found_by_its_entry_point_and_asked_only_where_sot_comm_has_no_name(target: Path, tmp_path: Path) -> None:
+def test_the_third_party_lock_manager_is_asked_only_where_sot_comm_specifies_none(target: Path, tmp_path: Path) -> None:
     done = run(target, "-c", LOADED, cwd=tmp_path)
     assert done.returncode == 0, done.stderr
     machine = "0123456789abcdef0123456789abcdef"
@@ -120,23 +120,23 @@ def test_it_is_found_by_its_entry_point_and_asked_only_where_sot_comm_has_no_nam
     }
 
 
-def test_its_harness_is_found_by_the_name_of_the_harness(target: Path, tmp_path: Path) -> None:
+def test_the_third_party_harness_is_found_by_name(target: Path, tmp_path: Path) -> None:
     (tmp_path / "sotbus").mkdir()
     (tmp_path / "sotbus" / "config.toml").write_text('plugins = ["filesystem", "stranger"]\n')
     done = run(target, "-c", NAMED, str(tmp_path), cwd=tmp_path)
     assert done.stdout == 'call the tool mail_read\nno loaded plugin provides the harness "dinghy"\n', done.stderr
 
 
-def test_it_is_not_imported_where_the_config_does_not_name_it(target: Path, tmp_path: Path) -> None:
+def test_the_third_party_plugin_is_not_imported_unless_configured(target: Path, tmp_path: Path) -> None:
     assert run(target, "-c", BYSTANDER, cwd=tmp_path).stdout == "False\n"
 
 
 @pytest.mark.slow
-def test_it_passes_its_own_tests_and_the_contracts(target: Path, source: Path) -> None:
+def test_the_third_party_plugin_passes_its_tests_and_the_contracts(target: Path, source: Path) -> None:
     done = run(target, "-m", "pytest", "-q", cwd=source)
     assert done.returncode == 0, done.stdout
     assert "skipped" not in done.stdout
 
 
-def test_nothing_of_it_is_on_the_path_of_these_tests() -> None:
+def test_the_third_party_plugin_is_not_on_the_test_path() -> None:
     assert not any(name.startswith("sotbus_stranger") for name in sys.modules)

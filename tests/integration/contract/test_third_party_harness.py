@@ -102,7 +102,7 @@ def machine(tmp_path):
 
 
 @pytest.mark.slow
-def test_the_strangers_harness_is_installed_recognised_woken_and_parked(machine, tmp_path):
+def test_a_third_party_harness_is_installed_recognised_woken_and_parked(machine, tmp_path):
     shutil.copytree(TESTS / "stranger", tmp_path / "source", ignore=shutil.ignore_patterns("__pycache__"))
     install(tmp_path / "source", tmp_path / "packages")
     box = machine(tmp_path / "packages", "stranger", "skiff")

@@ -45,7 +45,7 @@ def test_each_example_prints_what_the_page_says(nodes: NodeWorld) -> None:
     assert len(found) == 6
 
 
-def test_the_tables_are_whole() -> None:
+def test_the_tables_list_every_route_and_error_code() -> None:
     page = PAGE.read_text()
     paths = re.findall(r"^\| `([A-Z]+ [^`?]+)` \|", page, re.MULTILINE)
     assert paths == sorted({f"{one.method} {one.path}" for one in ROUTES}, key=paths.index)

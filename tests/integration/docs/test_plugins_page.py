@@ -114,7 +114,7 @@ def test_every_hook_is_documented_by_its_signature_with_its_arguments_and_an_exa
         ("- `mount`:", "- `where`:", "arguments of sotbus_lock_manager(mount, machine_id): ['where', 'machine_id']"),
     ],
 )
-def test_a_page_that_says_otherwise_is_found_out(text: str, instead: str, problem: str) -> None:
+def test_incorrect_hook_documentation_is_detected(text: str, instead: str, problem: str) -> None:
     assert PAGE.count(text) == 1
     assert problem in problems(PAGE.replace(text, instead))
 

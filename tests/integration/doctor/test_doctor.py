@@ -359,7 +359,7 @@ def test_a_clock_an_hour_behind_the_stamps_is_found_with_the_handle_and_the_seco
     assert re.search(r"@b-vm \(host vm\) is 3[4-6]\d\ds ahead of this box's clock", found["clock-skew"].text)
 
 
-def test_a_writer_whose_clock_was_ahead_of_the_files_is_found_after_the_fact(seeded: World) -> None:
+def test_a_past_write_by_a_fast_clock_is_detected(seeded: World) -> None:
     hour_ago = time.time() - 7200
     edit_registry(seeded, lambda agents: agents["a-vm"].update(last_seen=stamp(hour_ago + 3600)))
     edit_registry(seeded, lambda agents: agents.pop("b-vm"))
@@ -404,7 +404,7 @@ def test_leftover_temp_files_and_markers_are_named_and_no_fault(seeded: World) -
     assert not [check for check in checks.values() if check.status == FAULT]
 
 
-def test_a_run_changes_nothing_not_even_on_a_spoiled_folder(seeded: World) -> None:
+def test_doctor_changes_nothing_even_in_a_damaged_folder(seeded: World) -> None:
     for spoil in (torn, stamps_ahead, folder_at("inbox-lock-manager")):
         spoil(seeded)
     os.chmod(seeded.inbox("a-vm"), 0o644)

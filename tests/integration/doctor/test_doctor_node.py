@@ -273,7 +273,7 @@ def test_a_hub_whose_node_no_box_can_reach_is_a_fault(own: World) -> None:
 # ---- a guest
 
 
-def test_a_guest_that_files_itself_needs_no_node(mounted: World) -> None:
+def test_a_guest_that_appends_locally_needs_no_node(mounted: World) -> None:
     Path(mounted.folder.manager_record).write_text(f"none@{MACHINE}\n{OTHER_MACHINE}\n")
     check = checked(place_of(mounted, LINKED))
     assert check.status == OK
@@ -283,7 +283,7 @@ def test_a_guest_that_files_itself_needs_no_node(mounted: World) -> None:
     assert check.text == "running, no links; no hub is configured or needed: this box files its mail directly"
 
 
-def test_a_guest_that_files_itself_and_has_a_hub_as_its_peer_needs_that_link(mounted: World) -> None:
+def test_a_guest_that_appends_locally_needs_the_link_to_its_configured_hub(mounted: World) -> None:
     Path(mounted.folder.manager_record).write_text(f"none@{MACHINE}\n{OTHER_MACHINE}\n")
     down = told(links=[link(up=False, why="refused")])
     assert checked(place_of(mounted, LINKED, down)).status == FAULT
@@ -442,7 +442,7 @@ def joined(nodes: NodeWorld) -> NodeWorld:
     return nodes
 
 
-def test_a_box_alone_is_sound_with_its_node_and_without(joined: NodeWorld) -> None:
+def test_a_standalone_box_is_healthy_with_or_without_its_node(joined: NodeWorld) -> None:
     status, checks = doctor(joined)
     assert (status, checks["node"]["text"]) == (0, "no node is running; none is needed")
     node = joined.serve()
@@ -454,7 +454,7 @@ def test_a_box_alone_is_sound_with_its_node_and_without(joined: NodeWorld) -> No
 
 
 @pytest.mark.slow
-def test_a_node_that_stands_still_is_a_fault(joined: NodeWorld) -> None:
+def test_a_stalled_node_is_a_fault(joined: NodeWorld) -> None:
     node = joined.serve()
     node.tell(signal.SIGSTOP)
     try:

@@ -154,7 +154,7 @@ def test_a_non_exclusive_lock_fails_the_exclusion_and_append_probes(shared: Worl
     assert verdict.endswith(checks["peer-exclusion"].remedy)
 
 
-def test_a_lock_that_is_kept_from_a_second_reader_is_a_fault(shared: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_lock_that_excludes_a_second_reader_is_a_fault(shared: World, monkeypatch: pytest.MonkeyPatch) -> None:
     only(monkeypatch, "peer-exclusion", "peer-readers")
     checks, _ = both(shared, {host: Unshared("nfs4 srv:/x") for host in BOXES})
     assert faults(checks) == ["peer-readers"]
@@ -387,7 +387,7 @@ def test_a_mount_that_hangs_is_a_fault_within_the_bound_and_the_rest_is_skipped(
     assert left_in(shared) == []
 
 
-def test_where_there_is_no_folder_nothing_is_tried_and_nothing_made(world: World) -> None:
+def test_without_a_folder_nothing_is_probed_or_created(world: World) -> None:
     [checks] = runs_of(place_of(world, "box-a", A))
     assert {check.status for check in checks} == {SKIPPED}
     assert peer.verdict(checks) == "verdict: inconclusive: there is no comm folder (see folder)"
@@ -468,7 +468,7 @@ def test_the_remedy_gives_mount_instructions(pair_of_two: Pair, change: dict[str
         ),
     ],
 )
-def test_lines_are_counted(text: bytes, counts: dict[str, int]) -> None:
+def test_counted_lines_finds_lost_and_corrupt_lines(text: bytes, counts: dict[str, int]) -> None:
     assert counted_lines(text, (2, 2)) == {"lost": 0, "strange": 0, "nuls": 0, "turns": 3, **counts}
 
 

@@ -56,7 +56,7 @@ def recipients(agent: Agent) -> dict[str, dict[str, Any]]:
 
 
 @pytest.mark.slow
-def test_a_whole_day_of_a_harness(bench: Bench, replay: Replay) -> None:
+def test_a_recorded_harness_session_replays_correctly(bench: Bench, replay: Replay) -> None:
     """A session joins, is held once for its mail, has subagents, and goes on as another one."""
     other = bench.agent(folder="other")
     other.join("other", CLAUDE_CODE_SESSION_ID=OTHER)

@@ -175,7 +175,7 @@ class History:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(int(os.environ.get("SOTBUS_SEEDS", 2))))
-def test_what_a_session_is_shown_wakes_it_and_only_it_can_answer(desk, seed):
+def test_a_sessions_mail_wakes_it_and_only_it_can_answer(desk, seed):
     history = History(desk, seed)
     for name in history.random.sample(STEPS, len(STEPS)):
         history.step(name)

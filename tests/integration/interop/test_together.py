@@ -412,7 +412,7 @@ def test_writers_and_readers_of_both_kinds_at_once_lose_and_tear_nothing(both: B
 
 @each_kind
 @pytest.mark.spec("S55", "S56")
-def test_a_tail_that_the_other_left_in_mid_line_is_cut_and_told(both: Both, kind: str) -> None:
+def test_a_torn_tail_of_the_other_program_is_truncated_and_reported(both: Both, kind: str) -> None:
     both.ok("sotbus", "join", "a")
     both.ok("sotbus", "join", "box")
     both.ok(kind, "send", "a", "box", "first")
@@ -590,7 +590,7 @@ def test_both_give_one_answer_for_every_form_of_cursor(tmp_path: Path, foreign: 
 
 
 @pytest.mark.spec("S5", "S94", "S95")
-def test_each_lists_the_other_writes_to_it_and_sees_it_leave(both: Both) -> None:
+def test_both_programs_list_message_and_see_each_other_leave(both: Both) -> None:
     both.ok("foreign", "join", "theirs")
     joined = both.ok("sotbus", "join", "ours")
     assert joined.endswith("Others registered: theirs\n")
@@ -615,7 +615,7 @@ def test_each_lists_the_other_writes_to_it_and_sees_it_leave(both: Both) -> None
 
 @each_kind
 @pytest.mark.spec("S16", "S17", "S22", "S103")
-def test_a_join_a_touch_and_a_leave_keep_all_that_the_other_put_there(both: Both, kind: str) -> None:
+def test_join_touch_and_leave_keep_the_other_programs_data(both: Both, kind: str) -> None:
     both.ok(OTHER[kind], "join", "kept")
     both.ok(kind, "join", "mine")
     document = both.registry()
@@ -700,7 +700,7 @@ def test_a_join_names_the_other_that_holds_the_lock_and_writes_nothing(both: Bot
 
 @each_kind
 @pytest.mark.spec("S38", "S40")
-def test_a_lock_that_the_other_died_with_is_reclaimed_at_the_first_failed_take(both: Both, kind: str) -> None:
+def test_the_other_programs_dead_lock_is_reclaimed_at_the_first_attempt(both: Both, kind: str) -> None:
     both.ok("sotbus", "join", "there")
     dead = both.dead_holder(OTHER[kind])
     began = time.monotonic()
@@ -713,7 +713,7 @@ def test_a_lock_that_the_other_died_with_is_reclaimed_at_the_first_failed_take(b
 
 @each_kind
 @pytest.mark.spec("S40", "S42")
-def test_a_reclaim_that_the_other_died_in_is_passed(both: Both, kind: str) -> None:
+def test_a_reclaim_interrupted_by_the_other_programs_death_is_bypassed(both: Both, kind: str) -> None:
     both.ok("sotbus", "join", "there")
     for _ in range(10):
         dead = both.dead_holder(kind)
@@ -766,7 +766,7 @@ def race(both: Both, dead_kind: str) -> None:
 @pytest.mark.faults
 @pytest.mark.slow
 @pytest.mark.spec("S36", "S40", "S41")
-def test_waiters_of_both_kinds_on_a_dead_holder_are_never_two_at_once_inside(tmp_path: Path, foreign: None) -> None:
+def test_waiters_of_both_kinds_on_a_dead_holder_exclude_each_other(tmp_path: Path, foreign: None) -> None:
     folders = []
     for turn in range(5):
         (tmp_path / str(turn)).mkdir()

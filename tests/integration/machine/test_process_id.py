@@ -30,9 +30,7 @@ def named(processes: Processes, pid: int) -> ProcessId:
 
 
 @pytest.mark.parametrize("has_pidfds", [True, False])
-def test_a_process_runs_until_it_ends_also_where_nobody_waits_for_it(
-    child: subprocess.Popen[bytes], has_pidfds: bool
-) -> None:
+def test_a_process_counts_as_ended_even_if_it_is_not_reaped(child: subprocess.Popen[bytes], has_pidfds: bool) -> None:
     processes = Processes(Box.here({}))
     one = named(processes, child.pid)
     with patch.object(os, "pidfd_open", pidfd_open if has_pidfds else refuse, create=True):
@@ -61,7 +59,7 @@ def open_pidfds() -> int:
 
 
 @patch.object(os, "pidfd_open", pidfd_open, create=True)
-def test_only_so_many_descriptors_are_kept() -> None:
+def test_the_number_of_kept_descriptors_is_limited() -> None:
     with patch.object(os, "sysconf", lambda _: 5 * PIDFD_SHARE):
         processes = Processes(Box.here({}))
     before = open_pidfds()

@@ -470,7 +470,7 @@ def test_serve_check_reports_an_unavailable_address_with_the_plugins_hint(nodes:
     assert "next" not in nodes.command("keys", "trust", "bob.box2", "--remove").stdout
 
 
-def test_a_config_fault_is_reported_without_the_plugins_python_details(nodes: NodeWorld) -> None:
+def test_a_config_fault_is_not_reported_as_a_plugin_exception(nodes: NodeWorld) -> None:
     config = nodes.config / "sotbus" / "vm.toml"
     config.parent.mkdir(parents=True)
     config.write_text('plugins = ["zmq"]\n[plugin.zmq]\nlisten = "tcp://127.0.0.1:7710"\n')

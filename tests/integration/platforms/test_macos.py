@@ -132,7 +132,7 @@ def test_off_the_macs_own_disk_the_lock_has_no_proof_fields(mac, mount):
         holder.communicate("\n")
 
 
-def test_what_needs_a_node_says_that_it_needs_linux(mac):
+def test_features_that_need_a_node_report_that_they_need_linux(mac):
     assert mac.run("serve", status=1) == mac.run("serve", "--check", status=1) == f"{NO_NODE}\n"
     assert NO_NODE in mac.run("recipients", status=1)
 

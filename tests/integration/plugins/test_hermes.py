@@ -161,7 +161,7 @@ def test_mail_waits_for_the_end_of_the_turn(nodes, person, start):
 
 
 @pytest.mark.slow
-def test_a_delegate_has_an_address_and_a_stranger_is_refused(nodes, person, start, monkeypatch):
+def test_a_delegate_has_an_address_and_an_unknown_caller_is_refused(nodes, person, start, monkeypatch):
     require_module("mcp", "sotbus[mcp]")
     for name, value in nodes.environ().items():  # for the server that lists the tools
         monkeypatch.setenv(name, value)
@@ -222,7 +222,7 @@ def test_a_broken_sotbus_does_no_harm(start, script):
     hermes.exit()
 
 
-def test_it_can_be_switched_off(start):
+def test_the_plugin_can_be_switched_off(start):
     hermes = start(command=["sh", "-c", "exec sleep 600"], SOT_COMM_HOOKS="off")
     assert hermes.replay("start", "prompt") == "[]"
     assert not hermes.children()
@@ -255,7 +255,7 @@ def test_compression_keeps_the_conversation_and_a_branch_does_not(tmp_path):
         ("lib/tui_gateway/entry.py", True, False),
     ],
 )
-def test_kinds_of_process(line, is_server, is_batch):
+def test_server_and_batch_processes_are_recognised(line, is_server, is_batch):
     assert (host.is_server(line.split()), host.is_batch(line.split())) == (is_server, is_batch)
 
 

@@ -196,7 +196,7 @@ def test_a_print_run_ends_although_mail_waits(launch):
 
 
 @pytest.mark.parametrize("environ", [{"SOT_COMM_HOOKS": "off"}, {"TITLE": "sdk-program"}], ids=str)
-def test_the_extension_stays_out(launch, environ):
+def test_an_inactive_extension_registers_nothing(launch, environ):
     pi = launch(**environ)
     pi.play("start", "prompt")
     assert pi.host.call("seen") == {"messages": [], "servers": []}

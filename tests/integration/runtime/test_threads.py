@@ -22,7 +22,7 @@ def none_left(*_: object) -> None:
     raise RuntimeError("can't start new thread")
 
 
-async def test_no_thread_is_an_error_of_its_own_and_the_works_own_error_stays_what_it_is(
+async def test_thread_exhaustion_has_its_own_error_and_work_errors_are_unchanged(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     limiter = trio.CapacityLimiter(1)
@@ -45,7 +45,7 @@ async def test_no_thread_is_an_error_of_its_own_and_the_works_own_error_stays_wh
     assert await run_in_thread(threading.get_ident, limiter) != threading.get_ident()
 
 
-def test_a_command_that_gets_no_thread_says_so_in_a_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_command_reports_thread_exhaustion_in_one_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(threading.Thread, "start", none_left)
     place: Any = None  # no check gets as far as to look at it
     with pytest.raises(NoThread, match="cannot start a thread"):
@@ -54,7 +54,7 @@ def test_a_command_that_gets_no_thread_says_so_in_a_sentence(monkeypatch: pytest
         EventLog()
 
 
-async def test_a_task_that_ends_is_started_again_later_each_time(autojump_clock: trio.testing.MockClock) -> None:
+async def test_a_task_that_ends_is_restarted_with_growing_delays(autojump_clock: trio.testing.MockClock) -> None:
     lasts = [0.0] * 7 + [STEADY_S, 0.0]
     starts: list[float] = []
     waits: list[float] = []

@@ -67,7 +67,7 @@ def test_the_command_prints_as_poll_does_and_ends_quietly_when_it_is_interrupted
     assert not (world.home / "read" / "b.cursor").exists()
 
 
-def test_the_command_prints_json_and_another_sessions_mail_and_text_as_it_is(world: World, sender: Outbox) -> None:
+def test_watch_prints_json_raw_text_and_another_sessions_mail(world: World, sender: Outbox) -> None:
     with command(world, "--unread", "--json", "@b") as process:
         assert json.loads(said(process))["msg"] == "old"
     sender.send("a", "\x1b[1m")
@@ -75,7 +75,7 @@ def test_the_command_prints_json_and_another_sessions_mail_and_text_as_it_is(wor
         assert said(process).endswith(b"] \x1b[1m\n")
 
 
-def test_the_command_ends_when_nobody_reads_it_any_more(world: World, sender: Outbox) -> None:
+def test_watch_ends_when_its_output_is_closed(world: World, sender: Outbox) -> None:
     with command(world, "--unread") as process:
         said(process)
         assert process.stdout is not None

@@ -96,7 +96,7 @@ def test_neither_direction_waits_for_the_other(ends: Ends) -> None:
     assert (got["up"] == up, got["down"] == down) == (True, True)
 
 
-def test_what_a_daemon_answers_after_the_end_of_the_input_still_comes(ends: Ends) -> None:
+def test_responses_after_the_end_of_input_are_still_delivered(ends: Ends) -> None:
     os.write(ends.source, b"request\n")
     ends.end_source()
     assert read_whole(ends.daemon.recv, 1 << 20) == b"request\n"  # to the end, which was passed on
@@ -106,14 +106,14 @@ def test_what_a_daemon_answers_after_the_end_of_the_input_still_comes(ends: Ends
     assert ends.ended()
 
 
-def test_a_daemon_that_goes_ends_it_though_the_input_is_open(ends: Ends) -> None:
+def test_the_bridge_ends_with_the_daemon_although_its_input_is_open(ends: Ends) -> None:
     ends.daemon.sendall(b"last words\n")
     ends.daemon.close()
     assert ends.ended()
     assert os.read(ends.sink, 100) == b"last words\n"
 
 
-def test_a_daemon_that_never_answers_holds_a_bridge_without_input_for_a_bounded_time(
+def test_a_bridge_without_input_times_out_on_a_silent_daemon(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(bridge, "HALF_CLOSED_S", 0.1)
@@ -123,7 +123,7 @@ def test_a_daemon_that_never_answers_holds_a_bridge_without_input_for_a_bounded_
     ends.close()
 
 
-def test_nobody_who_reads_the_output_ends_it(ends: Ends) -> None:
+def test_the_bridge_ends_when_its_output_is_closed(ends: Ends) -> None:
     os.close(ends.sink)
     assert ends.ended()
     ends.sink = os.open(os.devnull, os.O_RDONLY)
@@ -183,7 +183,7 @@ def test_a_box_that_links_by_its_command_alone_is_offered_mail(nodes: NodeWorld)
         assert link.stdout.readline() == "ended\n"
 
 
-def test_a_bridge_takes_what_is_piped_into_it(nodes: NodeWorld) -> None:
+def test_a_bridge_forwards_piped_requests(nodes: NodeWorld) -> None:
     nodes.serve()
     done = subprocess.run(
         [sys.executable, ENTRY, "bridge", "--host", "VM"],

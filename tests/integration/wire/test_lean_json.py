@@ -26,7 +26,7 @@ def outcome(decoder: Any, text: str) -> object:
 
 
 @pytest.mark.parametrize("missing", [None, "_json"])
-def test_it_reads_as_json_does(missing: str | None, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_decoding_matches_the_json_module(missing: str | None, monkeypatch: pytest.MonkeyPatch) -> None:
     if missing:
         monkeypatch.setitem(sys.modules, missing, None)
     hooks = {"parse_constant": lambda text: f"constant {text}", "parse_int": float, "parse_float": str}
@@ -36,7 +36,7 @@ def test_it_reads_as_json_does(missing: str | None, monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.parametrize("missing", [None, "_json"])
-def test_it_writes_as_json_does(missing: str | None, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_encoding_matches_the_json_module(missing: str | None, monkeypatch: pytest.MonkeyPatch) -> None:
     if missing:
         monkeypatch.setitem(sys.modules, missing, None)
     for value in ("é\n\udc80😀", None, 1e300, float("nan"), {"a": [1, -0.5, True, (), {}], 2: {"b": '"'}}):
@@ -45,7 +45,7 @@ def test_it_writes_as_json_does(missing: str | None, monkeypatch: pytest.MonkeyP
         lean_json.dumps({"a": {1}})
 
 
-def test_it_refuses_as_json_does_where_that_package_is_not_imported_yet() -> None:
+def test_errors_match_the_json_module_even_before_it_is_imported() -> None:
     """CPython 3.11's C code makes a SystemError of a refusal there."""
     code = """
 import sys

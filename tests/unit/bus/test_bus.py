@@ -277,7 +277,7 @@ async def test_hung_work_and_the_work_queued_behind_it_time_out(
     assert await worker.run(lambda: "served") == "served"
 
 
-async def test_a_long_queue_is_not_taken_for_a_mount_that_hangs(mock_clock: trio.testing.MockClock) -> None:
+async def test_a_long_queue_is_not_mistaken_for_a_hung_mount(mock_clock: trio.testing.MockClock) -> None:
     worker = Worker(trio.CapacityLimiter(2), grace_s=60, bound_s=0.2)
     done: list[int] = []
 
@@ -411,7 +411,7 @@ async def test_a_session_must_have_joined(world: World) -> None:
         sotbus.open_bus("../x", comm_home=str(world.home))
 
 
-async def test_a_name_that_a_live_process_has_is_refused_and_a_dead_ones_is_taken_over(here: World) -> None:
+async def test_a_live_processes_name_is_refused_and_a_dead_ones_is_taken_over(here: World) -> None:
     async with sotbus.open_bus("worker"):
         entry = json.loads(Path(here.folder.registry).read_text())["agents"]["worker"]
     slot = entry["slot"].replace(str(os.getpid()), "1")  # as process 1 would have written it

@@ -38,7 +38,7 @@ def secret_of(path: Path) -> str:
     return found[1]
 
 
-def test_new_makes_a_pair_that_fits_in_a_file_for_its_owner_alone(folder: Path, capsys: Out) -> None:
+def test_keys_new_writes_a_matching_pair_to_a_private_file(folder: Path, capsys: Out) -> None:
     before = os.umask(0)
     try:
         assert run("new") == 0
@@ -57,7 +57,7 @@ def test_new_makes_a_pair_that_fits_in_a_file_for_its_owner_alone(folder: Path, 
     assert pair.secret not in said.out + said.err
 
 
-def test_new_never_overwrites_a_key(folder: Path, capsys: Out) -> None:
+def test_keys_new_never_overwrites_a_key(folder: Path, capsys: Out) -> None:
     assert run("new") == 0
     before = (folder / "vm.key").read_bytes()
     capsys.readouterr()
@@ -84,7 +84,7 @@ def test_replace_keeps_the_old_key_aside_and_says_where(folder: Path, capsys: Ou
 
 
 @pytest.mark.parametrize("replace", [False, True])
-def test_a_disk_that_fails_leaves_the_key_that_was_there(
+def test_a_disk_failure_keeps_the_existing_key(
     folder: Path, monkeypatch: pytest.MonkeyPatch, capsys: Out, replace: bool
 ) -> None:
     if replace:
@@ -114,7 +114,7 @@ def test_an_invalid_config_is_reported_before_any_file_is_created(folder: Path, 
     assert os.listdir(folder) == ["vm.toml"]
 
 
-def test_no_repr_and_no_text_of_a_pair_has_its_secret() -> None:
+def test_repr_and_str_of_a_key_pair_omit_the_secret() -> None:
     pair = KeyPair.new()
     for text in (repr(pair), str(pair), f"{pair}", repr([pair]), repr({"key": pair})):
         assert pair.public in text
@@ -147,7 +147,7 @@ REFUSED: dict[str, tuple[Callable[[Path], object], str]] = {
 
 
 @pytest.mark.parametrize(("spoil", "said"), REFUSED.values(), ids=REFUSED)
-def test_a_key_file_that_may_not_be_used_is_refused_without_a_word_of_it(
+def test_an_unusable_key_file_is_refused_without_quoting_it(
     folder: Path, capsys: Out, spoil: Callable[[Path], object], said: str
 ) -> None:
     run("new")
@@ -172,7 +172,7 @@ def test_a_key_of_another_user_is_refused(folder: Path, monkeypatch: pytest.Monk
         key_file.load_key_pair(str(folder / "vm.key"))
 
 
-def test_a_key_that_is_looser_is_not_mended_by_replace_alone(folder: Path) -> None:
+def test_replace_turns_a_world_readable_key_into_a_usable_one(folder: Path) -> None:
     run("new")
     (folder / "vm.key").chmod(0o644)
     assert run("new", "--replace") == 0

@@ -14,13 +14,13 @@ def test_the_command_reference_is_current():
     assert is_current, "docs/commands.md is stale; run 'make docs' (.venv/bin/python docs/generate_commands.py)"
 
 
-def test_it_does_not_depend_on_the_terminal(monkeypatch):
+def test_the_reference_does_not_depend_on_the_terminal(monkeypatch):
     wide = GENERATOR["page"]()
     monkeypatch.setenv("COLUMNS", "30")
     assert GENERATOR["page"]() == wide
 
 
-def test_it_has_every_visible_option_of_every_command():
+def test_the_reference_has_every_visible_option_of_every_command():
     sections = {part.partition("\n")[0]: part for part in GENERATOR["page"]().split("\n### ")}
     for name, parser in whole_tree()[1].items():
         for option, action in parser._option_string_actions.items():

@@ -134,7 +134,7 @@ def test_a_hello_and_the_request_go_out_back_to_back(fake: Start) -> None:
     assert got(fake) == HELLO + FILE
 
 
-def test_text_goes_out_as_it_is_and_a_message_id_in_one_key_more(fake: Start) -> None:
+def test_text_is_sent_unchanged_and_a_message_id_adds_one_key(fake: Start) -> None:
     client = fake(answering(OK))
     assert filed(client, 'q"\u2603\n\x1b', broadcast=True, message_id="m-1") is None
     assert got(fake).split(b"\n")[1] == (
@@ -143,7 +143,7 @@ def test_text_goes_out_as_it_is_and_a_message_id_in_one_key_more(fake: Start) ->
     )
 
 
-def test_an_agents_session_says_so_and_a_nameless_one_has_an_empty_name(folder: Path, fake: Start) -> None:
+def test_the_hello_marks_an_agent_session_and_allows_an_empty_name(folder: Path, fake: Start) -> None:
     fake(answering(WELCOME + res('{"ok":true}', op="agent.join")))
     environ = {"SOT_SOCKET": str(folder / "sotbus.sock"), "SOT_WORKSPACE": "1"}
     assert NodeClient(environ, "Box\udcff").call(JoinRequest("", "h-vm")) == {}
@@ -182,7 +182,7 @@ FILED = {
 
 @pytest.mark.parametrize("how", FILED)
 @pytest.mark.spec("S88", "S96")
-def test_ok_is_filed_however_it_comes(fake: Start, how: str) -> None:
+def test_any_ok_response_means_filed(fake: Start, how: str) -> None:
     assert filed(fake(FILED[how])) is None
 
 
@@ -221,7 +221,7 @@ REFUSED: dict[str, tuple[str, tuple[str | None, str, bool, str]]] = {
 
 @pytest.mark.parametrize("what", REFUSED)
 @pytest.mark.spec("S88", "S89", "S96")
-def test_an_error_decides_by_being_there_and_keeps_its_own_words(fake: Start, what: str) -> None:
+def test_an_error_field_means_failure_and_keeps_its_message(fake: Start, what: str) -> None:
     payload, expected = REFUSED[what]
     answer = filed(fake(answering(WELCOME + res(payload))))
     assert shown(answer) == (expected[0], expected[1] or "file_failed", *expected[2:])
@@ -285,7 +285,7 @@ def test_after_a_protocol_mismatch_the_client_uses_protocol_4(fake):
     assert [b'"protocol":4' in got for got in fake.last.got] == [False, True, True, True]
 
 
-def test_after_a_protocol_mismatch_nothing_was_done_unless_all_was_written(fake: Start) -> None:
+def test_after_a_protocol_mismatch_the_outcome_is_unknown_only_if_all_was_written(fake: Start) -> None:
     def script(fake: FakeDaemon, conn: socket.socket) -> None:
         fake.read(conn, 1)
         conn.sendall(MISMATCH)
@@ -317,7 +317,7 @@ def test_a_connection_that_ends_before_the_answer_leaves_the_outcome_unknown(fak
 
 
 @pytest.mark.parametrize("how", ["closes", "reads nothing"])
-def test_a_request_that_was_not_written_whole_was_not_done(fake: Start, how: str) -> None:
+def test_a_partly_written_request_counts_as_not_sent(fake: Start, how: str) -> None:
     def script(fake: FakeDaemon, conn: socket.socket) -> None:
         conn.recv(10)
         if how == "reads nothing":
@@ -395,7 +395,7 @@ def refusal_of(client: NodeClient) -> NoDaemonError:
     return caught.value
 
 
-def test_where_there_is_no_socket_there_is_no_daemon(folder: Path) -> None:
+def test_a_missing_socket_means_no_daemon(folder: Path) -> None:
     for path in (folder / "sotbus.sock", folder / "none" / "sotbus.sock"):
         error = refusal_of(NodeClient({}, "vm", socket=str(path)))
         assert str(error) == f"cannot connect to the node at unix:{path} (No such file or directory)"
@@ -441,7 +441,7 @@ def test_a_daemon_that_accepts_no_connection_is_waited_for_and_nothing_was_sent(
         assert silence(answer) == "not sent"
 
 
-def test_a_daemon_that_accepts_only_late_is_asked_all_the_same(folder: Path, monkeypatch) -> None:
+def test_a_daemon_that_accepts_late_still_gets_the_request(folder: Path, monkeypatch) -> None:
     path = str(folder / "sotbus.sock")
     with socket.socket(socket.AF_UNIX) as busy, socket.socket(socket.AF_UNIX) as first:
         busy.bind(path)
@@ -469,7 +469,7 @@ def test_a_daemon_that_accepts_only_late_is_asked_all_the_same(folder: Path, mon
 # What is not sent
 
 
-def test_what_cannot_be_a_frame_is_refused_before_anybody_is_asked(fake: Start) -> None:
+def test_an_unencodable_request_is_refused_before_connecting(fake: Start) -> None:
     client = fake(silent)
     with pytest.raises(BadRequest, match="nothing was sent"):
         filed(client, "a\ud800")
@@ -509,9 +509,7 @@ def test_other_endpoints_are_refused_by_name(endpoint: str, text: str) -> None:
     assert "unix:/path" in caught.value.hint
 
 
-def test_the_own_daemon_is_the_variables_else_the_configs_else_the_runtime_folders(
-    folder: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_own_socket_precedence_is_variable_config_runtime_folder(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     environ = {"SOT_SOCKET": "unix:/v/s.sock", "XDG_RUNTIME_DIR": str(folder), "SOT_RELAY_ENDPOINT": "/hub.sock"}
     assert NodeClient(environ, "vm", socket="/c/s.sock").path == "/v/s.sock"
     del environ["SOT_SOCKET"]
@@ -521,7 +519,7 @@ def test_the_own_daemon_is_the_variables_else_the_configs_else_the_runtime_folde
     assert NodeClient({}, "vm").path == f"/tmp/sotbus-{os.geteuid()}/sotbus.sock"
 
 
-def test_the_hubs_daemon_is_the_variables_and_never_the_own_one(fake: Start) -> None:
+def test_the_hub_socket_comes_from_its_variable_and_is_never_the_own_socket(fake: Start) -> None:
     fake(answering(OK))
     environ = {"SOT_SOCKET": str(fake.path), "SOT_WORKSPACE": "1"}
     assert NodeClient.relay(environ, "vm") is None

@@ -119,7 +119,7 @@ def test_an_invalid_or_ambiguous_name_is_rejected(name: str, user: str | None, s
 
 @settings(deadline=None)
 @given(st.binary(min_size=32, max_size=32))
-def test_whatever_libzmq_encodes_is_a_key(key: bytes) -> None:
+def test_any_key_that_libzmq_encodes_is_valid(key: bytes) -> None:
     assert peers.is_public_key(z85.encode(key).decode("ascii"))
 
 

@@ -100,7 +100,7 @@ class TestGuarded(DeliveryContract):
         return fake_mailbox(fake)
 
 
-async def test_the_fake_raises_what_it_is_told_to_once_and_files_nothing_then() -> None:
+async def test_the_fake_delivery_raises_an_injected_error_once_and_files_nothing() -> None:
     fake = FakeDelivery()
     fake.fail(NotHere("no box knows that handle: reader"))
     with pytest.raises(NotHere):
@@ -116,7 +116,7 @@ async def test_the_fake_waits_its_delay_and_fails_past_its_deadline(autojump_clo
     assert (await fake.deliver(FILING, 15.0)).outcome == "delivered"
 
 
-async def test_what_arrives_at_the_fake_is_answered_by_whom_it_serves() -> None:
+async def test_the_fake_delivery_passes_arrivals_to_its_inbound_handler() -> None:
     fake, inbound = FakeDelivery(), FakeInbound()
     with pytest.raises(SotbusError, match="is not serving"):
         await fake.arrive("peer", b"hello")

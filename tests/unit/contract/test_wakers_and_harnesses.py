@@ -59,7 +59,7 @@ class TestGuardedHarness(TestFakeHarness):
         return GuardedHarness("plugin 'fake'", FakeHarness(live=LIVE), print)
 
 
-async def test_the_fake_waker_notes_whom_it_woke_and_answers_what_it_is_told_to() -> None:
+async def test_the_fake_waker_records_wakes_and_returns_the_configured_outcome() -> None:
     waker = FakeWaker()
     recipient = {**waker.facts({"FAKE_SESSION": "7"}), "handle": "a"}
     waker.answer(WakeOutcome.HELD, OSError("no terminal"))

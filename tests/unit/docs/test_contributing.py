@@ -12,10 +12,10 @@ PAGE = "".join((ROOT / "docs" / name).read_text() for name in ("CONTRIBUTING.md"
 
 
 @pytest.mark.parametrize("name", sorted(set(re.findall(r"`(sotbus(?:\.\w+)+)`", PAGE)) - {"sotbus.py"}))
-def test_a_name_on_the_page_is_one_of_the_code(name: str) -> None:
+def test_names_in_the_contributing_guide_exist_in_the_code(name: str) -> None:
     pkgutil.resolve_name(name)
 
 
 @pytest.mark.parametrize("path", sorted(set(re.findall(r"`((?:sotbus|tests|conf|benchmarks)/[\w./-]*)`", PAGE))))
-def test_a_path_on_the_page_is_there(path: str) -> None:
+def test_paths_in_the_contributing_guide_exist(path: str) -> None:
     assert (ROOT / path).exists()

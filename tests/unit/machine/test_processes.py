@@ -493,7 +493,7 @@ def test_a_reused_pid_does_not_hold_a_handle(world: World, proc: Proc) -> None:
     assert join.join(client_in(world, proc)).handle == "proj-vm"
 
 
-def test_a_handle_of_another_host_or_with_no_process_recorded_is_not_left_to_it(world: World, proc: Proc) -> None:
+def test_a_handle_of_another_host_or_without_a_process_can_be_taken(world: World, proc: Proc) -> None:
     proc.chain(["claude"])
     client = client_in(world, proc)
     join.join(client)
@@ -627,7 +627,7 @@ def test_the_shared_file_is_not_taken_while_another_live_session_holds_its_handl
 
 
 @pytest.mark.spec("S26")
-def test_the_shared_file_is_not_taken_while_nobody_can_tell_who_holds_its_handle(world: World, proc: Proc) -> None:
+def test_the_shared_file_is_not_taken_while_its_holder_is_unknown(world: World, proc: Proc) -> None:
     proc.chain(["claude"])
     join.join(client_in(world, proc))
     (world.home / "registry.json").write_text("broken")
@@ -807,7 +807,7 @@ def test_a_conversation_is_live_while_its_harness_lives(world: World, proc: Proc
     assert not other.taken_by_another(Entry(entry))
 
 
-def test_nobody_takes_up_a_conversations_handle_by_the_shared_file(world: World, proc: Proc) -> None:
+def test_a_conversations_handle_cannot_be_adopted_through_the_shared_file(world: World, proc: Proc) -> None:
     proc.chain(["codex"])
     join.join(client_in(world, proc, ONE))
     document = json.loads((world.home / "registry.json").read_text())

@@ -89,13 +89,13 @@ def test_doctor_runs_a_third_partys_checks(client):
     assert (own.status, own.remedy, other.status) == ("fault", "remount /", "skipped")
 
 
-def test_a_bug_in_its_open_fails_only_that_append(client):
+def test_a_bug_in_a_plugins_open_fails_only_that_append(client):
     with pytest.raises(FilingFailed, match="lustre") as caught:
         Inbox(client.folder, "bug", client.writer_gate.manager()).append(b"{}\n", 0)
     assert not caught.value.outcome_unknown
 
 
-def test_it_cannot_replace_a_file_system_of_the_specification(client):
+def test_a_plugin_cannot_replace_a_specified_file_system(client):
     assert mounts.of_type("ext4").own_disk
 
 

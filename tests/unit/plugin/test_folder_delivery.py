@@ -56,7 +56,7 @@ async def test_the_manager_is_asked_at_each_append(world: World) -> None:
     assert threading.main_thread().name not in asked
 
 
-def test_it_reaches_the_handles_of_its_node(world: World) -> None:
+def test_the_folder_delivery_reaches_the_handles_of_its_node(world: World) -> None:
     made = delivery(world.folder)
     assert all(made.reaches(Destination(NODE, "beta", live)) for live in (True, False))
     assert not any(made.reaches(Destination(NODE, name)) for name in ("", "../x", "x" * 65))

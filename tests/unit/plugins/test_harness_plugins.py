@@ -136,7 +136,7 @@ def test_a_prompt_that_seems_free_has_the_cursor_and_nothing_typed_between_two_b
     assert not any("●" in line and line.rstrip() != "  ● main" for line in screen.lines[screen.row + 2 :])
 
 
-def test_the_file_of_the_calling_process_wins_over_the_variable_and_the_hooks_input_over_both(home: Home) -> None:
+def test_hook_input_outranks_the_process_file_which_outranks_the_variable(home: Home) -> None:
     environ = {**home.environ, VARIABLE: "inherited"}
     assert Claude().conversation(environ, {}) == "inherited"
     home.write(state(os.getppid(), OLD))
@@ -213,7 +213,7 @@ class TestCodex(HarnessContract):
         )
 
 
-def test_a_hook_of_codex_never_believes_the_variables_of_whoever_started_the_daemon() -> None:
+def test_a_codex_hook_ignores_variables_inherited_from_the_daemon() -> None:
     assert Codex().conversation({CODEX_VARIABLES[0]: OLD}, {"hook_event_name": "Stop"}) is None
 
 

@@ -96,7 +96,7 @@ def test_decision_table(to, view, expected):
     assert outcome(to, view) == expected
 
 
-def test_an_own_listing_stands_without_the_others_and_names_the_own_nodes_that_failed():
+def test_a_match_on_an_own_node_decides_alone_and_reports_failed_own_nodes():
     own = [one for one in answers({"ann.a": "live", "ann.z": "failed"}) if one.user == OWN_USER]
     assert decide_own(Instance(U), HERE, own).unreachable == ("ann.z",)
     assert decide_own(Name("guard"), HERE, answers({HERE: "service"})) is None

@@ -34,7 +34,7 @@ def test_ages(seconds, text):
     assert age(seconds) == text
 
 
-def test_the_sparkline_tells_little_traffic_from_none():
+def test_the_sparkline_distinguishes_little_traffic_from_none():
     assert traffic_line([999, 0, 0.1, 50, 100], 42) == "Traffic  ·▁▅█ 100.0 msg/s, peak 100.0"
 
 

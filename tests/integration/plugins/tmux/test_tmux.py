@@ -146,7 +146,7 @@ async def test_a_prompt_that_is_too_narrow_is_left_alone(tmux: Tmux) -> None:
     [(("send-keys", "-l", "mine"), "mine"), (("resize-window", "-x", "60"), ""), (("kill-pane",), "")],
     ids=["a draft is begun", "the pane is resized", "the session ends"],
 )
-async def test_what_happens_while_the_waker_waits_keeps_it_from_typing(
+async def test_a_change_during_the_wakers_wait_prevents_typing(
     tmux: Tmux, words: tuple[str, ...], keys: str, monkeypatch
 ) -> None:
     tmux.pane()  # which keeps the server alive
@@ -186,7 +186,7 @@ async def test_keys_are_not_sent_once_the_cursor_has_moved(tmux: Tmux) -> None:
     assert pane.keys == "x"
 
 
-async def test_an_owed_enter_comes_only_where_the_prompt_holds_exactly_the_line(
+async def test_a_pending_enter_is_sent_only_if_the_prompt_holds_exactly_the_line(
     tmux: Tmux, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(timing, "SHOWN_S", 0.5)

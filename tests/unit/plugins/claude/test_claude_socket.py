@@ -81,7 +81,7 @@ async def test_nothing_is_written_to_another_session(tmp_path: Path, changed: di
     assert session.got == []
 
 
-def test_it_is_off_unless_the_config_says_so() -> None:
+def test_the_socket_waker_is_off_unless_configured() -> None:
     box = BoxFacts("vm", "u", None, "/comm")
     assert sotbus_wake(box) is None
     assert sotbus_wake(replace(box, settings=sotbus_settings()())) is None

@@ -108,7 +108,7 @@ async def until_told(transport: ZmqTransport, node: str, *words: str) -> None:
 # What is said where there is no link
 
 
-async def test_nobody_listens(near: Node, far: Node) -> None:
+async def test_dialling_fails_if_nobody_listens(near: Node, far: Node) -> None:
     transport = near.to(far.peer())
     async with serving(transport):
         await dialled(transport)
@@ -119,14 +119,14 @@ async def test_nobody_listens(near: Node, far: Node) -> None:
     assert said.endswith("; nothing was sent")
 
 
-async def test_a_name_that_cannot_be_resolved(near: Node, far: Node) -> None:
+async def test_dialling_an_unresolvable_name_fails(near: Node, far: Node) -> None:
     transport = near.to(far.peer(address="tcp://no-such-host.invalid:7710"))
     async with serving(transport):
         await dialled(transport)
         assert "cannot resolve no-such-host.invalid" in await refused(transport, far.name)
 
 
-async def test_a_name_server_that_does_not_answer_holds_up_no_other_peer_and_no_end(
+async def test_a_silent_name_server_delays_neither_other_peers_nor_shutdown(
     near: Node, far: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real, asked, over = socket.getaddrinfo, Counter[str](), threading.Event()

@@ -300,7 +300,7 @@ def test_only_a_listeners_own_connections_count(pair: Pair) -> None:
         assert Tcp.accepted(one.fileno(), 0) is None
 
 
-async def test_newcomers_are_ended_when_their_time_is_over_unless_they_have_said_hello(
+async def test_new_connections_without_a_hello_are_closed_after_the_timeout(
     autojump_clock: trio.testing.MockClock, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ended: list[tuple[int, float]] = []
@@ -614,7 +614,7 @@ async def test_a_goodbye_ends_the_link_with_the_peers_reason(link: ZmqLink, ende
     assert len(ended) == 1
 
 
-async def test_an_answer_that_is_ready_after_the_end_goes_nowhere(
+async def test_an_answer_ready_after_the_link_closed_is_dropped(
     link: ZmqLink, wire: Wire, inbound: FakeInbound, nursery: trio.Nursery
 ) -> None:
     late = trio.Event()

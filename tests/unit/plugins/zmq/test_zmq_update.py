@@ -202,7 +202,7 @@ async def test_a_dialler_reconnects_to_every_peer_with_its_new_key(hub: Node, on
         await until_up(inbound, one.name)
 
 
-async def test_the_same_key_again_ends_nothing(hub: Node, one: Node) -> None:
+async def test_reloading_the_same_key_closes_no_connection(hub: Node, one: Node) -> None:
     client = one.to(hub.peer())
     async with serving(hub.to(one.peer())), serving(client) as own:
         await until_up(own, hub.name)
@@ -211,7 +211,7 @@ async def test_the_same_key_again_ends_nothing(hub: Node, one: Node) -> None:
         assert own.changes == [("up", hub.name)]
 
 
-async def test_a_list_may_change_while_nothing_is_served(hub: Node, one: Node) -> None:
+async def test_the_peer_list_can_change_while_not_serving(hub: Node, one: Node) -> None:
     client = one.to()
     update(client, [hub.peer()])
     async with serving(hub.to(one.peer())), serving(client) as own:
