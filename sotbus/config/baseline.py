@@ -1,6 +1,6 @@
 """A record of the empty values in a settings file before sotbus edits it, so that undoing the edit restores them.
 
-Without it, they would look like leftovers of sotbus's own entries.
+The undo deletes tables and lists that it leaves empty. Without this record, it would delete the user's too.
 """
 
 from __future__ import annotations
@@ -28,14 +28,17 @@ class Baseline:
 
     @classmethod
     def restore(cls, saved: object) -> Baseline:
-        """Rebuild a baseline from its ``asdict``. Anything else gives an empty one."""
+        """Rebuild a baseline from the dict that ``dataclasses.asdict`` made. Other values give an empty baseline."""
         match saved:
             case {"empty": dict(empty), "file": str(file)}:
                 return cls(dict(empty), file)
         return cls()
 
     def keep(self, old: Any, new: Any) -> None:
-        """Record the empty values of ``old`` that ``new`` fills, and restore recorded ones that ``new`` deletes."""
+        """Preserve a file's empty values (``{}``, ``[]``, None) across an edit of its data from ``old`` to ``new``.
+
+        An empty value that the edit fills is recorded. A recorded value that the edit deletes is put back into ``new``.
+        """
         for keys, value in _values(old):
             name = json.dumps(keys, default=str)
             if value in EMPTY and _get(new, keys) not in EMPTY:
@@ -48,11 +51,14 @@ class Baseline:
                 table[keys[-1]] = plain(self.empty[name])
 
     def note_file(self, text: str) -> None:
-        """Note that the file exists, although its ``text`` has no data."""
+        """Record that the settings file already exists without data, so that undoing the edit does not delete it."""
         self.file = "empty" if re.search(r"^\s*{", text, re.MULTILINE) else "blank"
 
     def restore_file(self, text: str) -> str | None:
-        """Return the final text of a file that has no data left, or None if the file was not there before."""
+        """Return the text to write after an undo has removed all data from a settings file.
+
+        Return None if the file should be deleted, because it did not exist before sotbus edited it.
+        """
         if self.file == "blank" and (braces := re.search(r"^{}\s*\Z", text, re.MULTILINE)):
             return lines.delete(text, braces.start(), braces.start())
         return text if self.file or text.strip() not in ("", "{}") else None

@@ -35,7 +35,10 @@ class DocumentCache:
         self._path = f"{folder}/{name}.json"
 
     def read(self, data: bytes) -> dict[str, Any] | None:
-        """Return the cached document for a file with these bytes, or None if it is absent or writable by others."""
+        """Return the cached document for a config file with these bytes.
+
+        Return None on a cache miss, or if other users can write the cache file.
+        """
         try:
             fd = open_regular(self._path)
             try:

@@ -26,7 +26,10 @@ BOM = "\ufeff"
 READ_ONLY = (errno.EROFS, errno.EACCES, errno.EPERM)
 
 NOT_REPLACEABLE = (errno.EBUSY, errno.EXDEV, *READ_ONLY)
-"""The errors for a file that is a mount point, or is in a read-only folder. It may still be writable."""
+"""The error numbers from replacing a file that is a mount point or is in a read-only folder.
+
+Such a file may still be writable in place.
+"""
 
 
 class ManualEditError(ConfigError):
@@ -52,11 +55,11 @@ def load(path: str, *, suffix: str = "") -> dict[str, Any]:
 def edit(
     path: str, change: Callable[[Any], T], *, dry_run: bool = False, suffix: str = "", baseline: Baseline | None = None
 ) -> T:
-    """Call ``change`` with the parsed file, write what it changed, and return the call's result.
+    """Edit a settings file: call ``change`` on its parsed data, save the changes, and return ``change``'s result.
 
     :param suffix: see :func:`load`.
-    :param baseline: is updated when something is added, so that removing it again leaves the file as it was. A file
-        that did not exist is then deleted.
+    :param baseline: records the file's earlier state when something is added, so that removing it again leaves the file
+        as it was. A file that did not exist is then deleted.
 
     *Errors*: ConfigError, or ManualEditError for a read-only file or an unsupported layout; nothing is changed then.
     """
@@ -88,7 +91,10 @@ def edit(
 
 
 def edit_toml(text: str, change: Callable[[Any], T]) -> tuple[str, T]:
-    """Return the changed text and the call's result. *Errors*: ValueError."""
+    """Let ``change`` modify the data parsed from TOML text; return the updated text and ``change``'s result.
+
+    *Errors*: ValueError.
+    """
     syntax = TomlSyntax()
     old = syntax.loads(text)
     result = change(new := plain(old))
@@ -123,7 +129,7 @@ def read(path: str) -> str:
 
 
 def write(path: str, text: str) -> None:
-    """Replace a file, or the target of a link, by a synced new one. *Errors*: OSError.
+    """Write text to a new file, sync it to disk, and rename it over ``path``, following symlinks. *Errors*: OSError.
 
     A file that cannot be replaced, or has other hard links, is overwritten in place. That is not atomic.
     """

@@ -59,7 +59,10 @@ class Key:
 
 
 def setting(path: str, read: Callable[[Any], Value], default: Default, about: str) -> Value | Default:
-    """Declare a class attribute that holds a key's value. Its type is that of ``read``'s result or of the default."""
+    """Declare a config key as a class attribute.
+
+    Type checkers see the attribute as having the type of the validator's (``read``'s) result or of the default.
+    """
     declared: Any = Key(path, read, about, default=default)
     return declared  # type: ignore[no-any-return]
 

@@ -63,7 +63,10 @@ class KeyPair:
 
 
 def key_path(configured: str | None, config_folder: str, host: str) -> str:
-    """Return the key file's path: the configured one, or else one named after the host, as boxes may share a home."""
+    """Return the key file's path: ``configured`` if set, or else a file in the config folder.
+
+    The default is named after the host, because several boxes may share a home folder.
+    """
     return configured or f"{config_folder}/{host.replace('/', '_')}.key"
 
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from sotbus.config.table import Lines, Problem
 
 DEFAULT_PLUGINS = bundled_plugins("lock_manager", "harness")
-"""The plugins loaded by default: those for local disks, NFS v4 mounts and the supported coding agents."""
+"""The plugins loaded by default: file locking for local disks and NFS v4, and the supported coding agents."""
 
 OPTION, VARIABLE, HOST_FILE, COMMON_FILE = "--config", "$SOTBUS_CONFIG", "file of this host", "common file"
 """The sources of the config file's path, in order of precedence."""
@@ -32,7 +32,10 @@ COMMON_LEAF = "config.toml"
 """The name of the common config file, read by every box that shares this home and has no file of its own."""
 
 MAX_UNREAD, MAX_UNREAD_BYTES = 10_000, 64 << 20
-"""Limits of a mailbox in the state folder, so that mail for a parked conversation cannot fill the disk."""
+"""Limits on the unread messages and bytes of a mailbox in the node's state folder.
+
+They keep mail that is queued for a closed conversation from filling the disk.
+"""
 
 _TEXT = bytes([0x09, 0x0A, *range(0x20, 0x7F), *range(0x80, 0x100)])
 """The bytes allowed in a TOML comment, plus newline."""
@@ -144,7 +147,10 @@ class Config:
 
     @property
     def lines(self) -> Lines:
-        """The line number of each table and key. They are computed on first use, since only errors need them."""
+        """The line number of each table and key in the config file.
+
+        The numbers are computed on first use, since only errors need them.
+        """
         if self._lines is None:
             from sotbus.config.toml_lines import lines_of
 
@@ -165,7 +171,7 @@ def config_folder(environ: Mapping[str, str]) -> str:
 
 
 def peers_file(config_folder: str, declared_host: str) -> str:
-    """Return the path of a box's peers file."""
+    """Return the path of a box's peers file, which lists the other nodes that its node talks to."""
     return f"{config_folder}/{declared_host.replace('/', '_')}.peers.toml"
 
 
@@ -176,7 +182,10 @@ def cache_folder(environ: Mapping[str, str]) -> str:
 
 
 def is_there(path: str) -> bool:
-    """Return whether a file exists. *Errors*: ConfigError if unknown, so that settings are never silently ignored."""
+    """Return whether a config file exists.
+
+    *Errors*: ConfigError if that cannot be determined, so that the file's settings are never silently ignored.
+    """
     try:
         os.lstat(path)
     except (FileNotFoundError, NotADirectoryError):
@@ -199,7 +208,10 @@ def setup_record(environ: Mapping[str, str], declared_host: str) -> str:
 def candidates(
     environ: Mapping[str, str], declared_host: str, option: str | None = None
 ) -> tuple[tuple[str, str | None], ...]:
-    """Return ``(source, path)`` for each source of a config file, by precedence. The path is None if it gives none."""
+    """Return ``(source, path)`` for each way to select a config file, in order of precedence.
+
+    The path is None for a source that is not set, such as an omitted ``--config`` option.
+    """
     folder = config_folder(environ)
     at_home = os.path.isabs(folder)
     return (
@@ -211,9 +223,9 @@ def candidates(
 
 
 def found(environ: Mapping[str, str], declared_host: str, option: str | None = None) -> tuple[str, str] | None:
-    """Return the source and the path of the config file to read, or None if there is none.
+    """Return the source and the path of the config file to read, or None if there is no config file.
 
-    A file named by the option or the variable is returned even if it is missing; reading it then fails.
+    A file named by ``--config`` or ``$SOTBUS_CONFIG`` is returned even if it is missing; reading it then fails.
 
     *Errors*: ConfigError.
     """

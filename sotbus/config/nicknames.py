@@ -16,7 +16,10 @@ if TYPE_CHECKING:
 
 
 class Nicknames:
-    """The nicknames in a box's peers file, which is re-read when it changes. An invalid file has none."""
+    """The nicknames that the user has given other nodes in the peers file.
+
+    The file is read again when it changes. An invalid file gives no nicknames.
+    """
 
     def __init__(self, client: Client) -> None:
         self._path = peers_file(config_folder(client.environ), client.box.declared_host)

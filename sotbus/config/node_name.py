@@ -1,4 +1,4 @@
-"""The user part of this node's name."""
+"""The user part of this node's name, such as ``alice`` in ``alice.vm``."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ NO_CONFIG = "the config, which 'sotbus init' creates"
 
 
 def check_hub(config: Config, host: str) -> None:
-    """Check that the config does not give this box's fully qualified name as the hub.
+    """Check that the configured hub is not this box's own host name with a domain appended. *Errors*: ConfigError.
 
-    The box would not recognize the name, and would become its own guest. *Errors*: ConfigError.
+    The hub is compared with the short host name, so this box would wrongly conclude that another box is the hub.
     """
     hub = config.hub or ""
     if "." in hub and "." not in host and hub.partition(".")[0].lower() == host.lower():
@@ -32,9 +32,11 @@ def check_hub(config: Config, host: str) -> None:
 
 
 def own_user(config: Config, host: str) -> str:
-    """Return the user part of the name of a node without an identity: ``node.user``, or else the login name.
+    """Return the user part of this node's name: the ``node.user`` setting, or else the login name.
 
-    :param host: this box's declared host.
+    This applies only if no plugin supplies the node's identity.
+
+    :param host: this box's declared host name.
 
     *Errors*: ConfigError if the user has no name or one that is invalid in a node name, or if :func:`check_hub` fails.
     """

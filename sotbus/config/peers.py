@@ -36,7 +36,11 @@ if TYPE_CHECKING:
 TABLE = "peers"
 
 ROLES = (HUB, LINKED, GUEST, PEER)
-"""The roles that a peer can have for this node: its hub, a linked box, a guest of its folder, or an equal."""
+"""The roles that a peer can have for this node.
+
+A peer is this node's hub, a box that has this node as its hub, a box that mounts this node's comm folder (a guest), or
+an equal.
+"""
 
 COUNTERPARTS = {HUB: (LINKED, GUEST), LINKED: (HUB,), GUEST: (HUB,), PEER: (PEER,)}
 """For each role that this node gives a peer, the roles that the peer may give this node in return."""
@@ -133,7 +137,7 @@ def _key(read: Callable[[Any], object], about: str) -> dict[str, object]:
 
 @dataclass(frozen=True)
 class Peer:
-    """One node that this one talks to. Each field with metadata is a key of its table.
+    """Another node that this node talks to. Each field with metadata is a key of its table in the peers file.
 
     ``user`` and ``host`` are separate, since a name with several dots does not say where the user ends.
     """
@@ -168,16 +172,19 @@ class Peer:
 
     @property
     def is_federated(self) -> bool:
-        """Whether the link carries messages to addresses. Without ``allow``, it carries only mail for handles."""
+        """Whether the link to this peer carries messages to addresses (``name@node``).
+
+        That needs ``allow`` in the peer's entry. Without it, the link carries only mail for handles.
+        """
         return self.allow is not None
 
     @property
     def in_view(self) -> bool:
-        """Whether bare names and IDs are looked up on this peer."""
+        """Whether this peer is searched for a recipient whose name or ID is given without ``@node``."""
         return self.is_federated and self.view
 
     def may(self, right: str) -> bool:
-        """Return whether this node grants the peer the given one of ``RIGHTS``."""
+        """Return whether this node grants the peer a right, which is one of ``RIGHTS``."""
         return right in (self.allow or ())
 
     def is_called(self, node: str) -> bool:
@@ -192,13 +199,16 @@ KEYS = {"user": Key("user", text, "the user part of NAME, if NAME has more than 
 
 
 NEED_ALLOW = ("targets", "default_route")
-"""The keys that have no effect without ``allow``, and so are rejected there."""
+"""The keys of a peer's table that have no effect without ``allow``. They are rejected in a table that lacks it."""
 
 
 def clash(role: str, called: str) -> str:
-    """Describe the conflict between a peer's ``role`` here and the role that it gives this node (``called``).
+    """Return an error text if this node and a peer disagree about their roles, as when each calls the other its hub.
 
     Return ``""`` if the roles are compatible or either is unknown.
+
+    :param role: the role that this node gives the peer.
+    :param called: the role that the peer gives this node.
     """
     if called not in ROLES or role not in ROLES or called in COUNTERPARTS[role]:
         return ""
@@ -329,7 +339,7 @@ def header(name: str) -> str:
 
 
 def _peer(name: str, table: Any, reader: TableReader) -> Peer | None:
-    """Convert one table to a peer. Return None if it is invalid."""
+    """Convert one table of the peers file to a :class:`Peer`. Return None if the table is invalid."""
     at = (TABLE, name)
     if isinstance(table, dict) and "." not in name and any(isinstance(value, dict) for value in table.values()):
         reader.wrong(at, f'{header(name)} contains nested tables; quote the whole name: [{TABLE}."{name}.HOST"]')

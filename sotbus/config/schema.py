@@ -19,7 +19,7 @@ PLUGIN = "plugin"
 """The parent table of the plugins' tables, ``[plugin.NAME]``."""
 
 FORMER_NAMES = {"node.key_file": (PLUGIN, "zmq", "key_file")}
-"""The locations of keys in earlier releases. Both the old and the new location are read."""
+"""The locations that some config keys had in earlier releases. Both the old and the new location are read."""
 
 
 def validate(

@@ -126,7 +126,7 @@ class TableReader:
 
 
 def _expected(key: Key) -> str:
-    """Describe what a key expects, using the error that its validator raises for None."""
+    """Describe the values that a config key accepts. The text is the error that its validator raises for None."""
     try:
         key.read(None)
     except ValueError as error:
@@ -179,7 +179,10 @@ def _truncate(text: str) -> str:
 
 
 def nearest(word: str, known: Iterable[str]) -> str:
-    """Return the end of an error message about an unknown word: the closest known word, or else all of them."""
+    """Return a suggestion to append to an error about an unknown word.
+
+    It names the most similar known word, or lists all known words if none is similar.
+    """
     from difflib import get_close_matches
 
     words = sorted(known)

@@ -95,7 +95,7 @@ def _keys(cls: type[Any]) -> dict[str, Key]:
 
 
 def _any_of(readers: list[Callable[[Any], object]]) -> Callable[[Any], object]:
-    """Combine validators into one that uses the first to accept the value."""
+    """Combine validators into a single validator, which returns the result of the first that accepts the value."""
 
     def read(value: object) -> object:
         expected = []

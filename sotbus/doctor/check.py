@@ -18,9 +18,10 @@ LISTED = 5
 
 @dataclass(frozen=True)
 class Check:
-    """The result of one check. The remedy is one sentence or ``""``; an ok result with a remedy is a warning.
+    """The result of one doctor check.
 
-    ``name`` and ``status`` (ok, fault or skipped) are stable, because programs read them. The runner fills in the name.
+    ``remedy`` is one sentence on how to fix the problem, or ``""``. An ok result with a remedy is a warning. ``name``
+    and ``status`` (ok, fault or skipped) are stable, because programs read them. The runner fills in the name.
     ``proved`` is false for a fault that is inconclusive, such as a timeout.
     """
 

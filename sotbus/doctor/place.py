@@ -99,7 +99,10 @@ class Place:
 
     @property
     def boots(self) -> Boots | None:
-        """The folder's record of this machine's boots, or None if the mount is unknown or not shared."""
+        """The comm folder's record of this machine's boot IDs, which reveals a clone that uses the same host name.
+
+        It is None if the folder's mount is unknown or not shared.
+        """
         try:
             return Boots.on(self.mount, self.folder, self.box)
         except NotChecked:
@@ -107,22 +110,25 @@ class Place:
 
     @cached_property
     def lock_manager(self) -> LockManager | None:
-        """This box's lock manager for the inboxes, or None if it is unknown. *Errors*: :class:`NotChecked`."""
+        """The object that locks inboxes on this box, or None if it is unknown. *Errors*: :class:`NotChecked`."""
         return inbox_lock_manager(self.folder.inboxes, self.box)
 
     @property
     def identity(self) -> str | None:
-        """The identity of the inboxes' lock manager, or None if it is unknown. *Errors*: :class:`NotChecked`."""
+        """The string that identifies how this box locks inboxes, or None if unknown. *Errors*: :class:`NotChecked`."""
         return self.lock_manager.identity if self.lock_manager is not None else None
 
     @property
     def role(self) -> str:
-        """This box's role in the folder, ``HUB`` or ``GUEST``. *Errors*: :class:`NotChecked`."""
+        """This box's role: ``HUB`` if it owns the comm folder, else ``GUEST``. *Errors*: :class:`NotChecked`."""
         return self.topology.role(self.identity, self.box.declared_host)
 
     @property
     def role_described(self) -> str:
-        """This box's role as a suffix for a message, or ``""`` without a topology. *Errors*: :class:`NotChecked`."""
+        """Text to append to a message, which says whether this box is the hub or a guest.
+
+        It is ``""`` if the config has no ``[topology]`` settings. *Errors*: :class:`NotChecked`.
+        """
         described = self.topology.described(self.identity, self.box.declared_host)
         return described and f"; {described}"
 
@@ -140,7 +146,10 @@ class Place:
 
     @cached_property
     def installers(self) -> Mapping[str, Installer]:
-        """The harness installers by name: the bundled ones, and those of configured plugins if the config is valid."""
+        """The objects that install sotbus's hooks into each coding agent, by the agent's name.
+
+        They are the bundled installers, and those of configured plugins if the config is valid.
+        """
         with suppress(NotChecked, SotbusError):  # the checks of the config and of the plugins report it
             harnesses.configure(self.config.plugins, "", self.box.declared_host, lambda _: None)
         return harnesses.installers(self.environ)
@@ -188,7 +197,10 @@ class Place:
 
     @cached_property
     def registry_text(self) -> bytes:
-        """The raw content of the registry; ``b""`` only if it stays empty on a retry. *Errors*: :class:`NotChecked`."""
+        """The raw bytes of ``registry.json``. An empty file is read again before ``b""`` is returned.
+
+        *Errors*: :class:`NotChecked`.
+        """
         try:
             if os.path.isfile(self.folder.registry):
                 Registry(self.folder, self.box).read()  # retries if the file is briefly empty

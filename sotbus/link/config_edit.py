@@ -9,7 +9,10 @@ from sotbus.config import documents
 from sotbus.config.loader import DEFAULT_PLUGINS
 
 DEFAULT = "zmq"
-"""The default transport: ``sotbus link`` sets it up, and it validates addresses where no other plugin dials."""
+"""The name of the default transport plugin, which ``sotbus link`` sets up.
+
+It also validates the peer addresses that no other plugin handles.
+"""
 
 PLUGIN, HUB_HOST, LISTEN = "plugin", "hub", "listen"
 """The settings that a link can add."""

@@ -19,14 +19,17 @@ from sotbus.wire.fields import convert
 
 @dataclass(frozen=True)
 class Facts:
-    """A box and its link settings. *Errors*: ValueError or BadRequest for an invalid value.
+    """A box's description of itself and its link settings, from which ``sotbus link`` plans a link.
 
-    :param hub, listen: from its config; ``""`` if not set.
+    :param hub, listen: the hub and the listen address in its config; ``""`` if not set.
     :param config: the config file that a link changes.
-    :param copy_of: the shared config file that this file will start as a copy of.
+    :param copy_of: the shared config file that ``config`` will start as a copy of.
     :param is_set_up: whether ``sotbus setup`` has recorded how to start its node.
     :param on_own_disk: whether its comm folder is on its own disk.
-    :param can_file: False if the folder's lock record excludes this box.
+    :param can_file: False if the box may not append to inboxes, because ``inbox-lock-manager`` names a locking
+        mechanism other than its own.
+
+    *Errors*: ValueError or BadRequest for an invalid value.
     """
 
     user: str
@@ -60,7 +63,7 @@ class Facts:
 
     @property
     def hub_host(self) -> str:
-        """The host of its hub in lower case, which may be its own; ``""`` if it has no hub."""
+        """The host name of this box's hub in lower case, or ``""`` if it has no hub. A box can be its own hub."""
         if self.hub_entry:
             return self.hub_entry.host.lower()
         has_spokes = any(peer.role in (LINKED, GUEST) for peer in self.peers)
@@ -85,9 +88,9 @@ class Facts:
 
 @dataclass(frozen=True)
 class Change:
-    """One box's half of a link.
+    """The settings that one box must write to make a link.
 
-    :param entry: its entry for the other node.
+    :param entry: the entry for the other node in its peers file.
     :param hub: the value for ``topology.hub``; ``""`` for a link between peers.
     :param listen: where it listens for the other node; ``""`` if it only dials.
     """

@@ -1,4 +1,7 @@
-"""The argument of ``sotbus link --accept``: a node's name, its address and its public key. It grants nothing."""
+"""The invitation text that ``sotbus link --accept`` takes: a node's name, its address and its public key.
+
+Having an invitation gives no access to that node.
+"""
 
 from __future__ import annotations
 
@@ -12,9 +15,10 @@ VERSION = "v1"
 
 
 def write(box: Facts, address: str) -> str:
-    """Format an invitation.
+    """Format the invitation text that another person passes to ``sotbus link --accept``.
 
-    The key is encoded because Z85 has shell characters, and comes last so that a truncated line is invalid.
+    The public key is re-encoded, because its usual form (Z85) has characters that are special in a shell. It comes
+    last, so that a truncated line is invalid.
     """
     key = base64.b32encode(box.public_key.encode()).decode().lower()
     return ",".join((VERSION, box.user, box.host, address, key))

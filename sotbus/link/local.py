@@ -40,14 +40,16 @@ LOCK_WAIT_S = 60.0
 POLL_S = 0.1
 
 COPIED = "file"
-"""The marker in :attr:`Memo.added` for a config file that was created as a copy of the shared one."""
+"""The marker in :attr:`Memo.added` that means that a link created the box's config file by copying the shared file."""
 
 LINGER = "/var/lib/systemd/linger"
 """The folder with a file for each user whose units keep running after logout (loginctl(1))."""
 
 
 class LocalBox:
-    """The operations that :class:`sotbus.link.side.Side` calls, here or over ssh. Their values are JSON.
+    """The operations that linking performs on the box where this process runs.
+
+    :class:`sotbus.link.side.Side` calls them, directly or over ssh, so arguments and results are JSON values.
 
     *Errors* of all methods: SotbusError, OSError.
     """
@@ -109,7 +111,10 @@ class LocalBox:
             raise ConfigError(f"{config.path}: {error}", hint="correct the file, then try again") from error
 
     def require_control(self) -> None:
-        """Refuse a node that could not be started again as it runs now."""
+        """Check that ``sotbus link`` can restart this box's node, and raise an error if it cannot.
+
+        It cannot restart a node that was started by hand, or that was set up for another config or comm folder.
+        """
         if self._was_set_up:
             environ = self.node.record.node["environ"]
             read_node_setup(environ, None, [])
@@ -145,7 +150,10 @@ class LocalBox:
         )
 
     def open_port(self, listen: str, token: str) -> bool:
-        """Listen and send the token to callers until :meth:`end_probes`. Return False if the node holds the port."""
+        """Listen on an address so that the other box can test its connection; send ``token`` to whoever connects.
+
+        The port stays open until :meth:`end_probes`. Return False if this box's node already listens there.
+        """
         try:
             self._probes.enter_context(probes.answering(listen, token))
         except OSError as error:
@@ -172,7 +180,7 @@ class LocalBox:
     # Changes
 
     def invite(self, listen: str, address: str) -> None:
-        """Save the key, and the listen and dial addresses that an invitation offers."""
+        """Save what a new invitation offers: this node's key, its listen address, and the address to dial."""
         self._begin()
         memo = self.memo
         memo.invited = [listen, address]
@@ -180,7 +188,10 @@ class LocalBox:
         self._save_key()
 
     def add(self, entry: str, hub: str, listen: str, ssh: list[str]) -> None:
-        """Write a :class:`Change`. The config is last, because a node cannot listen without a key and a peer."""
+        """Write this box's settings for a new link: its key file, its peers file and its config.
+
+        The config is written last, because a node cannot listen without a key and a peer.
+        """
         [peer] = read_peers(entry)
         own, host = OwnNode.of(self.node.config, self.node.box.declared_host), self.node.box.declared_host
         if hub.lower() == own.host.lower() != host.lower():
@@ -206,7 +217,7 @@ class LocalBox:
         self.node.reload()
 
     def remove(self, name: str) -> None:
-        """Remove an entry, and the settings that links have added and no other entry needs."""
+        """Remove a node from the peers file, and the config settings that links added and no other peer needs."""
         self._begin()
         memo, rest = self.memo, [peer for peer in peers.read(self._peers) if not peer.is_called(name)]
         needed = {
@@ -233,7 +244,10 @@ class LocalBox:
         memo.save(self._memo)
 
     def restart(self) -> list[str]:
-        """Start the node with the new files, after setting it up if necessary; return notes for the user."""
+        """Restart the node with the changed link settings, setting it up first if necessary.
+
+        Return notes for the user.
+        """
         self._restarted, self._were_up = True, self._links_up()
         if self._was_set_up:
             node_steps.restart(self.node)
@@ -247,7 +261,7 @@ class LocalBox:
         return [*plan.notes, "To connect your coding agents, run 'sotbus setup'."]
 
     def refresh(self) -> None:
-        """Make a running node use the new files; do not start one."""
+        """Make the node use the changed config and peers files if it is running. A stopped node is not started."""
         pid = self.node.pid(recorded=True)
         if pid and not self._was_set_up:
             os.kill(pid, signal.SIGHUP)
@@ -269,7 +283,7 @@ class LocalBox:
             time.sleep(POLL_S)
 
     def await_others(self, wait_s: float) -> None:
-        """Give the links that :meth:`restart` has interrupted time to come back."""
+        """Wait at most ``wait_s`` seconds for the links that were up before :meth:`restart` to reconnect."""
         wait_until(lambda: self._were_up <= self._links_up(), wait_s)
 
     def _links_up(self) -> set[str]:

@@ -13,10 +13,10 @@ from sotbus.wire.fields import convert
 
 @dataclass
 class Memo:
-    """The file ``<host>.links.json``. Links work without it.
+    """The notes that ``sotbus link`` keeps in ``<host>.links.json`` for later runs. Links work without this file.
 
-    :param added: what links have added to the config (:mod:`sotbus.link.config_edit`).
-    :param callers: the nodes that dial this one.
+    :param added: the settings that links have added to the config (:mod:`sotbus.link.config_edit`).
+    :param callers: the nodes that dial this node.
     :param ssh: by node, the ssh destination and the remote command that reached it.
     :param invited: the listen address and the dial address of the last invitation; both ``""`` if it had none.
     """

@@ -94,7 +94,10 @@ class Pairing:
         return [[f"{entry.user}@{host}", command] for host in dict.fromkeys(hosts)]
 
     def _reach(self, entry: Peer, ways: Iterable[list[str]]) -> Side | None:
-        """Connect to the first destination whose node matches ``entry``; return None if none does."""
+        """Try each ssh destination in ``ways``, and return the first connection to the node that ``entry`` describes.
+
+        Return None if no destination has that node.
+        """
         for destination, command in ways:
             self.say(f"Connecting to {destination} ...")
             try:

@@ -22,9 +22,9 @@ GRANTS = {
 
 @dataclass(frozen=True)
 class Options:
-    """The options of ``sotbus link``; None keeps what an existing entry has.
+    """The options of ``sotbus link``. An option that is None keeps the value in an existing peers file entry.
 
-    ``nickname``, ``allow`` and ``view`` apply to the first box's entry for the second.
+    ``nickname``, ``allow`` and ``view`` apply only to the first box's entry for the second box.
     """
 
     peer: bool = False
@@ -61,7 +61,7 @@ def check_distinct(first: Facts, second: Facts) -> None:
 
 
 def why_peers(first: Facts, second: Facts, options: Options) -> str:
-    """Return the reason why two nodes must be peers rather than hub and spoke, or ``""`` if there is none."""
+    """Return why two nodes must be linked as equals, with neither as the other's hub; ``""`` if they need not be."""
     if options.peer:
         return "they belong to different people"
     if _peer_entries(first, second):
@@ -74,7 +74,10 @@ def why_peers(first: Facts, second: Facts, options: Options) -> str:
 
 
 def spoke_of_another(first: Facts, second: Facts, options: Options) -> Facts | None:
-    """Return whichever box already has a third box as its hub, which the other must then join; otherwise None."""
+    """Return whichever of the two boxes already has a third box as its hub, or None.
+
+    The other box must then link to that hub instead. The result is also None if the two are linked as equals.
+    """
     if why_peers(first, second, options):
         return None
     for box, other in ((first, second), (second, first)):
@@ -87,7 +90,9 @@ def spoke_of_another(first: Facts, second: Facts, options: Options) -> Facts | N
 def plan(
     first: Facts, second: Facts, routes: Mapping[str, DialRoute], options: Options, *, same_folder: bool = False
 ) -> tuple[Change, Change]:
-    """Plan the change for each of two boxes. Neither may be the spoke of a third box, unless they become peers.
+    """Plan the settings that each of two boxes must write to link them.
+
+    Neither box may have a third box as its hub, unless the two are linked as equals.
 
     :param routes: by node name, how each box can be reached from the other.
 
@@ -158,7 +163,10 @@ def _choose_hub(
 
 
 def _choose_listener(first: Facts, second: Facts, routes: Mapping[str, DialRoute], hub: Facts | None) -> Facts:
-    """Choose the box that listens, keeping the direction of a working link and avoiding a second open port."""
+    """Choose which of the two boxes listens for the other's connection.
+
+    The choice keeps the direction of a working link, and avoids opening a second port.
+    """
 
     def merit(box: Facts) -> tuple[bool, ...]:
         entry = (second if box is first else first).entry_for(box)

@@ -16,8 +16,11 @@ from sotbus.errors import SotbusError
 from sotbus.link import endpoints
 
 FIRST_PORT, PORTS = 7710, 100
-"""The range of the default port. The search starts at an offset given by the uid, so that users of one machine choose
-different ports even while their nodes are stopped."""
+"""The first port and the number of ports from which a default listen port is chosen.
+
+The search starts at an offset given by the uid, so that users of one machine choose different ports even while their
+nodes are stopped.
+"""
 
 CONNECT_S = 3.0
 """How long to wait for a name lookup and a connection; a firewall may drop packets without an answer."""
@@ -48,7 +51,10 @@ def free_listen(port: int = 0) -> str:
 
 @contextmanager
 def answering(listen: str, token: str) -> Iterator[None]:
-    """Send the token to everyone who connects, and read nothing. *Errors*: OSError."""
+    """Listen on an address during the block, and send ``token`` to everyone who connects. *Errors*: OSError.
+
+    Nothing is read from the connections.
+    """
     done = threading.Event()
 
     def answer() -> None:
@@ -68,9 +74,10 @@ def answering(listen: str, token: str) -> Iterator[None]:
 
 
 def first_reachable(addresses: Sequence[str], token: str) -> str:
-    """Try all addresses at once; return the first in the list that sends the token, or ``""``.
+    """Connect to all addresses at once; return the first in the list whose listener sends ``token``, or ``""``.
 
-    :param token: ``""`` if a node has the port; any connection counts then.
+    :param token: the text that the other box's test listener sends. It is ``""`` if that box's node already listens on
+        the port; any successful connection counts then.
     """
     reached = set()
 
@@ -110,7 +117,10 @@ def _family(host: str) -> socket.AddressFamily:
 
 @contextmanager
 def marked(folder: str, name: str, token: str) -> Iterator[None]:
-    """Keep a file with the token in a folder during the block, creating the folder temporarily. *Errors*: OSError."""
+    """Keep a file that contains ``token`` in a folder during the block, so that another box can look for it.
+
+    A missing folder is created temporarily. *Errors*: OSError.
+    """
     with ExitStack() as stack:
         if not os.path.isdir(folder):
             make_folders(folder)

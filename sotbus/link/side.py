@@ -36,7 +36,7 @@ class Side:
         self.facts: Facts = self._ask(Facts.from_json, "facts")
 
     def do(self, name: str, *values: object) -> None:
-        """Call a method that has no result."""
+        """Call the :class:`LocalBox` method ``name`` on this side's box, for methods that return nothing."""
         self._ask(lambda _: None, name, *values)
 
     def choose_listen(self, port: int) -> str:

@@ -34,13 +34,16 @@ MAX_LINE_BYTES = 1 << 20
 MAX_OTHER_LINES = 1000
 
 OPTIONS = ("-T", "-oRemoteCommand=none", "-oClearAllForwardings=yes", "-oServerAliveInterval=15")
-"""Options that override the settings for interactive logins, as scp(1) does. Forwarded ports would mislead probes."""
+"""The ssh options that override a user's settings for interactive logins, as scp(1) does.
+
+Port forwarding is turned off, because it would mislead the tests of which box can reach which.
+"""
 
 CONNECT_S = 10
-"""The connection timeout for a destination that the user did not name."""
+"""The ssh connection timeout, in seconds, for a destination that sotbus chose instead of the user."""
 
 EXIT_S = 30.0
-"""How long the far end may take to undo its changes and exit."""
+"""How long the remote ``sotbus link --stdio`` may take to undo its changes and exit."""
 
 FIND = (
     'for p in sotbus "$HOME/.local/bin/sotbus"; do command -v "$p" >/dev/null && exec "$p" link --stdio; done; '
@@ -153,7 +156,7 @@ class _Connection:
 
 
 def _show_errors(stream: IO[bytes]) -> None:
-    """Copy what ssh and the far end print, with control characters escaped."""
+    """Show the error output of ssh and of the remote command, with control characters escaped."""
     with stream, suppress(OSError):
         for line in iter(partial(stream.readline, MAX_LINE_BYTES), b""):
             os.write(2, f"  | {shown(line.decode(errors='replace').rstrip())}\n".encode())

@@ -1,4 +1,7 @@
-"""Run the probes between two boxes. A port and a file exist only while they run."""
+"""Test how two boxes can reach each other, and whether they share a comm folder.
+
+The tests open a port and create a file, both of which are removed afterwards.
+"""
 
 from __future__ import annotations
 

@@ -38,7 +38,10 @@ def find_agents(plan: SetupPlan) -> list[Installer]:
 
 
 def profiles(installer: Installer, record: SetupRecord) -> Sequence[Installer]:
-    """Return an installer for each profile to keep connected, including those that only the record remembers."""
+    """Return an installer for each of an agent's profiles (settings folders) that should be connected to sotbus.
+
+    This includes profiles that are known only from the record of an earlier setup.
+    """
     recorded = installers(record.node["environ"]).get(installer.name) if record.node else None
     ending = f"/{installer.PROFILE_FILE}"
     of_rules = [path.removesuffix(ending) for path in record.rules.get(installer.name, ()) if path.endswith(ending)]
@@ -62,7 +65,10 @@ def install(plan: SetupPlan, record: SetupRecord, agents: Sequence[Installer]) -
 
 
 def connect(plan: SetupPlan, installer: Installer) -> str:
-    """Add the step that installs the plugin in one profile; return its group."""
+    """Add a step to the setup plan that installs sotbus's plugin in one profile (settings folder) of an agent.
+
+    Return the name of the step's group. Later steps in that group are skipped if this step fails.
+    """
     try:
         first, *rest = _changes(installer)
     except (SotbusError, OSError):  # the step fails too, and reports why
@@ -93,7 +99,7 @@ def remove(plan: SetupPlan, record: SetupRecord) -> None:
 
 
 def disconnect(plan: SetupPlan, record: SetupRecord, installer: Installer) -> None:
-    """Add the steps that remove the rules and the plugin from every profile of one agent."""
+    """Add the steps that remove sotbus's permission rules and plugin from every settings folder of one agent."""
     connected = [profile.profile_folder for profile in profiles(installer, record) if profile.is_connected()]
     _plan_rule_removal(plan, record, installer)
     if connected or installer.is_installed():
@@ -155,7 +161,10 @@ def _remove_rules(record: SetupRecord, installer: Installer, rules: Rules) -> st
 
 
 def _link_command(plan: SetupPlan, record: SetupRecord) -> None:
-    """Link the command into ``~/.local/bin``, as uv and pipx do, for shells outside its virtual environment."""
+    """Plan a symlink to the ``sotbus`` command in ``~/.local/bin``, as uv and pipx make.
+
+    It lets shells outside sotbus's virtual environment find the command.
+    """
     (script, *arguments), link = installation.command(), _link_path()
     if arguments:
         return

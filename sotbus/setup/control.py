@@ -29,7 +29,9 @@ START_S = 60.0
 
 
 class NodeControl:
-    """Control of the node that this process's config and environment select. It avoids the comm folder, which may hang.
+    """A controller that starts and stops the node for this process's config and environment.
+
+    It does not access the comm folder, whose mount may hang.
 
     *Errors* of all methods: SotbusError, OSError.
     """
@@ -47,13 +49,17 @@ class NodeControl:
 
     @property
     def is_recorded(self) -> bool:
-        """Whether this is the node that setup recorded."""
+        """Whether ``sotbus setup`` has set up a node for the config file and comm folder that this process uses."""
         return bool(self.record.node) and autostart.serves(self.record.node, self.client, self.config.path or "")
 
     def pid(self, *, recorded: bool = False) -> int | None:
-        """Return the node's pid, even if it hangs, or None. A daemon of another comm folder or product is an error.
+        """Return the pid of the process that listens on the node's socket, or None if nothing listens.
 
-        :param recorded: look where setup last started it, if it did.
+        No request is sent, so this works even if the node hangs.
+
+        :param recorded: find the socket with the environment that ``sotbus setup`` saved, if any, not the current one.
+
+        *Errors*: SotbusError if the listener is not a sotbus node, or serves another comm folder.
         """
         environ = self.record.node["environ"] if recorded and self.record.node else os.environ
         home = environ.get("SOT_COMM_HOME") or self.client.folder.root
@@ -72,9 +78,11 @@ class NodeControl:
         return pid
 
     def stop(self, *, recorded: bool = False) -> int | None:
-        """Stop the node and suspend autostart; return its pid, or None if none ran.
+        """Stop the node, and keep commands from starting it automatically.
 
-        :param recorded: stop the node of the last setup, even if that used other folders.
+        Return its pid, or None if it was not running.
+
+        :param recorded: stop the node that ``sotbus setup`` last set up, even if it uses other folders.
         """
         record = self.record
         home = record.node.get("environ", {}).get("SOT_COMM_HOME")
@@ -95,7 +103,10 @@ class NodeControl:
         return pid
 
     def start(self) -> None:
-        """Start the recorded node, resume autostart, and wait until the node accepts connections."""
+        """Start the node as ``sotbus setup`` recorded it, and wait until it accepts connections.
+
+        This also allows automatic starts again after :meth:`stop`.
+        """
         record = self.record
         remove_quietly(autostart.stop_marker(record.path))
         if autostart.is_up(self.client):

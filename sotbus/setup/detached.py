@@ -1,4 +1,7 @@
-"""The node's side of :mod:`sotbus.comm.session.autostart`: it holds the start lock, and bounds its log."""
+"""The start lock and the size-limited log of a node that a command has started in the background.
+
+:mod:`sotbus.comm.session.autostart` is the code that starts such a node.
+"""
 
 from __future__ import annotations
 
@@ -13,9 +16,10 @@ from sotbus.node.process import Notifier
 
 
 class StartLock(Notifier):
-    """The autostart lock, which the node inherits as standard input and truncates to report that it is ready.
+    """The locked file that keeps two commands from starting a node at once, as seen by the started node.
 
-    The lock is moved to another descriptor, so that child processes do not inherit it.
+    The node inherits the file as standard input, and truncates it to report that it is ready. The lock is moved to
+    another descriptor, so that child processes do not inherit it.
     """
 
     def __init__(self) -> None:
@@ -31,7 +35,10 @@ class StartLock(Notifier):
                 os.ftruncate(self._lock, 0)
 
     def note_failure(self) -> None:
-        """Delay the next start, even if this node was ready before it failed."""
+        """Record in the lock file that the node failed, which delays the next automatic start.
+
+        This applies even if the node had already reported that it was ready.
+        """
         with suppress(OSError):
             os.ftruncate(self._lock, max(1, os.fstat(self._lock).st_size))
 

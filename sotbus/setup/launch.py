@@ -19,7 +19,10 @@ INHERITED = (
     *("XDG_CONFIG_HOME", "XDG_CACHE_HOME", "XDG_DATA_HOME", "XDG_STATE_HOME", "XDG_RUNTIME_DIR"),
     *("SOT_SELF_HOST", "SOT_COMM_TEST_HOST", "SOT_RELAY_ENDPOINT"),
 )
-"""The variables that the node gets from setup: those that describe the user and the box, none of a session."""
+"""The environment variables that setup passes on to the node.
+
+They describe the user and the box. Variables that belong to one terminal or agent session are left out.
+"""
 
 FINGERPRINT = "SOTBUS_FINGERPRINT"
 """The variable that holds a hash of the code, config and environment. Setup restarts a node whose hash differs."""

@@ -111,14 +111,17 @@ def remove(plan: SetupPlan, node: NodeControl) -> None:
 
 
 def restart(node: NodeControl) -> None:
-    """Restart the recorded node with the config file that is in effect now."""
+    """Restart the node that ``sotbus setup`` set up, with the config file that is in effect now."""
     node.stop(recorded=True)
     record_config(node)
     node.start()
 
 
 def record_config(node: NodeControl) -> None:
-    """Record the config file that is in effect now. The node keeps its environment, which a remote command lacks."""
+    """Update setup's saved start command, and any systemd unit, to use the config file that is in effect now.
+
+    The saved environment is kept, because this process may run over ssh and lack the user's usual variables.
+    """
     node.reload()
     record, environ = node.record, node.record.node["environ"]
     record.node = launch.describe(environ, node.config.path or "", environ["SOT_COMM_HOME"], record.node["state"])
@@ -128,7 +131,7 @@ def record_config(node: NodeControl) -> None:
 
 
 def forget(node: NodeControl) -> None:
-    """Stop a node that :func:`install` has just set up, and delete its unit and the record."""
+    """Stop a node that :func:`install` has just set up, and delete its systemd unit and the record of the setup."""
     node.stop(recorded=True)
     if node.record.unit:
         systemd.remove(node.record.unit)
@@ -137,14 +140,17 @@ def forget(node: NodeControl) -> None:
 
 
 def _node_environ(node: NodeControl) -> dict[str, str]:
-    """Return this environment with the ``XDG_STATE_HOME`` that the node has used so far, since its mail is there."""
+    """Return this process's environment, but with the ``XDG_STATE_HOME`` that the node has used so far.
+
+    The node's stored mail is in that folder, so a new setup must not change it.
+    """
     pid = node.pid(recorded=True)
     before = node.record.node.get("environ") or (environ_at_start(pid, "/proc") if pid else None) or os.environ
     return {**os.environ, "XDG_STATE_HOME": before.get("XDG_STATE_HOME", "")}
 
 
 def _new_state(plan: SetupPlan, node: NodeControl, environ: Mapping[str, str], wanted: str | None) -> str | None:
-    """Return the new value for ``node.state``, or None to leave it unchanged."""
+    """Return the state folder to write to the config as ``node.state``, or None to leave that setting unchanged."""
     mounts, current = node.box.mountinfo(), state_path(environ, node.config.node_state)
     if wanted:
         wanted = state_path(environ, wanted)
@@ -168,7 +174,10 @@ def _new_state(plan: SetupPlan, node: NodeControl, environ: Mapping[str, str], w
 
 
 def _config_path(node: NodeControl, shared: bool) -> str:
-    """Return the config file to edit: never one that other boxes read from a shared home."""
+    """Return the config file that setup should edit.
+
+    If the home folder is shared, the box's own file is used instead of the common file, which other boxes read.
+    """
     own = loader.host_file(os.environ, node.box.declared_host)
     way, path = loader.found(os.environ, node.box.declared_host) or (loader.HOST_FILE, own)
     return own if shared and way == loader.COMMON_FILE else path

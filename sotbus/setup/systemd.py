@@ -48,7 +48,10 @@ WAIT_S = 100
 
 
 def unit_path(environ: Mapping[str, str], *, shared_home: bool) -> str:
-    """Return the path for the unit; ``""`` unless a user manager runs and reads the units of this home folder."""
+    """Return the path for the node's systemd user unit file.
+
+    Return ``""`` if no systemd user manager runs, or if it does not read units from this user's config folder.
+    """
     folder = os.path.join(os.path.dirname(config_folder(environ)), "systemd/user")
     try:
         searched = shlex.split(systemctl("show", "--property=UnitPath", "--value").replace("\\$", "$"))
@@ -62,7 +65,10 @@ def unit_path(environ: Mapping[str, str], *, shared_home: bool) -> str:
 
 
 def is_foreign(path: str) -> bool:
-    """Return whether the user wrote this unit. Setup uses such a unit, but neither changes nor removes it."""
+    """Return whether a systemd unit file was written by the user, not by setup.
+
+    Setup uses such a unit, but neither changes nor removes it.
+    """
     return os.path.lexists(path) and not documents.read(path).startswith(MARK)
 
 
@@ -92,7 +98,7 @@ def install(path: str, launch: Mapping[str, Any]) -> None:
 
 
 def remove(path: str) -> None:
-    """Disable and delete the unit, also if no manager runs now. *Errors*: OSError."""
+    """Disable and delete the node's systemd unit. This works even if systemd is not running. *Errors*: OSError."""
     if is_foreign(path):
         return
     folder, name = os.path.split(path)

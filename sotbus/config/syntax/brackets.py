@@ -11,7 +11,10 @@ from sotbus.config.syntax import lines
 
 @dataclass
 class Member:
-    """Positions in the text: ``start`` to ``key_end`` is the key, if any, and ``value`` to ``end`` the value."""
+    """The text offsets of one member of a list or table.
+
+    Its key, if it has one, spans ``start`` to ``key_end``. Its value spans ``value`` to ``end``.
+    """
 
     start: int
     key_end: int
@@ -21,9 +24,9 @@ class Member:
 
 
 class Brackets:
-    """The list or table that opens at ``opening``.
+    """A bracketed list or table in a file's text, whose opening bracket is at the offset ``opening``.
 
-    :param tokens: matches every token of the format, and comments as the group ``comment``.
+    :param tokens: a pattern that matches every token of the format, and comments as the group ``comment``.
     """
 
     def __init__(self, text: str, opening: int, tokens: re.Pattern[str]) -> None:

@@ -60,7 +60,10 @@ def _brackets(text: str, keys: Keys) -> Brackets:
 
 
 def _index(parent: Brackets, key: str | int) -> int:
-    """Find a member. Of duplicate keys, parsers use the last."""
+    """Return the index of the member with this key or list index.
+
+    If a key is repeated, its last member is used, as parsers do.
+    """
     if isinstance(key, int):
         return key
     return {json.loads(parent.text[member.start : member.key_end]): at for at, member in enumerate(parent.members)}[key]

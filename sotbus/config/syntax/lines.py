@@ -1,4 +1,7 @@
-"""Insert and delete whole lines, keeping a file's line ends and its lack of a final one."""
+"""Insert and delete whole lines of text.
+
+The text keeps its line endings (LF or CRLF). If it does not end with a newline, none is added.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ _LINE_END = re.compile(r"\r?\n|\Z")
 
 
 def newline(text: str) -> str:
-    """Return the line end that the text uses first."""
+    """Return the line ending, LF or CRLF, of the text's first line."""
     found = _LINE_END.search(text)
     return (found and found[0]) or "\n"
 
@@ -30,7 +33,7 @@ def indentation(text: str, position: int) -> str:
 
 
 def insert(text: str, position: int, lines: Iterable[str]) -> str:
-    """Insert lines below the one that contains ``position``."""
+    """Return the text with new lines inserted below the line that contains the offset ``position``."""
     at = end(text, position)
     return text[:at] + "".join(newline(text) + line for line in lines) + text[at:]
 
@@ -44,7 +47,7 @@ def append(text: str, lines: Iterable[str]) -> str:
 
 
 def delete(text: str, first: int, last: int) -> str:
-    """Delete the lines from the one that contains ``first`` to the one that contains ``last``."""
+    """Return the text without the whole lines that the offsets ``first`` to ``last`` touch."""
     before, after = text[: start(text, first)], text[end(text, last) :]
     return _without_line_end(before) + after if before else after.partition("\n")[2]
 

@@ -15,7 +15,7 @@ class Syntax(Protocol):
     """A file format. *Errors* of all methods: ValueError."""
 
     def loads(self, text: str) -> Any:
-        """Parse a file. One without content is an empty table."""
+        """Parse a file's text. Text without data gives an empty dict."""
 
     def dumps(self, data: Any) -> str:
         """Render data for the user to copy into a file."""
@@ -41,7 +41,10 @@ def patch(syntax: Syntax, text: str, old: Any, new: Any) -> str:
 
 
 def plain(value: Any) -> Any:
-    """Copy data into dicts and lists. Unlike ``deepcopy``, this separates the values that YAML aliases share."""
+    """Deep-copy data into plain dicts and lists.
+
+    Unlike with ``deepcopy``, a value that YAML aliases share becomes a separate copy in each place.
+    """
     if isinstance(value, Mapping):
         return {key: plain(item) for key, item in value.items()}
     return [plain(item) for item in value] if isinstance(value, list | tuple) else value
@@ -58,7 +61,10 @@ def added(old: Any, new: Any) -> Any:
 
 
 def _differences(old: Any, new: Any, keys: Keys = ()) -> Iterator[tuple[Any, ...]]:
-    """Yield method names of :class:`Syntax` with arguments. Additions come first, so that no table vanishes midway."""
+    """Yield the edits that turn ``old`` into ``new``, each as the name of a :class:`Syntax` method and its arguments.
+
+    Additions come before removals, because a table can vanish from the text when its last key is removed.
+    """
     if isinstance(old, dict) and isinstance(new, dict):
         for key, item in new.items():
             yield from _differences(old[key], item, (*keys, key)) if key in old else [("add", (*keys, key), item)]
@@ -80,7 +86,11 @@ def _differences(old: Any, new: Any, keys: Keys = ()) -> Iterator[tuple[Any, ...
 
 
 def _without_empty(value: Any) -> Any:
-    """Drop empty values: a TOML table without a header disappears with its last key, and a YAML block becomes null."""
+    """Return data without its empty values, so that comparisons ignore them.
+
+    Edits cannot always keep them: a TOML table without a header disappears with its last key, and an emptied YAML block
+    becomes null.
+    """
     if not isinstance(value, dict):
         return value
     return {key: kept for key, item in value.items() if (kept := _without_empty(item)) not in EMPTY}

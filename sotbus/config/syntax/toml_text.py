@@ -27,11 +27,11 @@ _TOKENS = re.compile(
 
 @dataclass
 class _Statement:
-    """A ``[header]`` or a ``key = value``.
+    """One TOML statement: a ``[header]`` or a ``key = value``.
 
-    :param table: the keys of the header itself, or of the one above; an array of tables adds an index.
-    :param keys: the full keys of a value, or ``table`` for a header.
-    :param value: where the value starts; 0 for a header.
+    :param table: the key path of the table that the statement opens or is in. An array of tables adds an index.
+    :param keys: the full key path of a value, or the same as ``table`` for a header.
+    :param value: the text offset of the value; 0 for a header.
     """
 
     table: Keys
@@ -156,7 +156,10 @@ def _logical_lines(text: str) -> Iterator[list[re.Match[str]]]:
 
 
 def _inline(text: str, statements: list[_Statement], keys: Keys) -> tuple[Brackets, Keys] | None:
-    """Find the innermost array or inline table on the way to ``keys``, and the keys that remain."""
+    """Find the innermost TOML array or inline table that contains the key path ``keys``.
+
+    Return its brackets and the rest of the path inside it, or None if there is no such array or table.
+    """
     found, rest = None, keys
     values = [(stmt.keys, stmt.value) for stmt in statements if stmt.value]
     while step := next(((own, value) for own, value in values if _is_within(rest[:-1], own)), None):
@@ -173,7 +176,10 @@ def _members(brackets: Brackets) -> list[tuple[Keys, Member]]:
 
 
 def _remove_inline(text: str, keys: Keys) -> str:
-    """Remove an array's item, or every member of an inline table whose dotted key begins with the remaining keys."""
+    """Return the TOML text without the value at ``keys``, which is inside an array or an inline table.
+
+    Dotted keys can spread the value over several members, as in ``{a.x = 1, a.y = 2}``. All of them are removed.
+    """
     while inline := _inline(text, list(_statements(text)), keys):
         brackets, rest = inline
         matches = [index for index, (own, _) in enumerate(_members(brackets)) if _is_within(own, rest)]

@@ -19,10 +19,12 @@ _TOKENS = re.compile(r"""(?P<comment>#[^\r\n]*)|"(?:[^"\\]|\\.)*+"|'[^']*'|[\[\]
 
 @dataclass
 class _Node:
-    """A value's place in the text. PyYAML's own nodes put an alias at its anchor, and extend over later comments.
+    """The position of a value in YAML text.
 
-    :param entry: where its key starts; in a list, the same as ``start``.
-    :param opening: the position of its bracket, in flow style.
+    PyYAML's own nodes are unsuitable: they give an alias the position of its anchor, and include later comments.
+
+    :param entry: the offset of the value's key; in a list, the same as ``start``.
+    :param opening: the offset of the opening bracket, if the value is written as ``[...]`` or ``{...}``.
     """
 
     entry: int
@@ -102,7 +104,7 @@ def _find(text: str, keys: Keys) -> _Node:
 
 
 def _read(text: str, event: Any, events: Iterator[Any]) -> _Node:
-    """Build the node that begins with ``event``."""
+    """Build the node for the YAML value that begins with the parser event ``event``, consuming its other events."""
     start, end = event.start_mark.index, event.end_mark.index
     node = _Node(start, start, start + len(text[start:end].rstrip()))
     if not isinstance(event, yaml.CollectionStartEvent):

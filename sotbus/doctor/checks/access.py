@@ -43,7 +43,7 @@ def denied(path: str) -> Check:
 
 
 def _refused_by_the_mount(text: str, path: str) -> Check:
-    """Return the fault for a path that is inaccessible although this user owns it and its mode allows access."""
+    """Return the failed check for a path that is inaccessible although this user owns it and its mode allows access."""
     if os.statvfs(path).f_flag & os.ST_RDONLY:
         return fault(f"{text}: {os.strerror(errno.EROFS)}", "remount it read-write")
     acl = f"its ACL (getfacl {shlex.quote(path)})"

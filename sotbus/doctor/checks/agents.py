@@ -32,7 +32,7 @@ Problem = tuple[str, str]
 
 
 def state_folder(place: Place) -> Check:
-    """Check that the state folder has the node's database and the mailbox folders of IDs and services."""
+    """Check that the node's state folder has its database, and the folders for mail to session IDs and to services."""
     settings = Settings(node_state=place.config.node_state)
     state, is_announced = state_of(Client(place.folder, place.box, place.environ, settings, notify=lambda _: None))
     store = f"{state}/node.db"
@@ -50,7 +50,7 @@ def state_folder(place: Place) -> Check:
 
 
 def agents(place: Place) -> Check:
-    """Check that each interactive agent has joined, is known to the node, has a waker, and can read its mail."""
+    """Check that each interactive agent has joined, is known to the node, can be woken, and can read its mail."""
     if place.node.problem:
         raise NotChecked("the node gives no valid response (see node)")
     records = [record for record in Records(place.folder, place.box).live() if record.harness]
@@ -79,7 +79,10 @@ def agents(place: Place) -> Check:
 
 
 def _limits(place: Place, installer: Installer) -> str:
-    """Describe the settings that force an agent to use the MCP tools, or return ``""`` if there are none."""
+    """Describe the agent's settings that keep it from using sotbus in a shell, so that it needs the MCP tools.
+
+    Return ``""`` if there are no such settings.
+    """
     limits = harness_named(installer.name).shell_limits(place.environ)
     return f"{installer.title} must use the MCP tools for mail, because {' and '.join(limits)}" if limits else ""
 
@@ -139,7 +142,10 @@ def _wake_problems(place: Place, row: WakeCheck) -> Iterator[Problem]:
 
 
 def _not_joined(place: Place, recorded: set[int]) -> Iterator[Problem]:
-    """Yield a problem for each running session that has not joined although its harness has hooks installed."""
+    """Yield a problem for each running agent that has sotbus's hooks installed but has not joined the bus.
+
+    :param recorded: the pids of the sessions that are known to have joined.
+    """
     listed = [entry.own_pid for _, entry in Entry.items(place.agents)]
     for name, installer in place.installers.items():
         for session in sessions_in_all_profiles(harness_named(name), place.environ) if installer.is_installed() else ():

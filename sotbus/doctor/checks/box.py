@@ -89,7 +89,7 @@ def machine_id(place: Place) -> Check:
 
 
 def one_machine(place: Place) -> Check:
-    """Check that no other running machine uses the shared comm folder under this machine's host name."""
+    """Check that no other running machine, such as a clone, uses the shared comm folder with this host name."""
     boots = place.boots
     if boots is None:
         return ok("the file system is not shared, or this machine has no ID to compare")

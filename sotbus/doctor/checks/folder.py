@@ -23,7 +23,10 @@ COMMAND_PATHS = 8
 """Maximum number of paths in a suggested command. Above that, the command names their folders."""
 
 LEFT_BEHIND = (*ROOT_PREFIXES, "registry.json.tmp")
-"""Name prefixes of temporary files and reclaim markers in the comm folder's root."""
+"""Name prefixes of the files that a killed process can leave in the comm folder's root.
+
+They are temporary files, and the markers that a process creates while it takes over a dead process's lock.
+"""
 
 
 def folder(place: Place) -> Check:
@@ -151,7 +154,10 @@ def space(place: Place) -> Check:
 
 
 def leftovers(place: Place) -> Check:
-    """List the temporary files and reclaim markers of killed processes. They are harmless, so this never fails."""
+    """List the temporary files and lock-takeover markers left by killed processes.
+
+    They are harmless, so this check never fails.
+    """
     names = place.names_in("")
     found = [name for name in names if name.startswith(LEFT_BEHIND)]
     temps = (("self", ".tmp."), ("read", ".tmp."), ("state", ".tmp."), ("inbox", ".prune."), ("inbox", PROBE_FILES))

@@ -20,7 +20,11 @@ def programs_with_hooks(place: Place) -> list[Installer]:
 
 
 def hooks(place: Place) -> Check:
-    """Check each agent with hooks: it is installed, its plugin is configured, and every profile's hooks are intact."""
+    """Check each coding agent that has sotbus's hooks.
+
+    Its program must be installed, its plugin must be in the config, and its hooks must be intact in every profile
+    (settings folder).
+    """
     try:
         record = SetupRecord.load(loader.setup_record(place.environ, place.box.declared_host))
     except ConfigError as error:
@@ -38,7 +42,7 @@ def hooks(place: Place) -> Check:
 
 
 def _problems(place: Place, agent: Installer, record: SetupRecord) -> Iterator[tuple[str, str]]:
-    """Yield the fault of each of an agent's profiles, with its remedy."""
+    """Yield ``(problem, remedy)`` for each fault in an agent's hooks, in any of its profiles (settings folders)."""
     if not agent.is_there():
         text = f"the hooks of {agent.title} are installed, but the command '{agent.program}' was not found"
         yield text, f"run 'sotbus hooks remove {agent.name}'"

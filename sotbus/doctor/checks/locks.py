@@ -1,4 +1,8 @@
-"""Checks of the locks: the inboxes' lock manager and its record, and the registry lock with its holder."""
+"""Checks of the inbox locks and the registry lock.
+
+The lock manager is the mechanism that locks inboxes on this mount. The file ``inbox-lock-manager`` names the one that
+all writers must use.
+"""
 
 from __future__ import annotations
 
@@ -19,14 +23,14 @@ LONG_S = 60
 
 FIX_CONFIG = "fix the config first; it may name the folder's hub (see config)"
 FIX_MOUNT = "fix the lock manager first; this box's role depends on it (see lock-manager)"
-"""The remedies to give if this box's role (hub or guest) is unknown."""
+"""The remedies for a bad ``inbox-lock-manager`` file if it is unknown whether this box is the comm folder's hub."""
 
 TRIES = 3
 """Number of attempts to read the registry lock if its holder keeps changing."""
 
 
 def lock_manager(place: Place) -> Check:
-    """Check that this box has a lock manager for the inboxes (sot-comm v1, The lock manager)."""
+    """Check that this box has a way to lock the inboxes, called its lock manager (sot-comm v1, The lock manager)."""
     manager = place.lock_manager
     if manager is None:
         return fault(
@@ -72,9 +76,10 @@ def record(place: Place) -> Check:
 
 
 def record_manager(place: Place) -> Check:
-    """Check that ``inbox-lock-manager`` names this box's lock manager, which lets the box file mail directly.
+    """Check that the file ``inbox-lock-manager`` names the locking mechanism that this box uses.
 
-    A guest also passes if it can forward its mail to the folder's hub.
+    Only then may this box append to inboxes directly. A box that mounts another box's comm folder also passes if it can
+    forward its mail to that folder's hub.
     """
     own, machine = place.identity, place.box.machine_id
     if own is None or own == NONE:
@@ -131,7 +136,10 @@ def _writer(found: gate.ManagerRecord) -> str:
 
 
 def registry_lock(place: Place) -> Check:
-    """Check that the registry lock is free or names its holder. An older client's lock is a folder and does not."""
+    """Check that the registry lock is free or names the process that holds it.
+
+    An older client locks with a folder, which does not name its holder.
+    """
     path = place.folder.registry_lock
     if os.path.isdir(path):
         return fault(
@@ -166,7 +174,7 @@ def registry_lock_holder(place: Place) -> Check:
 
 
 def registry_lock_age(place: Place) -> Check:
-    """Check that a holder that may still be alive has not held the registry lock for too long."""
+    """Check that the registry lock has not been held for too long by a process that may still be alive."""
     holder, state, why = _holder_state(place)
     if state == DEAD:
         raise NotChecked("its holder is dead (see registry-lock-holder)")
@@ -202,9 +210,10 @@ def _holder_state(place: Place) -> tuple[Holder, str, str]:
 
 
 def _predates_boot(place: Place) -> bool:
-    """Return whether a registry lock from another boot under this machine's name predates the current boot.
+    """Return whether the registry lock was taken before this machine last booted.
 
-    This uses the machine's clock, because reading the file system's clock would require creating a file.
+    It is called for a lock with this machine's name but another boot ID, which a running clone could also hold. It uses
+    the machine's clock, because reading the file system's clock would require creating a file.
     """
     boots = place.boots
     return boots is None or boots.is_over(place.folder.registry_lock, place.clock())

@@ -1,4 +1,4 @@
-"""Checks of the inboxes and the read cursors."""
+"""Checks of the inboxes and of their cursors, the files that record how far each inbox has been read."""
 
 from __future__ import annotations
 
@@ -116,7 +116,7 @@ def _tail_bytes(path: str) -> int:
 
 
 def cursor_text(place: Place) -> Check:
-    """Check that every cursor holds a line count or a timestamp in the past."""
+    """Check that every cursor (an inbox's read position) holds a line count or a timestamp in the past."""
     unreadable: list[tuple[str, str]] = []
     garbage: list[str] = []
     now = message.stamp()
@@ -144,9 +144,10 @@ def cursor_text(place: Place) -> Check:
 
 
 def cursor_end(place: Place) -> Check:
-    """Check that no cursor points past the end of its inbox.
+    """Check that no cursor (an inbox's read position) points past the end of its inbox.
 
-    A cursor with a hash may be one line ahead: a failed append can be truncated after it was read.
+    A cursor that includes a hash of the last line read may be one line ahead. That happens when a reader sees a line
+    whose append then fails and is truncated.
     """
     past: list[str] = []
     handles = place.handles_in("read", ".cursor")
@@ -169,7 +170,7 @@ def cursor_end(place: Place) -> Check:
 
 
 def _read_cursor(path: str) -> Cursor:
-    """Read a cursor. Unlike ``cursor.read``, raise OSError instead of returning an empty cursor."""
+    """Read the file that holds an inbox's read position. Unlike ``cursor.read``, raise OSError if that fails."""
     return Cursor.parse(read_start(path).decode("utf-8", "replace"))
 
 

@@ -24,7 +24,10 @@ AGAIN = "check the node's log, stop the node, then run 'sotbus serve'"
 
 
 def node(place: Place) -> Check:
-    """Check that the node runs or could start, its peers file is valid, and no unreachable peer blocks bare names."""
+    """Check that the node runs or could start, and that its peers file is valid.
+
+    Also check that every peer that is searched for names without ``@node`` is up, since such sends fail otherwise.
+    """
     found = _check_running(place)
     if place.node.absent:
         found = obstacle(place, is_needed=found.status == FAULT) or found
@@ -43,8 +46,8 @@ def node(place: Place) -> Check:
 def _check_running(place: Place) -> Check:
     """Check that the node runs and is linked to its hub, if this box needs that to send or receive mail.
 
-    A stopped node is fine without a topology, or in a shared home without links, because each box then files its mail
-    directly. Agents with hooks always need a node.
+    A stopped node is fine if the config has no ``[topology]`` settings, or if boxes share a home and have no links:
+    each box then appends to the inboxes directly. Agents with hooks always need a node.
     """
     view = place.node
     if view.problem:
@@ -82,7 +85,7 @@ def _check_running(place: Place) -> Check:
 
 
 def _check_hub(place: Place) -> Check:
-    """Check the node of the topology's hub. It must be reachable if it has a listen address or any peers."""
+    """Check the node on a box that is the hub. It must be reachable if it has a listen address or any peers."""
     view = place.node
     if view.absent:
         if _listens(place) or _has_peer(place):
@@ -158,7 +161,10 @@ def _trust_first(host: str) -> str:
 
 
 def files_itself(place: Place) -> bool:
-    """Return whether this box can file mail directly, because ``inbox-lock-manager`` names its lock manager."""
+    """Return whether this box may append to inboxes directly, instead of sending through a node.
+
+    It may if the file ``inbox-lock-manager`` names the locking mechanism that this box uses.
+    """
     try:
         return gate.allows(gate.read(place.folder), place.identity)
     except OSError:

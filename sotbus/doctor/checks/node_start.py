@@ -26,14 +26,14 @@ SETUP = "run 'sotbus setup'"
 RESTART = "fix the cause, then run 'sotbus node restart'"
 
 CHECKED_ELSEWHERE = ("box", "folder")
-"""The parts of ``serve --check`` to ignore, because ``host-name`` and the comm folder's checks cover them."""
+"""The parts of ``sotbus serve --check`` that doctor ignores, because its host name and folder checks cover them."""
 
 
 def obstacle(place: Place, *, is_needed: bool) -> Check | None:
     """Return a fault or warning if something keeps the stopped node from starting. *Errors*: SotbusError.
 
-    An unusable default location is only a warning on a box that has never used a node and needs none: a network home
-    is normal there, and setup would choose another state folder.
+    An unusable default state folder or socket path is only a warning if the box has never used a node and needs none.
+    Such a box often has its home on a network mount, and ``sotbus setup`` would choose another state folder.
     """
     if not HAS_NODE or place.environ.get(SOCKET):  # that daemon is started by someone else
         return None

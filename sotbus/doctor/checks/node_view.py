@@ -71,7 +71,7 @@ class NodeView:
 
     @property
     def deaf(self) -> list[str]:
-        """The names of the node's deliveries that were restarted and are not listening."""
+        """The names of the node's delivery plugins that were restarted and whose transport is not listening."""
         deliveries, restarts = (self.status.deliveries, self.status.restarts) if self.status else ({}, {})
         transports = {name: delivery.get("transport") for name, delivery in deliveries.items()}
         return [
@@ -89,7 +89,10 @@ class NodeView:
         return [str(state["fault"]) for state in transports if isinstance(state, dict) and state.get("fault")]
 
     def serves(self, root: str) -> bool:
-        """Return whether the node serves this comm folder. Assume so if it reports none."""
+        """Return whether the node serves the comm folder ``root``.
+
+        A node that reports no folder is assumed to serve it.
+        """
         return not self.comm_folder or os.path.realpath(self.comm_folder) == os.path.realpath(root)
 
 
@@ -108,7 +111,10 @@ def ask_node(environ: Mapping[str, str], box: Box, configured: str | None, folde
 
 
 def _describe_lock_holder(environ: Mapping[str, str], folder: Folder, box: Box) -> str:
-    """Describe the unreachable node that holds the comm folder's lock, or return ``""`` if there is none."""
+    """Describe a node that holds the comm folder's lock, or return ``""`` if no node does.
+
+    This explains the case in which a node runs but cannot be reached at the usual socket.
+    """
     if not any(sockets_of(environ, folder.root)) and not _had_node(folder):
         return ""  # the usual case, which avoids the imports below
     from sotbus.node.config import own_lock

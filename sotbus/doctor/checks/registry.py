@@ -40,7 +40,7 @@ def registry(place: Place) -> Check:
 
 
 def registry_empty(place: Place) -> Check:
-    """Check that the registry file is not empty, because every writer refuses an empty one."""
+    """Check that ``registry.json`` is not empty, because sotbus refuses to update an empty registry file."""
     if place.registry_text == b"":
         return fault(f"{place.folder.registry} is empty, so no handle can be reached", _aside(place.folder.registry))
     return ok(counted(len(place.registry_text), "byte"))
@@ -81,9 +81,10 @@ def registry_entries(place: Place) -> Check:
 
 
 def clock_skew(place: Place) -> Check:
-    """Check that no time in or of the registry is in the future, and no timestamp is later than the file's time.
+    """Check the registry for timestamps that reveal a wrong clock.
 
-    A timestamp is taken before it is written, so a later one comes from a clock that is ahead of the file system's.
+    Neither the entries' timestamps nor the file's modification time may be in the future. No entry may be newer than
+    the file either: a timestamp is taken before it is written, so its clock would be ahead of the file system's.
     """
     agents, now = place.agents, place.clock()
     try:

@@ -15,18 +15,30 @@ from sotbus.machine.harnesses import is_shared
 from sotbus.machine.processes import is_alive
 
 PROCESS_FILE = re.compile(r"__sotbus-(?!sid-|ns-)(?:tmux-(\d+)-(\d+)-\d+|[a-z][a-z_-]*-(\d+)-(\d+))-[0-9a-f]{8}\.txt$")
-"""Pattern for self files named after a process: its pid and start tick, or those of its tmux server."""
+"""Pattern for the names of self files (which store a session's handle) that belong to one process.
+
+The name has the pid and start time of that process, or of its tmux server.
+"""
 
 CONVERSATION_FILE = re.compile(r"__sotbus-.+-thread-.+-[0-9a-f]{8}\.txt$")
-"""Pattern for the self files of conversations, which can be resumed after their process has ended."""
+"""Pattern for the names of self files (which store a session's handle) that belong to an agent's conversation.
+
+A conversation can be resumed after its process has ended.
+"""
 
 
 SHARED = re.compile(r"__sotbus-(.+)-(\d+)-(\d+)-[0-9a-f]{8}\.txt$")
-"""Pattern for the self files that earlier releases shared among all conversations of one harness process."""
+"""Pattern for the names of self files (which store a session's handle) in a format of earlier releases.
+
+All conversations of one agent process shared such a file, and so one handle.
+"""
 
 
 def self_files(place: Place) -> Check:
-    """Check that every self file is readable and has a handle and a root. A file without a root is ignored."""
+    """Check that every self file, which stores a session's handle, is readable and complete.
+
+    It must have a handle and a project root folder. Sessions ignore a file without a root.
+    """
     names = _names(place)
     for name in names:
         path = _path(place, name)
@@ -68,9 +80,10 @@ def self_handles(place: Place) -> Check:
 
 
 def shared_sessions(place: Place) -> Check:
-    """Check that no running harness process on this box shares one handle among all its conversations.
+    """Check that no running agent process on this box uses one handle for all its conversations.
 
-    Joining again fixes that: it removes the shared self file and the process fields of its entry.
+    Earlier releases did that. Joining again fixes it: the join removes the file that stores the shared handle, and the
+    process fields of the handle's registry entry.
     """
     slots = {handle: Entry.find_or_empty(place.agents, handle).slot for handle in place.agents}
     shared: dict[str, str] = {}
@@ -91,7 +104,7 @@ def shared_sessions(place: Place) -> Check:
 
 
 def _named_by(place: Place, name: str) -> set[str]:
-    """Return a set with the handle in a self file, or an empty set if it has none."""
+    """Return the handle stored in the session file ``self/<name>`` as a set, which is empty if there is no handle."""
     try:
         found = self_file.read(_path(place, name))
     except FolderError:
@@ -108,12 +121,18 @@ def _path(place: Place, name: str) -> str:
 
 
 def _is_of_this_box(place: Place, name: str) -> bool:
-    """Return whether a self file's name marks it as this box's. A pinned file has no host prefix, and counts too."""
+    """Return whether the session file ``self/<name>`` belongs to this box, judging by the host prefix of its name.
+
+    A file that the user named in ``$SOT_COMM_SELF_FILE`` has no host prefix, and counts as this box's.
+    """
     return "__" not in name or name.startswith(place.box.declared_host + "__")
 
 
 def _has_ended(place: Place, name: str) -> bool:
-    """Return whether the process that a self file is named after has ended; False if the name has no process."""
+    """Return whether the process that the session file ``self/<name>`` is named after has ended.
+
+    Return False if the name does not identify a process.
+    """
     match = PROCESS_FILE.search(name)
     if match is None:
         return False

@@ -21,10 +21,10 @@ FREE_S = 10.0
 """Time within which a free lock must be granted."""
 
 HOLD_S = 0.001
-"""How long a contender holds the lock: long enough for the other one to request it meanwhile."""
+"""How long a test process holds the inbox lock: long enough for the other process to request it meanwhile."""
 
 PAUSE_S = 0.003
-"""Maximum pause after releasing the lock, which lets the other contender take it."""
+"""Maximum pause after releasing the inbox lock, which lets the other test process take it."""
 
 LINE_END = f" {'.' * 90}\n".encode()
 """Padding that makes a test line as long as a short message, so that torn writes can occur and be seen."""
@@ -49,11 +49,18 @@ class Contender:
 
     @property
     def counts(self) -> dict[str, int]:
-        """The counts of exclusive ``holds``, of those that ``waited``, of ``overlaps``, and of torn lines ``cut``."""
+        """The statistics of this process's use of the inbox lock.
+
+        ``holds`` counts the exclusive holds, ``waited`` those that had to wait, ``overlaps`` those during which the
+        other process held the lock too, and ``cut`` the incomplete lines that were truncated.
+        """
         return {"holds": self._holds, "waited": self._waited, "overlaps": self._overlaps, "cut": len(self._cuts)}
 
     def lock(self, exclusive: bool, bound_s: float = FREE_S) -> AbstractContextManager[object]:
-        """Hold the inbox's lock without creating the marker file. *Errors*: LockTimeoutError, OSError."""
+        """Hold the test inbox's lock, without the marker file that detects overlapping holds.
+
+        *Errors*: LockTimeoutError, OSError.
+        """
         return self._manager.hold(self.inbox.lock_path, exclusive, bound_s)
 
     def gets(self, exclusive: bool, bound_s: float) -> bool:
@@ -65,12 +72,17 @@ class Contender:
             return False
 
     def fence(self, fd: int, bound_s: float) -> bool:
-        """Call the wrapped manager's ``fence``. *Errors*: LockTimeoutError, OSError."""
+        """Delegate to the wrapped lock manager's ``fence`` method, unchanged. *Errors*: LockTimeoutError, OSError."""
         return self._manager.fence(fd, bound_s)
 
     @contextmanager
     def hold(self, path: str, exclusive: bool, bound_s: float) -> Iterator[None]:
-        """Hold the lock; if it is exclusive, count it and create the marker. *Errors*: LockTimeoutError, OSError."""
+        """Hold the lock on ``path`` during the block.
+
+        An exclusive hold is counted, and creates a marker file to detect overlapping holds.
+
+        *Errors*: LockTimeoutError, OSError.
+        """
         with ExitStack() as held:
             try:
                 held.enter_context(self._manager.hold(path, exclusive, 0))
@@ -96,7 +108,10 @@ class Contender:
         return self.counts
 
     def append(self, writer: int, numbers: Sequence[int], seconds: float) -> int:
-        """Append a line for each number until time runs out, and return the count. *Errors*: SotbusError."""
+        """Append a line to the test inbox for each number, for at most ``seconds``. Return how many were appended.
+
+        *Errors*: SotbusError.
+        """
         until = time.monotonic() + seconds
         for written, number in enumerate(numbers):
             if time.monotonic() >= until:

@@ -29,21 +29,21 @@ from sotbus.machine import mounts
 from sotbus.runtime.daemon_thread import start_daemon_thread
 
 PEER_FILES = f"{PROBE_FILES}peer-"
-"""The name prefix of the folders of runs that are looking for another box."""
+"""The name prefix of the temporary folder of a ``doctor --peer`` run that is looking for another box."""
 
 FIRST, SECOND = SIDES = (0, 1)
 
 TRY_S = 0.1
-"""How long a side tries to take a lock while the other side holds it."""
+"""How long one test process tries to take a lock while the other process holds it."""
 
 POLL_S, SEARCH_S = 0.01, 0.1
-"""Polling intervals for the other side's next file, and for another box's run."""
+"""Polling intervals, in seconds: for the other test process's next file, and for another box's ``doctor --peer``."""
 
 MEET_S = 40.0
-"""How long one side waits for the other at a step. Python can take 30 s to start on a busy box."""
+"""How long one test process waits for the other at each step. Python can take 30 s to start on a busy box."""
 
 CLEAN_S = 15.0
-"""Time limit for removing the files. A process that waits for the lock keeps its file for 10 s."""
+"""Time limit for removing a probe's temporary files. A process that waits for the lock keeps its file for 10 s."""
 
 LEFT_S = 86_400.0
 """Age above which probe files are assumed to be left by a killed run, and are removed."""
@@ -51,9 +51,9 @@ LEFT_S = 86_400.0
 
 @dataclass(frozen=True)
 class BoxDescription:
-    """The description of a box that it sends to the other box. Unknown values are empty strings.
+    """The facts about itself that a box sends to the other box in ``doctor --peer``. Unknown values are ``""``.
 
-    ``lock_manager`` is the identity of its lock manager for ``inbox/``, and ``client`` is its name at the file server.
+    ``lock_manager`` identifies how it locks files in ``inbox/``, and ``client`` is its name at the file server.
     ``faults`` lists its own failed checks that affect sharing the folder, as (name, text, remedy, proved).
     """
 
@@ -99,7 +99,10 @@ class Pair:
         return Folder(f"{self.root}/proof")
 
     def contender(self) -> Contender:
-        """Return a new contender for this side. *Errors*: :class:`NotChecked` if either side has no lock manager."""
+        """Return a new :class:`Contender`, with which this process competes for the test inbox's lock.
+
+        *Errors*: :class:`NotChecked` if either process has no way to lock inboxes.
+        """
         lockless = [label for label, party in zip(self.labels, self.parties, strict=False) if not party.lock_manager]
         if lockless or self.place.lock_manager is None:
             raise NotChecked(f"{lockless[0] if lockless else 'this box'} has no lock manager (see lock-manager)")
@@ -121,7 +124,7 @@ class Pair:
                     shutil.rmtree(f"{inboxes}/{name}", ignore_errors=True)
 
     def find(self, wait_s: float) -> None:
-        """Find another run that is also searching, and agree on one folder to share.
+        """Find another ``doctor --peer`` run that is also searching, and agree with it on a temporary folder to share.
 
         Each run keeps renaming its folder to show that it is alive. The run with the higher name withdraws its own
         folder, then claims the other's by giving it its final name. Only one rename of a name can succeed, so no run
@@ -176,7 +179,10 @@ class Pair:
         return both
 
     def _exchange(self, mine: dict[str, Any]) -> dict[str, Any]:
-        """Publish this side's values for the next step, and wait for the other side's. *Errors*: OSError."""
+        """Send this process's values for the next step to the other test process, and wait for its values.
+
+        *Errors*: OSError.
+        """
         self._steps += 1
         path, wanted = f"{self.root}/{self.role}-", f"{1 - self.role}-{self._steps}"
         Path(f"{path}new").write_text(json.dumps(mine))
@@ -197,9 +203,10 @@ class Pair:
     def ask(
         self, mail: Contender, holder: int, hold: Callable[[], AbstractContextManager[object]], exclusive: bool
     ) -> tuple[bool, bool]:
-        """Have the side ``holder`` enter ``hold`` while the other side tries to take the lock.
+        """Test whether one of the two processes can take the inbox lock while the other holds it.
 
-        Return whether the other side got the lock during the hold, and whether it got it afterwards.
+        The process with the role ``holder`` enters the context manager ``hold``. Return whether the other process got
+        the lock during the hold, and whether it got the lock afterwards.
 
         *Errors*: see :meth:`meet`; OSError.
         """
@@ -230,7 +237,7 @@ class Pair:
             raise
 
     def close(self) -> None:
-        """Remove the temporary folder. Any operation still using it, in this run or the other, then fails."""
+        """Remove the probes' temporary folder. Any operation that still uses it, in either test process, then fails."""
         if self._own:
             with signals.held():
                 start_daemon_thread(self._remove, "sotbus-doctor-clean").join(CLEAN_S)

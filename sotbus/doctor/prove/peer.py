@@ -35,7 +35,7 @@ REFUTED = {
     "peer-rename": "renames are not visible immediately",
     "peer-death": "the lock of a killed process is not released",
 }
-"""The verdict's wording for each check that fails conclusively."""
+"""The explanation that the final summary of ``doctor --peer`` gives for each check that fails conclusively."""
 
 
 def required_checks() -> tuple[str, ...]:
@@ -119,7 +119,7 @@ def own_checks(pair: Pair) -> Check:
 
 
 def lock_managers(pair: Pair) -> Check:
-    """Check that both boxes use the same lock manager for ``inbox/`` (sot-comm v1, The lock manager)."""
+    """Check that both boxes lock the files in ``inbox/`` by the same mechanism (sot-comm v1, The lock manager)."""
     if _share_lock_manager(pair.parties):
         return ok(f"{pair.parties[0].lock_manager} on both")
     both = (
@@ -197,7 +197,10 @@ def run(place: Place, own: Sequence[Check], wait_s: float = WAIT_S) -> Generator
 
 
 def _introduce(pair: Pair, mine: BoxDescription) -> Check:
-    """Exchange the boxes' descriptions. *Errors*: :class:`NotProved` for different versions, or a single box."""
+    """Send this box's description to the other box, and receive the other's.
+
+    *Errors*: :class:`NotProved` if the boxes run different versions of sotbus, or if both runs are on the same box.
+    """
     given = pair.meet(**asdict(mine))
     with suppress(NotProved):
         pair.meet()  # neither removes the files before the other has read them

@@ -21,25 +21,28 @@ from sotbus.machine import mounts
 from sotbus.package import FOLDER
 
 CONTEND_S = 1.0
-"""How long both sides compete for the lock in one round."""
+"""How long the two test processes compete for the inbox lock in one round."""
 
 ROUNDS = 3
-"""Maximum number of rounds that a probe runs to reach ``MIN_MEETINGS``."""
+"""Maximum number of rounds that a probe runs to get enough contention (``MIN_MEETINGS``) for a conclusive result."""
 
 MIN_MEETINGS = 10
-"""Minimum number of lock waits, or changes of writer, for a conclusive result."""
+"""Minimum number of times that the two test processes must contend for a probe to be conclusive.
+
+A probe counts either the waits for the lock, or the changes of writer between consecutive inbox lines.
+"""
 
 SEEN_LINES = 5
-"""Number of lines that each side appends to test that the other sees them immediately."""
+"""Number of lines that each test process appends to check that the other process sees them immediately."""
 
 LINES = 50
-"""Number of lines that each side appends in one round of concurrent appends."""
+"""Number of lines that each test process appends in one round of concurrent appends."""
 
 APPEND_S = 8.0
 """Time limit of a round of appends. On a slow mount the round has fewer lines."""
 
 RENAMES = 20
-"""Number of renames, and of new files, in the rename probe. The sides take turns."""
+"""Number of renames, and of new files, in the rename probe. The two test processes take turns."""
 
 STALE_TRIES = 3
 """Number of attempts to open a file that fails with ESTALE, as for the registry (sot-comm v1, registry.json)."""
@@ -77,7 +80,7 @@ def process(pair: Pair, work: str) -> Iterator[subprocess.Popen[bytes]]:
 
 
 def exclusion(pair: Pair) -> Check:
-    """Check that an exclusive lock blocks the other side, and that holds never overlap under contention."""
+    """Check that an exclusive inbox lock blocks the other test process, and that both never hold it at once."""
     mail = pair.contender()
     wrong = _find_lock_violations(pair, mail, held=True)
     for _ in range(ROUNDS):
@@ -98,14 +101,17 @@ def exclusion(pair: Pair) -> Check:
 
 
 def readers(pair: Pair) -> Check:
-    """Check that a shared lock admits another reader and blocks a writer."""
+    """Check that a shared inbox lock admits another reader and blocks a writer."""
     if wrong := _find_lock_violations(pair, pair.contender(), held=False):
         return fault(f"shared locks do not work: {', '.join(wrong)}", pair.remedy)
     return ok("readers share the lock and block writers")
 
 
 def _find_lock_violations(pair: Pair, mail: Contender, *, held: bool) -> list[str]:
-    """Let each side hold the lock (exclusively if ``held``) while the other requests it, and return the violations."""
+    """Let each test process in turn hold the inbox lock while the other requests it; return what went wrong.
+
+    :param held: whether the lock is held exclusively.
+    """
     wrong = []
     for holder in SIDES:
         names = pair.labels[1 - holder], pair.labels[holder]
@@ -120,7 +126,7 @@ def _find_lock_violations(pair: Pair, mail: Contender, *, held: bool) -> list[st
 
 
 def append(pair: Pair) -> Check:
-    """Check that an appended line is visible to the other side at once, and that concurrent appends stay intact."""
+    """Check that the other test process sees an appended line at once, and that concurrent appends stay intact."""
     mail = pair.contender()
     late = written = 0
     expected = b""
@@ -164,7 +170,7 @@ def _read_inbox(mail: Contender) -> bytes:
 
 
 def _describe_damage(both: Sequence[dict[str, int]]) -> str:
-    """Describe the lost or damaged lines in both sides' counts; return ``""`` if there are none."""
+    """Describe the lost or damaged inbox lines that the two test processes counted; return ``""`` if there are none."""
     found = {
         "were lost": max(side["lost"] for side in both),
         "were torn or duplicated": max(side["strange"] for side in both),
@@ -176,7 +182,7 @@ def _describe_damage(both: Sequence[dict[str, int]]) -> str:
 
 
 def rename(pair: Pair) -> Check:
-    """Check that each side immediately sees a file that the other has replaced by a rename or newly created."""
+    """Check that each test process immediately sees a file that the other has replaced by a rename or newly created."""
     folder = pair.folder.inboxes
     late = missing = 0
     for number in range(RENAMES):
@@ -224,7 +230,7 @@ def _read(path: str) -> bytes:
 
 
 def death(pair: Pair) -> Check:
-    """Check, for each side, that killing a process that holds the lock releases the lock to the other side."""
+    """Check that killing a process that holds the inbox lock releases the lock. Both directions are tested."""
     mail = pair.contender()
     for holder in SIDES:
         asker, owner = pair.labels[1 - holder], pair.labels[holder]

@@ -74,7 +74,10 @@ def _require_node(place: Place) -> None:
 
 @contextmanager
 def _removed_afterwards(session: _ProbeSession) -> Iterator[None]:
-    """Remove this process's probe sessions at the end, after checking that the node can do so."""
+    """Have the node remove this process's test sessions when the block ends.
+
+    The request is also made before the block, so that a node that is too old to support it is detected first.
+    """
 
     def remove() -> None:
         with _step("remove the test sessions"):
@@ -105,7 +108,10 @@ def _step(action: str) -> Iterator[None]:
 
 
 class _ProbeSession:
-    """One end of the round trip. It registers as a named bus, so it never acts as the caller's own session."""
+    """A temporary session that sends or receives the test message.
+
+    It registers under its own name, as a program does, so it never acts as the session that runs doctor.
+    """
 
     def __init__(self, place: Place, role: str) -> None:
         self._name = f"{PROBE}:{role}"
@@ -121,7 +127,10 @@ class _ProbeSession:
         return register_session(self._client, label=PROBE, handle=self._name, conversation=str(uuid.uuid4()))
 
     def send(self, to: str, text: str, re: str = "") -> str:
-        """Send a message and return its ID. It is quiet, so that no waker types into the caller's terminal."""
+        """Send a message and return its ID.
+
+        The message is quiet, so no wake-up text is typed into the user's terminal.
+        """
         return self.node.call(SendRequest(to, text, re=re, quiet=True), RESPONSE_WAIT_S).id
 
     def expect(self, message_id: str, text: str) -> None:
